@@ -1,16 +1,16 @@
 //! Voters whose host name has an IPv6 and an IPv4 address.
 
 use std::fs::File;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::support::once::Lab;
+use crate::support::once::{KillOnDrop, Lab};
 use crate::support::ports::free_port;
 use crate::support::wait::until;
 
 const V6: &str = "::1 localhost\n";
 const V4: &str = "127.0.0.1 localhost\n";
 
-/// Runs `once` where `/etc/hosts` has these lines, in a mount namespace of its own.
+/// Returns a `once` command in a mount namespace whose `/etc/hosts` has these lines.
 fn once_with_hosts(lab: &Lab, lines: &[&str]) -> Command {
     let hosts = lab.path(&lines.concat().replace(char::is_whitespace, "-"));
     if !hosts.exists() {
@@ -25,30 +25,19 @@ fn once_with_hosts(lab: &Lab, lines: &[&str]) -> Command {
     command
 }
 
-struct Voters(Vec<Child>);
-
-impl Drop for Voters {
-    fn drop(&mut self) {
-        for voter in &mut self.0 {
-            let _ = voter.kill();
-            let _ = voter.wait();
-        }
-    }
-}
-
 #[apply(test_case!)]
 #[requires(IPV6, MOUNT_NAMESPACES)]
 fn voters_are_reached_at_each_address_of_their_name() {
-    are_reached("");
+    check_reachability("");
 }
 
 #[apply(test_case!)]
 #[requires(IPV6, MOUNT_NAMESPACES)]
 fn voters_that_bind_the_wildcard_are_reached_by_both_families() {
-    are_reached("0.0.0.0");
+    check_reachability("0.0.0.0");
 }
 
-fn are_reached(wildcard: &str) {
+fn check_reachability(wildcard: &str) {
     let mut lab = Lab::new();
     let ports = (0..3).filter_map(|_| free_port(&["::1", "127.0.0.1"]));
     let ports: Vec<u16> = ports.collect();
@@ -69,21 +58,20 @@ fn are_reached(wildcard: &str) {
     lab.once("secret --out secret").expect(0);
     let ticket = lab.once(&format!("ticket --may admin {voters}")).expect(0);
     lab.write_private("ticket", &ticket);
-    let processes = [0, 1, 2].map(|at| {
+    let _voters = [0, 1, 2].map(|at| {
         let (name, bind) = (names[at], &binds[at]);
         let args = format!("serve --voter {name} {voters} --data-dir data-{name}{bind}");
-        once_with_hosts(&lab, &[V6, V4])
+        let voter = once_with_hosts(&lab, &[V6, V4])
             .args(args.split(' '))
             .stdout(Stdio::null())
             .stderr(File::create(lab.path(name)).unwrap())
-            .spawn()
-            .unwrap()
+            .spawn();
+        KillOnDrop(voter.unwrap())
     });
-    let _voters = Voters(processes.into());
     lab.ticket = Some(lab.path("ticket"));
     for hosts in [&[V6, V4][..], &[V4], &[V6]] {
         until(
-            format!("a client with the hosts {hosts:?} has an answer"),
+            format!("a client with the hosts {hosts:?} gets a response"),
             || {
                 let output = once_with_hosts(&lab, hosts).arg("list").output().unwrap();
                 output.status.success().then_some(())

@@ -41,7 +41,7 @@ tests:
     eval_time: 13m
     exp_samples:
     - {labels: 'ALERTS{alertname="OnceNoLeader",alertstate="firing",network="shop"}', value: 1}
-- name: a corrupt state and a wrong clock
+- name: a corrupt state and clock skew
   interval: 1m
   input_series:
   - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}

@@ -1,15 +1,15 @@
-//! The API of jobs: what its description says, the running server does.
+//! The jobs API behaves as its OpenAPI description says.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use super::web::{Answer, JSON, NOBODY, Node, TOKEN, addr_of, ask, raw};
+use super::web::{JSON, NO_TOKEN, Node, Response, TOKEN, addr_of, health_addr, raw, request};
 use crate::support::once::Lab;
 use crate::support::wait::until;
 
-/// The description, and what was seen of it.
+/// The OpenAPI description, and the statuses observed for each operation.
 pub(super) struct Contract {
     addr: SocketAddr,
     description: Value,
@@ -24,13 +24,13 @@ impl Contract {
     pub(super) fn at(addr: SocketAddr) -> Self {
         Self {
             addr,
-            description: ask(addr, "GET", "/api/openapi.json", &[], None).expect(200),
+            description: request(addr, "GET", "/api/openapi.json", &[], None).expect(200),
             seen: BTreeSet::new(),
         }
     }
 
-    /// Those that programs use to write cells and hold leases: `programs.rs` tests them.
-    pub(super) fn operations_of_programs(&self) -> Vec<(String, String)> {
+    /// Returns the operations on cells and leases, which `http_cells_and_leases.rs` tests.
+    pub(super) fn cell_and_lease_operations(&self) -> Vec<(String, String)> {
         let mut all = self.all_operations();
         all.retain(|(path, _)| path.contains("{name}"));
         all
@@ -62,49 +62,58 @@ impl Contract {
         assert!(errors.is_empty(), "{errors:?} in {value}");
     }
 
-    /// The answer is one of those that are described.
+    /// Asserts that the response matches the description.
     #[track_caller]
-    pub(super) fn check(&mut self, method: &str, path: &str, answer: Answer) -> Answer {
+    pub(super) fn check(&mut self, method: &str, path: &str, response: Response) -> Response {
         let operation = &self.description["paths"][path][method.to_lowercase()];
         let name = operation["operationId"].as_str().expect("it is described");
-        let described = &operation["responses"][answer.status.to_string()];
-        assert!(described.is_object(), "{name} does not describe {answer:?}");
+        let described = &operation["responses"][response.status.to_string()];
+        assert!(
+            described.is_object(),
+            "{name} does not describe {response:?}"
+        );
         match described["content"].as_object() {
             Some(content) => {
-                let kind = answer.header("content-type").unwrap();
+                let kind = response.header("content-type").unwrap();
                 let described = content.get(kind).expect("this type is described");
                 if kind == "application/json" {
                     let schema = &described["schema"];
-                    self.check_schema(schema, &answer.json());
+                    self.check_schema(schema, &response.json());
                 }
             }
-            None => assert_eq!(answer.body, ""),
+            None => assert_eq!(response.body, ""),
         }
         for header in described["headers"].as_object().into_iter().flatten() {
             assert!(
-                answer.header(header.0).is_some(),
+                response.header(header.0).is_some(),
                 "{name} lacks {}",
                 header.0
             );
         }
-        self.seen.insert((name.into(), answer.status));
-        answer
+        self.seen.insert((name.into(), response.status));
+        response
     }
 
-    /// Asks as `path` of the description, with its id and behind it a query.
+    /// Sends a request to a path of the description, and checks the response.
     #[track_caller]
-    fn ask(&mut self, method: &str, path: &str, id: &Value, query: &str) -> Answer {
-        let answer = ask_as_described(self.addr, method, path, id, query);
-        self.check(method, path, answer)
+    fn request(&mut self, method: &str, path: &str, id: &Value, query: &str) -> Response {
+        let response = request_as_described(self.addr, method, path, id, query);
+        self.check(method, path, response)
     }
 }
 
-fn ask_as_described(addr: SocketAddr, method: &str, path: &str, id: &Value, query: &str) -> Answer {
-    let place = path.replace("{id}", id.to_string().trim_matches('"'));
+fn request_as_described(
+    addr: SocketAddr,
+    method: &str,
+    path: &str,
+    id: &Value,
+    query: &str,
+) -> Response {
+    let url = path.replace("{id}", id.to_string().trim_matches('"'));
     let takes_job = operation_takes_job(method, path);
     let body = takes_job.then(|| once_a_day().to_string());
-    let place = format!("{place}{query}");
-    ask(addr, method, &place, &[JSON], body.as_deref())
+    let url = format!("{url}{query}");
+    request(addr, method, &url, &[JSON], body.as_deref())
 }
 
 fn operation_takes_job(method: &str, path: &str) -> bool {
@@ -116,28 +125,28 @@ fn once_a_day() -> Value {
 }
 
 #[apply(test_case!)]
-#[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn the_description_holds_for_the_running_server() {
+#[expect(clippy::too_many_lines, reason = "a flat list of cases")]
+fn openapi_description_matches_the_running_server() {
     let node = Node::start(1, "--allow-commands");
     let mut contract = Contract::of(&node);
     node.lab.once("run t -- true").expect(0);
     let id = contract
-        .ask("POST", "/api/jobs", &Value::Null, "")
+        .request("POST", "/api/jobs", &Value::Null, "")
         .expect(201)["id"]
         .clone();
-    let (a_call, a_command) = (
+    let (http_job, command_job) = (
         json!({"schedule": "0 0 9 * * *", "timezone": "Europe/Berlin", "api": "https://example.com/", "method": "PUT",
             "headers": {"X-A": "b", "Authorization": {"file": "token"}}, "body": {"a": [1]}, "type": "AT_LEAST_ONCE", "maxRetryCount": 7, "timeout": 5,
             "isRecurring": true, "description": "all fields"}),
         json!({"schedule": "* * * * * *", "command": ["true"], "type": "AT_MOST_ONCE"}),
     );
-    for job in [&a_call, &a_command] {
+    for job in [&http_job, &command_job] {
         contract.check_schema(&json!({"$ref": "#/components/schemas/NewJob"}), job);
         contract
             .check("POST", "/api/jobs", node.create(job))
             .expect(201);
     }
-    // Those that are described are known, and no others.
+    // Exactly the described fields are accepted.
     let known = contract.description["components"]["schemas"]["NewJob"]["properties"].clone();
     let known = known.as_object().unwrap();
     for name in known.keys().map(String::as_str).chain(["retries"]) {
@@ -151,58 +160,62 @@ fn the_description_holds_for_the_running_server() {
     let (long, job) = ("x".repeat(70_000), once_a_day().to_string());
     for (headers, body, status) in [(&[JSON][..], &long, 413), (&[], &job, 415)] {
         for (method, path) in [("POST", "/api/jobs"), ("PUT", "/api/jobs/{id}")] {
-            let place = path.replace("{id}", "daily");
-            let refused = ask(node.addr, method, &place, headers, Some(body));
+            let url = path.replace("{id}", "daily");
+            let refused = request(node.addr, method, &url, headers, Some(body));
             contract.check(method, path, refused).expect(status);
         }
     }
     for (path, method) in contract.operations() {
         let cross = [("Origin", "http://evil.example"), JSON];
-        let place = path.replace("{id}", "1");
+        let url = path.replace("{id}", "1");
         contract
             .check(
                 &method,
                 &path,
-                ask(node.addr, &method, &place, &cross, Some(&job)),
+                request(node.addr, &method, &url, &cross, Some(&job)),
             )
             .expect(403);
-        contract.ask(&method, &path, &id, "?colour=red").expect(400);
+        contract
+            .request(&method, &path, &id, "?colour=red")
+            .expect(400);
         if path.contains("{id}") {
             if method == "PUT" {
                 contract
-                    .ask(&method, &path, &json!("daily"), "")
+                    .request(&method, &path, &json!("daily"), "")
                     .expect(201);
                 contract
-                    .ask(&method, &path, &json!("daily"), "")
+                    .request(&method, &path, &json!("daily"), "")
                     .expect(200);
-                contract.ask(&method, &path, &json!(17), "").expect(400);
+                contract.request(&method, &path, &json!(17), "").expect(400);
                 continue;
             }
             for missing in [json!("nobody"), json!(999_999)] {
-                contract.ask(&method, &path, &missing, "").expect(404);
+                contract.request(&method, &path, &missing, "").expect(404);
             }
             if method != "DELETE" {
-                contract.ask(&method, &path, &id, "").expect(200);
+                contract.request(&method, &path, &id, "").expect(200);
             }
         } else if method == "GET" {
-            contract.ask(&method, &path, &id, "").expect(200);
+            contract.request(&method, &path, &id, "").expect(200);
         }
     }
-    // It was asked for, and nobody works here.
+    // A run is already requested, and there is no worker.
     contract
-        .ask("POST", "/api/jobs/{id}/run-now", &id, "")
+        .request("POST", "/api/jobs/{id}/run-now", &id, "")
         .expect(409);
     contract
-        .ask("DELETE", "/api/jobs/{id}", &id, "")
+        .request("DELETE", "/api/jobs/{id}", &id, "")
         .expect(204);
-    contract.ask("GET", "/api/jobs/{id}", &id, "").expect(404);
+    contract
+        .request("GET", "/api/jobs/{id}", &id, "")
+        .expect(404);
 
-    // Nothing else is answered.
+    // Undescribed methods and paths are refused.
     let described: BTreeSet<_> = contract.operations().into_iter().collect();
     for (path, _) in &described {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             if !described.contains(&(path.clone(), method.into())) {
-                let refused = node.ask(method, &path.replace("{id}", "1"));
+                let refused = node.request(method, &path.replace("{id}", "1"));
                 refused.expect(405);
                 assert!(!refused.header("allow").unwrap().contains(method));
             }
@@ -215,31 +228,33 @@ fn the_description_holds_for_the_running_server() {
         "/api/jobs/1/history/2",
         "/x",
     ] {
-        node.ask("GET", path).expect(404);
+        node.request("GET", path).expect(404);
     }
 
     for (path, method) in contract.operations() {
-        let place = path.replace("{id}", "1");
-        let refused = ask(node.addr, &method, &place, &[NOBODY, JSON], Some(&job));
+        let url = path.replace("{id}", "1");
+        let refused = request(node.addr, &method, &url, &[NO_TOKEN, JSON], Some(&job));
         contract.check(&method, &path, refused).expect(401);
     }
-    // A majority never comes.
+    // This voter never has a quorum.
     let alone = Node::start(3, "");
     let mut offline = Contract::of(&alone);
     let mut operations = offline.operations();
     operations.retain(|(path, _)| path != "/api/status");
-    // All at once, since each waits for a majority for a while.
-    let answers = std::thread::scope(|scope| {
-        let asking = operations.iter().map(|(path, method)| {
+    // Concurrently, because each request waits for a quorum until it times out.
+    let responses = std::thread::scope(|scope| {
+        let requests = operations.iter().map(|(path, method)| {
             let id = if method == "PUT" { "daily" } else { "1" };
-            scope.spawn(move || ask_as_described(alone.addr, method, path, &json!(id), ""))
+            scope.spawn(move || request_as_described(alone.addr, method, path, &json!(id), ""))
         });
-        let asking: Vec<_> = asking.collect();
-        let answers = asking.into_iter().map(|asking| asking.join().unwrap());
-        answers.collect::<Vec<_>>()
+        let requests: Vec<_> = requests.collect();
+        let responses = requests
+            .into_iter()
+            .map(|requests| requests.join().unwrap());
+        responses.collect::<Vec<_>>()
     });
-    for ((path, method), answer) in operations.iter().zip(answers) {
-        offline.check(method, path, answer).expect(503);
+    for ((path, method), response) in operations.iter().zip(responses) {
+        offline.check(method, path, response).expect(503);
     }
 
     // All that is described was seen, except what takes an overload, 10,000 jobs or a concurrent
@@ -256,14 +271,14 @@ fn the_description_holds_for_the_running_server() {
                 || status == 503 && name == "status";
             assert!(
                 is_rare || seen.contains(&(name.into(), status)),
-                "{name} never answered {status}"
+                "{name} never returned {status}"
             );
         }
     }
 }
 
 #[apply(test_case!)]
-fn a_bad_job_is_refused_whole_with_its_field() {
+fn invalid_job_is_refused_and_the_field_is_named() {
     let node = Node::start(1, "");
     let with = |name: &str, value: Value| {
         let mut job = once_a_day();
@@ -289,16 +304,16 @@ fn a_bad_job_is_refused_whole_with_its_field() {
         );
     }
     for body in ["", "{", "[]", "\"x\"", "{\"schedule\": \"\u{0}\"}"] {
-        ask(node.addr, "POST", "/api/jobs", &[JSON], Some(body)).expect(400);
+        request(node.addr, "POST", "/api/jobs", &[JSON], Some(body)).expect(400);
     }
     assert_eq!(
-        node.ask("GET", "/api/jobs").expect(200),
+        node.request("GET", "/api/jobs").expect(200),
         json!({"jobs": [], "next": null})
     );
 }
 
 #[apply(test_case!)]
-fn a_command_is_refused_by_a_voter_that_does_not_allow_commands() {
+fn command_is_refused_by_a_voter_that_does_not_allow_commands() {
     let node = Node::start(1, "--jobs default");
     let job =
         json!({"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": ["touch", "out"]});
@@ -306,14 +321,17 @@ fn a_command_is_refused_by_a_voter_that_does_not_allow_commands() {
     assert_eq!(refused["field"], "command");
     let message = refused["message"].as_str().unwrap();
     assert!(message.contains("--allow-commands"), "{message}");
-    assert_eq!(node.ask("GET", "/api/jobs").expect(200)["jobs"], json!([]));
+    assert_eq!(
+        node.request("GET", "/api/jobs").expect(200)["jobs"],
+        json!([])
+    );
 }
 
 #[apply(test_case!)]
-fn what_was_not_answered_can_be_asked_again_by_its_key() {
+fn idempotency_key_deduplicates_jobs_and_lists_are_paginated() {
     let node = Node::start(1, "");
     let create = |key: &str, job: &Value| {
-        ask(
+        request(
             node.addr,
             "POST",
             "/api/jobs",
@@ -329,8 +347,8 @@ fn what_was_not_answered_can_be_asked_again_by_its_key() {
     let refused = create("welcome-123", &other).expect(400);
     assert_eq!(refused["error"]["field"], "idempotency-key");
     create(&"x".repeat(256), &other).expect(400);
-    // In pages.
-    let first = node.ask("GET", "/api/jobs?limit=1").expect(200);
+    // Pagination.
+    let first = node.request("GET", "/api/jobs?limit=1").expect(200);
     assert_eq!(
         (
             &first["jobs"][0]["id"],
@@ -339,7 +357,7 @@ fn what_was_not_answered_can_be_asked_again_by_its_key() {
         (&id, 1)
     );
     let second = node
-        .ask("GET", &format!("/api/jobs?limit=9&from={}", first["next"]))
+        .request("GET", &format!("/api/jobs?limit=9&from={}", first["next"]))
         .expect(200);
     assert_eq!(
         (second["jobs"].as_array().unwrap().len(), &second["next"]),
@@ -348,41 +366,41 @@ fn what_was_not_answered_can_be_asked_again_by_its_key() {
     for name in ["c", "a", "b"] {
         node.lab.once(&format!("create {name}")).expect(0);
     }
-    let names = |told: &Value| -> Vec<String> {
-        let tasks = told["tasks"].as_array().unwrap().iter();
+    let names = |page: &Value| -> Vec<String> {
+        let tasks = page["tasks"].as_array().unwrap().iter();
         tasks
             .map(|task| task["metadata"]["name"].as_str().unwrap().into())
             .collect()
     };
-    let first = node.ask("GET", "/api/tasks?limit=2").expect(200);
+    let first = node.request("GET", "/api/tasks?limit=2").expect(200);
     assert_eq!(
         (names(&first), &first["next"]),
         (vec!["a".into(), "b".into()], &json!("c"))
     );
-    let second = node.ask("GET", "/api/tasks?limit=2&from=c").expect(200);
+    let second = node.request("GET", "/api/tasks?limit=2&from=c").expect(200);
     assert_eq!(
         (names(&second), &second["next"]),
         (vec!["c".into()], &Value::Null)
     );
-    // In a namespace of its own.
+    // Another namespace has no jobs.
     assert_eq!(
-        node.ask("GET", "/api/jobs?namespace=other").expect(200)["jobs"],
+        node.request("GET", "/api/jobs?namespace=other").expect(200)["jobs"],
         json!([])
     );
 }
 
 #[apply(test_case!)]
-fn what_one_door_has_created_the_other_shows_and_a_worker_runs() {
+fn job_created_over_http_is_listed_by_the_cli_and_runs() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let job = json!({"schedule": "0 0 12 * * *", "type": "AT_MOST_ONCE", "isRecurring": true,
         "command": ["sh", "-c", "echo $ONCE_IDEMPOTENCY_KEY >> out"]});
     let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
     assert_eq!(node.lab.json(&format!("jobs get {id}"))["createdBy"], "a");
-    node.ask("POST", &format!("/api/jobs/{id}/run-now"))
+    node.request("POST", &format!("/api/jobs/{id}/run-now"))
         .expect(200);
     let history = until("it was run", || {
         let history = node
-            .ask("GET", &format!("/api/jobs/{id}/history"))
+            .request("GET", &format!("/api/jobs/{id}/history"))
             .expect(200);
         let history = history["executions"].clone();
         (history[0]["status"] == "SUCCESS").then_some(history)
@@ -394,13 +412,13 @@ fn what_one_door_has_created_the_other_shows_and_a_worker_runs() {
     assert_eq!(node.lab.lines("out").len(), 1);
     node.lab.once(&format!("jobs pause {id}")).expect(0);
     assert_eq!(
-        node.ask("GET", &format!("/api/jobs/{id}")).expect(200)["state"],
+        node.request("GET", &format!("/api/jobs/{id}")).expect(200)["state"],
         "PAUSED"
     );
 }
 
 #[apply(test_case!)]
-fn nonsense_is_refused() {
+fn malformed_request_is_refused() {
     let node = Node::start(1, "");
     assert_eq!(raw(node.addr, b"\0\0\0 hello\r\n\r\n").status, 400);
     let long = format!(
@@ -408,34 +426,31 @@ fn nonsense_is_refused() {
         "x".repeat(100_000)
     );
     assert!([400, 431, 0].contains(&raw(node.addr, long.as_bytes()).status));
-    let said = node.lab.lines("log").concat();
-    assert!(!said.contains("panicked"), "{said}");
+    let log = node.lab.lines("log").concat();
+    assert!(!log.contains("panicked"), "{log}");
 }
 
-/// The attack: connections that say nothing, more than there are places. Both ports answer all the
-/// same.
+/// Idle connections beyond the connection limit must block neither port.
 #[apply(test_case!)]
-fn idle_connections_keep_nobody_from_asking() {
+fn idle_connections_do_not_block_requests() {
     let node = Node::start(1, "--health 127.0.0.1:0");
-    let said = node.lab.lines("log").concat();
-    let probes = said.split_once("probes at ").unwrap().1;
-    let probes: SocketAddr = probes.split(',').next().unwrap().parse().unwrap();
-    for addr in [node.addr, probes] {
-        let silent: Vec<_> = (0..600)
+    let health = health_addr(&node.lab);
+    for addr in [node.addr, health] {
+        let idle: Vec<_> = (0..600)
             .map(|_| std::net::TcpStream::connect(addr).unwrap())
             .collect();
-        let path = if addr == probes {
+        let path = if addr == health {
             "/livez"
         } else {
             "/api/status"
         };
-        assert_eq!(ask(addr, "GET", path, &[], None).status, 200, "{path}");
-        drop(silent);
+        assert_eq!(request(addr, "GET", path, &[], None).status, 200, "{path}");
+        drop(idle);
     }
 }
 
 #[apply(test_case!)]
-fn first_start_makes_a_token_that_only_its_owner_can_read() {
+fn generated_api_token_is_readable_only_by_its_owner() {
     use std::os::unix::fs::PermissionsExt;
     let lab = Lab::new();
     let mut voter = lab.command("sh");
@@ -446,24 +461,24 @@ fn first_start_makes_a_token_that_only_its_owner_can_read() {
         .unwrap();
     let addr = addr_of(&lab, "log");
     let file = lab.path("state/serve/http.token");
-    let said = lab.lines("log").concat();
-    assert!(said.contains(file.to_str().unwrap()), "{said}");
+    let log = lab.lines("log").concat();
+    assert!(log.contains(file.to_str().unwrap()), "{log}");
     let mode = file.metadata().unwrap().permissions().mode() & 0o777;
     assert_eq!(mode, 0o600);
     let token = std::fs::read_to_string(&file).unwrap();
-    assert!(!said.contains(token.trim()));
-    // The attack: another account of this machine asks.
-    ask(addr, "GET", "/api/jobs", &[NOBODY], None).expect(401);
+    assert!(!log.contains(token.trim()));
+    // Another user of this machine has no token.
+    request(addr, "GET", "/api/jobs", &[NO_TOKEN], None).expect(401);
     let bearer = format!("Bearer {}", token.trim());
     let headers = [("Authorization", bearer.as_str())];
-    ask(addr, "GET", "/api/status", &headers, None).expect(200);
+    request(addr, "GET", "/api/status", &headers, None).expect(200);
     voter.kill().unwrap();
     voter.wait().unwrap();
 }
 
-/// Kubernetes does that to a volume when a pod with an `fsGroup` starts again.
+/// Kubernetes makes a volume group-writable when a pod with an `fsGroup` restarts.
 #[apply(test_case!)]
-fn second_start_takes_its_files_back_from_the_group() {
+fn restart_removes_group_access_from_credentials() {
     use std::os::unix::fs::PermissionsExt;
     let lab = Lab::new();
     let files = ["serve.secret", "serve/http.token", "serve/http.tls"];
@@ -490,7 +505,7 @@ fn token_that_is_short_repetitive_or_open_to_others_is_refused() {
     lab.write_private("short", "abc");
     lab.write_private("repeated", "abababababababababab");
     std::fs::write(lab.path("open"), TOKEN).unwrap();
-    for (more, says) in [
+    for (more, message) in [
         ("--http 127.0.0.1:0 --http-token-file short", "16 bytes"),
         (
             "--http 127.0.0.1:0 --http-token-file repeated",
@@ -501,7 +516,7 @@ fn token_that_is_short_repetitive_or_open_to_others_is_refused() {
         ("--http-token-file short", "--http"),
     ] {
         let refused = lab.once(&format!("serve --voters a=127.0.0.1:0 {more}"));
-        assert!(refused.err.contains(says), "{more}: {}", refused.err);
+        assert!(refused.err.contains(message), "{more}: {}", refused.err);
         refused.expect(64);
     }
 }

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 /// The Service of the voters, as their APIService names it.
 pub const SERVICE: &str = "once-api.default.svc";
 
-/// An authority, and what it certifies.
+/// A certificate authority.
 pub struct Pki {
     pub pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -60,17 +60,17 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A client that trusts one authority, and finds all names at one address.
-pub fn client(trusts: &str, shows: Option<&Identity>, at: SocketAddr) -> reqwest::Client {
+/// Returns a client that trusts one authority and resolves [`SERVICE`] to `at`.
+pub fn client(ca_pem: &str, certificate: Option<&Identity>, at: SocketAddr) -> reqwest::Client {
     let provider = provider();
     let mut roots = RootCertStore::empty();
-    let pem = CertificateDer::from_pem_slice(trusts.as_bytes()).unwrap();
+    let pem = CertificateDer::from_pem_slice(ca_pem.as_bytes()).unwrap();
     roots.add(pem).unwrap();
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
-    let config = match shows {
+    let config = match certificate {
         Some(identity) => config
             .with_client_auth_cert(vec![identity.0.clone()], identity.key())
             .unwrap(),
@@ -117,14 +117,14 @@ impl ApiServer {
         }
     }
 
-    /// The folder of a service account, and the variables of a pod.
-    pub fn pod(&self, folder: &std::path::Path) -> Vec<(&'static str, String)> {
-        std::fs::write(folder.join("token"), "token-of-the-pod").unwrap();
-        std::fs::write(folder.join("ca.crt"), &self.pki.pem).unwrap();
+    /// Writes a service account into `dir`, and returns the environment variables of a pod.
+    pub fn pod(&self, dir: &std::path::Path) -> Vec<(&'static str, String)> {
+        std::fs::write(dir.join("token"), "token-of-the-pod").unwrap();
+        std::fs::write(dir.join("ca.crt"), &self.pki.pem).unwrap();
         vec![
             ("KUBERNETES_SERVICE_HOST", self.addr.ip().to_string()),
             ("KUBERNETES_SERVICE_PORT", self.addr.port().to_string()),
-            ("ONCE_SERVICE_ACCOUNT", folder.display().to_string()),
+            ("ONCE_SERVICE_ACCOUNT", dir.display().to_string()),
         ]
     }
 

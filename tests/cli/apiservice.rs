@@ -44,26 +44,29 @@ impl Kubernetes {
     fn until_trusted(&self, voter: usize) {
         let proxy = self.server.front_proxy().certify("front-proxy-client", &[]);
         until("the voter trusts the API server", || {
-            let status = self.ask(voter, Some(&proxy), "/apis", &[("x-remote-user", "x")]);
+            let status = self.status_of(voter, Some(&proxy), "/apis", &[("x-remote-user", "x")]);
             (status == Ok(200)).then_some(())
         });
     }
 
-    /// Asks a voter, as another one than the API server might. An error: there was no answer.
-    fn ask(
+    /// Sends a request directly to a voter. Returns the status, or an error if there is no
+    /// response.
+    fn status_of(
         &self,
         voter: usize,
-        shows: Option<&super::api_server::Identity>,
+        certificate: Option<&super::api_server::Identity>,
         path: &str,
         headers: &[(&'static str, &str)],
     ) -> Result<u16, ()> {
-        let client = client(&self.server.authority(), shows, self.addr(voter));
+        let client = client(&self.server.authority(), certificate, self.addr(voter));
         let request = client.get(format!("https://{SERVICE}{path}"));
         let request = headers.iter().fold(request, |request, (name, value)| {
             request.header(*name, *value)
         });
-        let answer = self.server.runtime.block_on(request.send());
-        answer.map(|answer| answer.status().as_u16()).map_err(drop)
+        let response = self.server.runtime.block_on(request.send());
+        response
+            .map(|response| response.status().as_u16())
+            .map_err(drop)
     }
 }
 
@@ -78,22 +81,27 @@ fn only_the_front_proxy_names_users() {
     ];
     let authority = kubernetes.server.front_proxy();
     let proxy = authority.certify("front-proxy-client", &[]);
-    let ask = |shows, path, headers: &[_]| kubernetes.ask(0, shows, path, headers);
-    assert_eq!(ask(Some(&proxy), tasks, &user), Ok(200));
-    assert_eq!(ask(None, tasks, &user), Ok(401), "no certificate");
+    let status_of =
+        |certificate, path, headers: &[_]| kubernetes.status_of(0, certificate, path, headers);
+    assert_eq!(status_of(Some(&proxy), tasks, &user), Ok(200));
+    assert_eq!(status_of(None, tasks, &user), Ok(401), "no certificate");
     let other = authority.certify("kubelet", &[]);
-    assert_eq!(ask(Some(&other), tasks, &user), Ok(401), "another name");
+    assert_eq!(
+        status_of(Some(&other), tasks, &user),
+        Ok(401),
+        "another name"
+    );
     let forged = Pki::new("front-proxy-ca").certify("front-proxy-client", &[]);
     assert_eq!(
-        ask(Some(&forged), tasks, &user),
+        status_of(Some(&forged), tasks, &user),
         Err(()),
         "another authority"
     );
-    assert_eq!(ask(Some(&proxy), tasks, &[]), Ok(401), "no user");
-    // The API server has checked rights for this group only.
-    assert_eq!(ask(Some(&proxy), "/api/jobs", &user), Ok(401));
+    assert_eq!(status_of(Some(&proxy), tasks, &[]), Ok(401), "no user");
+    // The API server has checked permissions for this API group only.
+    assert_eq!(status_of(Some(&proxy), "/api/jobs", &user), Ok(401));
 
-    // Who has the token acts as the voter, whatever he says.
+    // A caller with the API token acts as the voter, whichever user it names.
     let lab = &kubernetes.cluster.lab;
     let token = std::fs::read_to_string(lab.path("data-a/http.token")).unwrap();
     let client = client(&kubernetes.server.authority(), None, kubernetes.addr(0));
@@ -102,8 +110,8 @@ fn only_the_front_proxy_names_users() {
         .bearer_auth(token.trim())
         .header("x-remote-user", "maria")
         .body(r#"{"apiVersion": "konductor.io/v1", "kind": "Once", "metadata": {"name": "x"}}"#);
-    let answer = kubernetes.server.runtime.block_on(request.send()).unwrap();
-    assert_eq!(answer.status().as_u16(), 201);
+    let response = kubernetes.server.runtime.block_on(request.send()).unwrap();
+    assert_eq!(response.status().as_u16(), 201);
     let created: Value = lab.json("get x -o json");
     assert_eq!(created["status"]["createdBy"], "a");
 }
@@ -132,7 +140,7 @@ fn forwarded_user_does_not_carry_over_to_the_next_request() {
     // A refused certificate makes the voter read the settings sooner.
     let unknown = server.front_proxy().certify("unknown", &[]);
     let refusal = until("the open connection is no longer trusted", || {
-        let _ = kubernetes.ask(0, Some(&unknown), "/apis", &[]);
+        let _ = kubernetes.status_of(0, Some(&unknown), "/apis", &[]);
         Some(get("maria")).filter(|(status, _)| *status != 200)
     });
     assert_eq!(refusal, (401, false));

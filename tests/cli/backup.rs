@@ -56,7 +56,7 @@ fn decided_cells_are_listed_and_shown() {
 }
 
 #[apply(test_case!)]
-fn a_backup_becomes_a_new_cluster_that_knows_what_was_decided() {
+fn restored_backup_bootstraps_a_cluster_with_the_same_data() {
     let mut voter = Voter::start("true", "");
     voter.lab.once("run before -- echo x >> out").expect(0);
     write_cells(&voter.lab, 200);
@@ -82,11 +82,10 @@ fn a_backup_becomes_a_new_cluster_that_knows_what_was_decided() {
         token.trim().parse().unwrap()
     };
     let last = token(&voter.lab);
-    // Its voter runs.
-    let went = voter.lab.once("backup stopped --data-dir data");
-    assert!(went.err.contains("is in use"), "{went:?}");
-    voter.process.kill().unwrap();
-    voter.process.wait().unwrap();
+    // A running voter locks its data directory.
+    let output = voter.lab.once("backup stopped --data-dir data");
+    assert!(output.err.contains("is in use"), "{output:?}");
+    voter.kill();
     // It may have been down for years.
     let then = UNIX_EPOCH + Duration::from_secs(1_000_000_000);
     for file in std::fs::read_dir(voter.lab.path("data/log")).unwrap() {
@@ -97,15 +96,15 @@ fn a_backup_becomes_a_new_cluster_that_knows_what_was_decided() {
     let contents = "as of 2001-09-09T01:46:40Z: 201 decided values, 2 tasks, 1 jobs";
     assert!(stopped.contains(contents), "{stopped}");
 
-    let went = voter.lab.once("restore saved --data-dir data");
+    let output = voter.lab.once("restore saved --data-dir data");
     assert!(
-        went.err.contains("restore into an empty directory"),
-        "{went:?}"
+        output.err.contains("restore into an empty directory"),
+        "{output:?}"
     );
     std::fs::rename(voter.lab.path("data"), voter.lab.path("old")).unwrap();
-    let went = voter.lab.once("restore saved --data-dir data");
-    assert!(went.err.contains("are lost"), "{went:?}");
-    went.expect(0);
+    let output = voter.lab.once("restore saved --data-dir data");
+    assert!(output.err.contains("are lost"), "{output:?}");
+    output.expect(0);
     voter.restart_with_new_ticket();
     let lab = &voter.lab;
     lab.once("run before -- echo x >> out").expect(0);
@@ -114,12 +113,12 @@ fn a_backup_becomes_a_new_cluster_that_knows_what_was_decided() {
     assert!(lab.once("cells get cell-199").expect(0).contains("\\xc7"));
     let job = lab.json(&format!("jobs get {job}"));
     assert_eq!(job["state"], "PAUSED", "{job}");
-    // Nor does what somebody had asked for, now or later.
+    // A run that was requested before the backup does not start either.
     assert_eq!(job["last"]["status"], "FAILED", "{job}");
     let error = &job["last"]["error"];
     assert!(error.to_string().contains("restored"), "{job}");
-    assert!(token(lab) > last, "a fencing token goes back");
-    // It was forgotten, and can be decided again.
+    assert!(token(lab) > last, "the fencing token decreased");
+    // The backup lacks this task, so it runs again.
     lab.once("run after -- echo z >> out").expect(0);
     assert_eq!(lab.lines("out"), ["x", "y", "z"]);
 }
@@ -147,7 +146,7 @@ fn second_backup_to_the_same_file_is_refused_until_the_first_has_ended() {
 
 /// The attack: another user has made the file that a backup is written to first.
 #[apply(test_case!)]
-fn backup_uses_no_file_or_link_that_was_there() {
+fn backup_does_not_write_through_an_existing_link() {
     let voter = Voter::start("true", "");
     let lab = &voter.lab;
     std::fs::write(lab.path("other"), "a text").unwrap();
@@ -161,30 +160,30 @@ fn backup_uses_no_file_or_link_that_was_there() {
 }
 
 #[apply(test_case!)]
-fn damage_anywhere_in_a_backup_is_found() {
+fn corruption_anywhere_in_a_backup_is_detected() {
     let voter = Voter::start("true", "");
     let lab = &voter.lab;
     write_cells(lab, 20);
     lab.once("backup saved").expect(0);
-    let whole = std::fs::read(lab.path("saved")).unwrap();
+    let intact = std::fs::read(lab.path("saved")).unwrap();
     let mut bad = vec![
         Vec::new(),
-        whole[..7].to_vec(),
-        whole[..whole.len() - 1].to_vec(),
+        intact[..7].to_vec(),
+        intact[..intact.len() - 1].to_vec(),
     ];
-    for at in (0..whole.len()).step_by(whole.len() / 40) {
-        let mut changed = whole.clone();
+    for at in (0..intact.len()).step_by(intact.len() / 40) {
+        let mut changed = intact.clone();
         changed[at] ^= 1;
         bad.push(changed);
     }
     for bytes in bad {
         std::fs::write(lab.path("bad"), bytes).unwrap();
-        let went = lab.once("restore bad --data-dir new");
+        let output = lab.once("restore bad --data-dir new");
         assert!(
-            went.err.contains("is corrupt or is not a backup"),
-            "{went:?}"
+            output.err.contains("is corrupt or is not a backup"),
+            "{output:?}"
         );
-        went.expect(1);
+        output.expect(1);
         assert!(!lab.path("new").exists());
     }
     lab.once("restore missing --data-dir new").expect(1);

@@ -23,25 +23,25 @@ fn write_bytes(lab: &Lab, name: &str, value: &[u8]) -> Vec<u8> {
 }
 
 #[track_caller]
-fn says(went: Finished, code: i32, what: &str) {
-    assert!(went.err.contains(what), "{went:?}");
-    went.expect(code);
+fn expect_error(output: Finished, code: i32, what: &str) {
+    assert!(output.err.contains(what), "{output:?}");
+    output.expect(code);
 }
 
-/// The same in both kinds of store.
+/// Runs against both local state and a cluster.
 fn first_value_stays(lab: &Lab) {
-    says(lab.once("cell seed"), 1, "--wait");
-    let waits = lab.start_line("cell seed --wait");
-    let offers: Vec<_> = (0..8)
+    expect_error(lab.once("cell seed"), 1, "--wait");
+    let waiter = lab.start_line("cell seed --wait");
+    let proposals: Vec<_> = (0..8)
         .map(|n| lab.start_line(&format!("cell seed value-{n}")))
         .collect();
-    let seed = ended(waits).expect(0);
+    let seed = ended(waiter).expect(0);
     assert!(
         seed.starts_with("value-") && !seed.ends_with('\n'),
         "{seed:?}"
     );
-    for offer in offers {
-        assert_eq!(ended(offer).expect(0), seed);
+    for proposal in proposals {
+        assert_eq!(ended(proposal).expect(0), seed);
     }
     assert_eq!(lab.once("cell seed").expect(0), seed);
     assert_eq!(lab.json("cell seed --json")["value"], *seed);
@@ -51,16 +51,16 @@ fn first_value_stays(lab: &Lab) {
     assert_eq!(write_bytes(lab, "key", b"other"), bytes);
     assert!(lab.json("cell key --json")["base64"].is_string());
 
-    // Nobody could take it back.
+    // An empty value is refused, because a write is permanent.
     let script = "once cell token \"$(no-such-command)\"";
-    says(lab.script(script), 64, "the value is empty");
-    says(lab.once("cell token"), 1, "has no value yet");
+    expect_error(lab.script(script), 64, "the value is empty");
+    expect_error(lab.once("cell token"), 1, "has no value yet");
     let late = lab.once("cell token --wait --timeout 100ms");
-    says(late, 75, "longer --timeout");
+    expect_error(late, 75, "longer --timeout");
 }
 
 #[apply(test_case!)]
-fn first_value_of_a_cell_stays_on_one_machine() {
+fn first_value_of_a_cell_stays_in_local_mode() {
     let lab = Lab::new();
     first_value_stays(&lab);
     // The tasks of this machine are in the same file.
@@ -79,7 +79,7 @@ async fn first_value_of_a_cell_stays_in_a_cluster_and_rust_programs_read_it() {
         .unwrap();
     let seed = Once::<String>::reader(&network, "seed");
     assert_eq!(*seed.wait().await.unwrap(), voter.lab.once("cell seed").out);
-    // Bytes that are no text are in the same cell: two cells would have two winners.
+    // Binary values use the same cell as text, because two cells would have two winners.
     let config = OnceConfig::new().type_name(std::any::type_name::<String>());
     let key = Once::<Vec<u8>>::reader_with_config(&network, "key", config);
     assert_eq!(key.wait().await.unwrap().len(), 256);
@@ -126,11 +126,11 @@ fn cell_needs_a_ticket_that_may_write() {
     voter.lab.once("cell seed s").expect(0);
     voter.lab.ticket = Some(voter.lab.path("reader"));
     assert_eq!(voter.lab.once("cell seed").expect(0), "s");
-    says(voter.lab.once("cell seed t"), 1, "--may run");
+    expect_error(voter.lab.once("cell seed t"), 1, "--may run");
     voter.process.kill().unwrap();
     let offline = until("the voter is gone", || {
-        let looked = voter.lab.once("cell other --answer-within 100ms");
-        (looked.code != Some(1)).then_some(looked)
+        let read = voter.lab.once("cell other --answer-within 100ms");
+        (read.code != Some(1)).then_some(read)
     });
     offline.expect(69);
 }

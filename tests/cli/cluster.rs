@@ -8,7 +8,7 @@ use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
 #[apply(test_case!)]
-fn of_fifty_that_race_one_runs() {
+fn fifty_runs_race_and_one_executes() {
     let cluster = Cluster::start();
     let lab = &cluster.lab;
     let racers: Vec<_> = (0..50)
@@ -47,46 +47,46 @@ fn of_fifty_that_race_one_runs() {
 }
 
 #[apply(test_case!)]
-fn status_names_the_voter_that_the_first_start_waits_for() {
+fn status_names_the_voter_that_bootstrap_waits_for() {
     let mut cluster = Cluster::prepare("");
     (0..2).for_each(|at| cluster.serve(at));
-    until("the status says what is missing", || {
+    until("the status names the missing voter", || {
         let status = cluster.lab.once("status");
         assert_eq!(status.code, Some(69));
-        let says = "reachable to bootstrap; missing: c (";
-        status.out.contains(says).then_some(())
+        let reason = "reachable to bootstrap; missing: c (";
+        status.out.contains(reason).then_some(())
     });
-    until("a run says it, too", || {
+    until("a run names it too", || {
         let run = cluster.lab.once("--answer-within 1ms run k -- true");
         run.err.contains("to bootstrap; missing").then_some(())
     });
     cluster.serve(2);
-    cluster.answers();
+    cluster.wait_for_quorum();
 }
 
 #[apply(test_case!)]
-fn many_keys_are_raced_for_without_a_double() {
+fn runs_race_for_many_keys_and_each_executes_once() {
     Cluster::start().lab.race_for_keys(6);
 }
 
 #[apply(test_case!)]
-fn without_a_majority_nothing_is_claimed_and_nothing_runs() {
+fn without_a_quorum_nothing_is_claimed_and_nothing_runs() {
     let mut cluster = Cluster::start();
     (0..3).for_each(|at| cluster.kill(at));
-    let went = cluster
+    let output = cluster
         .lab
         .once("--answer-within 1ms run k -- echo x >> out");
-    assert!(went.err.contains("majority"), "{went:?}");
-    went.expect(69);
+    assert!(output.err.contains("majority"), "{output:?}");
+    output.expect(69);
     assert!(cluster.lab.lines("out").is_empty());
     (0..3).for_each(|at| cluster.serve(at));
-    cluster.answers();
+    cluster.wait_for_quorum();
     cluster.lab.once("run k -- echo x >> out").expect(0);
     assert_eq!(cluster.lab.lines("out"), ["x"]);
 }
 
 #[apply(test_case!)]
-fn an_outcome_waits_for_a_majority_and_is_delivered_later() {
+fn outcome_is_saved_without_a_quorum_and_delivered_later() {
     let mut cluster = Cluster::start();
     let wait = "until_go";
     let short = cluster.lab.start_line(&format!(
@@ -101,12 +101,12 @@ fn an_outcome_waits_for_a_majority_and_is_delivered_later() {
     cluster.kill(0);
     cluster.kill(1);
     std::fs::write(cluster.lab.path("go"), "").unwrap();
-    let went = ended(short);
-    assert!(went.err.contains("undelivered"), "{went:?}");
-    went.expect(79);
-    let folder = format!("state/undelivered-{}", nix::unistd::geteuid());
-    let folder = cluster.lab.path(&folder);
-    let kept = || std::fs::read_dir(&folder).unwrap().count();
+    let output = ended(short);
+    assert!(output.err.contains("undelivered"), "{output:?}");
+    output.expect(79);
+    let dir = format!("state/undelivered-{}", nix::unistd::geteuid());
+    let dir = cluster.lab.path(&dir);
+    let kept = || std::fs::read_dir(&dir).unwrap().count();
     assert!((1..=2).contains(&kept()));
     cluster.serve(0);
     ended(long).expect(0);
@@ -119,27 +119,27 @@ fn an_outcome_waits_for_a_majority_and_is_delivered_later() {
     let ticket = cluster.lab.ticket.replace(reads);
     cluster.lab.once("list").expect(0);
     assert_eq!(kept(), 1);
-    // The secret has changed meanwhile, and so has what tells the cluster by its secret.
-    let record = std::fs::read_dir(&folder).unwrap().next().unwrap().unwrap();
+    // Simulates a secret rotation, which changes the cluster's fingerprint in the record.
+    let record = std::fs::read_dir(&dir).unwrap().next().unwrap().unwrap();
     let text = std::fs::read_to_string(record.path()).unwrap();
     let mut json: serde_json::Value = serde_json::from_str(&text).unwrap();
     json["cluster"] = "another".into();
     std::fs::write(record.path(), json.to_string()).unwrap();
     // The next command whose ticket may do so delivers it.
     cluster.lab.ticket = ticket;
-    cluster.answers();
+    cluster.wait_for_quorum();
     cluster.lab.once("run short -- echo z >> out").expect(5);
     assert_eq!(kept(), 0);
     assert_eq!(cluster.lab.lines("out").len(), 2);
 }
 
 #[apply(test_case!)]
-fn a_killed_voter_stops_nobody_and_a_killed_wrapper_leaves_it_abandoned() {
+fn task_survives_a_killed_voter_and_is_abandoned_by_a_killed_wrapper() {
     let mut cluster = Cluster::start();
     let wrapper = cluster
         .lab
         .start_line("run dead -- echo x >> out; until_go");
-    let lives = cluster
+    let survivor = cluster
         .lab
         .start_line("run lives -- echo y >> out; until_go");
     until("both run", || {
@@ -147,18 +147,18 @@ fn a_killed_voter_stops_nobody_and_a_killed_wrapper_leaves_it_abandoned() {
     });
     cluster.kill(2);
     kill(wrapper);
-    // Who waits is told, once the leader has not heard of it for long enough.
+    // The waiter returns once the Raft leader has missed enough heartbeats.
     cluster.lab.once("wait dead").expect(79);
     cluster.lab.once("run dead -- echo z >> out").expect(79);
     std::fs::write(cluster.lab.path("go"), "").unwrap();
-    ended(lives).expect(0);
+    ended(survivor).expect(0);
     cluster.lab.once("resolve dead --succeeded").expect(0);
     cluster.lab.once("run dead -- echo z >> out").expect(0);
     assert_eq!(cluster.lab.lines("out").len(), 2);
 }
 
 #[apply(test_case!)]
-fn a_voter_stops_in_order_and_answers_probes() {
+fn voter_serves_health_checks_and_exits_cleanly_on_sigterm() {
     use std::io::{BufRead, BufReader, Read, Write};
     let lab = Lab::new();
     lab.once("secret --out secret").expect(0);
@@ -168,33 +168,33 @@ fn a_voter_stops_in_order_and_answers_probes() {
         free_addr()
     );
     let mut voter = lab.start_line(&line);
-    let mut said = BufReader::new(voter.stderr.take().unwrap()).lines();
-    let said = said.next().unwrap().unwrap();
-    let probes = said.rsplit(' ').next().unwrap().to_owned();
+    let mut log = BufReader::new(voter.stderr.take().unwrap()).lines();
+    let log = log.next().unwrap().unwrap();
+    let health = log.rsplit(' ').next().unwrap().to_owned();
     let get = |path: &str| -> std::io::Result<String> {
-        let mut stream = std::net::TcpStream::connect(&probes)?;
+        let mut stream = std::net::TcpStream::connect(&health)?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         Ok(text)
     };
-    for (path, answer) in [
+    for (path, expected) in [
         ("/livez", "HTTP/1.1 200"),
         ("/readyz", "HTTP/1.1 200"),
         ("/status", "\"isConnected\":true"),
         ("/metrics", "\nraft_once_leader_changes_total"),
         ("/nothing", "HTTP/1.1 404"),
     ] {
-        // A busy voter hangs up after half a second, and who probes asks again.
-        until(format!("{path} answers {answer:?}"), || {
-            get(path).ok()?.contains(answer).then_some(())
+        // A busy voter closes the connection after half a second, so retry as a probe does.
+        until(format!("{path} returns {expected:?}"), || {
+            get(path).ok()?.contains(expected).then_some(())
         });
     }
     signal(&voter, Signal::SIGTERM);
     ended(voter).expect(0);
 }
 
-/// People type `once serve &`, and at once the next command.
+/// Users run `once serve &` and then the next command immediately.
 #[apply(test_case!)]
 fn command_waits_for_a_voter_that_starts() {
     let lab = Lab::new();
@@ -203,18 +203,18 @@ fn command_waits_for_a_voter_that_starts() {
     lab.once("secret --out state/serve.secret").expect(0);
     let jobs = lab.start_line("jobs list --answer-within 2m");
     let serve = lab.start_line(&format!("serve --voters {}", three_voters()[0]));
-    let went = ended(jobs);
+    let output = ended(jobs);
     kill(serve);
-    // A busy voter may not answer in time.
-    assert_ne!(went.code, Some(64), "{went:?}");
+    // A busy voter may not respond in time.
+    assert_ne!(output.code, Some(64), "{output:?}");
 }
 
 #[apply(test_case!)]
-fn a_wrapper_killed_at_any_moment_starts_it_at_most_once() {
+fn wrapper_killed_at_any_moment_starts_its_command_at_most_once() {
     let cluster = Cluster::start();
     let lab = &cluster.lab;
     let keys = lab.kill_at_any_moment(24);
-    // They wait at the same time until it is known who is gone.
+    // They wait concurrently until the killed wrappers are detected.
     let again = |key| format!("run {key} --answer-within 5m -- echo {key} >> out");
     let runs: Vec<_> = (0..keys).map(|key| lab.start_line(&again(key))).collect();
     let codes: Vec<_> = runs.into_iter().map(|run| ended(run).code).collect();
@@ -223,16 +223,12 @@ fn a_wrapper_killed_at_any_moment_starts_it_at_most_once() {
         "{codes:?}"
     );
     let ran = codes.iter().filter(|code| **code == Some(0)).count();
-    let mut lines = lab.lines("out");
-    lines.sort();
-    let count = lines.len();
-    lines.dedup();
-    assert_eq!(lines.len(), count, "one was started twice");
+    let count = lab.count_unique_runs();
     assert!((ran..=keys).contains(&count), "{ran} of {count}");
 }
 
 #[apply(test_case!)]
-fn cluster_that_does_not_answer_is_named() {
+fn unreachable_voters_are_named() {
     let mut lab = Lab::new();
     lab.once("secret --out secret").expect(0);
     let [a, b, c] = crate::support::once::three_voters();

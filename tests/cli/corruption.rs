@@ -64,7 +64,7 @@ fn voter_finds_corruption_by_itself_and_keeps_running() {
     let report = cluster.lab.once("status").expect(1);
     assert!(report.contains("replace this voter"), "{report}");
     assert!(report.contains("b has a corrupt state"), "{report}");
-    assert!(cluster.says(1, "once members replace"));
+    assert!(cluster.has_logged(1, "once members replace"));
     cluster.lab.once("run a -- true").expect(0);
 }
 
@@ -88,7 +88,7 @@ fn backup_names_a_corrupt_voter_and_uses_another() {
 }
 
 #[apply(test_case!)]
-fn dropped_end_of_the_log_is_reported() {
+fn truncated_log_tail_is_reported() {
     let mut cluster = Cluster::start();
     cluster.kill(0);
     let segment = cluster.lab.path("data-a/log/00000001");
@@ -101,6 +101,6 @@ fn dropped_end_of_the_log_is_reported() {
     saved.expect(0);
     cluster.serve(0);
     until("the warning", || {
-        cluster.says(0, "dropping an incomplete write")
+        cluster.has_logged(0, "dropping an incomplete write")
     });
 }

@@ -107,7 +107,7 @@ fn lost_lock_kills_all_descendants() {
 }
 
 #[apply(test_case!)]
-fn command_that_ends_by_itself_may_leave_a_daemon() {
+fn command_that_exits_by_itself_may_leave_a_daemon() {
     for code in [0, 3] {
         let lab = Lab::new();
         let mut once = start(&lab, &format!("run a -- (bin/worker &); exit {code}"), 1);

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use nix::sys::signal::Signal;
 
-use super::signals::catches_term;
+use super::signals::catches_sigterm;
 use super::web::Node;
 use crate::support::once::{Lab, ended, signal};
 use crate::support::wait::until;
@@ -41,10 +41,10 @@ fn command_runs_although_its_turn_never_comes() {
 fn signal_ends_the_wait_for_a_turn() {
     let node = Node::start(1, "");
     let turns = hold_turns(&node.lab);
-    for verb in ["run", "lock"] {
-        let line = format!("--answer-within 1h {verb} a -- echo ran");
+    for subcommand in ["run", "lock"] {
+        let line = format!("--answer-within 1h {subcommand} a -- echo ran");
         let mut child = start(&node.lab, &line);
-        until("it catches signals", || catches_term(&child));
+        until("it catches signals", || catches_sigterm(&child));
         signal(&child, Signal::SIGTERM);
         until("the signal ends it", || {
             // The queue appears to move, so that nothing but the signal can end the wait.

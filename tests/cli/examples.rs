@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Child;
 
-use super::web::{Node, addr_of, ask};
+use super::web::{Node, addr_of, request};
 use crate::support::once::Cluster;
 use crate::support::once::kill;
 use crate::support::wait::until;
@@ -17,7 +17,7 @@ fn example(name: &str) -> PathBuf {
         .collect()
 }
 
-/// Three voters that answer HTTP, and where.
+/// Starts three voters with the HTTP API, and returns their URLs.
 fn start() -> (Cluster, Vec<String>) {
     let cluster = Cluster::start_with("--http 127.0.0.1:0");
     let logs = ["a.log", "b.log", "c.log"];
@@ -36,7 +36,7 @@ fn leader_in_python_is_replaced_when_it_dies() {
         let command = command.env("ONCE_URLS", urls.join(",")).env("TTL", "3");
         command.stdout(log).spawn().unwrap()
     };
-    // Each has its own voter, and may ask the others.
+    // Each prefers its own voter, and fails over to the others.
     let mut leaders: Vec<(String, Child)> = Vec::new();
     for at in 0..3 {
         let name = format!("web-{at}");
@@ -100,7 +100,7 @@ fn leader_in_python_skips_proxies_of_dead_voters_and_uses_its_namespace() {
 fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     let node = Node::start(1, "");
     let lease = "/api/leases/leader";
-    ask(
+    request(
         node.addr,
         "PUT",
         &format!("{lease}?id=a&ttl=1h"),
@@ -135,9 +135,9 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     )
     .unwrap();
     let (_unanswered, poll) = receive();
-    node.ask("POST", &format!("{lease}/release?id=a"))
+    node.request("POST", &format!("{lease}/release?id=a"))
         .expect(200);
-    until("it leads", || !node.lab.lines("out").is_empty());
+    node.lab.until_written("out");
     frozen.set_nonblocking(true).unwrap();
     let has_returned = frozen.accept().is_ok();
     kill(standby);
@@ -147,7 +147,7 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
 
 #[apply(test_case!)]
 #[requires(CURL)]
-fn seed_in_a_shell_script_is_the_same_for_all() {
+fn shell_script_gets_the_same_seed_from_every_voter() {
     let (mut cluster, mut urls) = start();
     let seed = |cluster: &Cluster, urls: &[String]| {
         let script = example("seed.sh");

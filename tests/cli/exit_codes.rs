@@ -4,23 +4,23 @@ use crate::support::once::{Lab, ended, kill};
 use crate::support::wait::until;
 
 #[apply(test_case!)]
-fn it_ends_as_the_command_did_here_and_elsewhere() {
+fn exit_code_of_the_command_is_returned_and_replayed() {
     let lab = Lab::new();
     lab.once("run well -- echo x >> out").expect(0);
     lab.once("run well -- echo x >> out").expect(0);
     lab.once("run badly -- echo x >> out; exit 3").expect(3);
-    let again = lab.once("run badly -- echo x >> out; exit 4");
-    assert!(again.err.contains("once reset badly"), "{again:?}");
-    again.expect(3);
+    let rerun = lab.once("run badly -- echo x >> out; exit 4");
+    assert!(rerun.err.contains("once reset badly"), "{rerun:?}");
+    rerun.expect(3);
     lab.once("run shot -- kill -9 $$").expect(137);
     lab.once("run shot -- true").expect(137);
-    // One of real time.
+    // A real-time signal.
     lab.once("run rt -- kill -40 $$").expect(168);
     assert_eq!(lab.lines("out"), ["x", "x"]);
 }
 
 #[apply(test_case!)]
-fn a_skip_has_the_code_that_was_asked_for() {
+fn skipped_run_exits_with_the_requested_code() {
     let lab = Lab::new();
     lab.once("run a --skip-exit-code 100 -- true").expect(0);
     lab.once("run a --skip-exit-code 100 -- true").expect(100);
@@ -29,7 +29,7 @@ fn a_skip_has_the_code_that_was_asked_for() {
 }
 
 #[apply(test_case!)]
-fn a_wrong_command_line_is_64() {
+fn usage_error_exits_with_64() {
     let lab = Lab::new();
     for line in [
         "",
@@ -60,7 +60,7 @@ fn a_wrong_command_line_is_64() {
 }
 
 #[apply(test_case!)]
-fn what_cannot_be_executed_claims_nothing() {
+fn missing_or_non_executable_command_claims_nothing() {
     let lab = Lab::new();
     let run = |command: &str| ended(lab.start(["run", "a", "--", command]));
     run("no-such-command").expect(127);
@@ -72,15 +72,15 @@ fn what_cannot_be_executed_claims_nothing() {
     lab.once("run a -- true").expect(0);
 }
 
-/// Only the system notices that this binary is damaged.
+/// Only `exec` detects that this binary is truncated.
 #[apply(test_case!)]
-fn what_the_system_refuses_to_start_ends_with_126_and_can_run_later() {
+fn failed_exec_exits_with_126_and_can_run_later() {
     let lab = Lab::new();
-    let damaged = lab.path("damaged");
-    std::fs::copy("/bin/sh", &damaged).unwrap();
-    let file = std::fs::File::options().write(true).open(damaged);
+    let truncated = lab.path("truncated");
+    std::fs::copy("/bin/sh", &truncated).unwrap();
+    let file = std::fs::File::options().write(true).open(truncated);
     file.unwrap().set_len(64).unwrap();
-    let refused = ended(lab.start(["run", "a", "--", "./damaged"]));
+    let refused = ended(lab.start(["run", "a", "--", "./truncated"]));
     assert!(
         refused.err.contains("the next `once run` starts it"),
         "{refused:?}"
@@ -92,27 +92,27 @@ fn what_the_system_refuses_to_start_ends_with_126_and_can_run_later() {
 }
 
 #[apply(test_case!)]
-fn what_runs_elsewhere_is_waited_for_or_75() {
+fn running_task_is_awaited_or_exits_with_75() {
     let lab = Lab::new();
     let first = lab.start_line("run a -- echo x >> out; until_go; exit 7");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     lab.once("run a --no-wait -- echo y >> out").expect(75);
     lab.once("run a --wait 50ms -- echo y >> out").expect(75);
     lab.once("wait a --timeout 50ms").expect(75);
-    let waits = [
+    let waiters = [
         lab.start_line("run a -- echo y >> out"),
         lab.start_line("wait a"),
     ];
     std::fs::write(lab.path("go"), "").unwrap();
     ended(first).expect(7);
-    for wait in waits {
+    for wait in waiters {
         ended(wait).expect(7);
     }
     assert_eq!(lab.lines("out"), ["x"]);
 }
 
 #[apply(test_case!)]
-fn waiting_for_a_task_that_is_not_there_is_66_unless_its_creation_is_awaited() {
+fn wait_for_a_missing_task_exits_with_66_unless_creation_is_awaited() {
     let lab = Lab::new();
     let refused = lab.once("wait a");
     assert!(refused.err.contains("--for-creation"), "{refused:?}");
@@ -127,10 +127,10 @@ fn waiting_for_a_task_that_is_not_there_is_66_unless_its_creation_is_awaited() {
 }
 
 #[apply(test_case!)]
-fn what_is_abandoned_is_79_until_somebody_sees_to_it() {
+fn abandoned_task_exits_with_79_until_resolved() {
     let lab = Lab::new();
     let wrapper = lab.start_line("run a -- echo $$ >> out; until_go");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     let waits = lab.start_line("wait a");
     // The command may write before `once` has recorded its pid.
     until("its pid is known", || {
@@ -138,18 +138,18 @@ fn what_is_abandoned_is_79_until_somebody_sees_to_it() {
         task["status"]["pid"].is_number().then_some(())
     });
     kill(wrapper);
-    // Its command runs on, and holds the claim.
+    // The command keeps running, and holds the claim.
     let pid = lab.lines("out")[0].clone();
     lab.once("run a --no-wait -- echo y >> out").expect(75);
     assert_eq!(lab.json("get a -o json")["status"]["pid"].to_string(), pid);
     std::fs::write(lab.path("go"), "").unwrap();
     ended(waits).expect(79);
-    let again = lab.once("run a -- echo y >> out");
+    let rerun = lab.once("run a -- echo y >> out");
     assert!(
-        again.err.contains("once resolve a") && again.err.contains("once reset a"),
-        "{again:?}"
+        rerun.err.contains("once resolve a") && rerun.err.contains("once reset a"),
+        "{rerun:?}"
     );
-    again.expect(79);
+    rerun.expect(79);
     assert_eq!(lab.state_of("a"), "abandoned");
     lab.once("resolve a --failed no-idea").expect(0);
     lab.once("run a -- echo y >> out").expect(1);
@@ -166,21 +166,21 @@ fn what_is_abandoned_is_79_until_somebody_sees_to_it() {
     assert_eq!(history, ["resolved", "reset"]);
 }
 
-/// Only a folder that is not there has no tasks.
+/// Only a missing directory counts as an empty store.
 #[apply(test_case!)]
-fn a_store_that_cannot_be_reached_is_69_and_not_empty() {
+fn inaccessible_store_exits_with_69_instead_of_appearing_empty() {
     let lab = Lab::new();
     std::fs::write(lab.path("file"), "").unwrap();
-    for verb in ["check a", "list", "history", "delete a", "wait a"] {
-        let line = format!("ONCE_STATE_DIR=file/state once {verb}");
+    for subcommand in ["check a", "list", "history", "delete a", "wait a"] {
+        let line = format!("ONCE_STATE_DIR=file/state once {subcommand}");
         lab.script(&line).expect(69);
-        let line = format!("ONCE_STATE_DIR=none once {verb}");
-        assert!(!lab.script(&line).err.contains("cannot"), "{verb}");
+        let line = format!("ONCE_STATE_DIR=none once {subcommand}");
+        assert!(!lab.script(&line).err.contains("cannot"), "{subcommand}");
     }
 }
 
 #[apply(test_case!)]
-fn a_store_that_is_damaged_is_69_and_nothing_runs() {
+fn corrupt_store_exits_with_69_and_nothing_runs() {
     let lab = Lab::new();
     for task in ["a", "b", "c"] {
         lab.once(&format!("create {task}")).expect(0);
@@ -192,7 +192,7 @@ fn a_store_that_is_damaged_is_69_and_nothing_runs() {
         refused.expect(69);
     };
     let bytes = std::fs::read(&path).unwrap();
-    // The disk has changed what is known of the task b.
+    // Flips a bit in the row of task b.
     let mut flipped = bytes.clone();
     let name = b"oncetaskb";
     let at = bytes.windows(name.len()).position(|found| found == name);

@@ -1,15 +1,15 @@
 //! Maps whose entries expire, by HTTP.
 
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
 use raft_once::{Claim, Network, OnceMap, Ticket};
 
 use super::api::Contract;
-use super::web::{Answer, Node, TOKEN, addr_of, ask};
-use crate::support::once::{Cluster, Lab};
+use super::web::{Node, Response, TOKEN, addr_of, request};
+use crate::support::once::{Cluster, KillOnDrop, Lab};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
@@ -27,17 +27,17 @@ impl Client {
         Self { addr, bearer }
     }
 
-    fn send(&self, method: &str, key: &str, body: Option<&str>) -> Answer {
+    fn send(&self, method: &str, key: &str, body: Option<&str>) -> Response {
         let path = format!("/api/expiring-maps/m/{key}");
         let headers = [("Authorization", &*self.bearer)];
-        ask(self.addr, method, &path, &headers, body)
+        request(self.addr, method, &path, &headers, body)
     }
 
-    fn get(&self, key: &str) -> Answer {
+    fn get(&self, key: &str) -> Response {
         self.send("GET", key, None)
     }
 
-    fn put(&self, key: &str, value: &str) -> Answer {
+    fn put(&self, key: &str, value: &str) -> Response {
         self.send("PUT", key, Some(value))
     }
 
@@ -54,7 +54,7 @@ fn start() -> (Node, Client) {
 
 /// Checks the response to a write, and returns its version.
 #[track_caller]
-fn expect_write(response: &Answer, value: &str, is_won: bool) -> u64 {
+fn expect_write(response: &Response, value: &str, is_won: bool) -> u64 {
     response.expect_text(value);
     assert_eq!(response.header("once-won"), Some(&*is_won.to_string()));
     response.header("once-version").unwrap().parse().unwrap()
@@ -130,12 +130,12 @@ fn invalid_requests_write_neither_map() {
     client.put("k?ttl=1h", "").expect(400);
     client.put("k?ttl=1h", &"x".repeat(1 << 20)).expect(413);
     client.get("k?ttl=1h").expect(400);
-    ask(node.addr, "PUT", "/api/maps/m/k?ttl=1h", &[], Some("x")).expect(400);
+    request(node.addr, "PUT", "/api/maps/m/k?ttl=1h", &[], Some("x")).expect(400);
     client.get("k").expect(404);
 
     let largest = "x".repeat(1_048_571);
     assert!(client.put("k?ttl=36500d", &largest).body == largest);
-    node.ask("GET", "/api/maps/m/k").expect(404);
+    node.request("GET", "/api/maps/m/k").expect(404);
 }
 
 #[apply(test_case!)]
@@ -196,15 +196,6 @@ fn retry_at_another_voter_is_idempotent_and_a_lone_voter_serves_no_entry() {
     cluster.kill(1);
     until("the quorum is lost", || clients[2].get("k").status == 503);
     clients[2].put("k?ttl=1h&id=a", "x").expect(503);
-}
-
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[apply(test_case!)]

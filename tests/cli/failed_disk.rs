@@ -17,28 +17,27 @@ fn fill_disk(voter: &Voter) {
 }
 
 #[apply(test_case!)]
-fn a_voter_whose_disk_is_full_ends_with_an_error() {
+fn voter_with_a_full_disk_exits_with_69() {
     for more in ["", "--jobs default"] {
         // A write beyond the largest allowed file size ends a process, or fails if XFSZ is ignored.
         let mut voter = Voter::start("trap '' XFSZ", more);
         fill_disk(&voter);
         let writer = voter.lab.start_line("create a --answer-within 5s");
-        let ended_with = until("the voter ends", || voter.process.try_wait().unwrap());
+        let status = until("the voter exits", || voter.process.try_wait().unwrap());
         let mut log = String::new();
         let mut stderr = voter.process.stderr.take().unwrap();
         stderr.read_to_string(&mut log).unwrap();
-        assert_eq!(ended_with.code(), Some(69), "{more}: {log}");
+        assert_eq!(status.code(), Some(69), "{more}: {log}");
         assert!(log.contains("the voter has stopped"), "{more}: {log}");
         assert_ne!(ended(writer).code, Some(0));
     }
 }
 
-/// An operator who reads that the data cannot be used throws it away.
+/// An operator would delete the data if the error called it unusable.
 #[apply(test_case!)]
-fn voter_that_starts_on_a_full_disk_says_that_the_disk_is_full() {
+fn voter_that_starts_on_a_full_disk_reports_it() {
     let mut voter = Voter::start(":", "");
-    voter.process.kill().unwrap();
-    voter.process.wait().unwrap();
+    voter.kill();
     let voters = &voter.voters;
     let serve = format!("serve --voter a {voters} --secret-file secret --data-dir data");
     let full = voter

@@ -1,4 +1,4 @@
-//! What `once status`, the log and the metrics say about lag and slow disks.
+//! How `once status`, the log and the metrics report lag and slow disks.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -31,14 +31,14 @@ fn stall(cluster: &Cluster, at: usize) -> PathBuf {
 
 fn until_healthy(cluster: &Cluster) -> Value {
     until("every voter is healthy and measured", || {
-        let went = cluster.lab.once("status --json");
-        let status: Value = serde_json::from_str(&went.out).ok()?;
+        let output = cluster.lab.once("status --json");
+        let status: Value = serde_json::from_str(&output.out).ok()?;
         let is_measured = |voter: &Value| {
             let has = |field| voter[field].is_number();
             has("lag") && has("roundTripMs") && has("fsyncMs")
         };
         let are_measured = status["voters"].as_array()?.iter().all(is_measured);
-        (went.code == Some(0) && are_measured && status["leader"].is_string()).then_some(status)
+        (output.code == Some(0) && are_measured && status["leader"].is_string()).then_some(status)
     })
 }
 
@@ -51,27 +51,28 @@ fn status_exits_with_1_while_the_disk_of_the_leader_is_stalled() {
     let leader = Cluster::at(name);
     let logged = format!("new Raft leader leader=\"{name}\"");
     for at in 0..3 {
-        until("the leader is logged", || cluster.says(at, &logged));
+        until("the leader is logged", || cluster.has_logged(at, &logged));
     }
 
     let marker = stall(&cluster, leader);
     let summary = format!("{name} cannot fsync: the next loss stops all writes");
-    let went = until("the status names the disk", || {
-        let went = cluster.lab.once("status");
-        went.out.contains(&summary).then_some(went)
+    let output = until("the status names the disk", || {
+        let output = cluster.lab.once("status");
+        output.out.contains(&summary).then_some(output)
     });
     assert!(
-        went.expect(1)
+        output
+            .expect(1)
             .contains("its disk does not complete an fsync")
     );
     until("the stall is logged", || {
-        cluster.says(leader, "the disk is stalled")
+        cluster.has_logged(leader, "the disk is stalled")
     });
 
     fs::remove_file(marker).unwrap();
     until_healthy(&cluster);
     until("the slow fsync is logged", || {
-        cluster.says(leader, "slow fsync")
+        cluster.has_logged(leader, "slow fsync")
     });
 }
 
@@ -117,7 +118,7 @@ fn every_metric_of_the_example_alerts_and_dashboard_is_exported() {
         include_str!("../../examples/deploy/grafana.json"),
     );
     let words = examples.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    // A job has its series only after it has run.
+    // A job has metrics only after it has run.
     for name in words.filter(|word| word.starts_with("raft_once_") && !word.contains("by_job")) {
         assert!(
             metrics.contains(&format!("\n{name}{{")),

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use super::http_voter::{Connection, HttpVoter};
-use super::web::{JSON, TOKEN, ask};
+use super::web::{JSON, TOKEN, request};
 use crate::support::once::signal;
 use crate::support::wait::until;
 
@@ -110,7 +110,7 @@ fn more_clients_than_descriptors_stop_neither_the_voter_nor_prompt_clients() {
         });
     }
     until("the voter is live", || {
-        ask(voter.health, "GET", "/livez", &[], None).status == 200
+        request(voter.health, "GET", "/livez", &[], None).status == 200
     });
     assert!(voter.metric("raft_once_http_refusals_total", "evicted") > 0);
     assert!(voter.has_logged("the limit on open files is low"));
@@ -123,7 +123,7 @@ fn voter_raises_its_soft_limit_but_not_that_of_its_commands() {
     assert!(voter.metric("raft_once_http_connections_max", "") > 200);
     let command = ["sh", "-c", "ulimit -Sn > new; mv new limit"];
     let job = json!({"schedule": "* * * * * *", "type": "AT_LEAST_ONCE", "command": command});
-    ask(
+    request(
         voter.api,
         "POST",
         "/api/jobs",

@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use serde_json::json;
 
-use super::web::{Answer, JSON, Node, TOKEN, addr_of, ask, raw};
+use super::web::{JSON, Node, Response, TOKEN, addr_of, raw, request};
 use crate::support::once::Cluster;
 use crate::support::wait::{HANG_TIMEOUT, until};
 
@@ -36,7 +36,7 @@ fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
         "/api/jobs",
         "/api/nothing",
     ] {
-        let response = node.ask("GET", path);
+        let response = node.request("GET", path);
         assert_eq!(response.header("cache-control"), Some("no-store"), "{path}");
     }
     let anonymous = raw(node.addr, b"GET /api/jobs HTTP/1.1\r\nHost: x\r\n\r\n");
@@ -49,7 +49,7 @@ fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
         (bearer(&node, "--expires 1ms"), 401, "invalid_token"),
         (bearer(&node, "--may read"), 403, "insufficient_scope"),
     ] {
-        let refused = ask(
+        let refused = request(
             node.addr,
             "GET",
             "/api/jobs",
@@ -62,7 +62,7 @@ fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
             (status, Some(&*challenge))
         );
     }
-    let offline = Node::start(3, "").ask("GET", "/api/leases");
+    let offline = Node::start(3, "").request("GET", "/api/leases");
     assert_eq!(
         (offline.status, offline.header("retry-after")),
         (503, Some("1"))
@@ -74,7 +74,7 @@ fn strict_request_for_a_held_lease_fails_with_409() {
     let node = Node::start(1, "");
     let hold = |query: &str| {
         let path = format!("/api/leases/leader?ttl=1h&{query}");
-        ask(node.addr, "PUT", &path, &[], Some("web"))
+        request(node.addr, "PUT", &path, &[], Some("web"))
     };
     let held = hold("id=a&strict=true").expect(200);
     assert_eq!(hold("id=a&strict=true").expect(200), held);
@@ -93,7 +93,7 @@ fn unencoded_slash_is_not_taken_for_an_empty_cell() {
         "expiring-maps/a/b/c",
         "leases/a/b",
     ] {
-        let refused = node.ask("GET", &format!("/api/{path}")).expect(400);
+        let refused = node.request("GET", &format!("/api/{path}")).expect(400);
         assert!(refused.to_string().contains("%2F"), "{path}: {refused}");
     }
 }
@@ -103,8 +103,8 @@ fn location_of_a_new_job_includes_its_namespace() {
     let node = Node::start(1, "--allow-commands");
     let job = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]});
     let path = "/api/jobs?namespace=shop";
-    let created = ask(node.addr, "POST", path, &[JSON], Some(&job.to_string()));
-    let found = node.ask("GET", created.header("location").unwrap());
+    let created = request(node.addr, "POST", path, &[JSON], Some(&job.to_string()));
+    let found = node.request("GET", created.header("location").unwrap());
     assert_eq!(found.expect(200)["id"], created.expect(201)["id"]);
 }
 
@@ -120,7 +120,7 @@ fn client_can_finish_sending_a_refused_body() {
             &format!("Bearer {credential}"),
             &body,
         );
-        assert_eq!(Answer::read(sent.unwrap()).status, status);
+        assert_eq!(Response::read(sent.unwrap()).status, status);
     }
 }
 
@@ -140,11 +140,11 @@ fn truncated_body_gets_400_and_is_not_stored() {
         );
         stream.write_all((head + "half").as_bytes()).unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
-        let refused = Answer::read(stream).expect(400);
+        let refused = Response::read(stream).expect(400);
         assert_eq!(refused["error"]["message"], "the body is incomplete");
     }
-    node.ask("GET", "/api/cells/c").expect(404);
-    node.ask("GET", "/api/expiring-maps/m/k").expect(404);
+    node.request("GET", "/api/cells/c").expect(404);
+    node.request("GET", "/api/expiring-maps/m/k").expect(404);
 }
 
 #[apply(test_case!)]
@@ -165,7 +165,7 @@ fn revocation_ends_waiting_requests() {
     node.lab.once("tickets revoke old").expect(0);
     node.lab.once("cell later secret").expect(0);
     for stream in waiting {
-        Answer::read(stream).expect(401);
+        Response::read(stream).expect(401);
     }
 }
 
@@ -174,7 +174,7 @@ fn without_a_quorum_known_values_are_served_first_and_unknown_ones_are_unavailab
     let mut cluster = Cluster::start_with("--http 127.0.0.1:0");
     let addr = addr_of(&cluster.lab, "a.log");
     let ticket = format!("Bearer {}", cluster.lab.lines("ticket")[0]);
-    let get = |path: &str| ask(addr, "GET", path, &[("Authorization", &ticket)], None);
+    let get = |path: &str| request(addr, "GET", path, &[("Authorization", &ticket)], None);
     cluster.lab.once("cell key value").expect(0);
     until("voter a knows the value", || {
         get("/api/cells/key").status == 200

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use super::voter::Voter;
-use super::web::{Answer, TOKEN, addr_of, ask};
+use super::web::{Response, TOKEN, addr_of, health_addr, request};
 use crate::support::once::Lab;
 use crate::support::wait::{HANG_TIMEOUT, until};
 
@@ -24,14 +24,7 @@ impl HttpVoter {
             ),
         );
         let api = addr_of(&voter.lab, "log");
-        let log = voter.lab.lines("log").concat();
-        let (health, _) = log
-            .split_once("probes at ")
-            .unwrap()
-            .1
-            .split_once(',')
-            .unwrap();
-        let health = health.parse().unwrap();
+        let health = health_addr(&voter.lab);
         Self { voter, api, health }
     }
 
@@ -47,7 +40,7 @@ impl HttpVoter {
     pub(super) fn metric(&self, name: &str, labels: &str) -> u64 {
         // The health port closes a connection whose request is half a second late.
         let metrics = until("the metrics are served", || {
-            Some(ask(self.health, "GET", "/metrics", &[], None)).filter(|it| it.status == 200)
+            Some(request(self.health, "GET", "/metrics", &[], None)).filter(|it| it.status == 200)
         });
         let prefix = format!("{name}{{");
         let series = metrics.body.lines();
@@ -83,16 +76,16 @@ impl Connection {
     }
 
     /// Reads a response. Its status is 0 if the connection was closed instead.
-    pub(super) fn receive(&self) -> Answer {
-        Answer::read(&self.0)
+    pub(super) fn receive(&self) -> Response {
+        Response::read(&self.0)
     }
 
-    pub(super) fn request_as(&mut self, bearer: &str, line: &str, body: &str) -> Answer {
+    pub(super) fn request_as(&mut self, bearer: &str, line: &str, body: &str) -> Response {
         let _ = self.send(line, bearer, body.len(), body);
         self.receive()
     }
 
-    pub(super) fn request(&mut self, line: &str, body: &str) -> Answer {
+    pub(super) fn request(&mut self, line: &str, body: &str) -> Response {
         self.request_as(TOKEN, line, body)
     }
 }

@@ -2,13 +2,13 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::thread::{self, JoinHandle};
 
 use nix::sys::signal::Signal;
 
-use super::web::{addr_of, ask};
-use crate::support::once::{Cluster, signal};
+use super::web::{addr_of, request};
+use crate::support::once::{Cluster, KillOnDrop, signal};
 use crate::support::wait::until;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -58,7 +58,7 @@ impl Service {
             .envs([("HTTP", "127.0.0.1:0"), ("no_proxy", "127.0.0.1")])
             .stdout(File::create(lab.path(name)).unwrap())
             .stderr(Stdio::inherit());
-        let mut process = command.spawn().unwrap();
+        let mut process = KillOnDrop(command.spawn().unwrap());
         let addr = until("the replica listens", || {
             assert_eq!(process.try_wait().unwrap(), None);
             let output = fs::read_to_string(lab.path(name)).unwrap();
@@ -86,9 +86,8 @@ impl Service {
     }
 }
 
-/// A replica, which is killed when it is dropped.
 struct Replica {
-    process: Child,
+    process: KillOnDrop,
     addr: SocketAddr,
 }
 
@@ -109,16 +108,9 @@ impl Replica {
     }
 }
 
-impl Drop for Replica {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 fn pay(addr: SocketAddr, key: &str, order: &str) -> Response {
     let headers = [("Idempotency-Key", key)];
-    let response = ask(addr, "POST", "/payments", &headers, Some(order));
+    let response = request(addr, "POST", "/payments", &headers, Some(order));
     (response.status, response.body)
 }
 
@@ -159,7 +151,7 @@ fn key_is_renewed_while_its_replica_lives_and_passes_on_when_it_is_killed() {
     let bearer = format!("Bearer {}", service.cluster.lab.lines("ticket")[0]);
     let send = |method, path: &str| {
         let headers = [("Authorization", &*bearer)];
-        ask(service.voters[0], method, path, &headers, None)
+        request(service.voters[0], method, path, &headers, None)
     };
     // Without renewals, the charge's reservation would expire before this later and longer one.
     send("POST", "/api/cells/timer/reserve?id=first&hold=3s").expect(202);

@@ -1,15 +1,15 @@
-//! Who is told when a job fails, and what its runs have said.
+//! Failure notifications and the recorded output of jobs.
 
 use serde_json::Value;
 
 use super::voter::Voter;
-use super::web::{JSON, Node, ask};
+use super::web::{JSON, Node, request};
 use crate::support::once::Cluster;
 use crate::support::once::Lab;
 use crate::support::wait::until;
 
-/// Writes what it is told to a file.
-fn teller(file: &str) -> String {
+/// Returns an `onFailure` command that appends each notification to `file`.
+fn notifier(file: &str) -> String {
     format!(r#"{{"command": ["sh", "-c", "echo \"$ONCE_FAILURE_TEXT\" >> {file}"]}}"#)
 }
 
@@ -21,10 +21,10 @@ fn apply(lab: &Lab, name: &str, script: &str, more: &str) {
     lab.once(&format!("jobs apply -f {name}.json")).expect(0);
 }
 
-/// Runs a job, and returns how it has ended.
+/// Runs a job, and returns the finished execution.
 fn run(lab: &Lab, name: &str) -> Value {
     lab.once(&format!("jobs run-now {name}")).expect(0);
-    until("it has ended", || {
+    until("the job finishes", || {
         let last = lab.json(&format!("jobs get {name}"))["last"].clone();
         ["SUCCESS", "FAILED"]
             .contains(&last["status"].as_str()?)
@@ -33,35 +33,35 @@ fn run(lab: &Lab, name: &str) -> Value {
 }
 
 #[apply(test_case!)]
-fn job_tells_of_its_failure_as_it_says_or_as_its_namespace_says() {
+fn failure_notification_uses_the_jobs_setting_or_the_namespace_default() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
-    std::fs::write(lab.path("all"), teller("all.txt")).unwrap();
+    std::fs::write(lab.path("all"), notifier("all.txt")).unwrap();
     lab.once("jobs on-failure -f all").expect(0);
-    let own = format!(r#", "onFailure": {}"#, teller("own.txt"));
+    let own = format!(r#", "onFailure": {}"#, notifier("own.txt"));
     apply(lab, "own", "exit 3", &own);
     apply(lab, "other", "exit 4", "");
     let shown = lab.json("jobs get own")["onFailure"]["command"].clone();
     assert_eq!(shown[0], "sh");
-    let again = lab.once("jobs apply -f own.json").expect(0);
-    assert_eq!(again, "job own unchanged\n");
+    let reapplied = lab.once("jobs apply -f own.json").expect(0);
+    assert_eq!(reapplied, "job own unchanged\n");
     for _ in 0..2 {
         run(lab, "own");
     }
     run(lab, "other");
-    let told = |file: &str| {
-        until("somebody is told", || {
+    let notifications = |file: &str| {
+        until("a notification arrives", || {
             let lines = lab.lines(file);
             (!lines.is_empty()).then_some(lines)
         })
     };
-    let (own, other) = (told("own.txt"), told("all.txt"));
+    let (own, other) = (notifications("own.txt"), notifications("all.txt"));
     assert!(
         own[0].starts_with("Job own failed: `exit code 3`"),
         "{own:?}"
     );
     assert!(other[0].starts_with("Job other failed"), "{other:?}");
-    // The second failure came within the pause.
+    // The second failure came within the quiet period.
     assert_eq!((own.len(), other.len()), (1, 1));
 
     apply(lab, "own", "exit 3", "");
@@ -75,12 +75,12 @@ fn job_tells_of_its_failure_as_it_says_or_as_its_namespace_says() {
     lab.once("jobs on-failure -f all").expect(64);
 }
 
-/// The worker is killed while it runs the job, so another one tells of it: only one, and long before
-/// the next run.
+/// The worker is killed while it runs the job, so exactly one other worker sends the notification,
+/// long before the next run.
 #[apply(test_case!)]
-fn abandoned_run_is_told_once_by_those_that_are_left() {
+fn abandoned_run_is_reported_once_by_the_surviving_workers() {
     let mut cluster = Cluster::start();
-    let own = format!(r#", "onFailure": {}"#, teller("told.txt"));
+    let own = format!(r#", "onFailure": {}"#, notifier("notifications.txt"));
     apply(&cluster.lab, "long", "sleep 1000", &own);
     cluster.lab.once("jobs run-now long").expect(0);
     let worker = until("it runs", || {
@@ -88,20 +88,26 @@ fn abandoned_run_is_told_once_by_those_that_are_left() {
         last["worker"].as_str().map(Cluster::at)
     });
     cluster.kill(worker);
-    let told = until("somebody is told", || {
-        let lines = cluster.lab.lines("told.txt");
+    let notifications = until("a notification arrives", || {
+        let lines = cluster.lab.lines("notifications.txt");
         (!lines.is_empty()).then_some(lines)
     });
-    assert!(told[0].starts_with("Job long abandoned"), "{told:?}");
-    // Both others have learned of it by the time when another failure is told.
+    assert!(
+        notifications[0].starts_with("Job long abandoned"),
+        "{notifications:?}"
+    );
+    // Both survivors know of it by the time the next failure is reported.
     apply(&cluster.lab, "next", "exit 3", &own);
     run(&cluster.lab, "next");
-    let told = until("somebody is told again", || {
-        let lines = cluster.lab.lines("told.txt");
+    let notifications = until("the second notification arrives", || {
+        let lines = cluster.lab.lines("notifications.txt");
         (lines.len() > 1).then_some(lines)
     });
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told[1].starts_with("Job next failed"), "{told:?}");
+    assert_eq!(notifications.len(), 2, "{notifications:?}");
+    assert!(
+        notifications[1].starts_with("Job next failed"),
+        "{notifications:?}"
+    );
 }
 
 #[apply(test_case!)]
@@ -141,19 +147,20 @@ fn error_stays_on_one_line_for_scripts_and_a_single_run_is_labeled() {
 }
 
 #[apply(test_case!)]
-fn backup_keeps_outputs_and_who_is_told() {
+fn backup_keeps_outputs_and_notification_settings() {
     let mut voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
-    let own = format!(r#", "onFailure": {}"#, teller("told.txt"));
+    let own = format!(r#", "onFailure": {}"#, notifier("notifications.txt"));
     apply(lab, "good", "echo 7 files", "");
     apply(lab, "bad", "exit 3", &own);
     run(lab, "good");
     run(lab, "bad");
-    until("somebody is told", || lab.lines("told.txt").pop());
+    until("a notification arrives", || {
+        lab.lines("notifications.txt").pop()
+    });
     lab.once("backup saved").expect(0);
 
-    voter.process.kill().unwrap();
-    voter.process.wait().unwrap();
+    voter.kill();
     std::fs::remove_dir_all(voter.lab.path("data")).unwrap();
     voter.lab.once("restore saved --data-dir data").expect(0);
     voter.restart_with_new_ticket();
@@ -169,26 +176,26 @@ fn backup_keeps_outputs_and_who_is_told() {
 fn api_explains_a_schedule_as_the_command_does() {
     let node = Node::start(1, "--jobs default");
     let job = r#"{"schedule": "0 0 9 13 * FRI", "api": "http://192.0.2.1/", "type": "AT_MOST_ONCE", "isRecurring": true}"#;
-    let put = |job: &str| ask(node.addr, "PUT", "/api/jobs/x", &[JSON], Some(job));
-    let made = put(job).expect(201);
-    let explained: Vec<_> = made["explained"].as_array().unwrap().iter().collect();
+    let put = |job: &str| request(node.addr, "PUT", "/api/jobs/x", &[JSON], Some(job));
+    let created = put(job).expect(201);
+    let explained: Vec<_> = created["explained"].as_array().unwrap().iter().collect();
     std::fs::write(node.lab.path("y.json"), job).unwrap();
-    let said = node.lab.once("jobs apply -f y.json").err;
+    let stderr = node.lab.once("jobs apply -f y.json").err;
     assert!(explained[0].as_str().unwrap().contains("runs next on "));
     for text in explained {
         let text = text.as_str().unwrap().replace("job x", "job y");
-        assert!(said.contains(&text), "{text}: {said}");
+        assert!(stderr.contains(&text), "{text}: {stderr}");
     }
-    let history = node.ask("GET", "/api/jobs/x/history").expect(200);
-    assert_eq!(history["explained"], made["explained"]);
-    // Two tools read it differently.
+    let history = node.request("GET", "/api/jobs/x/history").expect(200);
+    assert_eq!(history["explained"], created["explained"]);
+    // Cron implementations interpret this schedule differently.
     let refused = put(&job.replace("13 * FRI", "*/2 * MON")).expect(400);
     std::fs::write(
         node.lab.path("y.json"),
         job.replace("13 * FRI", "*/2 * MON"),
     )
     .unwrap();
-    let said = node.lab.once("jobs apply -f y.json").err;
+    let stderr = node.lab.once("jobs apply -f y.json").err;
     let message = refused["error"]["message"].as_str().unwrap();
-    assert!(said.contains(message), "{message}: {said}");
+    assert!(stderr.contains(message), "{message}: {stderr}");
 }

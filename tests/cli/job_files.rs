@@ -1,11 +1,11 @@
-//! Files with jobs, as people save them, and schedules as they know them from other tools.
+//! Job files as editors save them, and schedules in the syntax of other tools.
 
 use serde_json::{Value, json};
 
 use super::voter::Voter;
 use crate::support::output::Finished;
 
-/// It runs no jobs: nobody is called, whatever the time is.
+/// Starts a voter without a worker, so that no job ever runs.
 fn voter() -> Voter {
     Voter::start(":", "")
 }
@@ -22,11 +22,11 @@ fn apply(voter: &Voter, job: &Value) -> Finished {
 }
 
 #[apply(test_case!)]
-fn good_files_of_a_folder_are_applied_and_each_bad_one_is_named() {
+fn valid_files_of_a_directory_are_applied_and_each_invalid_one_is_named() {
     let voter = voter();
-    let folder = voter.lab.path("jobs");
-    std::fs::create_dir(&folder).unwrap();
-    let write = |name: &str, text: &[u8]| std::fs::write(folder.join(name), text).unwrap();
+    let dir = voter.lab.path("jobs");
+    std::fs::create_dir(&dir).unwrap();
+    let write = |name: &str, text: &[u8]| std::fs::write(dir.join(name), text).unwrap();
     let good = job("@yearly").to_string();
     write("good.json", good.as_bytes());
     // macOS leaves such files on shares.
@@ -39,24 +39,24 @@ fn good_files_of_a_folder_are_applied_and_each_bad_one_is_named() {
     write("one.json", named.to_string().as_bytes());
     write("other.json", named.to_string().as_bytes());
     let applied = voter.lab.once("jobs apply -f jobs");
-    for (file, why) in [
+    for (file, reason) in [
         ("wrong", "schedule:"),
         ("cut", "invalid JSON"),
         ("large", "64 KiB"),
         ("one", "another file also defines the job \"twice\""),
         ("other", "another file also defines the job \"twice\""),
     ] {
-        let place = format!("jobs/{file}.json: ");
-        let line = applied.err.lines().find(|line| line.contains(&place));
+        let prefix = format!("jobs/{file}.json: ");
+        let line = applied.err.lines().find(|line| line.contains(&prefix));
         let line = line.unwrap_or_else(|| panic!("{file}: {}", applied.err));
-        assert!(line.contains(why), "{why}: {line}");
+        assert!(line.contains(reason), "{reason}: {line}");
     }
     assert!(!applied.err.contains("._good"), "{}", applied.err);
     assert_eq!(applied.expect(64), "job good created\n");
 }
 
 #[apply(test_case!)]
-fn prune_deletes_the_named_jobs_that_have_no_file_unless_one_is_wrong() {
+fn prune_deletes_named_jobs_without_a_file_unless_a_file_is_invalid() {
     let voter = voter();
     let lab = &voter.lab;
     for name in ["old", "new", "wrong"] {
@@ -83,7 +83,7 @@ fn prune_deletes_the_named_jobs_that_have_no_file_unless_one_is_wrong() {
 }
 
 #[apply(test_case!)]
-fn file_of_a_windows_editor_is_read() {
+fn file_with_a_byte_order_mark_is_read() {
     let voter = voter();
     let text = job("@yearly").to_string();
     let marked = format!("\u{feff}{text}\r\n");
@@ -99,7 +99,7 @@ fn file_of_a_windows_editor_is_read() {
 }
 
 #[apply(test_case!)]
-fn apply_names_weekdays_and_says_that_a_job_is_paused() {
+fn apply_prints_weekdays_and_warns_that_a_job_is_paused() {
     let voter = voter();
     let applied = apply(&voter, &job("0 0 9 * * TUE"));
     assert_eq!(applied.err.matches("Tue 2").count(), 5, "{applied:?}");
@@ -127,7 +127,7 @@ fn schedule_that_other_tools_read_differently_is_refused_or_explained() {
 }
 
 #[apply(test_case!)]
-fn json_of_a_job_stays_json_whatever_its_texts_are() {
+fn job_output_escapes_control_characters_and_stays_valid_json() {
     let voter = voter();
     let mut job = job("@yearly");
     let text = "a\u{200f}\u{202e}\u{2028}\u{85}\u{7f}b";
@@ -142,7 +142,7 @@ fn json_of_a_job_stays_json_whatever_its_texts_are() {
 }
 
 #[apply(test_case!)]
-fn time_of_javascript_is_read() {
+fn javascript_timestamp_is_accepted() {
     let voter = voter();
     let mut job = job("2099-01-01T09:00:00.000Z");
     job["isRecurring"] = false.into();

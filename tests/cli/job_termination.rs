@@ -41,8 +41,8 @@ fn command_cleans_up_before_a_draining_voter_exits() {
     );
     until("it runs", || cluster.lab.lines("out") == ["start"]);
     let worker = Cluster::at(last_execution(&cluster.lab)["worker"].as_str().unwrap());
-    cluster.tell(worker);
-    assert_eq!(cluster.ended(worker, false), Some(0));
+    cluster.terminate(worker);
+    assert_eq!(cluster.wait_for_exit(worker, false), Some(0));
     assert_eq!(cluster.lab.lines("out"), ["start", "end"]);
 }
 
@@ -64,9 +64,12 @@ fn stop_returns_after_the_cleanup_and_records_the_operator() {
         (&stopped[0]["status"], &stopped[0]["error"]),
         (&json!("FAILED"), &json!(reason))
     );
-    let again = lab.once("jobs stop hangs");
-    assert!(again.err.contains("no execution was running"), "{again:?}");
-    again.expect(0);
+    let repeated = lab.once("jobs stop hangs");
+    assert!(
+        repeated.err.contains("no execution was running"),
+        "{repeated:?}"
+    );
+    repeated.expect(0);
 }
 
 #[apply(test_case!)]

@@ -8,7 +8,7 @@ use crate::support::once::Cluster;
 use crate::support::once::ended;
 use crate::support::wait::until;
 
-/// It writes a line to a file, and takes a while.
+/// Returns a job that appends its idempotency key to `file`, and then sleeps briefly.
 fn job(kind: &str, file: &str) -> String {
     let script = format!("echo $ONCE_IDEMPOTENCY_KEY >> {file}; sleep 0.2");
     format!(
@@ -17,7 +17,7 @@ fn job(kind: &str, file: &str) -> String {
 }
 
 #[apply(test_case!)]
-fn of_a_cluster_that_is_killed_again_and_again_each_tick_is_run_once_at_most() {
+fn each_tick_runs_at_most_once_while_voters_are_killed() {
     let mut cluster = Cluster::start();
     let mut ids = Vec::new();
     for n in 0..6 {
@@ -35,7 +35,7 @@ fn of_a_cluster_that_is_killed_again_and_again_each_tick_is_run_once_at_most() {
         cluster.serve(round % 3);
     }
     for id in &ids {
-        cluster.answers();
+        cluster.wait_for_quorum();
         cluster.lab.once(&format!("jobs pause {id}")).expect(0);
     }
     let called = cluster.lab.lines("AT_MOST_ONCE");
@@ -51,17 +51,17 @@ fn of_a_cluster_that_is_killed_again_and_again_each_tick_is_run_once_at_most() {
             "{history:?}"
         );
     }
-    // Asked for, and told as the document has it.
+    // A manual run is recorded with its own kind of tick.
     cluster
         .lab
         .once(&format!("jobs run-now {}", ids[0]))
         .expect(0);
     until("it is run once more", || {
         let last = cluster.lab.json(&format!("jobs get {}", ids[0]))["last"].clone();
-        let is_asked = last["tick"]
+        let is_manual = last["tick"]
             .as_str()
             .is_some_and(|tick| tick.starts_with("now-"));
-        (is_asked && last["status"] == "SUCCESS").then_some(())
+        (is_manual && last["status"] == "SUCCESS").then_some(())
     });
     cluster
         .lab
@@ -71,7 +71,7 @@ fn of_a_cluster_that_is_killed_again_and_again_each_tick_is_run_once_at_most() {
 }
 
 #[apply(test_case!)]
-fn a_bad_job_is_refused_with_its_field_before_anybody_is_asked() {
+fn invalid_job_is_refused_and_the_field_is_named() {
     let cluster = Cluster::start();
     let bad = job("AT_MOST_ONCE", "x").replace("* * * * * *", "0 0 25 * * *");
     std::fs::write(cluster.lab.path("job.json"), bad).unwrap();
@@ -102,7 +102,7 @@ fn refused_file_is_named_and_the_others_are_applied() {
 }
 
 #[apply(test_case!)]
-fn all_jobs_are_applied_though_nobody_reads_the_answer() {
+fn all_jobs_are_applied_although_stdout_is_closed() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
     for name in ["a.json", "b.json"] {
@@ -117,7 +117,7 @@ fn all_jobs_are_applied_though_nobody_reads_the_answer() {
 }
 
 #[apply(test_case!)]
-fn a_ticket_creates_no_job_with_a_command_unless_the_voters_allow_it() {
+fn command_job_is_refused_unless_the_voters_allow_commands() {
     let cluster = Cluster::start_with("");
     let command = job("AT_MOST_ONCE", "out");
     std::fs::write(cluster.lab.path("job.json"), command).unwrap();
@@ -141,9 +141,9 @@ fn refusal_names_the_program_that_is_not_allowed() {
     refused.expect(64);
 }
 
-/// As Compose writes variables that nobody has set, and as people write yes.
+/// Compose passes unset variables as empty ones.
 #[apply(test_case!)]
-fn empty_variable_counts_as_missing_and_1_is_yes() {
+fn empty_environment_variable_counts_as_unset_and_1_as_true() {
     let empty = "ONCE_HTTP= ONCE_HEALTH= ONCE_DRAIN= ONCE_COMMAND_USER= ONCE_NAMESPACE= ONCE_JOBS= \
                  ONCE_ALLOW_COMMANDS= ONCE_SECRET=";
     let setup = format!("export {empty} ONCE_ALLOW_LOCAL_CALLS=1");
@@ -160,14 +160,14 @@ fn empty_variable_counts_as_missing_and_1_is_yes() {
     });
 }
 
-/// A chat reads it.
+/// The text is meant for a chat, so it must not trigger a mention.
 #[apply(test_case!)]
-fn failure_is_told_once_an_hour() {
-    let chat = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    chat.set_nonblocking(true).unwrap();
+fn failure_is_reported_at_most_once_an_hour() {
+    let webhook = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    webhook.set_nonblocking(true).unwrap();
     let more = format!(
         "--jobs default --allow-commands --allow-local-calls --on-failure http://{}/hook",
-        chat.local_addr().unwrap()
+        webhook.local_addr().unwrap()
     );
     let voter = Voter::start(":", &more);
     let name = |name: &str, script: &str| {
@@ -180,7 +180,7 @@ fn failure_is_told_once_an_hour() {
             .once(&format!("jobs apply -f {name}.json"))
             .expect(0);
         voter.lab.once(&format!("jobs run-now {name}")).expect(0);
-        until("it has ended", || {
+        until("the job finishes", || {
             let last = voter.lab.json(&format!("jobs get {name}"))["last"]["status"].clone();
             ["SUCCESS", "FAILED"]
                 .contains(&last.as_str()?)
@@ -192,8 +192,8 @@ fn failure_is_told_once_an_hour() {
         name("bad", "echo '<!channel>'; exit 3");
     }
     name("other", "exit 4");
-    let told = || {
-        let (mut stream, _) = until("the chat is called", || chat.accept().ok());
+    let receive = || {
+        let (mut stream, _) = until("the webhook is called", || webhook.accept().ok());
         let mut reader = BufReader::new(stream.try_clone().unwrap());
         let mut length = 0;
         loop {
@@ -213,7 +213,7 @@ fn failure_is_told_once_an_hour() {
             .unwrap();
         serde_json::from_slice::<serde_json::Value>(&body).unwrap()
     };
-    let first = told();
+    let first = receive();
     assert_eq!(
         (&first["job"], &first["status"]),
         (&"bad".into(), &"FAILED".into())
@@ -223,7 +223,7 @@ fn failure_is_told_once_an_hour() {
         text.starts_with("Job bad failed: `exit code 3: (!channel)`"),
         "{text}"
     );
-    assert_eq!(told()["job"], "other");
+    assert_eq!(receive()["job"], "other");
     let failed = voter.lab.json("jobs list --failed --json");
     let names: Vec<_> = failed
         .as_array()
@@ -245,15 +245,15 @@ fn commands_run_only_on_workers_that_allow_them() {
     let call = cluster.lab.once("jobs create -f call.json").expect(0);
     let restart = |cluster: &mut Cluster, at: usize, more: &'static str| {
         cluster.more = more;
-        cluster.tell(at);
-        assert_eq!(cluster.ended(at, false), Some(0));
+        cluster.terminate(at);
+        assert_eq!(cluster.wait_for_exit(at, false), Some(0));
         cluster.serve(at);
-        cluster.answers();
+        cluster.wait_for_quorum();
     };
     let runs = |cluster: &Cluster| cluster.lab.lines("out").len();
     restart(&mut cluster, 0, "");
     restart(&mut cluster, 1, "");
-    // What voter c alone allows, it runs.
+    // Only voter c still allows commands, so it runs the job.
     let before = runs(&cluster);
     until("voter c runs it", || {
         (runs(&cluster) > before + 3).then_some(())
@@ -262,7 +262,7 @@ fn commands_run_only_on_workers_that_allow_them() {
     assert_eq!(last["worker"], "c");
     restart(&mut cluster, 2, "");
     let before = runs(&cluster);
-    // The voters work: they make the calls of some later ticks.
+    // The workers are alive: they run later ticks of the HTTP job.
     let tick = || {
         let last = cluster.lab.json(&format!("jobs get {call}"))["last"].clone();
         last["tick"].as_str().unwrap_or_default().to_owned()
@@ -272,7 +272,7 @@ fn commands_run_only_on_workers_that_allow_them() {
         until("a later tick", || (tick() > seen).then_some(()));
     }
     assert_eq!(runs(&cluster), before);
-    until("it says that no worker allows the command", || {
+    until("the note is that no worker allows the command", || {
         let note = cluster.lab.json(&format!("jobs get {id}"))["note"].clone();
         note.as_str()?.contains("--allow-commands=sh").then_some(())
     });
@@ -282,7 +282,7 @@ fn commands_run_only_on_workers_that_allow_them() {
     });
 }
 
-/// A job that runs once, says so in `out`, and ends when there is a file `go`.
+/// Returns a job that runs once, writes a child's pid to `out`, and exits when `go` exists.
 fn long_job() -> String {
     let script = "sleep 1000 & echo $! >> out; i=0; while [ ! -e go ] && [ $i -lt 15000 ]; do sleep 0.01; \
                   i=$((i+1)); done; kill $!";
@@ -291,44 +291,42 @@ fn long_job() -> String {
     )
 }
 
-/// The voter that runs it.
+/// Returns the voter that runs the job.
 fn runner(cluster: &Cluster, id: &str) -> usize {
-    until("it runs", || {
-        (!cluster.lab.lines("out").is_empty()).then_some(())
-    });
+    cluster.lab.until_written("out");
     let job = cluster.lab.json(&format!("jobs get {id}"));
     Cluster::at(job["last"]["worker"].as_str().unwrap())
 }
 
 #[apply(test_case!)]
-fn a_voter_that_is_told_to_end_waits_for_the_jobs_that_run_there() {
+fn sigterm_drains_the_running_jobs() {
     let mut cluster = Cluster::start();
     std::fs::write(cluster.lab.path("job.json"), long_job()).unwrap();
     let id = cluster.lab.once("jobs create -f job.json").expect(0);
     let at = runner(&cluster, &id);
-    cluster.tell(at);
-    until("it knows that it is to end", || {
-        cluster.says(at, "starting no new jobs").then_some(())
+    cluster.terminate(at);
+    until("the voter drains", || {
+        cluster.has_logged(at, "starting no new jobs").then_some(())
     });
     std::fs::write(cluster.lab.path("go"), "").unwrap();
-    assert_eq!(cluster.ended(at, false), Some(0));
+    assert_eq!(cluster.wait_for_exit(at, false), Some(0));
     cluster.serve(at);
-    cluster.answers();
+    cluster.wait_for_quorum();
     let last = cluster.lab.json(&format!("jobs get {id}"))["last"].clone();
     assert_eq!(last["status"], "SUCCESS", "{last}");
 }
 
 #[apply(test_case!)]
-fn a_voter_that_is_told_twice_gives_up_what_runs_there_with_all_its_processes() {
+fn second_sigterm_kills_running_jobs_and_their_descendants() {
     let mut cluster = Cluster::start();
     std::fs::write(cluster.lab.path("job.json"), long_job()).unwrap();
     let id = cluster.lab.once("jobs create -f job.json").expect(0);
     let at = runner(&cluster, &id);
     let pid: i32 = cluster.lab.lines("out")[0].parse().unwrap();
-    assert_eq!(cluster.ended(at, true), Some(0));
+    assert_eq!(cluster.wait_for_exit(at, true), Some(0));
     let pid = nix::unistd::Pid::from_raw(pid);
     until("its processes are gone", || {
-        // A process that inherits a dead one may never look at it.
+        // The new parent may never reap the zombie.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let is_gone = nix::sys::signal::kill(pid, None).is_err() || stat.contains(") Z ");
         is_gone.then_some(())
@@ -336,7 +334,7 @@ fn a_voter_that_is_told_twice_gives_up_what_runs_there_with_all_its_processes() 
 }
 
 #[apply(test_case!)]
-fn what_a_job_says_does_not_reach_the_terminal_as_it_is() {
+fn control_characters_of_a_job_are_escaped() {
     let cluster = Cluster::start();
     let bad = r#"{"schedule": "0 0 12 * * *", "type": "AT_MOST_ONCE", "command": ["echo", "\u001b[2J\u009b2J"]}"#;
     std::fs::write(cluster.lab.path("job.json"), bad).unwrap();
@@ -346,9 +344,9 @@ fn what_a_job_says_does_not_reach_the_terminal_as_it_is() {
         &format!("jobs get {id}"),
         &format!("jobs history {id}"),
     ] {
-        let said = cluster.lab.once(line).expect(0);
+        let stdout = cluster.lab.once(line).expect(0);
         let is_bad = |c: char| c.is_control() && c != '\n';
-        assert!(!said.contains(is_bad), "{line}: {said:?}");
+        assert!(!stdout.contains(is_bad), "{line}: {stdout:?}");
     }
 }
 

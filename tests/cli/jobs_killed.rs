@@ -1,8 +1,7 @@
-//! Many jobs that are due in the same second, on three `once serve` processes of which one or
-//! another is killed at random moments.
+//! Many jobs that are due in the same second, on three voters that are killed at random.
 //!
-//! `RAFT_ONCE_JOBS_KILL_S` says for how many seconds, `RAFT_ONCE_JOBS_KILL_SEED` plays a plan of
-//! kills again; what processes make of it is up to the machine.
+//! `RAFT_ONCE_JOBS_KILL_S` sets the duration in seconds. `RAFT_ONCE_JOBS_KILL_SEED` replays a
+//! schedule of kills, although the interleaving still depends on the machine.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,21 +20,20 @@ use tokio::task::JoinSet;
 use crate::support::once::Cluster;
 use crate::support::wait::HANG_TIMEOUT;
 
-/// All jobs are due at once, and so often.
+/// The interval at which all jobs are due.
 const EVERY_MS: u64 = 10_000;
 const SECONDS: u64 = 30;
-/// A run of so many seconds is a long one: it has more jobs, and must see more.
+/// From this duration on, the test creates more jobs and requires a kill to hit one.
 const LONG_S: u64 = 120;
 
-/// How long a call is answered late, at most.
-const ANSWER_MS_MAX: u64 = 60;
-/// Of four kills one is so soon behind a moment at which all is due: calls are in flight then.
+/// The target's longest delay before a response.
+const RESPONSE_DELAY_MS_MAX: u64 = 60;
+/// One kill in four comes this soon after a tick, while calls are in flight.
 const BUSY_MS: u64 = 700;
 const DOWN_MS_MAX: u64 = 3_000;
 
-/// What a node may take to start, and a majority of them to elect a leader and to commit a claim.
-/// No more than this is asked of a run; it is the bound from which a tick that was missed is a
-/// fault.
+/// The time allowed for a node to start, and for a quorum to elect a leader and commit a claim. A
+/// missed tick is a bug only if a quorum was up for this long.
 const SETTLED_MS: u64 = 10_000;
 /// A tick that is later than this is not run any more (docs/jobs.md#late-ticks).
 const LATE_MS_MAX: u64 = 60_000;
@@ -56,12 +54,12 @@ fn number(name: &str) -> Option<u64> {
     )
 }
 
-/// What was called with one key.
+/// The calls with one idempotency key.
 #[derive(Debug, Default, Clone, Copy)]
 struct Calls {
     begun: u32,
-    /// The caller was there yet.
-    answered: u32,
+    /// Calls whose client was still connected for the response.
+    completed: u32,
 }
 
 /// Counts calls by their idempotency key.
@@ -81,34 +79,34 @@ impl Target {
         let serving = target.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let late = Duration::from_millis(rng.random_range(1..ANSWER_MS_MAX));
+                let late = Duration::from_millis(rng.random_range(1..RESPONSE_DELAY_MS_MAX));
                 let target = serving.clone();
-                tokio::spawn(async move { target.answer(stream, late).await });
+                tokio::spawn(async move { target.respond(stream, late).await });
             }
         });
         target
     }
 
-    async fn answer(&self, mut stream: TcpStream, late: Duration) {
+    async fn respond(&self, mut stream: TcpStream, late: Duration) {
         let mut head = Vec::new();
-        let mut piece = [0; 1024];
+        let mut chunk = [0; 1024];
         while !head.ends_with(b"\r\n\r\n") {
-            match stream.read(&mut piece).await {
-                // Killed before it had asked for anything.
+            match stream.read(&mut chunk).await {
+                // The worker was killed before it sent a request.
                 Ok(0) | Err(_) => return,
-                Ok(count) => head.extend(&piece[..count]),
+                Ok(count) => head.extend(&chunk[..count]),
             }
         }
         let head = String::from_utf8(head).unwrap();
         let mut lines = head.lines();
         let key = lines.find_map(|line| line.strip_prefix("idempotency-key: "));
-        let key = of_slot(key.expect("a key"));
+        let key = without_cluster_id(key.expect("a key"));
         self.count(&key, |calls| calls.begun += 1);
-        // It has said all it has to say: what comes now is its end.
-        let gone = tokio::time::timeout(late, stream.read(&mut piece)).await;
-        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-        if gone.is_err() && stream.write_all(answer).await.is_ok() {
-            self.count(&key, |calls| calls.answered += 1);
+        // The request is complete, so this read returns only if the client disconnects.
+        let gone = tokio::time::timeout(late, stream.read(&mut chunk)).await;
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+        if gone.is_err() && stream.write_all(response).await.is_ok() {
+            self.count(&key, |calls| calls.completed += 1);
         }
     }
 
@@ -123,31 +121,31 @@ impl Target {
     }
 }
 
-/// A key without what tells clusters apart: `17-2024-01-01T12:00:00`.
-fn of_slot(key: &str) -> String {
+/// Removes the cluster's ID from a key, which leaves `17-2024-01-01T12:00:00`.
+fn without_cluster_id(key: &str) -> String {
     let (id, rest) = key.split_once('-').unwrap();
     let (_, slot) = rest.split_once('-').unwrap();
     format!("{id}-{slot}")
 }
 
 /// When each node was up, by the wall clock.
-struct Lives {
-    /// From when it was started until it was killed, if it was.
-    of_each: [Vec<(u64, Option<u64>)>; 3],
+struct Uptimes {
+    /// By node: when each process started, and when it was killed.
+    by_node: [Vec<(u64, Option<u64>)>; 3],
 }
 
-impl Lives {
-    /// How many nodes were up all the time, and for long enough before.
+impl Uptimes {
+    /// Counts the nodes that had settled by `from_ms` and stayed up until `to_ms`.
     fn up(&self, from_ms: u64, to_ms: u64) -> usize {
-        let lived = |(born, died): &(u64, Option<u64>)| {
-            born + SETTLED_MS <= from_ms && died.is_none_or(|died| died >= to_ms)
+        let covers = |(started, killed): &(u64, Option<u64>)| {
+            started + SETTLED_MS <= from_ms && killed.is_none_or(|killed| killed >= to_ms)
         };
-        let nodes = self.of_each.iter();
-        nodes.filter(|lives| lives.iter().any(lived)).count()
+        let nodes = self.by_node.iter();
+        nodes.filter(|uptimes| uptimes.iter().any(covers)).count()
     }
 
-    /// Why nobody has to have run a tick that was recorded as missed: those that were there when it
-    /// was due did not live to claim it, or could not.
+    /// Returns whether a tick may be missed, because it was too late or no quorum stayed up to
+    /// claim it.
     fn may_miss(&self, due_ms: u64, missed_ms: u64) -> bool {
         missed_ms - due_ms > LATE_MS_MAX || self.up(due_ms, due_ms + SETTLED_MS) < 2
     }
@@ -156,7 +154,7 @@ impl Lives {
 /// Kills and starts nodes by a plan that is drawn from the seed.
 fn kill_and_start(
     cluster: &mut Cluster,
-    lives: &mut Lives,
+    uptimes: &mut Uptimes,
     mut rng: StdRng,
     seconds: u64,
 ) -> usize {
@@ -173,19 +171,19 @@ fn kill_and_start(
     let begin_ms = now_ms().next_multiple_of(EVERY_MS);
     let mut kills = 0;
     for (at_ms, node, is_kill) in plan {
-        let pause_ms = (begin_ms + at_ms).saturating_sub(now_ms());
-        std::thread::sleep(Duration::from_millis(pause_ms));
-        let is_up = lives.of_each[node].last().unwrap().1.is_none();
+        let sleep_ms = (begin_ms + at_ms).saturating_sub(now_ms());
+        std::thread::sleep(Duration::from_millis(sleep_ms));
+        let is_up = uptimes.by_node[node].last().unwrap().1.is_none();
         // Two plans for one node may overlap.
         match (is_kill, is_up) {
             (true, true) => {
-                // It may have done things until it was waited for.
+                // The process can act until it is reaped.
                 cluster.kill(node);
-                lives.of_each[node].last_mut().unwrap().1 = Some(now_ms());
+                uptimes.by_node[node].last_mut().unwrap().1 = Some(now_ms());
                 kills += 1;
             }
             (false, false) => {
-                lives.of_each[node].push((now_ms(), None));
+                uptimes.by_node[node].push((now_ms(), None));
                 cluster.serve(node);
             }
             _ => {}
@@ -196,8 +194,8 @@ fn kill_and_start(
 
 type History = BTreeMap<(JobId, Slot), Execution>;
 
-/// Jobs forget what is long ago, so that they are asked again and again.
-async fn note(jobs: &Jobs, history: &Mutex<History>) -> Option<Vec<Status>> {
+/// Copies the current executions into `history`, because jobs keep only their latest ones.
+async fn record_history(jobs: &Jobs, history: &Mutex<History>) -> Option<Vec<Status>> {
     let all = jobs.list().await.ok()?;
     let mut history = history.lock().unwrap();
     for execution in all.iter().flat_map(Status::history) {
@@ -206,12 +204,17 @@ async fn note(jobs: &Jobs, history: &Mutex<History>) -> Option<Vec<Status>> {
     Some(all)
 }
 
-/// What all jobs come to, once it is so.
-async fn until(what: &str, jobs: &Jobs, history: &Mutex<History>, is_so: impl Fn(&Status) -> bool) {
+/// Waits until `condition` holds forevery job.
+async fn until(
+    what: &str,
+    jobs: &Jobs,
+    history: &Mutex<History>,
+    condition: impl Fn(&Status) -> bool,
+) {
     let wait = async {
         loop {
-            if let Some(all) = note(jobs, history).await
-                && all.iter().all(&is_so)
+            if let Some(all) = record_history(jobs, history).await
+                && all.iter().all(&condition)
             {
                 return;
             }
@@ -219,9 +222,9 @@ async fn until(what: &str, jobs: &Jobs, history: &Mutex<History>, is_so: impl Fn
         }
     };
     if tokio::time::timeout(HANG_TIMEOUT, wait).await.is_err() {
-        let all = note(jobs, history).await.unwrap_or_default();
-        let late = all.iter().find(|status| !is_so(status));
-        panic!("it was waited in vain until {what}: {late:?}");
+        let all = record_history(jobs, history).await.unwrap_or_default();
+        let late = all.iter().find(|status| !condition(status));
+        panic!("timed out waiting until {what}: {late:?}");
     }
 }
 
@@ -234,7 +237,7 @@ fn due_ms(tick: Tick) -> u64 {
 fn tick_of(slot: Slot) -> Tick {
     match slot {
         Slot::Tick(tick) => tick,
-        other => panic!("nobody has asked for {other}"),
+        other => panic!("unexpected manual run {other}"),
     }
 }
 
@@ -251,10 +254,11 @@ fn is_open(status: &Status) -> bool {
         .any(|execution| open.contains(&execution.state))
 }
 
-/// Creates so many jobs of each kind, and returns which run at most once, and when that was done.
-async fn create(jobs: &Jobs, of_a_kind: usize, target: SocketAddr) -> (BTreeMap<JobId, bool>, u64) {
+/// Creates `per_kind` jobs of each kind. Returns which run at most once, and the time of
+/// completion.
+async fn create(jobs: &Jobs, per_kind: usize, target: SocketAddr) -> (BTreeMap<JobId, bool>, u64) {
     let mut creating = JoinSet::new();
-    for n in 0..2 * of_a_kind {
+    for n in 0..2 * per_kind {
         let is_at_most_once = n % 2 == 0;
         let mut job = json!({
             "schedule": "*/10 * * * * *",
@@ -264,7 +268,7 @@ async fn create(jobs: &Jobs, of_a_kind: usize, target: SocketAddr) -> (BTreeMap<
         });
         if !is_at_most_once {
             job["type"] = "AT_LEAST_ONCE".into();
-            // Each worker that dies costs one.
+            // Each killed worker costs one retry.
             job["maxRetryCount"] = 1_000.into();
         }
         let jobs = jobs.clone();
@@ -272,22 +276,22 @@ async fn create(jobs: &Jobs, of_a_kind: usize, target: SocketAddr) -> (BTreeMap<
             let (key, job) = (n.to_string(), job.to_string());
             loop {
                 match jobs.create_once(&key, &job).await {
-                    Ok(made) => return (made.id(), is_at_most_once),
-                    // A busy machine may not answer in time.
+                    Ok(created) => return (created.id(), is_at_most_once),
+                    // A busy machine may not respond in time.
                     Err(error) => assert!(matches!(error, JobsError::Offline), "{error}"),
                 }
             }
         });
     }
-    let made = tokio::time::timeout(HANG_TIMEOUT, creating.join_all()).await;
-    let made = made.expect("the voters answer in time");
-    (made.into_iter().collect(), now_ms())
+    let created = tokio::time::timeout(HANG_TIMEOUT, creating.join_all()).await;
+    let created = created.expect("the voters respond in time");
+    (created.into_iter().collect(), now_ms())
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct Totals {
     calls: u32,
-    calls_cut: u32,
+    calls_interrupted: u32,
     calls_repeated: u32,
     succeeded: u32,
     missed: u32,
@@ -301,13 +305,13 @@ fn all_due_ms(execution: &Execution) -> impl Iterator<Item = u64> {
     (0..u64::from(execution.missed.max(1))).map(move |n| last_ms - n * EVERY_MS)
 }
 
-/// Judges one execution by what was called for it.
-fn judge(
+/// Checks one execution against the calls that the target received for it.
+fn check_execution(
     execution: &Execution,
     is_at_most_once: bool,
     calls: Calls,
-    lives: &Lives,
-    told: &mut Told,
+    uptimes: &Uptimes,
+    totals: &mut Totals,
 ) {
     let what = || format!("{execution:?}, at most once: {is_at_most_once}, {calls:?}");
     if is_at_most_once {
@@ -315,37 +319,37 @@ fn judge(
     }
     match execution.state {
         State::Succeeded => {
-            assert!(calls.answered >= 1, "a success of no call: {}", what());
-            told.succeeded += 1;
+            assert!(calls.completed >= 1, "succeeded without a call: {}", what());
+            totals.succeeded += 1;
         }
         State::Missed => {
             assert_eq!(calls.begun, 0, "called and missed: {}", what());
             for due_ms in all_due_ms(execution) {
                 // Of the ticks that wait for the end of another one, the last runs.
                 let is_replaced = !is_at_most_once && ms(execution.at) >= due_ms + EVERY_MS;
-                let may_miss = is_replaced || lives.may_miss(due_ms, ms(execution.at));
-                assert!(may_miss, "missed, and nodes were there: {}", what());
-                told.missed += 1;
+                let may_miss = is_replaced || uptimes.may_miss(due_ms, ms(execution.at));
+                assert!(may_miss, "missed despite a quorum: {}", what());
+                totals.missed += 1;
             }
         }
-        State::Abandoned if is_at_most_once => told.abandoned += 1,
-        // No majority was there for a minute: on a machine that is very slow.
-        State::Failed if is_at_most_once && calls.begun == 0 => told.missed += 1,
+        State::Abandoned if is_at_most_once => totals.abandoned += 1,
+        // There was no quorum for a minute, which happens on a very slow machine.
+        State::Failed if is_at_most_once && calls.begun == 0 => totals.missed += 1,
         _ => panic!("the target is healthy: {}", what()),
     }
-    told.retried += u32::from(execution.retries > 0);
+    totals.retried += u32::from(execution.retries > 0);
 }
 
 #[apply(test_case!)]
-#[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn of_jobs_due_at_once_on_nodes_that_are_killed_no_tick_is_called_twice_or_forgotten() {
+#[expect(clippy::too_many_lines, reason = "a flat list of cases")]
+fn no_tick_runs_twice_or_is_lost_while_voters_are_killed() {
     let seconds = number("RAFT_ONCE_JOBS_KILL_S").unwrap_or(SECONDS);
     let seed = number("RAFT_ONCE_JOBS_KILL_SEED").unwrap_or_else(rand::random);
     eprintln!("RAFT_ONCE_JOBS_KILL_SEED={seed} RAFT_ONCE_JOBS_KILL_S={seconds}");
-    let born_ms = now_ms();
+    let started_ms = now_ms();
     let mut cluster = Cluster::start();
-    let mut lives = Lives {
-        of_each: [(); 3].map(|()| vec![(born_ms, None)]),
+    let mut uptimes = Uptimes {
+        by_node: [(); 3].map(|()| vec![(started_ms, None)]),
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let ticket = std::fs::read_to_string(cluster.lab.path("ticket")).unwrap();
@@ -354,28 +358,28 @@ fn of_jobs_due_at_once_on_nodes_that_are_killed_no_tick_is_called_twice_or_forgo
     let jobs = Jobs::new(&network, "default");
     let target = runtime.block_on(Target::start(StdRng::seed_from_u64(seed + 1)));
     let creating_ms = now_ms();
-    let of_a_kind = if seconds >= LONG_S { 100 } else { 30 };
-    let (made, made_ms) = runtime.block_on(create(&jobs, of_a_kind, target.addr));
+    let per_kind = if seconds >= LONG_S { 100 } else { 30 };
+    let (created, created_ms) = runtime.block_on(create(&jobs, per_kind, target.addr));
 
     let history = Arc::new(Mutex::new(History::new()));
-    let noting = runtime.spawn({
+    let recorder = runtime.spawn({
         let (jobs, history) = (jobs.clone(), history.clone());
         async move {
             loop {
-                note(&jobs, &history).await;
+                record_history(&jobs, &history).await;
                 tokio::time::sleep(Duration::from_secs(5)).await;
             }
         }
     });
     let kills = kill_and_start(
         &mut cluster,
-        &mut lives,
+        &mut uptimes,
         StdRng::seed_from_u64(seed),
         seconds,
     );
-    noting.abort();
-    cluster.answers();
-    // Two ticks more come to all when nobody is killed.
+    recorder.abort();
+    cluster.wait_for_quorum();
+    // Without kills, every job catches up.
     let healed_ms = now_ms() + SETTLED_MS;
     runtime.block_on(async {
         until("all have caught up", &jobs, &history, |status| {
@@ -383,10 +387,10 @@ fn of_jobs_due_at_once_on_nodes_that_are_killed_no_tick_is_called_twice_or_forgo
         })
         .await;
         let mut pausing = JoinSet::new();
-        for id in made.keys().copied() {
+        for id in created.keys().copied() {
             let jobs = jobs.clone();
             pausing.spawn(async move {
-                // A busy machine may not answer in time.
+                // A busy machine may not respond in time.
                 while let Err(error) = jobs.pause(id).await {
                     assert!(matches!(error, JobsError::Offline), "{error}");
                 }
@@ -402,16 +406,16 @@ fn of_jobs_due_at_once_on_nodes_that_are_killed_no_tick_is_called_twice_or_forgo
 
     let history = history.lock().unwrap();
     let calls = target.calls.lock().unwrap().clone();
-    let mut told = Told::default();
-    let mut of_each: BTreeMap<JobId, Vec<u64>> = BTreeMap::new();
+    let mut totals = Totals::default();
+    let mut by_id: BTreeMap<JobId, Vec<u64>> = BTreeMap::new();
     for ((id, slot), execution) in history.iter() {
         let calls = target.calls(&format!("{id}-{slot}"));
-        judge(execution, made[id], calls, &lives, &mut told);
-        let ticks = of_each.entry(*id).or_default();
+        check_execution(execution, created[id], calls, &uptimes, &mut totals);
+        let ticks = by_id.entry(*id).or_default();
         ticks.extend(all_due_ms(execution));
         ticks.sort();
     }
-    // Nothing was called for what is not recorded.
+    // Every call belongs to a recorded execution.
     let recorded: Vec<_> = history
         .keys()
         .map(|(id, slot)| format!("{id}-{slot}"))
@@ -419,28 +423,29 @@ fn of_jobs_due_at_once_on_nodes_that_are_killed_no_tick_is_called_twice_or_forgo
     for key in calls.keys() {
         assert!(recorded.contains(key), "{key} was called: {:?}", calls[key]);
     }
-    // No tick is forgotten, from the first one on.
-    for id in made.keys() {
-        let ticks = &of_each[id];
-        let first_ms = creating_ms.next_multiple_of(EVERY_MS)..=made_ms.next_multiple_of(EVERY_MS);
+    // The history has no gap, from the first tick on.
+    for id in created.keys() {
+        let ticks = &by_id[id];
+        let first_ms =
+            creating_ms.next_multiple_of(EVERY_MS)..=created_ms.next_multiple_of(EVERY_MS);
         assert!(first_ms.contains(&ticks[0]), "job {id}: {ticks:?}");
         for two in ticks.windows(2) {
             assert_eq!(two[1] - two[0], EVERY_MS, "job {id}: {ticks:?}");
         }
     }
     for calls in calls.values() {
-        told.calls += calls.begun;
-        told.calls_cut += calls.begun - calls.answered;
-        told.calls_repeated += calls.begun.saturating_sub(1);
+        totals.calls += calls.begun;
+        totals.calls_interrupted += calls.begun - calls.completed;
+        totals.calls_repeated += calls.begun.saturating_sub(1);
     }
-    eprintln!("{kills} kills, {} ticks: {told:?}", history.len());
-    // What was seen is no proof unless something was there to be seen.
+    eprintln!("{kills} kills, {} ticks: {totals:?}", history.len());
+    // The checks prove nothing unless there were enough kills and calls.
     assert!(kills as u64 > seconds / 10, "{kills} kills");
-    assert!(told.calls as usize >= 2 * made.len(), "{told:?}");
+    assert!(totals.calls as usize >= 2 * created.len(), "{totals:?}");
     if seconds >= LONG_S {
         assert!(
-            told.abandoned + told.retried > 0,
-            "no kill has hit: {told:?}"
+            totals.abandoned + totals.retried > 0,
+            "no kill has hit: {totals:?}"
         );
     }
 }

@@ -1,14 +1,14 @@
-//! A task is deleted through the Kubernetes API only if the request clearly asks for it.
+//! A task is deleted through the Kubernetes API only if the request unambiguously requires it.
 
 use serde_json::json;
 
-use super::web::{Answer, JSON, Node, ask};
+use super::web::{JSON, Node, Response, request};
 
 const TASK: &str = "/apis/konductor.io/v1/namespaces/default/onces/a";
 
-fn delete(node: &Node, query: &str, body: &str) -> Answer {
+fn delete(node: &Node, query: &str, body: &str) -> Response {
     let path = format!("{TASK}?{query}");
-    ask(node.addr, "DELETE", &path, &[JSON], Some(body))
+    request(node.addr, "DELETE", &path, &[JSON], Some(body))
 }
 
 #[apply(test_case!)]
@@ -41,9 +41,9 @@ fn unmet_malformed_or_unknown_option_keeps_the_task() {
         ("dryRun=All", r#"{"dryRun": []}"#, 200),
     ] {
         assert_eq!(delete(&node, query, body).status, status, "{query} {body}");
-        assert_eq!(node.ask("GET", TASK).status, 200, "{query} {body}");
+        assert_eq!(node.request("GET", TASK).status, 200, "{query} {body}");
     }
-    let metadata = &node.ask("GET", TASK).expect(200)["metadata"];
+    let metadata = &node.request("GET", TASK).expect(200)["metadata"];
     let body = json!({
         "kind": "DeleteOptions",
         "apiVersion": "meta.k8s.io/v1",
@@ -53,7 +53,7 @@ fn unmet_malformed_or_unknown_option_keeps_the_task() {
     });
     let deleted = delete(&node, "timeout=30s", &body.to_string());
     assert_eq!((deleted.status, deleted.header("warning")), (200, None));
-    node.ask("GET", TASK).expect(404);
+    node.request("GET", TASK).expect(404);
 }
 
 #[apply(test_case!)]
@@ -68,12 +68,12 @@ fn option_without_an_effect_on_tasks_is_reported() {
         let deleted = delete(&node, query, body);
         let warning = deleted.header("warning").unwrap_or_default();
         assert!(warning.contains("has no effect"), "{deleted:?}");
-        node.ask("GET", TASK).expect(404);
+        node.request("GET", TASK).expect(404);
     }
 }
 
 #[apply(test_case!)]
-fn collection_is_deleted_only_as_far_as_the_request_says() {
+fn collection_deletion_honors_selectors_and_limits() {
     let node = Node::start(1, "");
     for name in ["a", "b", "db/migrate"] {
         node.lab.once(&format!("create {name}")).expect(0);
@@ -89,7 +89,7 @@ fn collection_is_deleted_only_as_far_as_the_request_says() {
         ("limit=1", 200, 1),
         ("", 200, 0),
     ] {
-        let deleted = node.ask("DELETE", &format!("{tasks}?{query}"));
+        let deleted = node.request("DELETE", &format!("{tasks}?{query}"));
         assert_eq!(deleted.status, status, "{query}");
         let listed = node.lab.once("list -o name").expect(0);
         assert_eq!(listed.lines().count(), left, "{query}");
@@ -100,7 +100,7 @@ fn collection_is_deleted_only_as_far_as_the_request_says() {
 #[apply(test_case!)]
 fn tasks_are_in_no_category() {
     let node = Node::start(1, "");
-    let discovery = node.ask("GET", "/apis/konductor.io/v1").expect(200);
+    let discovery = node.request("GET", "/apis/konductor.io/v1").expect(200);
     assert_eq!(discovery["resources"][0]["name"], "onces");
     assert_eq!(discovery["resources"][0].get("categories"), None);
 }

@@ -27,7 +27,7 @@ fn list_applies_every_field_requirement() {
     ] {
         let path = format!("{TASKS}?fieldSelector={selector}");
         assert_eq!(
-            names(&node.ask("GET", &path).expect(200)),
+            names(&node.request("GET", &path).expect(200)),
             expected,
             "{path}"
         );
@@ -37,7 +37,7 @@ fn list_applies_every_field_requirement() {
         "labelSelector=app=web&labelSelector=",
         "labelSelector=app!=db),tier=front",
     ] {
-        node.ask("GET", &format!("{TASKS}?{query}")).expect(400);
+        node.request("GET", &format!("{TASKS}?{query}")).expect(400);
     }
 }
 
@@ -46,7 +46,7 @@ fn event_list_applies_every_requirement() {
     let node = Node::start(1, "");
     node.lab.once("run a -- false").expect(1);
     node.lab.once("create b").expect(0);
-    let list = |query| node.ask("GET", &format!("/api/v1/namespaces/default/events?{query}"));
+    let list = |query| node.request("GET", &format!("/api/v1/namespaces/default/events?{query}"));
     for (query, expected) in [
         ("fieldSelector=type=Warning", &["a.failed"][..]),
         ("fieldSelector=involvedObject.name==b", &["b.created"]),

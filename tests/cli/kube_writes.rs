@@ -3,16 +3,16 @@
 
 use serde_json::{Value, json};
 
-use super::web::{Answer, Node, ask};
+use super::web::{Node, Response, request};
 
 const TASK: &str = "/apis/konductor.io/v1/namespaces/default/onces/a";
 const APPLY: &str = "application/apply-patch+yaml";
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 
-fn patch(node: &Node, media_type: &str, query: &str, body: &str) -> Answer {
+fn patch(node: &Node, media_type: &str, query: &str, body: &str) -> Response {
     let headers = [("Content-Type", media_type)];
-    ask(
+    request(
         node.addr,
         "PATCH",
         &format!("{TASK}?{query}"),
@@ -54,7 +54,11 @@ fn malformed_patch_changes_nothing() {
     ] {
         let response = patch(&node, media_type, query, body);
         assert_eq!(response.status, status, "{query} {body}: {response:?}");
-        assert_eq!(node.ask("GET", TASK).expect(200), created, "{query} {body}");
+        assert_eq!(
+            node.request("GET", TASK).expect(200),
+            created,
+            "{query} {body}"
+        );
     }
 }
 
@@ -73,7 +77,7 @@ fn ownership_gives_way_to_annotations_except_in_an_apply() {
 }
 
 #[apply(test_case!)]
-fn time_of_a_manager_is_rewritten_so_that_every_client_can_parse_it() {
+fn managed_field_time_is_normalized_so_that_every_client_can_parse_it() {
     let node = Node::start(1, "");
     patch(&node, APPLY, "fieldManager=m", &manifest("labels: {a: b}")).expect(201);
     for (sent, shown) in [
@@ -101,7 +105,7 @@ fn concurrent_managers_lose_no_field() {
             });
         }
     });
-    let metadata = &node.ask("GET", TASK).expect(200)["metadata"];
+    let metadata = &node.request("GET", TASK).expect(200)["metadata"];
     assert_eq!(metadata["labels"].as_object().unwrap().len(), 8);
     assert_eq!(metadata["managedFields"].as_array().unwrap().len(), 8);
 }

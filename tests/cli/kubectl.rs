@@ -1,11 +1,10 @@
-//! `kubectl` with three voters in place of an API server: the real program, of Debian's package
-//! kubernetes-client.
+//! The real `kubectl`, from Debian's kubernetes-client, with three voters as its API server.
 
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use super::web::{JSON, Node, ask};
+use super::web::{JSON, Node, request};
 use crate::support::once::Cluster;
 use crate::support::once::ended;
 use crate::support::output::Finished;
@@ -13,7 +12,7 @@ use crate::support::wait::until;
 
 struct Kubectl {
     cluster: Cluster,
-    /// Of the client: 32 of 1.32.
+    /// The client's minor version.
     minor: u32,
 }
 
@@ -33,7 +32,7 @@ impl Kubectl {
         let minor = minor();
         let cluster = Cluster::start_with("--http 127.0.0.1:0");
         for name in ["a", "b", "c"] {
-            let config = until("the API answers", || {
+            let config = until("the API responds", || {
                 let config = format!("kubeconfig --data-dir data-{name}");
                 let config = cluster.lab.once(&config);
                 (config.code == Some(0)).then_some(config.out)
@@ -48,7 +47,7 @@ impl Kubectl {
     fn spawn(&self, voter: &str, line: &str) -> Child {
         let lab = &self.cluster.lab;
         let mut command = lab.command("sh");
-        // Its cache is of this test alone.
+        // Each test has its own discovery cache.
         let kubectl =
             format!("exec kubectl --kubeconfig {voter}.kubeconfig --cache-dir cache-{voter}");
         command
@@ -60,14 +59,14 @@ impl Kubectl {
         command.spawn().unwrap()
     }
 
-    /// A line as people type it after `kubectl`, asked of a voter.
-    fn ask(&self, voter: &str, line: &str) -> Finished {
+    /// Runs `kubectl` with the arguments of `line` against a voter.
+    fn run(&self, voter: &str, line: &str) -> Finished {
         ended(self.spawn(voter, line))
     }
 
     fn apply(&self, text: &str) -> Finished {
         std::fs::write(self.cluster.lab.path("m.yaml"), text).unwrap();
-        self.ask("a", "apply -f m.yaml")
+        self.run("a", "apply -f m.yaml")
     }
 }
 
@@ -91,7 +90,7 @@ fn kubectl_creates_shows_and_deletes_tasks() {
     );
     let field = |path: &str| {
         let line = format!("get once db-init -o 'jsonpath={{{path}}}'");
-        kubectl.ask("b", &line).expect(0)
+        kubectl.run("b", &line).expect(0)
     };
     assert_eq!(field(".status.phase"), "Pending");
     assert_eq!(field(".status.executed"), "false");
@@ -101,10 +100,10 @@ fn kubectl_creates_shows_and_deletes_tasks() {
     assert_eq!(field(".status.executor"), "pod-7");
     assert_eq!(field(".spec.ttl"), "24h");
     assert!(field(".status.executedAt").ends_with('Z'));
-    let yaml = kubectl.ask("c", "get once db-init -o yaml").expect(0);
+    let yaml = kubectl.run("c", "get once db-init -o yaml").expect(0);
     assert!(yaml.contains("phase: Executed"), "{yaml}");
 
-    let table = kubectl.ask("b", "get once").expect(0);
+    let table = kubectl.run("b", "get once").expect(0);
     let words: Vec<Vec<&str>> = table
         .lines()
         .map(|line| line.split_whitespace().collect())
@@ -112,35 +111,35 @@ fn kubectl_creates_shows_and_deletes_tasks() {
     assert_eq!(words[0], ["NAME", "PHASE", "EXECUTED", "EXECUTOR", "AGE"]);
     assert_eq!(words[1][..4], ["db-init", "Executed", "true", "pod-7"]);
 
-    let described = kubectl.ask("b", "describe once db-init").expect(0);
+    let described = kubectl.run("b", "describe once db-init").expect(0);
     for part in ["Created", "attempt 1 started by pod-7", "Succeeded"] {
         assert!(described.contains(part), "{part}: {described}");
     }
 
-    let deleted = kubectl.ask("c", "delete once db-init").expect(0);
+    let deleted = kubectl.run("c", "delete once db-init").expect(0);
     assert!(deleted.contains("\"db-init\" deleted"), "{deleted}");
-    let again = lab.once("run db-init -- echo again").expect(0);
-    assert_eq!(again, "again\n");
+    let repeated = lab.once("run db-init -- echo again").expect(0);
+    assert_eq!(repeated, "again\n");
 }
 
 #[apply(test_case!)]
 #[requires(KUBECTL)]
-fn kubectl_sees_changes_as_they_come() {
+fn kubectl_wait_and_watch_see_changes() {
     let kubectl = Kubectl::start();
     let lab = &kubectl.cluster.lab;
     kubectl.apply(&manifest("migrate", "")).expect(0);
-    let waits = kubectl.spawn(
+    let waiter = kubectl.spawn(
         "b",
         "wait --for=condition=Complete once/migrate --timeout=120s",
     );
-    let mut watches = kubectl.spawn("c", "get once migrate -w > watched");
+    let mut watcher = kubectl.spawn("c", "get once migrate -w > watched");
     until("the watch has begun", || {
         (lab.lines("watched").len() >= 2).then_some(())
     });
     lab.once("--as pod-7 run migrate -- true").expect(0);
-    let waited = ended(waits).expect(0);
+    let waited = ended(waiter).expect(0);
     assert!(waited.contains("migrate condition met"), "{waited}");
-    kubectl.ask("a", "delete once migrate").expect(0);
+    kubectl.run("a", "delete once migrate").expect(0);
     // One line for each change: claimed, ended, deleted.
     until("the watch shows all changes", || {
         let lines = lab.lines("watched");
@@ -148,8 +147,8 @@ fn kubectl_sees_changes_as_they_come() {
         let is_gone = lines.last().is_some_and(|line| line.trim() == "migrate");
         (is_shown && is_gone).then_some(())
     });
-    watches.kill().unwrap();
-    watches.wait().unwrap();
+    watcher.kill().unwrap();
+    watcher.wait().unwrap();
 }
 
 #[apply(test_case!)]
@@ -162,13 +161,13 @@ fn labels_and_annotations_are_kept_and_found() {
     kubectl.apply(&manifest("b", "")).expect(0);
     let names = |selector: &str| {
         let line = format!("get once -o name -l '{selector}'");
-        kubectl.ask("b", &line).expect(0)
+        kubectl.run("b", &line).expect(0)
     };
     assert_eq!(names("app=web"), "once.konductor.io/a\n");
     assert_eq!(names("!app"), "once.konductor.io/b\n");
-    kubectl.ask("c", "label once b app=db").expect(0);
+    kubectl.run("c", "label once b app=db").expect(0);
     kubectl
-        .ask("c", "annotate once b note='of two words'")
+        .run("c", "annotate once b note='of two words'")
         .expect(0);
     assert_eq!(names("app in (db)"), "once.konductor.io/b\n");
     // `once` shows the same, and a reset leaves them.
@@ -185,14 +184,14 @@ fn labels_and_annotations_are_kept_and_found() {
 
 #[apply(test_case!)]
 #[requires(KUBECTL)]
-fn errors_are_those_that_users_of_kubectl_know() {
+fn errors_match_those_of_kubernetes() {
     let kubectl = Kubectl::start();
     let lab = &kubectl.cluster.lab;
-    let refused = |line: &str, text: &str, why: &str| {
+    let refused = |line: &str, text: &str, reason: &str| {
         std::fs::write(lab.path("m.yaml"), text).unwrap();
-        let went = kubectl.ask("a", line);
-        assert_eq!(went.code, Some(1), "{line}: {went:?}");
-        assert!(went.err.contains(why), "{why}: {}", went.err);
+        let output = kubectl.run("a", line);
+        assert_eq!(output.code, Some(1), "{line}: {output:?}");
+        assert!(output.err.contains(reason), "{reason}: {}", output.err);
     };
     let good = manifest("a", "");
     kubectl.apply(&good).expect(0);
@@ -216,61 +215,61 @@ fn errors_are_those_that_users_of_kubectl_know() {
     // A dry run changes nothing.
     std::fs::write(lab.path("m.yaml"), manifest("b", "")).unwrap();
     kubectl
-        .ask("a", "create --dry-run=server -f m.yaml")
+        .run("a", "create --dry-run=server -f m.yaml")
         .expect(0);
     refused("get once b", "", "\"b\" not found");
-    // Namespaces are apart from each other.
-    assert_eq!(kubectl.ask("b", "-n shop get once -o name").expect(0), "");
+    // Namespaces are isolated.
+    assert_eq!(kubectl.run("b", "-n shop get once -o name").expect(0), "");
     // Older clients get a warning for an unknown field, and explain only what comes as Protobuf.
     if kubectl.minor >= 27 {
         let unknown = manifest("b", "spec:\n  tll: 1h\n");
         refused(create, &unknown, "unknown field \"spec.tll\"");
-        let explained = kubectl.ask("b", "explain once.spec.ttl").expect(0);
+        let explained = kubectl.run("b", "explain once.spec.ttl").expect(0);
         assert!(explained.contains("24h"), "{explained}");
     }
 }
 
 #[apply(test_case!)]
 #[requires(KUBECTL)]
-fn second_apply_changes_nothing_though_the_file_names_what_is_usual() {
+fn second_apply_with_explicit_defaults_changes_nothing() {
     let kubectl = Kubectl::start();
     let text = manifest("a", "spec:\n  policy: AtMostOnce\n");
     kubectl.apply(&text).expect(0);
-    let again = kubectl.apply(&text).expect(0);
-    assert_eq!(again, "once.konductor.io/a unchanged\n");
-    let events = kubectl.ask("b", "get events -o name").expect(0);
+    let repeated = kubectl.apply(&text).expect(0);
+    assert_eq!(repeated, "once.konductor.io/a unchanged\n");
+    let events = kubectl.run("b", "get events -o name").expect(0);
     assert_eq!(events, "event/a.created\n");
 }
 
-/// What other clients than `kubectl` send.
+/// Sends the options that clients other than `kubectl` use.
 #[apply(test_case!)]
-fn options_mean_what_they_mean_in_kubernetes() {
+fn request_options_have_kubernetes_semantics() {
     let node = Node::start(1, "");
-    let place = "/apis/konductor.io/v1/namespaces/default/onces";
+    let tasks = "/apis/konductor.io/v1/namespaces/default/onces";
     node.lab.once("run a -- true").expect(0);
     let delete = |query: &str, body: &str| {
-        let path = format!("{place}/a{query}");
-        ask(node.addr, "DELETE", &path, &[JSON], Some(body)).status
+        let path = format!("{tasks}/a{query}");
+        request(node.addr, "DELETE", &path, &[JSON], Some(body)).status
     };
     assert_eq!(delete("?dryRun=false", "{}"), 422);
     assert_eq!(delete("", r#"{"dryRun": ["Some"]}"#), 422);
     assert_eq!(delete("?dryRun=All", "{}"), 200);
     assert_eq!(delete("", r#"{"dryRun": ["All"]}"#), 200);
-    let found = node.ask("GET", &format!("{place}/a")).expect(200);
+    let found = node.request("GET", &format!("{tasks}/a")).expect(200);
     for condition in found["status"]["conditions"].as_array().unwrap() {
         assert!(condition["lastTransitionTime"].is_string(), "{condition}");
     }
     // Another generation is another object.
     let mut old = found.clone();
     old["metadata"]["uid"] = "x".into();
-    let path = format!("{place}/a");
+    let path = format!("{tasks}/a");
     let replaced =
-        |object: &Value| ask(node.addr, "PUT", &path, &[JSON], Some(&object.to_string()));
+        |object: &Value| request(node.addr, "PUT", &path, &[JSON], Some(&object.to_string()));
     assert_eq!(replaced(&old).expect(409)["reason"], "Conflict");
     replaced(&found).expect(200);
     assert_eq!(delete("", r#"{"dryRun": []}"#), 200);
-    node.ask("GET", &path).expect(404);
-    let unknown = node.ask("GET", "/apis/apps/v1/deployments").expect(404);
+    node.request("GET", &path).expect(404);
+    let unknown = node.request("GET", "/apis/apps/v1/deployments").expect(404);
     assert_eq!(unknown["kind"], "Status");
 }
 
@@ -288,7 +287,7 @@ fn resources_of_other_kinds_are_left_for_kubectl() {
     assert!(applied.err.contains("deployment/app"), "{}", applied.err);
     assert_eq!(applied.expect(0), "once db-init created\n");
     assert_eq!(apply(deployment).expect(0), "");
-    // The places of mistakes stay right.
+    // Line numbers in errors count the skipped documents.
     let wrong = apply(&format!(
         "{deployment}---\n{}",
         manifest("b", "spec:\n  tll: 1h\n")

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::web::{Node, ask};
+use super::web::{Node, request};
 use crate::support::once::{ended, signal};
 use crate::support::wait::until;
 
@@ -11,7 +11,7 @@ const LEASE: &str = "/api/leases/leader";
 
 fn hold(node: &Node, id: &str) -> Value {
     let path = format!("{LEASE}?id={id}&ttl=10m");
-    ask(node.addr, "PUT", &path, &[], Some(id)).expect(200)
+    request(node.addr, "PUT", &path, &[], Some(id)).expect(200)
 }
 
 #[apply(test_case!)]
@@ -19,7 +19,7 @@ fn repeated_release_does_not_free_a_newer_lease() {
     let node = Node::start(1, "");
     let release = |id: &str, token: &Value| {
         let path = format!("{LEASE}/release?id={id}&token={token}");
-        node.ask("POST", &path).expect(200)
+        node.request("POST", &path).expect(200)
     };
     let first = hold(&node, "ann");
     assert_eq!(release("ann", &first["token"])["holder"], Value::Null);
@@ -43,7 +43,7 @@ fn release_with_an_invalid_token_is_refused() {
     let held = hold(&node, "ann");
     for token in ["", "null", "-1", "18446744073709551616"] {
         let path = format!("{LEASE}/release?id=ann&token={token}");
-        let refused = node.ask("POST", &path).expect(400);
+        let refused = node.request("POST", &path).expect(400);
         assert_eq!(refused["error"]["field"], "token");
     }
     assert_eq!(hold(&node, "ann"), held);
@@ -62,5 +62,8 @@ fn python_leader_releases_its_lease_on_sigterm() {
     until("it leads", || node.lab.lines("work").pop());
     signal(&leader, Signal::SIGTERM);
     ended(leader).expect(0);
-    assert_eq!(node.ask("GET", LEASE).expect(200)["holder"], Value::Null);
+    assert_eq!(
+        node.request("GET", LEASE).expect(200)["holder"],
+        Value::Null
+    );
 }

@@ -67,7 +67,7 @@ fn subcommand_that_creates_a_second_task_from_a_listed_name_warns() {
         ("d", "wait once/d --for-creation --timeout 2s"),
     ] {
         lab.once(&format!("create {name}")).expect(0);
-        let went = lab.once(line);
-        assert!(went.err.contains("omit once/"), "{line}: {went:?}");
+        let output = lab.once(line);
+        assert!(output.err.contains("omit once/"), "{line}: {output:?}");
     }
 }

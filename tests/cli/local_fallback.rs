@@ -1,4 +1,4 @@
-//! `once` says when it uses local state although the user probably means a cluster.
+//! `once` warns when it uses local state although the user probably means a cluster.
 
 use crate::support::once::{Lab, kill};
 use crate::support::ports::free_addr;

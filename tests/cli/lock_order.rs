@@ -32,7 +32,7 @@ fn waiters_run_in_order(lab: &Lab) {
 }
 
 #[apply(test_case!)]
-fn waiters_on_one_machine_run_in_fifo_order() {
+fn waiters_in_local_mode_run_in_fifo_order() {
     waiters_run_in_order(&Lab::new());
 }
 

@@ -6,7 +6,7 @@ use crate::support::once::Cluster;
 use crate::support::once::{Lab, ended, signal};
 use crate::support::wait::until;
 
-/// Commands that would leave a trace if two of them ran at the same time.
+/// Races commands that leave a trace if two of them overlap.
 fn race(lab: &Lab) {
     let line = "lock a -- mkdir busy || echo two >> wrong; echo x >> out; rmdir busy";
     let racers: Vec<_> = (0..20).map(|_| lab.start_line(line)).collect();
@@ -16,41 +16,41 @@ fn race(lab: &Lab) {
     assert_eq!((lab.lines("out").len(), lab.lines("wrong").len()), (20, 0));
 }
 
-/// Somebody who waits for the lock that another command holds.
-fn wait_in_all_ways(lab: &Lab) {
+/// Checks each way to wait for a lock that another command holds.
+fn check_wait_options(lab: &Lab) {
     let first = lab.start_line("lock a -- echo x > first; until_go; exit 7");
-    until("it runs", || (!lab.lines("first").is_empty()).then_some(()));
+    lab.until_written("first");
     lab.once("lock b --no-wait -- exit 3").expect(3);
     lab.once("lock a --no-wait -- touch wrong").expect(75);
     let quiet = lab.once("lock a --no-wait --quiet -- touch wrong");
     assert_eq!(quiet.err, "");
     quiet.expect(75);
-    let went = lab.once("lock a --wait 100ms -- touch wrong");
-    assert!(went.err.contains("locked by"), "{went:?}");
-    went.expect(75);
-    let line = "exec $0 lock a -- touch wrong 2> said";
-    let mut told = lab.command("sh");
-    told.args(["-c", line, env!("CARGO_BIN_EXE_once")]);
-    let told = told.spawn().unwrap();
+    let output = lab.once("lock a --wait 100ms -- touch wrong");
+    assert!(output.err.contains("locked by"), "{output:?}");
+    output.expect(75);
+    let line = "exec $0 lock a -- touch wrong 2> stderr";
+    let mut cancelled = lab.command("sh");
+    cancelled.args(["-c", line, env!("CARGO_BIN_EXE_once")]);
+    let cancelled = cancelled.spawn().unwrap();
     until("it waits", || {
-        let said = lab.lines("said").concat();
-        said.contains("waiting until").then_some(())
+        let stderr = lab.lines("stderr").concat();
+        stderr.contains("waiting until").then_some(())
     });
-    let waits = lab.start_line("lock a -- exit 5");
-    signal(&told, Signal::SIGTERM);
-    ended(told).expect(143);
+    let waiter = lab.start_line("lock a -- exit 5");
+    signal(&cancelled, Signal::SIGTERM);
+    ended(cancelled).expect(143);
     std::fs::write(lab.path("go"), "").unwrap();
     ended(first).expect(7);
-    ended(waits).expect(5);
+    ended(waiter).expect(5);
     assert!(!lab.path("wrong").exists());
 }
 
-/// Eight deploys ask one after the other. An older one must not go live after a newer one.
+/// Eight deploys queue in order. An older one must not go live after a newer one.
 fn queue(lab: &Lab) {
     let first = lab.start_line("lock q -- until_go");
     let users = |count| {
-        let asked = format!("{count} hold the lock or wait for it");
-        let all = until(&asked, || {
+        let condition = format!("{count} hold the lock or wait for it");
+        let all = until(&condition, || {
             let all = lab.json("locks --json");
             let all = all.as_array().unwrap().clone();
             (all.len() == count).then_some(all)
@@ -66,18 +66,18 @@ fn queue(lab: &Lab) {
     let waiting: Vec<_> = (1..=8)
         .map(|number| {
             let line = format!("lock q -- echo {number} >> order");
-            let waits = lab.start_line(&line);
+            let waiter = lab.start_line(&line);
             users(number + 1);
-            waits
+            waiter
         })
         .collect();
-    let told = lab.once("lock q --no-wait -- true");
-    assert!(told.err.contains(&pid), "{told:?}");
-    told.expect(75);
+    let refused = lab.once("lock q --no-wait -- true");
+    assert!(refused.err.contains(&pid), "{refused:?}");
+    refused.expect(75);
     std::fs::write(lab.path("go"), "").unwrap();
     ended(first).expect(0);
-    for waits in waiting {
-        ended(waits).expect(0);
+    for waiter in waiting {
+        ended(waiter).expect(0);
     }
     let order = lab.lines("order").join(" ");
     assert_eq!(order, "1 2 3 4 5 6 7 8");
@@ -85,13 +85,13 @@ fn queue(lab: &Lab) {
 }
 
 #[apply(test_case!)]
-fn one_command_at_a_time_runs_on_one_machine() {
+fn one_command_at_a_time_runs_in_local_mode() {
     race(&Lab::new());
-    wait_in_all_ways(&Lab::new());
+    check_wait_options(&Lab::new());
 }
 
 #[apply(test_case!)]
-fn lock_is_given_in_the_order_of_asking() {
+fn lock_is_granted_in_fifo_order() {
     queue(&Lab::new());
     queue(&Cluster::start().lab);
 }
@@ -100,7 +100,7 @@ fn lock_is_given_in_the_order_of_asking() {
 fn one_command_at_a_time_runs_in_a_cluster() {
     let cluster = Cluster::start();
     race(&cluster.lab);
-    wait_in_all_ways(&cluster.lab);
+    check_wait_options(&cluster.lab);
     let tokens = (0..2).map(|_| {
         let token = cluster.lab.once("lock c -- echo $ONCE_VERSION").expect(0);
         token.trim().parse::<u64>().unwrap()
@@ -109,34 +109,31 @@ fn one_command_at_a_time_runs_in_a_cluster() {
 }
 
 #[apply(test_case!)]
-fn command_ends_when_the_cluster_is_gone_and_the_lock_is_free_later() {
+fn command_is_killed_on_quorum_loss_and_the_lock_is_freed_later() {
     let mut cluster = Cluster::start();
     let line = "lock a --ttl 2s -- trap '' TERM; echo x > out; until_go";
-    let stubborn = cluster.lab.start_line(line);
-    until("it runs", || {
-        (!cluster.lab.lines("out").is_empty()).then_some(())
-    });
+    let holder = cluster.lab.start_line(line);
+    cluster.lab.until_written("out");
     cluster.kill(0);
     cluster.kill(1);
-    let went = ended(stubborn);
-    assert!(went.err.contains("the lock is lost"), "{went:?}");
-    went.expect(137);
+    let output = ended(holder);
+    assert!(output.err.contains("the lock is lost"), "{output:?}");
+    output.expect(137);
     cluster.serve(0);
-    cluster.answers();
+    cluster.wait_for_quorum();
     cluster.lab.once("lock a -- exit 4").expect(4);
 }
 
-/// Its link to a killed voter must not seem to work for so long that the lock is lost.
+/// A dead connection must be detected before the lock expires.
 #[apply(test_case!)]
-fn lock_is_kept_when_all_voters_are_killed_and_start_again() {
+fn lock_survives_a_restart_of_all_voters() {
     let mut cluster = Cluster::start();
-    // After a second it has links to all voters, and no dial under way that would find a new one.
+    // After a second, it is connected to all voters and has no pending dial that would find a
+    // restarted one.
     let holder = cluster
         .lab
         .start_line("lock a --ttl 12s -- sleep 1; echo x > out; until_go");
-    until("it runs", || {
-        (!cluster.lab.lines("out").is_empty()).then_some(())
-    });
+    cluster.lab.until_written("out");
     (0..3).for_each(|voter| cluster.kill(voter));
     (0..3).for_each(|voter| cluster.serve(voter));
     // Longer than a lost lock stays taken.

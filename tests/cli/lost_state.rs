@@ -1,4 +1,4 @@
-//! Lost state of one machine is not taken for new state.
+//! Lost local state is not mistaken for new state.
 
 use std::fs::File;
 use std::time::{Duration, Instant, SystemTime};
@@ -8,7 +8,7 @@ use crate::support::once::{Lab, ended, kill};
 
 /// A copy onto a full disk leaves such a file.
 #[apply(test_case!)]
-fn empty_file_of_tasks_lets_nothing_run_again() {
+fn empty_state_file_prevents_reruns() {
     let lab = Lab::new();
     let run = "run migrate -- echo x >> out";
     lab.once(run).expect(0);
@@ -24,7 +24,7 @@ fn empty_file_of_tasks_lets_nothing_run_again() {
 
 /// A restore may leave it out.
 #[apply(test_case!)]
-fn missing_file_of_tasks_lets_nothing_run_again_until_the_rest_is_deleted() {
+fn missing_state_file_prevents_reruns_until_the_rest_is_deleted() {
     let lab = Lab::new();
     let run = "run migrate -- echo x >> out";
     lab.once(run).expect(0);
@@ -32,8 +32,8 @@ fn missing_file_of_tasks_lets_nothing_run_again_until_the_rest_is_deleted() {
     for line in [run, "check migrate", "list", "create other"] {
         let refused = lab.once(line);
         assert!(refused.err.contains("it is missing"), "{line}: {refused:?}");
-        let way_out = "delete once.db* and claims in ";
-        assert!(refused.err.contains(way_out), "{line}: {refused:?}");
+        let advice = "delete once.db* and claims in ";
+        assert!(refused.err.contains(advice), "{line}: {refused:?}");
         refused.expect(69);
     }
     assert_eq!(lab.lines("out").len(), 1);
@@ -43,19 +43,19 @@ fn missing_file_of_tasks_lets_nothing_run_again_until_the_rest_is_deleted() {
 }
 
 #[apply(test_case!)]
-fn empty_record_of_an_outcome_is_told_of() {
+fn empty_outcome_record_is_reported() {
     let cluster = Cluster::start();
-    let folder = format!("state/undelivered-{}", nix::unistd::geteuid());
-    let record = cluster.lab.path(&folder).join("0".repeat(32));
+    let dir = format!("state/undelivered-{}", nix::unistd::geteuid());
+    let record = cluster.lab.path(&dir).join("0".repeat(32));
     std::fs::create_dir_all(record.parent().unwrap()).unwrap();
     File::create(&record).unwrap();
-    let told = cluster.lab.once("list");
-    assert!(told.err.contains("is empty"), "{told:?}");
-    told.expect(0);
+    let listed = cluster.lab.once("list");
+    assert!(listed.err.contains("is empty"), "{listed:?}");
+    listed.expect(0);
 }
 
 #[apply(test_case!)]
-fn once_killed_at_its_very_first_start_leaves_a_good_state() {
+fn kill_during_state_creation_leaves_valid_state() {
     const KILLS: u32 = 40;
     let lab = Lab::new();
     let begin = |state: &str| {
@@ -72,7 +72,7 @@ fn once_killed_at_its_very_first_start_leaves_a_good_state() {
         std::thread::sleep(whole * step / KILLS);
         kill(killed);
         let next = ended(begin(&state));
-        // 79: it was killed behind its claim.
+        // 79: it was killed after its claim.
         assert!(matches!(next.code, Some(0 | 79)), "{step}: {next:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! The command `once`, as scripts and people see it: the real binary, in processes of its own.
+//! Tests of the `once` command, which run the real binary in separate processes.
 
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
@@ -13,10 +13,11 @@ mod api;
 mod api_server;
 mod apiservice;
 mod backup;
+mod bursts;
 mod cells;
 mod cluster;
 mod corruption;
-mod crowds;
+mod dashboard;
 #[cfg(target_os = "linux")]
 mod descendants;
 mod dial_turns;
@@ -24,8 +25,10 @@ mod examples;
 mod exit_codes;
 mod expiring_maps;
 mod failed_disk;
+mod file_permissions;
 mod hanging_dns;
 mod health;
+mod http_cells_and_leases;
 mod http_certificate;
 mod http_clients;
 mod http_connections;
@@ -45,6 +48,7 @@ mod kubectl;
 mod lease_release;
 mod listed_names;
 mod local_fallback;
+mod local_mode;
 mod lock_order;
 mod locks;
 mod lost_state;
@@ -52,17 +56,12 @@ mod manifests;
 mod manual;
 mod members;
 mod nested;
-mod networks;
 mod notifications;
-mod one_machine;
 mod openapi_tools;
-mod page;
 mod parity;
 mod pipelines;
 mod pod_namespace;
-mod private;
 mod processes;
-mod programs;
 mod proxies;
 mod reference;
 mod refusals;
@@ -72,6 +71,7 @@ mod reservations;
 mod screenshot;
 mod scripts;
 mod signals;
+mod split_brain;
 mod terminal;
 mod tickets;
 mod unused_options;

@@ -23,7 +23,7 @@ metadata:
 ";
 
 #[apply(test_case!)]
-fn a_manifest_creates_what_is_not_there() {
+fn manifest_creates_missing_tasks() {
     let lab = Lab::new();
     assert_eq!(
         apply(&lab, GOOD).expect(0),
@@ -62,7 +62,7 @@ fn manifest_changes_the_ttl_of_a_task_that_has_run() {
 }
 
 #[apply(test_case!)]
-fn a_status_is_ignored_whatever_it_says() {
+fn status_in_a_manifest_is_ignored() {
     let lab = Lab::new();
     let status = "status:\n  executed: true\n  executor: pod-xyz-123\n  phase: Executed\n  conditions:\n  - type: Ready\n";
     let head = "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: app-init\n";
@@ -75,7 +75,7 @@ fn a_status_is_ignored_whatever_it_says() {
 }
 
 #[apply(test_case!)]
-fn what_is_printed_can_be_applied() {
+fn yaml_output_can_be_applied() {
     let lab = Lab::new();
     apply(&lab, GOOD).expect(0);
     lab.once("create c --at-least-once --retries 5 --backoff 2s --ttl 1h30m")
@@ -108,7 +108,7 @@ fn what_is_printed_can_be_applied() {
 
 /// `kubectl get once -o yaml | once apply -f -`
 #[apply(test_case!)]
-fn what_kubectl_prints_can_be_applied() {
+fn kubectl_output_can_be_applied() {
     let lab = Lab::new();
     let task = "  apiVersion: konductor.io/v1
   kind: Once
@@ -145,7 +145,7 @@ fn what_kubectl_prints_can_be_applied() {
 }
 
 #[apply(test_case!)]
-fn manifests_of_a_folder_are_applied_together() {
+fn manifests_of_a_directory_are_applied_together() {
     let lab = Lab::new();
     std::fs::create_dir(lab.path("tasks")).unwrap();
     for name in ["a.yaml", "b.yml", ".c.yaml", "d.txt"] {
@@ -157,7 +157,7 @@ fn manifests_of_a_folder_are_applied_together() {
 }
 
 #[apply(test_case!)]
-fn a_bad_manifest_is_refused_with_line_and_reason() {
+fn invalid_manifest_is_refused_with_line_and_reason() {
     let lab = Lab::new();
     let head = "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: a\n";
     for (text, line, reason) in [
@@ -187,28 +187,28 @@ fn a_bad_manifest_is_refused_with_line_and_reason() {
         ),
         ("[".into(), 1, ""),
     ] {
-        let went = apply(&lab, &text);
-        assert_eq!(went.code, Some(64), "{text}: {went:?}");
+        let output = apply(&lab, &text);
+        assert_eq!(output.code, Some(64), "{text}: {output:?}");
         assert!(
-            went.err.contains(&format!("m.yaml:{line}:")),
+            output.err.contains(&format!("m.yaml:{line}:")),
             "line {line} of {text}: {}",
-            went.err
+            output.err
         );
         assert!(
-            went.err.to_lowercase().contains(&reason.to_lowercase()),
+            output.err.to_lowercase().contains(&reason.to_lowercase()),
             "{reason}: {}",
-            went.err
+            output.err
         );
     }
     apply(&lab, "").expect(64);
-    let went = apply(&lab, &format!("{head}spec:\n  retries: 3\n"));
-    assert!(went.err.contains("m.yaml:"), "{went:?}");
-    went.expect(64);
+    let output = apply(&lab, &format!("{head}spec:\n  retries: 3\n"));
+    assert!(output.err.contains("m.yaml:"), "{output:?}");
+    output.expect(64);
     assert_eq!(lab.json("list -o json"), serde_json::json!([]));
 }
 
 #[apply(test_case!)]
-fn thousands_of_tasks_are_created_or_none() {
+fn manifest_with_thousands_of_tasks_is_atomic() {
     let lab = Lab::new();
     let one = |name: &str| {
         format!("apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: {name}\n---\n")
@@ -224,7 +224,7 @@ fn thousands_of_tasks_are_created_or_none() {
     assert_eq!(apply(&lab, &many).expect(0).lines().count(), 5_000);
 }
 
-/// `kubectl wait --for=condition=Complete .. && deploy` must not deploy after a failed migration.
+/// `kubectl wait --for=condition=Complete ... && deploy` must not deploy after a failed migration.
 #[apply(test_case!)]
 fn only_a_task_that_has_succeeded_is_complete() {
     let lab = Lab::new();

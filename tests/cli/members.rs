@@ -6,11 +6,9 @@ use std::process::{Child, Stdio};
 
 use nix::sys::signal::Signal;
 
-use crate::support::once::{Lab, ended, signal, three_voters};
+use crate::support::once::{Lab, NAMES, ended, signal, three_voters};
 use crate::support::output::Finished;
 use crate::support::wait::until;
-
-const NAMES: [&str; 3] = ["a", "b", "c"];
 
 struct Voters {
     lab: Lab,
@@ -28,8 +26,7 @@ impl Drop for Voters {
 }
 
 impl Voters {
-    /// The first one alone, with nothing on its command line but an address that no other test
-    /// uses.
+    /// Starts the first voter alone, with only a free address as its arguments.
     fn start_one() -> Self {
         let list = three_voters();
         let mut voters = Self {
@@ -60,7 +57,7 @@ impl Voters {
         self.nodes[at] = Some(command.spawn().unwrap());
     }
 
-    /// With the list of all, and a folder of its own but for the first.
+    /// Starts a voter with the full list. All but the first get their own data directory.
     fn serve_listed(&mut self, at: usize) {
         let name = NAMES[at];
         let args = format!("--voter {name} --voters {}", self.list);
@@ -82,14 +79,14 @@ impl Voters {
 
     fn until_status(&self, code: i32, text: &str) -> Finished {
         until(format!("the status is {code}, {text}"), || {
-            let went = self.lab.once("status");
-            (went.code == Some(code) && went.out.contains(text)).then_some(went)
+            let output = self.lab.once("status");
+            (output.code == Some(code) && output.out.contains(text)).then_some(output)
         })
     }
 }
 
 #[apply(test_case!)]
-fn a_cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
+fn cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
     let mut voters = Voters::start_one();
     voters.lab.once("run k -- echo x >> out").expect(0);
     voters.until_status(0, "all voters are up");
@@ -124,7 +121,7 @@ fn a_cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
     assert_eq!(members[2]["up"], true);
 
     let first = voters.list.split(',').next().unwrap().to_owned();
-    // A voter that stays knows best where it is.
+    // A remaining voter's own address takes precedence.
     let (name, addr) = first.split_once('=').unwrap();
     let alone = voters.lab.once(&format!("members set {name}=127.0.0.1:9"));
     let note = format!("{name} is at {addr}, not at 127.0.0.1:9");
@@ -139,29 +136,29 @@ fn a_cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
                 .contains("the network has removed this voter")
         );
     }
-    // Started again with its old data, it says what to do. systemd must count this as a success, or
-    // it starts the voter for ever.
+    // Restarted with its old data, it prints what to do. systemd must count this as a success, or
+    // it would restart the voter forever.
     let socket = UnixDatagram::bind(voters.lab.path("notify")).unwrap();
     socket.set_nonblocking(true).unwrap();
     let mut serve = voters.lab.command(env!("CARGO_BIN_EXE_once"));
     let args = format!("serve --voter b --voters {} --data-dir data-b", voters.list);
     serve.args(args.split(' ')).env_remove("ONCE_TICKET_FILE");
     serve.env("NOTIFY_SOCKET", voters.lab.path("notify"));
-    let went = ended(serve.spawn().unwrap());
-    assert!(went.err.contains("empty this directory"), "{went:?}");
-    went.expect(0);
-    let mut told = [0; 64];
-    let length = socket.recv(&mut told).unwrap();
-    assert_eq!(&told[..length], b"READY=1\n");
+    let output = ended(serve.spawn().unwrap());
+    assert!(output.err.contains("empty this directory"), "{output:?}");
+    output.expect(0);
+    let mut notification = [0; 64];
+    let length = socket.recv(&mut notification).unwrap();
+    assert_eq!(&notification[..length], b"READY=1\n");
     voters.lab.once("run k -- echo x >> out").expect(0);
     assert_eq!(voters.lab.lines("out"), ["x"]);
 }
 
 #[apply(test_case!)]
-fn a_change_that_makes_no_sense_is_refused_in_words() {
+fn invalid_membership_change_is_refused_with_a_reason() {
     let voters = Voters::start_one();
     let lab = &voters.lab;
-    for (line, code, words) in [
+    for (line, code, message) in [
         ("members set a", 64, "NAME=HOST:PORT"),
         ("members set a=h:1,b=h:2", 64, "name 1, 3 or 5 voters"),
         (
@@ -170,18 +167,18 @@ fn a_change_that_makes_no_sense_is_refused_in_words() {
             "there is no voter \"x\"; the voters are a",
         ),
     ] {
-        let went = lab.once(line);
-        assert!(went.err.contains(words), "{line}: {went:?}");
-        went.expect(code);
+        let output = lab.once(line);
+        assert!(output.err.contains(message), "{line}: {output:?}");
+        output.expect(code);
     }
     let new = format!("members set {}", voters.list);
-    let went = lab.once(&new);
-    assert!(went.err.contains("b: no answer from"), "{went:?}");
-    went.expect(1);
+    let output = lab.once(&new);
+    assert!(output.err.contains("b: no answer from"), "{output:?}");
+    output.expect(1);
 }
 
 #[apply(test_case!)]
-fn a_voter_logs_why_it_does_not_reach_another_one() {
+fn voter_logs_why_a_peer_is_unreachable() {
     let mut voters = Voters::start_one();
     voters.stop(0);
     voters.lab.once("secret --out other").expect(0);
@@ -196,7 +193,7 @@ fn a_voter_logs_why_it_does_not_reach_another_one() {
         "c\" reason=",
     ];
     for reason in reasons {
-        until(format!("a says {reason}"), || {
+        until(format!("a logs {reason}"), || {
             voters.log(0).contains(reason).then_some(())
         });
     }

@@ -16,8 +16,8 @@ fn nest(lab: &Lab) {
         "once lock b -- once run d -- once lock b -- true",
     ] {
         let refused = lab.script(line);
-        let told = &refused.err;
-        assert!(told.contains("would deadlock"), "{line}: {refused:?}");
+        let stderr = &refused.err;
+        assert!(stderr.contains("would deadlock"), "{line}: {refused:?}");
         refused.expect(64);
     }
     for line in [
@@ -31,12 +31,12 @@ fn nest(lab: &Lab) {
 }
 
 #[apply(test_case!)]
-fn once_ends_at_once_inside_itself_on_one_machine() {
+fn nested_self_deadlock_is_refused_in_local_mode() {
     nest(&Lab::new());
 }
 
 #[apply(test_case!)]
-fn once_ends_at_once_inside_itself_in_a_cluster() {
+fn nested_self_deadlock_is_refused_in_a_cluster() {
     let cluster = Cluster::start();
     let lab = &cluster.lab;
     // The inner one needs the ticket, too.
@@ -82,13 +82,13 @@ fn nested_once_warns_if_it_leaves_the_cluster() {
         ),
         (&local, "lock g -- once run g -- true", false),
     ] {
-        let went = lab.script(&format!("once {line}"));
+        let output = lab.script(&format!("once {line}"));
         assert_eq!(
-            went.err.contains("--pass-ticket"),
+            output.err.contains("--pass-ticket"),
             warns,
-            "{line}: {went:?}"
+            "{line}: {output:?}"
         );
-        went.expect(0);
+        output.expect(0);
     }
 }
 

@@ -1,14 +1,14 @@
 //! Failure notifications are delivered despite refusals, bursts and dead workers.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::web::{Node, ask};
+use super::web::{Node, health_addr, request};
 use crate::support::once::{Cluster, Lab};
 use crate::support::wait::until;
 use crate::support::webhook::{NO_RESPONSE, OK, RATE_LIMITED, UNAVAILABLE, Webhook};
@@ -39,10 +39,8 @@ fn notification_error(lab: &Lab, name: &str) -> Option<String> {
 }
 
 fn attempts(node: &Node, outcome: &str) -> u64 {
-    let log = node.lab.lines("log").concat();
-    let (_, rest) = log.split_once("probes at ").unwrap();
-    let addr: SocketAddr = rest.split(',').next().unwrap().parse().unwrap();
-    let metrics = ask(addr, "GET", "/metrics", &[], None).body;
+    let addr = health_addr(&node.lab);
+    let metrics = request(addr, "GET", "/metrics", &[], None).body;
     let mut series = metrics.lines();
     let found = series.find(|line| {
         line.starts_with("raft_once_job_notifications_total") && line.contains(outcome)
@@ -105,7 +103,7 @@ fn failed_notification_command_is_shown_and_retried_with_the_same_key() {
     assert_eq!(error, "notification failed, to be retried: exit code 1");
     let listed = node.lab.once("jobs list");
     assert!(listed.err.contains(&error), "{listed:?}");
-    let overview = node.ask("GET", "/api/overview").expect(200);
+    let overview = node.request("GET", "/api/overview").expect(200);
     assert_eq!(overview["jobs"]["unreported"][0]["name"], "backup");
 
     std::fs::write(node.lab.path("go"), "").unwrap();
@@ -173,7 +171,7 @@ fn hanging_run_is_reported_while_it_blocks_its_job() {
         listed.out.contains(" blocked ") && listed.err.contains("once jobs stop sync"),
         "{listed:?}"
     );
-    let overview = node.ask("GET", "/api/overview").expect(200)["jobs"].clone();
+    let overview = node.request("GET", "/api/overview").expect(200)["jobs"].clone();
     assert_eq!(overview["stuck"][0]["job"]["isBlocked"], true);
     assert_eq!(overview["next"], Value::Null);
     node.lab.once("jobs delete sync").expect(0);
@@ -196,7 +194,7 @@ fn notification_outlives_the_worker_that_could_not_deliver_it() {
     apply(&cluster.lab, "backup", &failing(webhook.url()));
     fail(&cluster.lab, "backup");
     let sender = until("a worker has tried", || {
-        (0..3).find(|at| cluster.says(*at, "notification failed"))
+        (0..3).find(|at| cluster.has_logged(*at, "notification failed"))
     });
     cluster.kill(sender);
     is_up.store(true, Ordering::Relaxed);
@@ -245,7 +243,7 @@ fn webhook_url_is_masked_everywhere_and_can_be_in_a_file() {
         lab.once("jobs get literal").out,
         lab.once("jobs apply -f literal.json --json").out,
         lab.once("jobs on-failure").out,
-        node.ask("GET", "/api/jobs/literal").body,
+        node.request("GET", "/api/jobs/literal").body,
     ] {
         assert!(
             shown.contains(&masked) && !shown.contains("s3cret"),

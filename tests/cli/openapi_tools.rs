@@ -19,11 +19,11 @@ fn run(node: &Node, script: &str) -> String {
     let url = format!("http://{}", node.addr);
     let setup =
         format!("set -e; export PATH='{TOOLS}':$PATH NO_PROXY=127.0.0.1 URL={url} TOKEN={TOKEN}");
-    let went = node
+    let output = node
         .lab
         .script_within(&format!("{setup}\n{script}"), SESSION_TIMEOUT);
-    assert_eq!(went.code, Some(0), "{}{}", went.out, went.err);
-    went.out
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    output.out
 }
 
 #[apply(test_case!)]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::web::{Answer, JSON, Node, ask};
+use super::web::{JSON, Node, Response, request};
 use crate::support::output::Finished;
 
 const JOB: &str = r#"{"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]}"#;
@@ -60,22 +60,22 @@ impl<'a> Client<'a> {
         lab.script(&format!("once --ticket-file {} {command}", self.name))
     }
 
-    fn by_http(&self, operation: &Operation) -> Answer {
+    fn by_http(&self, operation: &Operation) -> Response {
         let bearer = format!("Bearer {}", self.node.lab.lines(self.name)[0]);
         let path = operation.path.replace("ID", &format!("{}-http", self.name));
         let headers = [("Authorization", &*bearer), JSON];
         let body = operation.body.as_deref();
-        ask(self.node.addr, operation.method, &path, &headers, body)
+        request(self.node.addr, operation.method, &path, &headers, body)
     }
 
     #[track_caller]
     fn expect(&self, operation: &Operation, expected: Verdict) {
-        let went = self.by_command(operation);
-        let by_command = match went.code {
+        let output = self.by_command(operation);
+        let by_command = match output.code {
             Some(0) => Verdict::Done,
-            Some(1) if went.err.contains("ticket") => Verdict::Denied,
+            Some(1) if output.err.contains("ticket") => Verdict::Denied,
             Some(64) => Verdict::Invalid,
-            _ => panic!("{}: {went:?}", operation.command),
+            _ => panic!("{}: {output:?}", operation.command),
         };
         let response = self.by_http(operation);
         let by_http = match response.status {
@@ -89,7 +89,7 @@ impl<'a> Client<'a> {
             [by_command, by_http],
             [expected; 2],
             "{name}: {command}: {}",
-            went.err
+            output.err
         );
     }
 }
@@ -110,12 +110,12 @@ fn apply_job(namespace: &str) -> Operation {
     )
 }
 
-fn change_job(verb: &str, job: &str) -> Operation {
-    let request = match verb {
+fn change_job(subcommand: &str, job: &str) -> Operation {
+    let request = match subcommand {
         "delete" => format!("DELETE /api/jobs/{job}?namespace=shop"),
-        _ => format!("POST /api/jobs/{job}/{verb}?namespace=shop"),
+        _ => format!("POST /api/jobs/{job}/{subcommand}?namespace=shop"),
     };
-    operation(&format!("-n shop jobs {verb} {job}"), &request, None)
+    operation(&format!("-n shop jobs {subcommand} {job}"), &request, None)
 }
 
 #[apply(test_case!)]
@@ -248,7 +248,7 @@ fn names_and_limits_are_the_same() {
         client.expect(&case, expected);
     }
     node.lab.once(&format!("cell {} first", x(300))).expect(0);
-    node.ask("GET", &format!("/api/cells/{}", x(300)))
+    node.request("GET", &format!("/api/cells/{}", x(300)))
         .expect_text("first");
 }
 
@@ -257,8 +257,8 @@ fn history_names_the_ticket_and_the_deleted_job() {
     let node = node();
     let client = Client::new(&node, "maria", "--may admin -n shop");
     client.expect(&apply_job("shop"), Verdict::Done);
-    for verb in ["pause", "resume", "run-now", "delete"] {
-        client.expect(&change_job(verb, "ID"), Verdict::Done);
+    for subcommand in ["pause", "resume", "run-now", "delete"] {
+        client.expect(&change_job(subcommand, "ID"), Verdict::Done);
     }
     let history = node.lab.json("-n shop history --json");
     for job in ["maria-cli", "maria-http"] {

@@ -7,7 +7,7 @@ fn bash(lab: &Lab, script: &str) -> String {
     lab.script("bash script").expect(0)
 }
 
-/// Else a signal would end the command that writes.
+/// Otherwise SIGPIPE would kill the writer.
 #[apply(test_case!)]
 fn skipped_run_reads_its_pipe_to_the_end() {
     let lab = Lab::new();
@@ -17,7 +17,7 @@ fn skipped_run_reads_its_pipe_to_the_end() {
 }
 
 #[apply(test_case!)]
-fn skipped_run_does_not_wait_for_the_end_of_yes() {
+fn skipped_run_does_not_drain_an_endless_pipe() {
     let lab = Lab::new();
     let script = "yes | once run install -- head -1; echo rest";
     assert_eq!(bash(&lab, script), "y\nrest\n");
@@ -36,7 +36,7 @@ fn skipped_run_leaves_the_input_of_its_script_alone() {
     assert_eq!(bash(&lab, "cat install | sh"), "rest\n");
 }
 
-/// As programs do that give their children a pipe, and only wait for their end.
+/// Some programs give their children a pipe, and only wait for them to exit.
 #[apply(test_case!)]
 fn skipped_run_waits_for_no_pipe_that_its_parent_keeps_open() {
     let lab = Lab::new();

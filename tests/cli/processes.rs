@@ -1,4 +1,4 @@
-//! What runs for a task of a cluster.
+//! The process of a running task is visible across the cluster.
 
 use super::voter::Voter;
 use crate::support::once::ended;
@@ -9,7 +9,7 @@ fn process_that_runs_a_task_is_shown_on_other_machines() {
     let voter = Voter::start(":", "");
     let lab = &voter.lab;
     let runs = lab.start_line("run a -- echo $$ >> out; until_go");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     let status = until("the process is known", || {
         let status = lab.json("get a -o json")["status"].clone();
         (!status["pid"].is_null()).then_some(status)

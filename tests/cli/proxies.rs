@@ -11,7 +11,7 @@ fn calls_go_through_the_proxy_that_the_environment_names() {
     let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let setup = format!("export HTTP_PROXY=http://{}", proxy.local_addr().unwrap());
     let voter = Voter::start(&setup, "--jobs default");
-    // Nobody resolves this name: the proxy would.
+    // Only the proxy would resolve this name.
     let job =
         r#"{"schedule": "@yearly", "type": "AT_MOST_ONCE", "api": "http://shop.invalid/report"}"#;
     std::fs::write(voter.lab.path("report.json"), job).unwrap();

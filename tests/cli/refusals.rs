@@ -13,9 +13,9 @@ use crate::support::wait::until;
 /// The contents of each file below a directory, and `None` for each subdirectory.
 type Tree = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
-type Damage = fn(&mut Vec<u8>);
+type Corruption = fn(&mut Vec<u8>);
 
-const DAMAGES: [(&str, Damage); 6] = [
+const CORRUPTIONS: [(&str, Corruption); 6] = [
     ("empty", Vec::clear),
     ("cut in half", |bytes| bytes.truncate(used(bytes) / 2)),
     ("zeroed", |bytes| bytes.fill(0)),
@@ -73,28 +73,28 @@ fn write_tree(dir: &Path, tree: &Tree) {
     }
 }
 
-/// Returns `intact` without each file or subdirectory, and with each damage to each file.
-fn damaged_trees(intact: &Tree) -> Vec<(String, Tree)> {
+/// Returns `intact` without each file or subdirectory, and with each corruption of each file.
+fn corrupt_trees(intact: &Tree) -> Vec<(String, Tree)> {
     let mut trees = Vec::new();
     for (path, contents) in intact {
         let name = path.file_name().unwrap().display();
         let mut without = intact.clone();
         without.retain(|other, _| !other.starts_with(path));
         trees.push((format!("{name} missing"), without));
-        for (damage_name, damage) in DAMAGES {
-            let mut damaged = contents.clone();
-            damaged.iter_mut().for_each(damage);
-            if damaged != *contents {
+        for (kind, corrupt) in CORRUPTIONS {
+            let mut corrupted = contents.clone();
+            corrupted.iter_mut().for_each(corrupt);
+            if corrupted != *contents {
                 let mut tree = intact.clone();
-                tree.insert(path.clone(), damaged);
-                trees.push((format!("{name} {damage_name}"), tree));
+                tree.insert(path.clone(), corrupted);
+                trees.push((format!("{name} {kind}"), tree));
             }
         }
     }
     trees
 }
 
-/// Runs `is_refused` on each damaged tree, and returns the names of those that it refused.
+/// Runs `is_refused` on each corrupt tree, and returns the names of those that it refused.
 fn check_refusals(
     dir: &Path,
     trees: &[(String, Tree)],
@@ -134,7 +134,7 @@ fn refused_voter_leaves_its_data_directory_unchanged() {
     let voter = stopped_voter();
     let (lab, dir) = (&voter.lab, voter.lab.path("data"));
     let intact = read_tree(&dir);
-    let mut trees = damaged_trees(&intact);
+    let mut trees = corrupt_trees(&intact);
     let mut only_pages = intact;
     only_pages
         .retain(|path, _| !path.starts_with(dir.join("log")) && !path.ends_with("state.head"));
@@ -186,8 +186,8 @@ fn backup_and_restore_leave_a_stopped_voter_unchanged() {
         read_tree(&dir) == intact,
         "even a successful backup only reads"
     );
-    let mut trees = damaged_trees(&intact);
-    // Both commands need the lock to look at the directory.
+    let mut trees = corrupt_trees(&intact);
+    // Both commands need the lock to read the directory.
     trees.retain(|(name, _)| name != "lock missing");
     let backup_fails = || lab.once("backup copy --data-dir data").code != Some(0);
     assert!(check_refusals(&dir, &trees, backup_fails).len() > 15);
@@ -205,7 +205,7 @@ fn refused_local_state_is_unchanged() {
     lab.once("claim claimed").expect(0);
     lab.once("cell seed 7").expect(0);
     let dir = lab.path("state");
-    let trees = damaged_trees(&read_tree(&dir));
+    let trees = corrupt_trees(&read_tree(&dir));
     for line in ["run done -- true", "list", "cell seed 8", "reset done"] {
         let refused = check_refusals(&dir, &trees, || lab.once(line).code == Some(69));
         assert!(refused.len() >= 5, "{line}: {refused:?}");

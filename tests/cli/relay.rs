@@ -27,7 +27,7 @@ fn relay_is_refused_when_it_is_invalid_or_has_no_cluster() {
 }
 
 #[apply(test_case!)]
-fn ticket_is_unchanged_by_a_relay_and_says_so() {
+fn ticket_omits_the_relay_and_warns() {
     let lab = Lab::new();
     lab.once("secret --out secret").expect(0);
     let plain = lab.once("ticket --secret-file secret").expect(0);

@@ -1,9 +1,9 @@
-//! What operators do to several tasks at once.
+//! Resetting and deleting several tasks with one command.
 
 use crate::support::once::{Lab, kill};
 use crate::support::wait::until;
 
-/// Kills `once` and its command, so that nobody knows how the task has ended.
+/// Kills `once` and its command, so that the task's outcome is unknown.
 pub(super) fn abandon(lab: &Lab, name: &str) {
     let wrapper = lab.start_line(&format!("run {name} -- echo $$ > {name}; until_go"));
     until("its pid is known", || {
@@ -12,7 +12,7 @@ pub(super) fn abandon(lab: &Lab, name: &str) {
         let is_known = |task: &serde_json::Value| task["metadata"]["name"] == name && pid(task);
         task.as_array().unwrap().iter().any(is_known).then_some(())
     });
-    until("it runs", || (!lab.lines(name).is_empty()).then_some(()));
+    lab.until_written(name);
     kill(wrapper);
     lab.script(&format!("kill -9 $(cat {name})")).expect(0);
     until("it is abandoned", || {
@@ -21,12 +21,12 @@ pub(super) fn abandon(lab: &Lab, name: &str) {
 }
 
 #[apply(test_case!)]
-fn several_tasks_are_reset_and_deleted_at_once() {
+fn several_tasks_are_reset_and_deleted_together() {
     let lab = Lab::new();
     for name in ["a", "b"] {
         lab.once(&format!("run {name} -- true")).expect(0);
     }
-    // The others have their turn all the same.
+    // A missing task does not stop the others.
     let reset = lab.once("reset a missing b");
     assert!(
         reset.err.contains("missing: there is no such task"),
@@ -52,12 +52,12 @@ fn all_abandoned_tasks_are_listed_and_reset() {
     for name in ["a", "b"] {
         abandon(&lab, name);
     }
-    let told = lab.once("run a -- true");
+    let refused = lab.once("run a -- true");
     assert!(
-        told.err.contains("has stopped sending heartbeats"),
-        "{told:?}"
+        refused.err.contains("has stopped sending heartbeats"),
+        "{refused:?}"
     );
-    told.expect(79);
+    refused.expect(79);
     assert_eq!(
         lab.once("list --abandoned -o name").expect(0),
         "once/a\nonce/b\n"
@@ -73,10 +73,10 @@ fn all_abandoned_tasks_are_listed_and_reset() {
 
 /// A script gives such a name to the next command.
 #[apply(test_case!)]
-fn names_with_invisible_letters_are_shown_and_found() {
+fn names_with_invisible_characters_are_escaped_and_found() {
     let lab = Lab::new();
-    for letter in ["\u{200b}", "\u{202e}"] {
-        let name = format!("a{letter}b");
+    for character in ["\u{200b}", "\u{202e}"] {
+        let name = format!("a{character}b");
         lab.once(&format!("create {name}")).expect(0);
         let escaped = name.escape_unicode().to_string();
         let shown = lab.once("list").expect(0);
@@ -91,33 +91,33 @@ fn names_with_invisible_letters_are_shown_and_found() {
 }
 
 #[apply(test_case!)]
-fn task_of_a_period_is_not_found_without_it_and_the_error_says_why() {
+fn periodic_task_without_its_period_is_not_found_and_the_error_explains_it() {
     let lab = Lab::new();
     lab.once("run mail --every day -- true").expect(0);
-    for verb in ["get", "reset"] {
-        let went = lab.once(&format!("{verb} mail"));
-        assert!(went.err.contains("includes its period"), "{went:?}");
-        went.expect(1);
+    for subcommand in ["get", "reset"] {
+        let output = lab.once(&format!("{subcommand} mail"));
+        assert!(output.err.contains("includes its period"), "{output:?}");
+        output.expect(1);
     }
 }
 
 #[apply(test_case!)]
-fn full_name_of_a_period_with_every_is_said_to_be_another_task() {
+fn name_that_already_has_a_period_warns_with_every() {
     let lab = Lab::new();
-    let again = lab.once("run mail@2026-12-24 --every day -- true");
-    assert!(again.err.contains("omit --every"), "{again:?}");
-    again.expect(0);
+    let doubled = lab.once("run mail@2026-12-24 --every day -- true");
+    assert!(doubled.err.contains("omit --every"), "{doubled:?}");
+    doubled.expect(0);
     for name in ["mail", "mail@shop-eu", "ann@example.com"] {
-        let went = lab.once(&format!("run {name} --every day -- true"));
-        assert!(!went.err.contains("--every"), "{went:?}");
+        let output = lab.once(&format!("run {name} --every day -- true"));
+        assert!(!output.err.contains("--every"), "{output:?}");
     }
 }
 
 #[apply(test_case!)]
-fn error_as_json_escapes_invisible_letters() {
-    let went = Lab::new().once("get a\u{202e}b --json");
-    assert!(!went.err.contains('\u{202e}'), "{went:?}");
-    let error: serde_json::Value = serde_json::from_str(&went.err).unwrap();
+fn json_error_escapes_invisible_characters() {
+    let output = Lab::new().once("get a\u{202e}b --json");
+    assert!(!output.err.contains('\u{202e}'), "{output:?}");
+    let error: serde_json::Value = serde_json::from_str(&output.err).unwrap();
     assert_eq!(error["exitCode"], 1);
-    went.expect(1);
+    output.expect(1);
 }

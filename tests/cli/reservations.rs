@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raft_once::{Network, Once, OnceMap, Reserve, Ticket};
 
-use super::web::{Answer, Node, TOKEN, addr_of, ask};
+use super::web::{Node, Response, TOKEN, addr_of, request};
 use crate::support::once::Cluster;
 use crate::support::wait::{finish, until};
 
@@ -29,20 +29,20 @@ impl Client {
         Self { addr, bearer, path }
     }
 
-    fn send(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
+    fn send(&self, method: &str, path: &str, body: Option<&str>) -> Response {
         let headers = [("Authorization", &*self.bearer)];
-        ask(self.addr, method, path, &headers, body)
+        request(self.addr, method, path, &headers, body)
     }
 
-    fn reserve(&self, query: &str) -> Answer {
+    fn reserve(&self, query: &str) -> Response {
         self.send("POST", &format!("{}/reserve?{query}", self.path), None)
     }
 
-    fn release(&self, id: &str) -> Answer {
+    fn release(&self, id: &str) -> Response {
         self.send("POST", &format!("{}/release?id={id}", self.path), None)
     }
 
-    fn put(&self, id: &str, value: &str) -> Answer {
+    fn put(&self, id: &str, value: &str) -> Response {
         let is_expiring = self.path.contains("expiring");
         let ttl = if is_expiring { "&ttl=1h" } else { "" };
         self.send("PUT", &format!("{}?id={id}{ttl}", self.path), Some(value))
@@ -57,11 +57,11 @@ impl Client {
 
 /// Checks that the key was granted, and returns the fencing token.
 #[track_caller]
-fn granted(response: &Answer) -> u64 {
+fn granted(response: &Response) -> u64 {
     response.expect(202)["token"].as_u64().unwrap()
 }
 
-fn with_quorum(request: impl Fn() -> Answer) -> Answer {
+fn with_quorum(request: impl Fn() -> Response) -> Response {
     until("a quorum responds", || {
         Some(request()).filter(|response| response.status != 503)
     })
@@ -95,7 +95,7 @@ fn holder_renews_and_commits_while_duplicates_conflict_or_wait() {
 }
 
 #[apply(test_case!)]
-fn waiter_takes_over_after_a_release_or_from_a_silent_holder() {
+fn waiter_takes_over_after_a_release_or_an_expiry() {
     let node = Node::start(1, "");
     for kind in KINDS {
         let client = Client::new(node.addr, TOKEN, kind, "k");

@@ -4,7 +4,7 @@
 use crate::support::once::Lab;
 
 #[apply(test_case!)]
-fn an_init_container_s_script_runs_as_it_stands() {
+fn koncli_init_container_script_runs_unchanged() {
     let lab = Lab::new();
     lab.stub("run-migrations", "#!/bin/sh\necho migrated >> out\n");
     let script = "\
@@ -14,10 +14,10 @@ fn an_init_container_s_script_runs_as_it_stands() {
         fi";
     lab.script("koncli once create db-init --ttl 24h").expect(0);
     lab.script(script).expect(0);
-    // It only reads: nobody has marked it.
+    // `check` only reads, so the migration runs again.
     lab.script(script).expect(0);
     assert_eq!(lab.lines("out").len(), 2);
-    // The one line that does better.
+    // `once run` replaces the whole script.
     lab.script("once run db-init -- run-migrations").expect(0);
     lab.script("once run db-init -- run-migrations").expect(0);
     lab.script(script).expect(0);
@@ -25,7 +25,7 @@ fn an_init_container_s_script_runs_as_it_stands() {
 }
 
 #[apply(test_case!)]
-fn conditional_initialisation_runs_as_it_stands() {
+fn koncli_conditional_initialization_runs_unchanged() {
     let lab = Lab::new();
     lab.stub("initialize-app", "#!/bin/sh\necho init >> out\n");
     lab.stub("start-app", "#!/bin/sh\necho start >> out\n");
@@ -46,7 +46,7 @@ fn conditional_initialisation_runs_as_it_stands() {
 }
 
 #[apply(test_case!)]
-fn a_reset_runs_as_it_stands() {
+fn koncli_reset_script_runs_unchanged() {
     let lab = Lab::new();
     let script = "set -e\nkoncli once delete app-init\nkoncli once create app-init --ttl 1h";
     lab.script(script).expect(0);
@@ -66,7 +66,7 @@ fn a_reset_runs_as_it_stands() {
 }
 
 #[apply(test_case!)]
-fn a_running_task_counts_as_executed() {
+fn running_task_counts_as_executed() {
     let lab = Lab::new();
     lab.once("claim b").expect(0);
     assert!(
@@ -89,9 +89,9 @@ fn stages_wait_for_each_other() {
 }
 
 #[apply(test_case!)]
-fn batch_jobs_run_behind_once_run() {
+fn batch_jobs_run_under_once_run() {
     let lab = Lab::new();
-    // What an engine would do: run what stands behind the image.
+    // The stubs record their arguments.
     lab.stub("docker", "#!/bin/sh\necho \"docker $*\" >> out\n");
     lab.stub("docker-compose", "#!/bin/sh\necho \"compose $*\" >> out\n");
     let daily = "once run archiver --every day -- docker run --rm -v /c.yaml:/app/config.yaml:ro audit-archiver:1.0.0 python -m archiver.main --config /app/config.yaml";
@@ -110,7 +110,7 @@ fn batch_jobs_run_behind_once_run() {
 }
 
 #[apply(test_case!)]
-fn the_files_to_deploy_say_what_runs() {
+fn example_deployments_have_valid_command_lines() {
     let lab = Lab::new();
     lab.stub("docker", "#!/bin/sh\necho \"$*\" >> out\n");
     let file = |name: &str| {
@@ -122,7 +122,7 @@ fn the_files_to_deploy_say_what_runs() {
         .lines()
         .filter_map(|line| line.splitn(6, ' ').nth(5))
         .filter(|line| line.starts_with("once run"));
-    // Or a night is left out when the clocks of the host change.
+    // Otherwise daylight saving time could skip a night.
     let mut daily = crontab.lines().filter(|line| line.contains("--every day"));
     assert!(daily.all(|line| line.contains(" --timezone ")));
     let unit = file("archiver.service");
@@ -130,7 +130,7 @@ fn the_files_to_deploy_say_what_runs() {
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/"))
         .unwrap();
-    // Where the engine is, on such a host.
+    // The stub replaces the host's Docker.
     let unit = unit.replace("/usr/bin/docker", "docker");
     let lines: Vec<&str> = cron.chain([&*unit]).collect();
     assert_eq!(lines.len(), 3);
@@ -153,7 +153,7 @@ fn the_files_to_deploy_say_what_runs() {
         assert!(commands.len() >= 2, "{name}");
         for words in commands {
             let words: Vec<String> = serde_json::from_str(&format!("[{words}")).unwrap();
-            // What it would run is not here: the command line was understood, and nothing claimed.
+            // Exit code 127 shows that the command line was parsed, and nothing was claimed.
             let guard: Vec<String> = words.into_iter().take_while(|word| word != "--").collect();
             let line = format!("once {} -- ./not-here", guard.join(" "));
             lab.script(&line).expect(127);

@@ -1,4 +1,4 @@
-//! Signals reach the command, and its end is recorded all the same.
+//! Signals are forwarded to the command, and its outcome is still recorded.
 
 use nix::sys::signal::Signal;
 
@@ -11,7 +11,7 @@ const ENDLESS: &str = "until_go";
 
 #[apply(test_case!)]
 #[requires(DEFAULT_SIGNALS)]
-fn a_signal_is_passed_on_and_the_end_is_recorded() {
+fn signal_is_forwarded_and_the_outcome_is_recorded() {
     for (sent, code) in [
         (Signal::SIGTERM, 143),
         (Signal::SIGINT, 130),
@@ -25,7 +25,7 @@ fn a_signal_is_passed_on_and_the_end_is_recorded() {
     ] {
         let lab = Lab::new();
         let child = lab.start_line(&format!("run a -- echo x > out; {ENDLESS}"));
-        until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+        lab.until_written("out");
         signal(&child, sent);
         ended(child).expect(code);
         assert_eq!(lab.state_of("a"), "failed");
@@ -34,18 +34,18 @@ fn a_signal_is_passed_on_and_the_end_is_recorded() {
 }
 
 #[apply(test_case!)]
-fn a_command_may_end_well_after_term() {
+fn command_may_succeed_after_sigterm() {
     let lab = Lab::new();
     let child = lab.start_line(&format!(
         "run a -- trap 'exit 0' TERM; echo x > out; {ENDLESS}"
     ));
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     signal(&child, Signal::SIGTERM);
     ended(child).expect(0);
     assert_eq!(lab.state_of("a"), "succeeded");
 }
 
-/// A mask of signals of a process.
+/// Returns one of a process's signal masks.
 fn mask_of(pid: &str, which: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let mask = status.lines().find_map(|line| line.strip_prefix(which))?;
@@ -56,19 +56,19 @@ fn has(mask: u64, signal: Signal) -> bool {
     mask & (1 << (signal as u64 - 1)) != 0
 }
 
-pub fn catches_term(child: &std::process::Child) -> Option<()> {
+pub fn catches_sigterm(child: &std::process::Child) -> Option<()> {
     let caught = mask_of(&child.id().to_string(), "SigCgt:")?;
     has(caught, Signal::SIGTERM).then_some(())
 }
 
 #[apply(test_case!)]
-fn one_that_waits_ends_by_a_signal_and_the_other_runs_on() {
+fn signal_ends_a_waiter_but_not_the_executor() {
     let lab = Lab::new();
     let first = lab.start_line("run a -- echo x > out; until_go");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     let second = lab.start_line("run a -- true");
     // It catches signals before it claims, and so before it waits.
-    until("it catches signals", || catches_term(&second));
+    until("it catches signals", || catches_sigterm(&second));
     signal(&second, Signal::SIGTERM);
     ended(second).expect(143);
     std::fs::write(lab.path("go"), "").unwrap();
@@ -76,7 +76,7 @@ fn one_that_waits_ends_by_a_signal_and_the_other_runs_on() {
 }
 
 #[apply(test_case!)]
-fn what_was_ignored_from_the_start_is_ignored() {
+fn inherited_ignored_signal_stays_ignored() {
     let lab = Lab::new();
     lab.script("true").expect(0);
     let mut command = lab.command("nohup");
@@ -88,19 +88,19 @@ fn what_was_ignored_from_the_start_is_ignored() {
         .args(args)
         .spawn()
         .unwrap();
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     signal(&child, Signal::SIGHUP);
-    // It would be passed on before this is.
+    // A forwarded SIGHUP would arrive before this signal.
     signal(&child, Signal::SIGCONT);
     std::fs::write(lab.path("go"), "").unwrap();
     ended(child).expect(0);
     assert_eq!(lab.state_of("a"), "succeeded");
 }
 
-/// HUP comes from a terminal that is closed.
+/// A closed terminal sends SIGHUP.
 #[apply(test_case!)]
 #[requires(DEFAULT_SIGNALS)]
-fn voter_ends_in_order_by_a_hangup_unless_that_is_ignored() {
+fn voter_exits_cleanly_on_sighup_unless_it_is_ignored() {
     let mut voter = Voter::start(":", "--jobs default");
     signal(&voter.process, Signal::SIGHUP);
     assert_eq!(voter.process.wait().unwrap().code(), Some(0));
@@ -118,7 +118,7 @@ fn signal_ends_a_wait_for_the_store_and_nothing_is_claimed() {
     let store = rusqlite::Connection::open(lab.path("state/once.db")).unwrap();
     store.execute_batch("BEGIN EXCLUSIVE").unwrap();
     let child = lab.start_line("run a -- echo x >> out");
-    until("it catches signals", || catches_term(&child));
+    until("it catches signals", || catches_sigterm(&child));
     signal(&child, Signal::SIGTERM);
     ended(child).expect(143);
     drop(store);
@@ -157,9 +157,9 @@ int sigaction(int number, const struct sigaction *action, struct sigaction *prev
     .expect(0);
 }
 
-/// Somebody reads the store, so the claim cannot be written yet.
+/// A reader holds the store, so the claim cannot be written yet.
 #[apply(test_case!)]
-fn signal_between_claim_and_start_gives_the_claim_back() {
+fn signal_between_claim_and_start_releases_the_claim() {
     let lab = Lab::new();
     lab.once("create other").expect(0);
     let store = rusqlite::Connection::open(lab.path("state/once.db")).unwrap();
@@ -183,9 +183,9 @@ fn signal_between_claim_and_start_gives_the_claim_back() {
     assert_eq!(lab.lines("out"), ["x"]);
 }
 
-/// As some daemons start their children: the system would then forget how the command ended.
+/// Some daemons ignore SIGCHLD, which would make the kernel discard the command's exit status.
 #[apply(test_case!)]
-fn outcome_is_right_if_the_caller_ignores_the_end_of_its_children() {
+fn outcome_is_correct_if_the_parent_ignores_sigchld() {
     let lab = Lab::new();
     let mut command = lab.command("env");
     command.args(["--ignore-signal=CHLD", env!("CARGO_BIN_EXE_once")]);
@@ -195,7 +195,7 @@ fn outcome_is_right_if_the_caller_ignores_the_end_of_its_children() {
 }
 
 #[apply(test_case!)]
-fn a_killed_command_is_a_failure_and_nothing_hangs() {
+fn killed_command_is_a_failure_and_nothing_hangs() {
     let lab = Lab::new();
     let child = lab.start_line(&format!("run a -- echo $$ > out; {ENDLESS}"));
     let pid = until("it runs", || {

@@ -1,4 +1,5 @@
-//! A real terminal: what works with the command alone, or behind `flock`, works behind `once run`.
+//! On a real terminal, whatever works with the command alone or under `flock` works under `once
+//! run`.
 
 use std::io::Write;
 use std::process::{Child, Stdio};
@@ -17,7 +18,7 @@ fn on_terminal(lab: &Lab, line: &str) -> Child {
     // It puts `once` on the path.
     lab.script("true").expect(0);
     let paths = format!("{}:/usr/bin:/bin", lab.path("bin").display());
-    // A test run in the background ignores INT, and so would all that it starts.
+    // A test run in the background ignores SIGINT, and so would all that it starts.
     let mut command = lab.command("env");
     let started = command
         .args(["--default-signal", "script", "-qfec", line, "/dev/null"])
@@ -28,10 +29,10 @@ fn on_terminal(lab: &Lab, line: &str) -> Child {
     started.expect("env, of coreutils")
 }
 
-/// The same, once the command has written to `out`.
+/// Calls [`on_terminal`], and waits until the command has written to `out`.
 fn running_on_terminal(lab: &Lab, line: &str) -> Child {
     let terminal = on_terminal(lab, line);
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     terminal
 }
 
@@ -42,7 +43,7 @@ fn press(terminal: &mut Child, keys: &str) {
 }
 
 #[apply(test_case!)]
-fn command_asks_at_the_terminal_whatever_its_input_is() {
+fn command_reads_from_the_terminal_whatever_its_stdin_is() {
     let lab = Lab::new();
     let line =
         "once run a -- sh -c 'echo ready > out; read x < /dev/tty; echo $x >> out' < /dev/null";
@@ -52,7 +53,7 @@ fn command_asks_at_the_terminal_whatever_its_input_is() {
     assert_eq!(lab.lines("out"), ["ready", "hello"]);
 }
 
-/// In a deployment, the step behind an interrupted migration must not run.
+/// In a deployment, the step after an interrupted migration must not run.
 #[apply(test_case!)]
 fn interrupt_ends_the_script_around_it() {
     let lab = Lab::new();
@@ -77,15 +78,15 @@ fn interrupt_ends_a_command_with_its_own_process_group() {
 }
 
 #[apply(test_case!)]
-fn reset_of_all_abandoned_tasks_asks_first() {
+fn reset_of_all_abandoned_tasks_prompts_first() {
     let lab = Lab::new();
     abandon(&lab, "a");
     for (key, code, state) in [("n\n", 1, "abandoned"), ("y\n", 0, "pending")] {
         let mut terminal = on_terminal(&lab, "once reset --abandoned");
         press(&mut terminal, key);
-        let asked = ended(terminal);
-        assert!(asked.out.contains("run again: a? [y/N]"), "{asked:?}");
-        asked.expect(code);
+        let prompted = ended(terminal);
+        assert!(prompted.out.contains("run again: a? [y/N]"), "{prompted:?}");
+        prompted.expect(code);
         assert_eq!(lab.state_of("a"), state);
     }
 }
@@ -120,7 +121,7 @@ fn confirmations_hold_when_standard_input_is_a_pipe() {
     }
 }
 
-/// Of a lost connection, the system tells only `once`, as the first process of the terminal.
+/// On a hangup, the kernel signals only `once`, as the session leader.
 #[apply(test_case!)]
 fn hangup_of_the_terminal_ends_the_command() {
     let lab = Lab::new();
@@ -128,27 +129,25 @@ fn hangup_of_the_terminal_ends_the_command() {
     let mut terminal = running_on_terminal(&lab, line);
     terminal.kill().unwrap();
     terminal.wait().unwrap();
-    until("it has ended", || {
+    until("the task finishes", || {
         (lab.state_of("a") == "failed").then_some(())
     });
 }
 
 #[apply(test_case!)]
-fn stopped_job_gives_the_shell_back_and_goes_on() {
+fn suspended_job_returns_to_the_shell_and_resumes() {
     let lab = Lab::new();
     let mut terminal = on_terminal(&lab, "bash --norc --noprofile -i");
     let run =
         "once run a -- sh -c 'echo ready > out; until [ -e go ]; do sleep 0.05; done' | cat\n";
     press(&mut terminal, run);
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     press(&mut terminal, "\x1a");
     // Only the shell can do this.
     press(&mut terminal, "echo shell > shell\n");
-    until("the shell is back", || {
-        (!lab.lines("shell").is_empty()).then_some(())
-    });
+    lab.until_written("shell");
     press(&mut terminal, "touch go; fg\n");
-    until("it has ended", || {
+    until("the task finishes", || {
         (lab.state_of("a") == "succeeded").then_some(())
     });
     press(&mut terminal, "exit 0\n");
@@ -156,7 +155,7 @@ fn stopped_job_gives_the_shell_back_and_goes_on() {
 }
 
 #[apply(test_case!)]
-fn output_that_nobody_reads_ends_the_command() {
+fn closed_output_pipe_ends_the_command() {
     let lab = Lab::new();
     let seen = lab.script("once run x -- seq 100000 | head -1").expect(0);
     assert_eq!(seen, "1\n");
@@ -170,7 +169,7 @@ exit 1";
 /// As in a container, where `once` is the first process.
 #[apply(test_case!)]
 #[requires(PID_NAMESPACES)]
-fn first_process_waits_for_orphans() {
+fn pid_1_reaps_orphans() {
     let lab = Lab::new();
     let mut unshare = lab.command("unshare");
     unshare

@@ -1,4 +1,4 @@
-//! Who may do what with a ticket, and what commands learn of it.
+//! Authorization by tickets, and what commands can learn of them.
 
 use super::voter::Voter;
 use crate::support::once::ended;
@@ -40,17 +40,17 @@ fn tickets_are_listed_and_revoked_by_name() {
 }
 
 #[apply(test_case!)]
-fn wait_ends_when_the_ticket_is_revoked_and_goes_on_without_a_majority() {
+fn wait_ends_on_revocation_and_continues_without_a_quorum() {
     let mut voter = Voter::start(":", "");
     take_ticket(&mut voter, "--name web");
-    let waits = voter.lab.start_line("wait t --for-creation");
+    let waiter = voter.lab.start_line("wait t --for-creation");
     voter.lab.ticket = Some(voter.lab.path("ticket"));
-    until("it is linked", || {
+    until("the waiter is connected", || {
         let listed = voter.lab.json("tickets --json");
         (listed.as_array()?.len() == 2).then_some(())
     });
     voter.lab.once("tickets revoke web").expect(0);
-    let refused = ended(waits);
+    let refused = ended(waiter);
     assert!(refused.err.contains("web was revoked"), "{refused:?}");
     refused.expect(69);
     voter.process.kill().unwrap();
@@ -59,21 +59,21 @@ fn wait_ends_when_the_ticket_is_revoked_and_goes_on_without_a_majority() {
 }
 
 #[apply(test_case!)]
-fn ticket_of_another_cluster_ends_the_command_and_says_so() {
+fn ticket_of_another_cluster_fails_with_that_reason() {
     let mut voter = Voter::start(":", "");
     voter.lab.once("secret --out other-secret").expect(0);
     let line = format!("ticket {} --secret-file other-secret", voter.voters);
     let ticket = voter.lab.once(&line).expect(0);
     voter.lab.write_private("other-ticket", &ticket);
     voter.lab.ticket = Some(voter.lab.path("other-ticket"));
-    // It would wait for ever for a voter that is down.
+    // An unreachable voter would be retried for the whole hour.
     let refused = voter.lab.once("run t --answer-within 1h -- echo ran");
     assert!(refused.err.contains("another cluster"), "{refused:?}");
     assert!(!refused.err.contains("start the missing"), "{refused:?}");
     refused.expect(69);
 }
 
-/// A dashboard would show old states for ever.
+/// A dashboard would show old states forever.
 #[apply(test_case!)]
 fn watches_end_when_the_ticket_is_revoked() {
     let mut voter = Voter::start(":", "");
@@ -91,40 +91,38 @@ fn watches_end_when_the_ticket_is_revoked() {
 
 /// A file that others can read is as good as the secret in it.
 #[apply(test_case!)]
-fn ticket_in_a_file_of_all_is_warned_of() {
+fn world_readable_ticket_output_causes_a_warning() {
     let voter = Voter::start(":", "");
     let ticket = format!("once ticket {} --secret-file secret > out", voter.voters);
-    let said = |umask: &str| {
+    let stderr = |umask: &str| {
         voter
             .lab
             .script(&format!("rm -f out; umask {umask}; {ticket}"))
             .err
     };
-    assert!(said("022").contains("other users can read it"));
-    assert_eq!(said("077"), "");
+    assert!(stderr("022").contains("other users can read it"));
+    assert_eq!(stderr("077"), "");
 }
 
 #[apply(test_case!)]
 fn command_that_waits_for_a_lock_ends_when_its_ticket_is_revoked() {
     let mut voter = Voter::start(":", "");
     let holder = voter.lab.start_line("lock l -- echo x > held; until_go");
-    until("it is held", || {
-        (!voter.lab.lines("held").is_empty()).then_some(())
-    });
+    voter.lab.until_written("held");
     take_ticket(&mut voter, "--name web");
-    let mut waits = voter.lab.command("sh");
-    let line = "exec $0 lock l -- touch wrong 2> said";
-    let waits = waits.args(["-c", line, env!("CARGO_BIN_EXE_once")]);
-    let waits = waits.spawn().unwrap();
+    let mut waiter = voter.lab.command("sh");
+    let line = "exec $0 lock l -- touch wrong 2> stderr";
+    let waiter = waiter.args(["-c", line, env!("CARGO_BIN_EXE_once")]);
+    let waiter = waiter.spawn().unwrap();
     until("it waits", || {
-        let said = voter.lab.lines("said").concat();
-        said.contains("waiting until").then_some(())
+        let stderr = voter.lab.lines("stderr").concat();
+        stderr.contains("waiting until").then_some(())
     });
     voter.lab.ticket = Some(voter.lab.path("ticket"));
     voter.lab.once("tickets revoke web").expect(0);
-    ended(waits).expect(69);
-    let said = voter.lab.lines("said").concat();
-    assert!(said.contains("web was revoked"), "{said}");
+    ended(waiter).expect(69);
+    let stderr = voter.lab.lines("stderr").concat();
+    assert!(stderr.contains("web was revoked"), "{stderr}");
     std::fs::write(voter.lab.path("go"), "").unwrap();
     ended(holder).expect(0);
 }
@@ -139,8 +137,8 @@ fn expired_ticket_is_named_as_the_cause() {
     assert_refused(&voter, "the ticket has expired");
 }
 
-/// No command asks on, or blames the voters.
-fn assert_refused(voter: &Voter, why: &str) {
+/// Asserts that no command retries, or blames the voters.
+fn assert_refused(voter: &Voter, reason: &str) {
     for command in [
         "list",
         "run t -- true",
@@ -151,7 +149,7 @@ fn assert_refused(voter: &Voter, why: &str) {
     ] {
         let refused = voter.lab.once(command);
         assert_eq!(refused.code, Some(69), "{refused:?}");
-        assert!(refused.err.contains(why), "{refused:?}");
+        assert!(refused.err.contains(reason), "{refused:?}");
         assert!(!refused.err.contains("majority"), "{refused:?}");
     }
 }
@@ -168,7 +166,7 @@ fn ticket_of_a_namespace_is_refused_in_another() {
 }
 
 #[apply(test_case!)]
-fn command_gets_no_ticket_unless_it_is_asked_for() {
+fn command_gets_the_ticket_only_with_pass_ticket() {
     let voter = Voter::start(":", "");
     let show = "echo \"[$ONCE_TICKET_FILE$ONCE_TICKET]\" >> out";
     voter.lab.once(&format!("run a -- {show}")).expect(0);
@@ -181,7 +179,7 @@ fn command_gets_no_ticket_unless_it_is_asked_for() {
     assert!(out[1].contains("ticket"), "{out:?}");
 }
 
-/// Three hosts deploy, one after the other, and the script of each of them migrates.
+/// Three hosts deploy in turn, and each one's script runs the migration.
 #[apply(test_case!)]
 fn once_in_a_command_uses_the_same_cluster_and_namespace() {
     let mut voter = Voter::start(":", "");
@@ -191,10 +189,11 @@ fn once_in_a_command_uses_the_same_cluster_and_namespace() {
         ("pipe", "cat ticket | once --ticket-file /dev/stdin"),
     ];
     for (way, once) in calls {
-        for verb in ["lock", "run"] {
-            let migrate = format!("cd / && once run {way}-{verb} -- true");
-            let line =
-                format!("{once} -n shop {verb} deploy-{way} --pass-ticket -- sh -c '{migrate}'");
+        for subcommand in ["lock", "run"] {
+            let migrate = format!("cd / && once run {way}-{subcommand} -- true");
+            let line = format!(
+                "{once} -n shop {subcommand} deploy-{way} --pass-ticket -- sh -c '{migrate}'"
+            );
             voter.lab.script(&line).expect(0);
         }
     }
@@ -220,8 +219,7 @@ fn ticket_file_that_others_can_read_is_refused() {
     voter.lab.once("list").expect(0);
 }
 
-/// The attack that gave everybody with a ticket the secret: a job reads the environment of its
-/// voter, and the file that it names.
+/// The attack: a job reads its voter's environment and the secret file that it names.
 #[apply(test_case!)]
 fn job_cannot_read_the_secret() {
     // Only root can run commands as another user.
@@ -252,7 +250,7 @@ fn job_cannot_read_the_secret() {
 }
 
 #[apply(test_case!)]
-fn job_runs_only_the_programs_of_the_list() {
+fn job_runs_only_allowed_programs() {
     let voter = Voter::start(":", "--jobs default --allow-commands=/bin/true,/bin/echo");
     let create = |program: &str| {
         let job = serde_json::json!({

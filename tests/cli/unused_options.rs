@@ -8,22 +8,22 @@ use crate::support::once::Lab;
 fn check(lab: &Lab, cases: &str) {
     for case in cases.lines() {
         let (script, expected) = case.split_once("=>").unwrap();
-        let went = lab.script(script);
-        let notes = went.err.lines().filter_map(|line| {
+        let output = lab.script(script);
+        let notes = output.err.lines().filter_map(|line| {
             let (start, _) = line.split_once(" has no effect")?;
             start.rsplit([' ', '"']).next()
         });
         let notes = notes.collect::<Vec<_>>().join(" ");
         assert_eq!(
-            (went.code, &*notes),
+            (output.code, &*notes),
             (Some(0), expected.trim()),
-            "{script}: {went:?}"
+            "{script}: {output:?}"
         );
     }
 }
 
 #[apply(test_case!)]
-fn settings_without_effect_on_one_machine_are_reported() {
+fn settings_without_effect_in_local_mode_are_reported() {
     let cases = "\
 once run a -n shop --as web --pass-ticket --ttl 1h -- true =>
 once run b --quiet --answer-within 5s --pass-ticket -- true => --answer-within --pass-ticket

@@ -1,23 +1,15 @@
 //! A cluster of one voter, and a shell that prepares the process.
 
-use std::process::Child;
-
-use crate::support::once::Lab;
+use crate::support::once::{KillOnDrop, Lab};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
 pub(super) struct Voter {
+    // Before the lab, so that the voter stops before its directory is removed.
+    pub(super) process: KillOnDrop,
     pub(super) lab: Lab,
-    pub(super) process: Child,
     script: String,
     pub(super) voters: String,
-}
-
-impl Drop for Voter {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl Voter {
@@ -32,13 +24,13 @@ impl Voter {
         let process = spawn(&lab, &script);
         lab.ticket = Some(lab.path("ticket"));
         let voter = Self {
-            lab,
             process,
+            lab,
             script,
             voters,
         };
         voter.write_ticket();
-        voter.answers();
+        voter.wait_until_ready();
         voter
     }
 
@@ -57,27 +49,27 @@ impl Voter {
     pub(super) fn restart(&mut self) {
         self.kill();
         self.process = spawn(&self.lab, &self.script);
-        self.answers();
+        self.wait_until_ready();
     }
 
-    /// The same after its data was restored: old tickets are void.
+    /// Restarts the voter after a restore, which invalidates old tickets.
     pub(super) fn restart_with_new_ticket(&mut self) {
         self.process = spawn(&self.lab, &self.script);
         self.write_ticket();
-        self.answers();
+        self.wait_until_ready();
     }
 
-    fn answers(&self) {
-        until("the voter answers", || {
+    fn wait_until_ready(&self) {
+        until("the voter responds", || {
             (self.lab.once("list").code == Some(0)).then_some(())
         });
     }
 }
 
-fn spawn(lab: &Lab, script: &str) -> Child {
+fn spawn(lab: &Lab, script: &str) -> KillOnDrop {
     let mut command = lab.command("sh");
     command
         .args(["-c", script, env!("CARGO_BIN_EXE_once")])
         .env_remove("ONCE_TICKET_FILE");
-    command.spawn().unwrap()
+    KillOnDrop(command.spawn().unwrap())
 }

@@ -1,56 +1,57 @@
-//! A voter that answers HTTP, and the clients that ask it.
+//! A voter with the HTTP API, and a minimal client.
 
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::once::{Lab, three_voters};
+use crate::support::once::{KillOnDrop, Lab, three_voters};
 use crate::support::wait::{HANG_TIMEOUT, until};
 
 pub const TOKEN: &str = "0123456789abcdef";
 
 /// Voter `a`. There is a ticket for its cluster.
 pub struct Node {
+    // Before the lab, so that the voter stops before its directory is removed.
+    _process: KillOnDrop,
     pub lab: Lab,
     pub addr: SocketAddr,
     /// As `--voters` names them.
     pub voters: String,
-    child: Child,
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Where the API of a voter answers, once its log says so.
+/// Waits until a voter logs the address of its API, and returns it.
 pub fn addr_of(lab: &Lab, log: &str) -> SocketAddr {
-    until("the API answers", || {
+    until("the API listens", || {
         let lines = lab.lines(log);
-        let said = lines.iter().find_map(|line| line.split_once("at http://"));
-        let (at, _) = said?.1.split_once('/')?;
+        let found = lines.iter().find_map(|line| line.split_once("at http://"));
+        let (at, _) = found?.1.split_once('/')?;
         at.parse().ok()
     })
 }
 
+/// Returns the address of the health port, which the voter has already written to `log`.
+pub fn health_addr(lab: &Lab) -> SocketAddr {
+    let log = lab.lines("log").concat();
+    let (_, rest) = log.split_once("probes at ").unwrap();
+    rest.split(',').next().unwrap().parse().unwrap()
+}
+
 impl Node {
-    /// The others of so many voters never come. The file `token` has a token.
+    /// Starts only the first of `voters` voters. The file `token` holds its API token.
     pub fn start(voters: usize, more: &str) -> Self {
         let mut lab = Lab::new();
         let voters = three_voters()[..voters].join(",");
         lab.write_private("token", TOKEN);
         lab.once("secret --out secret").expect(0);
-        let of = format!("--voters {voters} --secret-file secret");
-        let ticket = lab.once(&format!("ticket --may admin {of}")).expect(0);
+        let cluster = format!("--voters {voters} --secret-file secret");
+        let ticket = lab.once(&format!("ticket --may admin {cluster}")).expect(0);
         lab.write_private("ticket", &ticket);
         let mut command = lab.command(env!("CARGO_BIN_EXE_once"));
         let args = format!(
-            "serve --voter a {of} --data-dir data --http 127.0.0.1:0 \
+            "serve --voter a {cluster} --data-dir data --http 127.0.0.1:0 \
              --http-token-file token {more}"
         );
         let log = std::fs::File::create(lab.path("log")).unwrap();
@@ -58,23 +59,23 @@ impl Node {
             .args(args.split_whitespace())
             .stdout(Stdio::null())
             .stderr(log);
-        let child = child.spawn().unwrap();
+        let process = KillOnDrop(child.spawn().unwrap());
         lab.ticket = Some(lab.path("ticket"));
         let addr = addr_of(&lab, "log");
         Self {
+            _process: process,
             lab,
             addr,
             voters,
-            child,
         }
     }
 
-    pub fn ask(&self, method: &str, path: &str) -> Answer {
-        ask(self.addr, method, path, &[], None)
+    pub fn request(&self, method: &str, path: &str) -> Response {
+        request(self.addr, method, path, &[], None)
     }
 
-    pub fn create(&self, job: &Value) -> Answer {
-        ask(
+    pub fn create(&self, job: &Value) -> Response {
+        request(
             self.addr,
             "POST",
             "/api/jobs",
@@ -85,19 +86,19 @@ impl Node {
 }
 
 /// For a request without the token.
-pub const NOBODY: (&str, &str) = ("Authorization", "none");
+pub const NO_TOKEN: (&str, &str) = ("Authorization", "none");
 
 pub const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub head: String,
     pub body: String,
 }
 
-impl Answer {
-    fn of(bytes: &[u8]) -> Self {
+impl Response {
+    fn parse(bytes: &[u8]) -> Self {
         let text = String::from_utf8_lossy(bytes);
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
         let status = head.split(' ').nth(1);
@@ -109,20 +110,20 @@ impl Answer {
     }
 
     pub fn read(mut stream: impl Read) -> Self {
-        let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
-        // Some leave the connection open.
-        while !Self::of(&bytes).is_whole() {
-            match stream.read(&mut piece) {
-                Ok(read @ 1..) => bytes.extend(&piece[..read]),
-                // A child has ended. A read with a timeout is not taken up again by itself.
+        let (mut bytes, mut chunk) = (Vec::new(), [0; 4096]);
+        // The server may leave the connection open.
+        while !Self::parse(&bytes).is_complete() {
+            match stream.read(&mut chunk) {
+                Ok(read @ 1..) => bytes.extend(&chunk[..read]),
+                // SIGCHLD interrupts a read with a timeout, which is not restarted automatically.
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 _ => break,
             }
         }
-        Self::of(&bytes)
+        Self::parse(&bytes)
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         let length = self.header("content-length");
         let length = length.and_then(|length| length.parse::<usize>().ok());
         length.is_some_and(|length| self.body.len() >= length)
@@ -156,14 +157,14 @@ impl Answer {
     }
 }
 
-/// One request on a connection of its own, with the token unless another one is given.
-pub fn ask(
+/// Sends one request on a new connection, with the API token unless `headers` replace it.
+pub fn request(
     addr: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: Option<&str>,
-) -> Answer {
+) -> Response {
     let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.iter().any(|(name, _)| *name == "Host") {
         write!(head, "Host: {addr}\r\n").unwrap();
@@ -181,9 +182,9 @@ pub fn ask(
 }
 
 /// Sends bytes as they are. A server that refuses them need not read them all.
-pub fn raw(addr: SocketAddr, request: &[u8]) -> Answer {
+pub fn raw(addr: SocketAddr, request: &[u8]) -> Response {
     let mut stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
     let _ = stream.write_all(request);
-    Answer::read(stream)
+    Response::read(stream)
 }

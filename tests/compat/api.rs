@@ -1,9 +1,9 @@
-//! Programs that were written against a release compile with every later one. So nothing may vanish
-//! that was public then: no line of any `tests/released/*/api.txt`.
+//! Programs written against a release compile with every later one, so no line of any
+//! `tests/released/*/api.txt` may disappear.
 //!
-//! `.ci/run` lets rustdoc write down what is public. This test turns that into text, which is also in
-//! `target/api.txt`: a release keeps it. Types that a program can match or build in full stand there
-//! with all their parts. So a new variant or field changes their line.
+//! `.ci/run` has rustdoc write the public API as JSON. This test turns it into text and saves that
+//! as `target/api.txt`, which each release records. Types that a program can match or build
+//! exhaustively are listed with all their parts, so a new variant or field changes their line.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,9 +12,8 @@ use std::path::Path;
 use public_api::{Builder, PublicItem};
 use serde_json::Value;
 
-/// The compiler finds the first of these by itself, and no program asks for them. The last is about how
-/// nodes encode their messages.
-const UNTOLD: [&str; 5] = [
+/// Auto traits that no program names, and the traits that encode messages between nodes.
+const IGNORED_IMPLS: [&str; 5] = [
     "::Freeze for ",
     "::UnsafeUnpin for ",
     "::StructuralPartialEq for ",
@@ -38,10 +37,10 @@ fn with_relaxed_bounds(line: &str) -> String {
 
 fn target() -> &'static Path {
     let tmp = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    tmp.parent().expect("it is in the target folder")
+    tmp.parent().expect("it is in the target directory")
 }
 
-/// The names of all parts, if a program may list them all. `None`: more may come.
+/// Returns the names of an item's parts if a program may list them exhaustively.
 fn all_parts<'a>(index: &'a Value, item: &'a Value) -> Option<Vec<&'a str>> {
     let attributes = item["attrs"].as_array()?;
     if attributes.iter().any(|one| one == "non_exhaustive") {
@@ -81,12 +80,13 @@ fn line(index: &Value, item: &PublicItem) -> Option<String> {
     let text = item.to_string();
     let found = &index[item.id().0.to_string()];
     let parent = item.parent_id().map(|id| &index[id.0.to_string()]);
-    // The line of the implementation says enough.
+    // The `impl` line covers its methods.
     let is_of_trait = parent.is_some_and(|of| !of["inner"]["impl"]["trait"].is_null());
     if is_of_trait && !found["inner"]["function"].is_null() {
         return None;
     }
-    if text.starts_with("impl") && (text.contains('!') || UNTOLD.iter().any(|of| text.contains(of)))
+    if text.starts_with("impl")
+        && (text.contains('!') || IGNORED_IMPLS.iter().any(|of| text.contains(of)))
     {
         return None;
     }
@@ -97,7 +97,7 @@ fn line(index: &Value, item: &PublicItem) -> Option<String> {
     })
 }
 
-/// What is public now.
+/// Returns the current public API.
 fn api(json: &Path) -> Vec<String> {
     let text = fs::read_to_string(json).unwrap();
     let all: Value = serde_json::from_str(&text).unwrap();
@@ -114,7 +114,7 @@ fn api(json: &Path) -> Vec<String> {
 
 #[apply(test_case!)]
 #[requires(RUSTDOC_JSON)]
-fn nothing_public_has_vanished_since_any_release() {
+fn public_api_of_every_release_still_exists() {
     let now = api(&target().join("doc/raft_once.json"));
     let text = now
         .iter()
@@ -124,7 +124,7 @@ fn nothing_public_has_vanished_since_any_release() {
     let mut gone = Vec::new();
     for release in fs::read_dir("tests/released").unwrap() {
         let release = release.unwrap();
-        // Other folders there belong to other tests.
+        // Other directories there belong to other tests.
         let Ok(before) = fs::read_to_string(release.path().join("api.txt")) else {
             continue;
         };

@@ -1,4 +1,4 @@
-//! Today's build opens all that earlier releases have stored: see `tests/released/README.md`.
+//! The current build opens everything that earlier releases stored: see `tests/released/README.md`.
 
 #[allow(clippy::match_bool, reason = "it is as it was when it made the stores")]
 #[path = "../released/store/main.rs"]
@@ -18,18 +18,18 @@ use tempfile::TempDir;
 
 const ONCE: &str = env!("CARGO_BIN_EXE_once");
 
-/// A task that was forgotten a minute after the release was made.
-const FORGOTTEN: &str = "forgotten";
+/// A task that expired a minute after the release was recorded.
+const EXPIRED: &str = "forgotten";
 
-/// Of a task: only the leader of that time knew its process, and the conditions follow from its
-/// state.
+/// Task fields that are not stored: only the Raft leader of that time knew the process, and the
+/// conditions are derived from the state.
 const NOT_STORED: [&str; 3] = ["pid", "command", "conditions"];
 
-/// The folder of each release.
+/// The directory of each release.
 fn releases() -> Vec<PathBuf> {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let all = fs::read_dir(all).expect("the releases");
-    let all = all.map(|entry| entry.expect("a folder").path());
+    let all = all.map(|entry| entry.expect("a directory").path());
     let releases: Vec<_> = all
         .filter(|path| path.join("machine.json").exists())
         .collect();
@@ -37,28 +37,28 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// What a release has stored, in a folder of our own.
+/// What a release has stored, in a directory of our own.
 struct Stored {
     lab: Lab,
-    /// What that release said of it.
+    /// That release's output for this data.
     then: Map<String, Value>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Stored {
     fn unpack(release: &Path, name: &str) -> Self {
         println!("{name} of {}", release.display());
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let lab = Lab::new(folder.path(), &[]);
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let lab = Lab::new(dir.path(), &[]);
         lab.unpack(&release.join(format!("{name}.tar.gz")));
-        // Each user has a folder for outcomes, and root has made these.
+        // Each user has a directory for outcomes, and root has made these.
         let ours = format!("state/undelivered-{}", nix::unistd::geteuid());
         let _ = fs::rename(lab.path("state/undelivered-0"), lab.path(&ours));
         let then = fs::read(release.join(format!("{name}.json"))).expect("a file");
         Self {
             lab,
             then: serde_json::from_slice(&then).expect("JSON"),
-            _folder: folder,
+            _dir: dir,
         }
     }
 
@@ -66,11 +66,11 @@ impl Stored {
         self.lab.once(ONCE, line).expect(code)
     }
 
-    /// Waits until `once` shows all that it showed then: a new leader first gives each worker time
-    /// to say that it lives.
-    fn is_shown(&self) {
+    /// Waits until `once` prints what the release printed. A new Raft leader first gives each
+    /// worker time to send a heartbeat.
+    fn check_output(&self) {
         let mut last = None;
-        until("all is shown as it was", || {
+        until("the output matches the release's", || {
             let now = look(&self.lab, Path::new(ONCE));
             let mut then = self.then.clone();
             then.retain(|line, _| now.contains_key(line));
@@ -103,15 +103,15 @@ impl Stored {
     }
 
     #[tokio::main]
-    async fn converted_entries_are_there(&self) {
+    async fn check_converted_entries(&self) {
         let network = self.join().await;
         assert_eq!(conversion::read(&network).await, self.then[conversion::KEY]);
         network.shutdown().await;
     }
 
-    /// What programs of today read and write.
+    /// Reads the stored values through the library, and writes a new one.
     #[tokio::main]
-    async fn values_are_there(&self, new: &str) {
+    async fn check_values(&self, new: &str) {
         let network = self.join().await;
         let now = values::read(&network).await;
         assert_eq!(difference("", &self.then["values"], &now), None);
@@ -138,10 +138,10 @@ impl Stored {
     }
 
     /// All of a cluster is read, changed, and read again after a restart.
-    fn goes_on(&mut self) {
+    fn check_cluster(&mut self) {
         self.serve();
-        self.is_shown();
-        self.values_are_there("new");
+        self.check_output();
+        self.check_values("new");
 
         // The first command has delivered what the release could not.
         self.once("wait late", 6);
@@ -162,7 +162,7 @@ impl Stored {
 
         (0..self.lab.voters.len()).for_each(|at| self.lab.stop(at));
         self.serve();
-        self.values_are_there("newer");
+        self.check_values("newer");
         self.once("run forgotten -- exit 8", 9);
         self.once("run claimed -- exit 8", 0);
     }
@@ -175,38 +175,34 @@ impl Stored {
     }
 }
 
-/// Where `now` lacks something that was there then, or says something else. It may say more.
-fn difference(place: &str, then: &Value, now: &Value) -> Option<String> {
+/// Describes the first value of `then` that `now` lacks or changes. Additions are allowed.
+fn difference(path: &str, then: &Value, now: &Value) -> Option<String> {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => then
             .iter()
-            .filter(|(name, _)| {
-                !(place.ends_with(".status") && NOT_STORED.contains(&name.as_str()))
-            })
+            .filter(|(name, _)| !(path.ends_with(".status") && NOT_STORED.contains(&name.as_str())))
             .find_map(|(name, then)| {
                 let now = now.get(name).unwrap_or(&Value::Null);
-                difference(&format!("{place}.{name}"), then, now)
+                difference(&format!("{path}.{name}"), then, now)
             }),
         (Value::Array(then), Value::Array(now)) => {
             let is_there = |one: &&Value| {
                 now.iter()
-                    .any(|other| difference(place, one, other).is_none())
+                    .any(|other| difference(path, one, other).is_none())
             };
-            let mut then = then
-                .iter()
-                .filter(|one| one["metadata"]["name"] != FORGOTTEN);
+            let mut then = then.iter().filter(|one| one["metadata"]["name"] != EXPIRED);
             let lost = then.find(|one| !is_there(one));
-            lost.map(|lost| format!("{place}: there is no {lost} in {now:?}"))
+            lost.map(|lost| format!("{path}: there is no {lost} in {now:?}"))
         }
-        _ => (then != now).then(|| format!("{place}: {then} is {now}")),
+        _ => (then != now).then(|| format!("{path}: {then} is {now}")),
     }
 }
 
 #[apply(test_case!)]
-fn tasks_of_one_machine_are_read_and_go_on() {
+fn local_tasks_of_a_release_stay_usable() {
     for release in releases() {
         let stored = Stored::unpack(&release, "machine");
-        stored.is_shown();
+        stored.check_output();
         stored.finish_claimed();
         stored.once("run succeeded -- exit 9", 0);
         stored.once("run failed -- exit 9", 3);
@@ -219,8 +215,8 @@ fn tasks_of_one_machine_are_read_and_go_on() {
 }
 
 #[apply(test_case!)]
-fn voter_and_tickets_of_a_release_go_on() {
-    // The tickets name the address of the voter. So only one test at a time can have it.
+fn voter_and_tickets_of_a_release_stay_usable() {
+    // The tickets contain the voter's address, so only one test at a time can use it.
     let alone = || UdpSocket::bind("127.84.0.1:15001").ok();
     let _alone = until("no other test uses the address", alone);
     for release in releases() {
@@ -228,7 +224,7 @@ fn voter_and_tickets_of_a_release_go_on() {
         let voters = stored.then["voters"].as_array().expect("a list");
         let voters = voters.iter().filter_map(Value::as_str);
         stored.lab.voters = voters.map(String::from).collect();
-        stored.goes_on();
+        stored.check_cluster();
         let shop = "--ticket-file shop.ticket -n shop";
         stored.once(&format!("{shop} run of-shop -- exit 9"), 0);
         stored.once(&format!("{shop} run new -- exit 9"), 9);
@@ -236,14 +232,14 @@ fn voter_and_tickets_of_a_release_go_on() {
 }
 
 #[apply(test_case!)]
-fn three_voters_of_a_release_go_on_at_new_addresses() {
+fn three_voters_of_a_release_restart_at_new_addresses() {
     for release in releases() {
         let mut stored = Stored::unpack(&release, "three");
         stored.lab.voters = NAMES.map(|name| format!("{name}={}", free_addr())).into();
         stored
             .lab
             .make_ticket(ONCE, "ticket", "--may admin --name operator");
-        stored.goes_on();
+        stored.check_cluster();
     }
 }
 
@@ -251,7 +247,7 @@ fn three_voters_of_a_release_go_on_at_new_addresses() {
 fn backup_of_a_release_is_restored() {
     for release in releases() {
         let mut stored = Stored::unpack(&release, "one");
-        fs::remove_dir_all(stored.lab.path("data-a")).expect("our folder");
+        fs::remove_dir_all(stored.lab.path("data-a")).expect("our directory");
         let backup = release.join("backup");
         stored.once(
             &format!("restore {} --data-dir data-a", backup.display()),
@@ -272,12 +268,12 @@ fn backup_of_a_release_is_restored() {
                 cell.as_object_mut().expect("a cell").remove("by");
             }
         }
-        stored.is_shown();
+        stored.check_output();
     }
 }
 
 #[apply(test_case!)]
-fn state_whose_conversion_was_interrupted_is_whole() {
+fn interrupted_state_conversion_loses_nothing() {
     let mut releases = releases();
     releases.retain(|release| release.join("conversion.json").exists());
     assert!(!releases.is_empty());
@@ -289,7 +285,7 @@ fn state_whose_conversion_was_interrupted_is_whole() {
             .make_ticket(ONCE, "ticket", "--may admin --name operator");
         for _restart in 0..2 {
             stored.serve();
-            stored.converted_entries_are_there();
+            stored.check_converted_entries();
             stored.lab.kill(0);
         }
     }

@@ -3,7 +3,7 @@
 A mutant is an entry of `cargo mutants --list --json`, with a `number`. Comments mark what was put
 in, so that an error of the compiler can be traced to its mutants:
 
-    /*(=7*/ … /*)*/      the very code that mutant 7 asks for: if it is wrong, 7 is unviable
+    /*(=7*/ … /*)*/      the very code that mutant 7 specifies: if it is wrong, 7 is unviable
     /*(~7,8*/ … /*)*/    our own code around it: if that is wrong, 7 and 8 cannot have a switch
 """
 import re
@@ -25,7 +25,7 @@ def above(node, *kinds):
     return node
 
 
-def place(mutant, root, lines):
+def target_node(mutant, root, lines):
     """The node that a mutant changes, or why there is none."""
     line, column = (mutant["span"]["start"][key] - 1 for key in ("line", "column"))
     point = (line, len(lines[line][:column].encode()))
@@ -109,7 +109,7 @@ def instrument(source, mutants):
     root = PARSER.parse(text).root_node
     at, left_out = defaultdict(list), {}
     for mutant in mutants:
-        node = place(mutant, root, lines)
+        node = target_node(mutant, root, lines)
         if isinstance(node, str):
             left_out[mutant["number"]] = node
         else:

@@ -50,7 +50,7 @@ pub fn compare(found: Option<Ordering>, right: [bool; 3], mutants: &[(usize, [bo
             .any(|&(mutant, results)| results[at] != right[at] && is_on(mutant))
 }
 
-/// The left side of `&&` or `||`: the result, if the right side has no say. `ends` is the value
+/// The left side of `&&` or `||`: the result, if the right side is not evaluated. `ends` is the value
 /// that ends the real operator: `false` for `&&`.
 #[inline(never)]
 pub fn left(mutant: usize, ends: bool, left: bool) -> Option<bool> {

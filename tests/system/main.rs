@@ -27,7 +27,7 @@ mod relay;
 #[cfg(target_os = "linux")]
 #[apply(test_case!)]
 fn child_entry() {
-    support::process::child_entry_with(faults::client::answer);
+    support::process::child_entry_with(faults::client::handle_command);
 }
 
 fn main() -> std::process::ExitCode {

@@ -1,5 +1,4 @@
-//! Real cuts: voters and an observer in network namespaces of their own, between which links are
-//! taken away and given back.
+//! Real network partitions between voters and an observer, each in its own network namespace.
 
 use crate::support::netns::{Netns, must, sweep};
 use crate::support::process::{Node, Reply, SECRET, Spec};
@@ -13,60 +12,60 @@ const OBSERVER: usize = 3;
 
 /// Three voters and an observer, each in a namespace.
 struct Lab {
-    // In this order: the processes end before their namespaces and folders go.
+    // In this order: the processes end before their namespaces and directories go.
     nodes: Vec<Node>,
-    spaces: Vec<Netns>,
+    namespaces: Vec<Netns>,
     /// Where the bridge is, if there is one.
     switch: Option<Netns>,
     dir: TempDir,
 }
 
 impl Lab {
-    fn spaces() -> Vec<Netns> {
+    fn namespaces() -> Vec<Netns> {
         sweep();
         (0..4).map(|_| Netns::new().expect("a namespace")).collect()
     }
 
     /// All on one bridge, at 10.77.1.1 and so on.
     fn bridged() -> Self {
-        let spaces = Self::spaces();
+        let namespaces = Self::namespaces();
         let switch = Netns::new().expect("as the others");
         must(&format!("-n {} link add br0 type bridge", switch.0));
         must(&format!("-n {} link set br0 up", switch.0));
-        for (at, space) in spaces.iter().enumerate() {
-            let (space, switch) = (&space.0, &switch.0);
+        for (at, netns) in namespaces.iter().enumerate() {
+            let (netns, switch) = (&netns.0, &switch.0);
             must(&format!(
-                "-n {space} link add eth0 type veth peer name port{at} netns {switch}"
+                "-n {netns} link add eth0 type veth peer name port{at} netns {switch}"
             ));
             must(&format!(
-                "-n {space} addr add 10.77.1.{}/24 dev eth0",
+                "-n {netns} addr add 10.77.1.{}/24 dev eth0",
                 at + 1
             ));
-            must(&format!("-n {space} link set eth0 up"));
+            must(&format!("-n {netns} link set eth0 up"));
             must(&format!("-n {switch} link set port{at} master br0 up"));
         }
-        let mut lab = Self::empty(spaces, Some(switch));
+        let mut lab = Self::empty(namespaces, Some(switch));
         lab.start("10.77.1");
         lab
     }
 
     /// A wire between every two, and an address of each, 10.77.2.1 and so on, reached over it.
     fn wired() -> Self {
-        let lab = Self::empty(Self::spaces(), None);
-        for (at, space) in lab.spaces.iter().enumerate() {
+        let lab = Self::empty(Self::namespaces(), None);
+        for (at, netns) in lab.namespaces.iter().enumerate() {
             must(&format!(
                 "-n {} addr add 10.77.2.{}/32 dev lo",
-                space.0,
+                netns.0,
                 at + 1
             ));
         }
         for one in 0..4 {
             for two in one + 1..4 {
-                let (here, there) = (&lab.spaces[one].0, &lab.spaces[two].0);
+                let (here, there) = (&lab.namespaces[one].0, &lab.namespaces[two].0);
                 must(&format!(
                     "-n {here} link add to{two} type veth peer name to{one} netns {there}"
                 ));
-                lab.mend(one, two);
+                lab.heal(one, two);
             }
         }
         let mut lab = lab;
@@ -74,12 +73,12 @@ impl Lab {
         lab
     }
 
-    fn empty(spaces: Vec<Netns>, switch: Option<Netns>) -> Self {
+    fn empty(namespaces: Vec<Netns>, switch: Option<Netns>) -> Self {
         Self {
             nodes: Vec::new(),
-            spaces,
+            namespaces,
             switch,
-            dir: tempfile::tempdir().expect("a temporary folder"),
+            dir: tempfile::tempdir().expect("a temporary directory"),
         }
     }
 
@@ -99,7 +98,7 @@ impl Lab {
                 secret: Some(SECRET.into()),
                 bind: Some(host(at)),
                 write_timeout_ms: Some(3_000),
-                netns: Some(self.spaces[at].0.clone()),
+                netns: Some(self.namespaces[at].0.clone()),
                 ..Spec::default()
             }));
         }
@@ -122,34 +121,43 @@ impl Lab {
         must(&format!("-n {switch} link set port{at} master br0"));
     }
 
-    /// Takes the wire between two nodes down: both are told by the system.
-    fn cut(&self, one: usize, two: usize) {
-        must(&format!("-n {} link set to{two} down", self.spaces[one].0));
-        must(&format!("-n {} link set to{one} down", self.spaces[two].0));
+    /// Takes the veth pair between two nodes down, which the kernel reports to both.
+    fn partition(&self, one: usize, two: usize) {
+        must(&format!(
+            "-n {} link set to{two} down",
+            self.namespaces[one].0
+        ));
+        must(&format!(
+            "-n {} link set to{one} down",
+            self.namespaces[two].0
+        ));
     }
 
-    /// Takes it up, with the routes that went with it.
-    fn mend(&self, one: usize, two: usize) {
+    /// Brings the veth pair up again, with its routes.
+    fn heal(&self, one: usize, two: usize) {
         for (at, other) in [(one, two), (two, one)] {
-            must(&format!("-n {} link set to{other} up", self.spaces[at].0));
+            must(&format!(
+                "-n {} link set to{other} up",
+                self.namespaces[at].0
+            ));
         }
         for (at, other) in [(one, two), (two, one)] {
             must(&format!(
                 "-n {} route replace 10.77.2.{}/32 dev to{other} src 10.77.2.{}",
-                self.spaces[at].0,
+                self.namespaces[at].0,
                 other + 1,
                 at + 1
             ));
         }
     }
 
-    /// Waits until neither of two voters has a link to the other.
-    fn parted(&self, one: usize, two: usize) {
+    /// Waits until two voters are disconnected from each other.
+    fn wait_until_disconnected(&self, one: usize, two: usize) {
         for (at, other) in [(one, two), (two, one)] {
             let name = NAMES[other];
             until(format!("{} loses {name}", self.nodes[at].name), || {
-                let (linked, trouble) = self.nodes[at].status().voters[name].clone();
-                !linked && !trouble.is_empty()
+                let (is_connected, error) = self.nodes[at].status().voters[name].clone();
+                !is_connected && !error.is_empty()
             });
         }
     }
@@ -172,28 +180,28 @@ impl Lab {
 
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES)]
-fn a_minority_hands_back_and_the_majority_decides() {
+fn minority_returns_proposals_while_the_quorum_commits() {
     let lab = Lab::bridged();
     assert_eq!(lab.claim(0, "before", "all")[0], "won");
     lab.all_read("before", "all");
     for minority in 0..3 {
         let (one, two) = ((minority + 1) % 3, (minority + 2) % 3);
         lab.unplug(minority);
-        lab.parted(minority, one);
-        lab.parted(minority, two);
+        lab.wait_until_disconnected(minority, one);
+        lab.wait_until_disconnected(minority, two);
         let alone = &lab.nodes[minority];
-        until("the minority is out of touch", || {
+        until("the minority is disconnected", || {
             !alone.status().is_connected
         });
 
         let (cell, other) = (format!("cell-{minority}"), format!("other-{minority}"));
-        // Asked of both sides at once.
-        let offered = alone.begin(&["write", &cell, "minority"]);
+        // Both sides propose concurrently.
+        let written = alone.begin(&["write", &cell, "minority"]);
         let claimed = alone.begin(&["claim", &other, "minority"]);
         let won = lab.claim(one, &cell, "majority");
         assert_eq!(won[0], "won", "{won:?}");
-        let offered = alone.receive("write", &offered).expect("it lives");
-        assert_eq!(offered, ["offline", "minority"]);
+        let written = alone.receive("write", &written).expect("it lives");
+        assert_eq!(written, ["offline", "minority"]);
         let claimed = alone.receive("claim", &claimed).expect("it lives");
         assert_eq!(claimed, ["offline", "minority"]);
         assert_eq!(alone.call(&["linear", &cell]), ["offline"]);
@@ -210,10 +218,10 @@ fn a_minority_hands_back_and_the_majority_decides() {
             lab.nodes[at].linked_to(&NAMES);
         }
         lab.all_read(&cell, "majority");
-        // The claim it was handed back has lost, and it learns that.
-        let fate = lab.claim(minority, &other, "minority");
-        assert_eq!((&*fate[0], &*fate[2]), ("lost", "majority"));
-        assert_eq!(fate[1], won_version(&lab, two, &other));
+        // The minority's pending claim has lost, and a retry reports that.
+        let retried = lab.claim(minority, &other, "minority");
+        assert_eq!((&*retried[0], &*retried[2]), ("lost", "majority"));
+        assert_eq!(retried[1], won_version(&lab, two, &other));
     }
 }
 
@@ -223,7 +231,7 @@ fn won_version(lab: &Lab, at: usize, cell: &str) -> String {
 
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES)]
-fn an_observer_that_loses_its_voter_follows_another() {
+fn observer_that_loses_its_voter_fails_over() {
     let lab = Lab::wired();
     let observer = &lab.nodes[OBSERVER];
     for cell in 0..6 {
@@ -233,12 +241,12 @@ fn an_observer_that_loses_its_voter_follows_another() {
         );
     }
     for (lost, name) in NAMES.iter().enumerate().take(2) {
-        lab.cut(lost, OBSERVER);
+        lab.partition(lost, OBSERVER);
         until("the observer notices", || {
             !observer.status().voters[*name].0
         });
     }
-    // Whomever it had followed, it hears what is decided, and can have things decided.
+    // Whichever voter it had used, it still receives decisions and can write.
     for cell in 0..6 {
         let cell = format!("cell-{cell}");
         assert_eq!(lab.claim(0, &cell, "value")[0], "won");
@@ -247,7 +255,7 @@ fn an_observer_that_loses_its_voter_follows_another() {
     assert_eq!(lab.claim(OBSERVER, "own", "observer")[0], "won");
     lab.all_read("own", "observer");
 
-    lab.cut(2, OBSERVER);
+    lab.partition(2, OBSERVER);
     until("the observer is alone", || !observer.status().is_connected);
     assert_eq!(
         observer.call(&["write", "alone", "mine"]),
@@ -256,7 +264,7 @@ fn an_observer_that_loses_its_voter_follows_another() {
     assert_eq!(observer.call(&["read", "own"]), ["some", "observer"]);
     assert_eq!(lab.claim(1, "meanwhile", "majority")[0], "won");
     for voter in 0..3 {
-        lab.mend(voter, OBSERVER);
+        lab.heal(voter, OBSERVER);
     }
     observer.linked_to(&NAMES);
     lab.all_read("meanwhile", "majority");
@@ -267,13 +275,13 @@ fn an_observer_that_loses_its_voter_follows_another() {
 fn two_voters_that_only_see_the_third_still_write() {
     let lab = Lab::wired();
     for (one, two) in [(0, 1), (1, 2), (0, 2)] {
-        // Led by whomever before the cut, and by whomever it suits after it.
+        // The result must not depend on which voter leads before or after the partition.
         let old = |n: usize| format!("old-{one}{two}-{n}");
         for n in 0..3 {
             assert_eq!(lab.claim(n, &old(n), "before")[0], "won");
         }
-        lab.cut(one, two);
-        lab.parted(one, two);
+        lab.partition(one, two);
+        lab.wait_until_disconnected(one, two);
         for n in 0..9 {
             let (at, cell) = (n % 3, format!("new-{one}{two}-{n}"));
             let won = lab.claim(at, &cell, "through");
@@ -287,7 +295,7 @@ fn two_voters_that_only_see_the_third_still_write() {
             }
             lab.all_read(&old(n), "before");
         }
-        lab.mend(one, two);
+        lab.heal(one, two);
         for at in 0..3 {
             lab.nodes[at].linked_to(&NAMES);
         }

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use raft_once::{Network, Once};
 
 use crate::support::netns::{Netns, must, must_all, sweep};
-use crate::support::once::{Lab, NAMES, ended};
+use crate::support::once::{KillOnDrop, Lab, NAMES, ended};
 use crate::support::output::Finished;
 use crate::support::ports::free_addr;
 use crate::support::process::SECRET;
@@ -25,27 +25,15 @@ const VOTERS: &str = "a=10.78.0.2:7400,b=10.78.1.2:7400,c=10.78.2.2:7400";
 const RELAY: &str = "--relay http://relay.test:3340";
 const PLAIN: &str = "http_bind_addr = '10.78.9.1:3340'";
 
-/// Killed when dropped.
-struct Process(Child);
-
-impl Process {
-    /// Appends the output to the file `log` of the lab.
-    fn start(mut command: Command, lab: &Lab, log: &str) -> Self {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(lab.path(log));
-        let log = log.expect("a log file");
-        command.stdout(log.try_clone().expect("a file")).stderr(log);
-        Self(command.spawn().expect("the program starts"))
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Appends the output to the file `log` of the lab.
+fn spawn_logged(mut command: Command, lab: &Lab, log: &str) -> KillOnDrop {
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(lab.path(log));
+    let log = log.expect("a log file");
+    command.stdout(log.try_clone().expect("a file")).stderr(log);
+    KillOnDrop(command.spawn().expect("the program starts"))
 }
 
 fn relay_server() -> PathBuf {
@@ -53,10 +41,10 @@ fn relay_server() -> PathBuf {
 }
 
 /// `command` is the server, without arguments.
-fn start_relay(mut command: Command, lab: &Lab, config: &str) -> Process {
+fn start_relay(mut command: Command, lab: &Lab, config: &str) -> KillOnDrop {
     lab.write_private("relay.toml", &format!("enable_metrics = false\n{config}"));
     command.args(["--config-path", "relay.toml"]);
-    Process::start(command, lab, "relay.log")
+    spawn_logged(command, lab, "relay.log")
 }
 
 /// Writes `ca.crt`, and the certificate that it has issued to `relay.test`. Returns the server's
@@ -150,8 +138,8 @@ impl Site {
     }
 
     fn drop_udp(&self, drops: bool) {
-        let (router, verb) = (&self.hosts[ROUTER].0, if drops { "add" } else { "del" });
-        must(&format!("-n {router} rule {verb} ipproto udp blackhole"));
+        let (router, action) = (&self.hosts[ROUTER].0, if drops { "add" } else { "del" });
+        must(&format!("-n {router} rule {action} ipproto udp blackhole"));
     }
 
     /// Returns a command that runs on `host`, where only the lab's names resolve.
@@ -164,7 +152,7 @@ impl Site {
         command
     }
 
-    fn relay(&self, config: &str) -> Process {
+    fn relay(&self, config: &str) -> KillOnDrop {
         start_relay(self.command(ROUTER, relay_server()), &self.lab, config)
     }
 
@@ -179,14 +167,14 @@ impl Site {
     }
 
     /// Starts the voters. The wildcard gives each a socket of both address families.
-    fn voters(&self, relay: &str) -> [Process; 3] {
+    fn voters(&self, relay: &str) -> [KillOnDrop; 3] {
         [0, 1, 2].map(|at| {
             let name = NAMES[at];
             let args = format!(
                 "serve {relay} --voter {name} --voters {VOTERS} --bind 0.0.0.0:7400 \
                  --secret-file secret --data-dir {name}"
             );
-            Process::start(self.once(at, &args), &self.lab, &format!("{name}.log"))
+            spawn_logged(self.once(at, &args), &self.lab, &format!("{name}.log"))
         })
     }
 
@@ -214,11 +202,11 @@ fn tasks_locks_and_watches_work_without_udp_and_resume_after_a_relay_outage() {
     let relay = site.relay(PLAIN);
     let _voters = site.voters(RELAY);
     site.task(RELAY, "first");
-    let again = site.run(&format!("{RELAY} run first -- echo ran"));
-    assert_eq!(again.expect(0), "");
+    let rerun = site.run(&format!("{RELAY} run first -- echo ran"));
+    assert_eq!(rerun.expect(0), "");
 
     let watch = site.once(CLIENT, &format!("{RELAY} watch"));
-    let _watch = Process::start(watch, &site.lab, "watch.log");
+    let _watch = spawn_logged(watch, &site.lab, "watch.log");
     until_logged(&site.lab, "watch.log", "first");
     // The inner command needs the relay too, and finds the lock taken.
     let inner = format!("{ONCE} lock deploy --no-wait -- true");
@@ -283,7 +271,7 @@ fn https_relay_needs_a_trusted_certificate_for_its_name() {
     let start = |host, args: &str, ca: &str, log: &str| {
         let mut command = site.once(host, args);
         command.env("SSL_CERT_FILE", ca);
-        Process::start(command, &site.lab, log)
+        spawn_logged(command, &site.lab, log)
     };
     let serve = "serve --voters a=10.78.0.2:7400 --secret-file secret --data-dir a";
     let relay = "--relay https://relay.test";
@@ -349,7 +337,7 @@ fn relay_is_reached_through_an_http_proxy() {
         command
     };
     let serve = format!("serve --voters a={listed} --bind 127.0.0.1:0 --secret-file secret");
-    let _voter = Process::start(once(&serve), &lab, "a.log");
+    let _voter = spawn_logged(once(&serve), &lab, "a.log");
     let task = once("--answer-within 2m run task -- echo ran").spawn();
     assert_eq!(ended(task.unwrap()).expect(0), "ran\n");
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use raft_once::lease::Leases;
 use raft_once::{Claim, ClaimError, Network, Once, Pending, Ticket};
 
-/// A leader may be away for so long on a busy machine.
+/// Long enough for a Raft election on a busy machine.
 const LEASE_TTL: Duration = Duration::from_secs(120);
 
-/// How long a winner rests, so that others win the next cells.
-const REST: Duration = Duration::from_millis(40);
+/// A winner waits this long, so that others win the next cells.
+const WINNER_BACKOFF: Duration = Duration::from_millis(40);
 
 /// The cells that all clients race for.
 pub(crate) fn cell(network: &Network, number: usize) -> Once<String> {
@@ -32,8 +32,8 @@ async fn main() {
     run(&ticket, &args[2], |line| println!("{line}")).await;
 }
 
-/// Claims one cell after the other, and tells who has won each.
-pub(crate) async fn run(ticket: &str, name: &str, tell: impl Fn(String)) {
+/// Claims one cell at a time, and reports each winner.
+pub(crate) async fn run(ticket: &str, name: &str, report: impl Fn(String)) {
     let ticket: Ticket = ticket.trim().parse().expect("a ticket");
     let network = Network::join(ticket).await.expect("a node");
     let leases = Leases::new(&network, "clients").ttl(LEASE_TTL);
@@ -45,19 +45,19 @@ pub(crate) async fn run(ticket: &str, name: &str, tell: impl Fn(String)) {
             match cell.claim(pending).await {
                 Ok(Claim::Won(_)) => break name.to_string(),
                 Ok(Claim::Lost { winner, .. }) => break winner,
-                // It asks again with the same proposal.
+                // Retries with the same proposal.
                 Err(ClaimError::Offline(same)) => pending = same,
                 Err(error) => break error.to_string(),
             }
         };
         let has_won = winner == name;
-        tell(if lease.is_held() {
+        report(if lease.is_held() {
             winner
         } else {
             "the lease is lost".into()
         });
         if has_won {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(WINNER_BACKOFF).await;
         }
     }
 }

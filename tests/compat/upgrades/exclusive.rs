@@ -1,7 +1,7 @@
 //! Replicas of the latest release and of this build exclude each other's initializers.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::support::once::Build::{self, Current};
-use crate::support::once::Cluster;
+use crate::support::once::{Cluster, KillOnDrop};
 
 /// Longer than this build takes to release the leases of finished initializers.
 const EXCLUDED_FOR: Duration = Duration::from_secs(3);
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program `initializer.rs`, of the latest release.
 struct OldReplica {
-    process: Child,
+    process: KillOnDrop,
     lines: Receiver<String>,
 }
 
@@ -36,7 +36,10 @@ impl OldReplica {
         let stdout = BufReader::new(process.stdout.take().unwrap());
         let (tx, lines) = mpsc::channel();
         std::thread::spawn(move || stdout.lines().try_for_each(|line| tx.send(line.ok()?).ok()));
-        let replica = Self { process, lines };
+        let replica = Self {
+            process: KillOnDrop(process),
+            lines,
+        };
         assert_eq!(replica.next_line(), "calling");
         replica
     }
@@ -47,13 +50,6 @@ impl OldReplica {
 
     fn finish_initializer(&mut self, value: &str) {
         writeln!(self.process.stdin.as_ref().unwrap(), "{value}").unwrap();
-    }
-}
-
-impl Drop for OldReplica {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -1,4 +1,4 @@
-//! An upgrade is ended. Until then each voter can go back, and after that none can.
+//! Finalizing an upgrade. Before it each voter can roll back, and afterward none can.
 
 use std::fs::{self, OpenOptions};
 
@@ -12,7 +12,7 @@ use crate::support::wait::until;
 /// The release of feature level 1, which cannot release a claim.
 const FIRST: Build = Build::Release("0.1.0");
 
-/// Runs a program that the system refuses to start, since somebody writes to its file.
+/// Runs a program whose `exec` fails, because its file is open for writing.
 fn run_busy_program(cluster: &Cluster, task: &str) -> Finished {
     let program = cluster.lab.path("busy");
     fs::copy("/bin/true", &program).expect("a program");
@@ -23,13 +23,13 @@ fn run_busy_program(cluster: &Cluster, task: &str) -> Finished {
 }
 
 fn upgrade(cluster: &Cluster) -> Value {
-    let said = cluster.lab.once("upgrade --json").expect(0);
-    serde_json::from_str(&said).expect("JSON")
+    let stdout = cluster.lab.once("upgrade --json").expect(0);
+    serde_json::from_str(&stdout).expect("JSON")
 }
 
 fn state(cluster: &Cluster, task: &str) -> Option<String> {
-    let went = cluster.lab.once(&format!("get {task} --json"));
-    let task: Value = serde_json::from_str(&went.out).ok()?;
+    let output = cluster.lab.once(&format!("get {task} --json"));
+    let task: Value = serde_json::from_str(&output.out).ok()?;
     task["status"]["state"].as_str().map(String::from)
 }
 
@@ -49,7 +49,7 @@ fn finalize_upgrade_from(old: Build) {
         assert!(refused.err.contains(NAMES[2]), "{refused:?}");
         cluster.change(at, Current);
     }
-    // All could still go back, so the voters log what the old release knows.
+    // The voters can still roll back, so they log only what the old release can read.
     let status = upgrade(&cluster);
     assert_eq!(status["level"], old.level());
     assert_eq!(status["canFinalize"], true);
@@ -67,7 +67,7 @@ fn finalize_upgrade_from(old: Build) {
     let too_early = cluster.lab.once("apply -f ttl.yaml");
     assert!(too_early.err.contains("--finalize"), "{too_early:?}");
 
-    // The leader dies while it is asked. The command repeats until it has an answer.
+    // The Raft leader dies during the request. The command retries until it gets a response.
     let leader = cluster.leader();
     let lab = cluster.lab.clone();
     let finalize = std::thread::spawn(move || lab.once("upgrade --finalize"));
@@ -89,10 +89,10 @@ fn finalize_upgrade_from(old: Build) {
     assert_eq!(state(&cluster, "late"), None);
     cluster.lab.using(old).once("run late -- true").expect(0);
 
-    old_voter_is_out(cluster, old);
+    check_old_voter_is_refused(cluster, old);
 }
 
-fn old_voter_is_out(mut cluster: Cluster, old: Build) {
+fn check_old_voter_is_refused(mut cluster: Cluster, old: Build) {
     // The old release refuses the new data, and the others refuse an old voter.
     let out = cluster.follower();
     cluster.lab.once("backup after").expect(0);
@@ -108,11 +108,11 @@ fn old_voter_is_out(mut cluster: Cluster, old: Build) {
     );
     let refused = cluster.lab.using(old).once(&serve);
     assert_eq!(refused.code, Some(69), "{refused:?}");
-    // It meets the end of the upgrade in the log, or in the format of the state.
+    // It finds the finalization in the log, or in the format of the state.
     let reasons = ["that this build does not know", "format version 3"];
-    let is_told = reasons.iter().any(|reason| refused.err.contains(reason));
-    assert!(is_told, "{refused:?}");
-    fs::remove_dir_all(cluster.lab.path(&format!("data-{name}"))).expect("our folder");
+    let has_reason = reasons.iter().any(|reason| refused.err.contains(reason));
+    assert!(has_reason, "{refused:?}");
+    fs::remove_dir_all(cluster.lab.path(&format!("data-{name}"))).expect("our directory");
     cluster.serve_build(out, old);
     let refused = || {
         cluster

@@ -15,7 +15,7 @@ fn stop_that_an_old_worker_ignores_fails_and_starts_no_second_copy() {
     let old = Build::latest_release();
     let mut cluster = Cluster::of([old, old, Current]);
     cluster.stop(2);
-    cluster.answers();
+    cluster.wait_for_quorum();
     let script = "echo start >> out; i=0; \
                   while [ ! -e go ] && [ $i -lt 1500 ]; do sleep 0.1; i=$((i+1)); done";
     let job = json!({"schedule": "@every 1s", "type": "AT_MOST_ONCE", "overlap": "forbid",
@@ -51,7 +51,7 @@ fn current_worker_stops_its_run_in_a_cluster_of_old_voters() {
     (0..3).for_each(|at| cluster.kill(at));
     let allow_commands = std::mem::take(&mut cluster.more);
     (0..2).for_each(|at| cluster.serve(at));
-    cluster.answers();
+    cluster.wait_for_quorum();
     cluster.more = allow_commands;
     cluster.serve(2);
 

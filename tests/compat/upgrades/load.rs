@@ -1,4 +1,4 @@
-//! What programs of both builds do all the time, and whether all of it is right in the end.
+//! A continuous workload from both builds, and the checks of its results.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -17,14 +17,14 @@ use crate::support::once::Build::{self, Current};
 use crate::support::once::{Cluster, Lab, ended};
 use crate::support::wait::until;
 
-/// Leaves the processors to the voters.
-const REST: Duration = Duration::from_millis(200);
+/// Leaves CPU time for the voters.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Who has won each cell, as one client knows it.
+/// The winner of each cell, as one client sees it.
 type Winners = Arc<Mutex<Vec<String>>>;
 
 pub struct Load {
-    is_over: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
     /// Returns how many tasks both builds have run to the end.
     commands: JoinHandle<usize>,
     old_client: Child,
@@ -46,9 +46,9 @@ impl Load {
         let apply = "jobs apply -f AT_MOST_ONCE.json AT_LEAST_ONCE.json";
         cluster.lab.using(old).once(apply).expect(0);
 
-        let is_over = Arc::new(AtomicBool::new(false));
-        let (lab, over) = (cluster.lab.clone(), is_over.clone());
-        let commands = std::thread::spawn(move || run_commands(&lab, old, &over));
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let (lab, stopped) = (cluster.lab.clone(), is_stopped.clone());
+        let commands = std::thread::spawn(move || run_commands(&lab, old, &stopped));
 
         let winners: [Winners; 2] = Default::default();
         let mut old_client = Command::new(old.program("client"))
@@ -58,10 +58,10 @@ impl Load {
             .stdout(Stdio::piped())
             .spawn()
             .expect("a program of the release");
-        let told = BufReader::new(old_client.stdout.take().expect("a pipe"));
+        let stdout = BufReader::new(old_client.stdout.take().expect("a pipe"));
         let known = winners[0].clone();
         std::thread::spawn(move || {
-            for line in told.lines().map_while(Result::ok) {
+            for line in stdout.lines().map_while(Result::ok) {
                 known.lock().unwrap().push(line);
             }
         });
@@ -71,7 +71,7 @@ impl Load {
             client::run(&ticket, "new", |winner| known.lock().unwrap().push(winner)).await;
         });
         Self {
-            is_over,
+            is_stopped,
             commands,
             old_client,
             new_client,
@@ -79,8 +79,8 @@ impl Load {
         }
     }
 
-    /// Waits until the voters have done more of everything.
-    pub fn goes_on(&self, cluster: &Cluster) {
+    /// Waits until every workload has made progress.
+    pub fn wait_for_progress(&self, cluster: &Cluster) {
         let done = || {
             let files = ["ran", "tokens", "AT_MOST_ONCE", "AT_LEAST_ONCE"];
             let lines = files.map(|file| cluster.lab.lines(file).len());
@@ -91,7 +91,7 @@ impl Load {
             [&lines[..], &known].concat()
         };
         let before = done();
-        until("programs of both builds go on", || {
+        until("both builds make progress", || {
             let now = done();
             before
                 .iter()
@@ -101,9 +101,9 @@ impl Load {
         });
     }
 
-    /// Ends it. Nothing that was acknowledged is lost, and nothing was done twice.
+    /// Stops the load, and asserts that no acknowledged write is lost and nothing ran twice.
     pub fn check(mut self, cluster: &Cluster) {
-        self.is_over.store(true, Relaxed);
+        self.is_stopped.store(true, Relaxed);
         let tasks = self.commands.join().expect("all commands are right");
         for name in ["AT_MOST_ONCE", "AT_LEAST_ONCE"] {
             cluster.lab.once(&format!("jobs pause {name}")).expect(0);
@@ -115,7 +115,7 @@ impl Load {
         let [old, new] = self.winners.map(|known| known.lock().unwrap().clone());
         let both = old.iter().zip(&new);
         let same = both.clone().filter(|(old, new)| old == new).count();
-        assert_eq!(same, both.len(), "two clients know two winners");
+        assert_eq!(same, both.len(), "the clients disagree on a winner");
         let longer = if old.len() > new.len() { old } else { new };
         for client in ["old", "new"] {
             let won = longer.iter().filter(|winner| *winner == client).count();
@@ -149,7 +149,7 @@ impl Load {
             .map(|token| token.parse::<u64>().expect("a token"));
         assert!(
             tokens.is_sorted_by(|one, next| one < next),
-            "a token went back"
+            "a fencing token decreased"
         );
         println!("{} cells, {tasks} tasks", longer.len());
     }
@@ -178,11 +178,11 @@ async fn read_winners(cluster: &Cluster, count: usize) -> Vec<String> {
     winners
 }
 
-/// `once` of both builds, at the same time, with the same names.
-fn run_commands(lab: &Lab, old: Build, is_over: &AtomicBool) -> usize {
+/// Runs `once` of both builds concurrently, with the same task and lock names.
+fn run_commands(lab: &Lab, old: Build, is_stopped: &AtomicBool) -> usize {
     let mut succeeded = 0;
     for number in 0.. {
-        if is_over.load(Relaxed) {
+        if is_stopped.load(Relaxed) {
             break;
         }
         let lines = [
@@ -193,12 +193,12 @@ fn run_commands(lab: &Lab, old: Build, is_over: &AtomicBool) -> usize {
         ];
         for line in lines {
             let both = [old, Current].map(|build| lab.using(build).start_line(&line));
-            for went in both.map(ended) {
-                went.expect(0);
+            for output in both.map(ended) {
+                output.expect(0);
             }
         }
         succeeded += 1;
-        std::thread::sleep(REST);
+        std::thread::sleep(ROUND_INTERVAL);
     }
     succeeded
 }

@@ -8,7 +8,7 @@ use crate::support::wait::until;
 
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
-fn lock_is_given_in_the_order_of_asking_by_old_voters() {
+fn lock_is_fifo_with_voters_of_the_latest_release() {
     waiters_run_in_order(Build::latest_release());
 }
 
@@ -27,14 +27,14 @@ fn waiters_run_in_order(old: Build) {
         .start_line(&format!("lock q -- {wait}"));
     until("the lock is held", || cluster.lab.path("held").exists());
     let waiting = [1, 2, 3].map(|number| {
-        let waits = cluster
+        let waiter = cluster
             .lab
             .start_line(&format!("lock q -- echo {number} >> order"));
         until("it waits", || {
             let users = cluster.lab.json("locks --json");
             (users.as_array()?.len() == number + 1).then_some(())
         });
-        waits
+        waiter
     });
     // Release 0.1.0 does not queue, so this one gets the lock at any time.
     let old = cluster

@@ -1,4 +1,4 @@
-//! A cluster is upgraded one voter at a time, goes back, and is upgraded again.
+//! A rolling upgrade, a rollback and a second upgrade.
 
 use std::fs;
 use std::path::Path;
@@ -8,28 +8,28 @@ use crate::support::once::Build::{self, Current};
 use crate::support::once::{Cluster, NAMES};
 use crate::support::wait::until;
 
-/// All voters go from one build to the other while programs use them. On the way, a leader of the
-/// first build sees a lost disk, and dies.
+/// Moves all voters to another build under load. Meanwhile, a Raft leader of the first build
+/// replaces a lost disk, and is then killed.
 fn roll(cluster: &mut Cluster, load: &Load, from: Build, to: Build) {
     let first = cluster.follower();
     cluster.change(first, to);
-    load.goes_on(cluster);
+    load.wait_for_progress(cluster);
     // The leader of one build sends the whole state to a voter of the other.
     cluster.make_follower(first);
     cluster.replace_disk(first);
-    load.goes_on(cluster);
+    load.wait_for_progress(cluster);
     cluster.make_follower(first);
     let leader = cluster.leader();
     cluster.kill_and_change(leader, to);
     let last = 3 - first - leader;
     println!("{from:?} to {to:?}: {} is the last", NAMES[last]);
     cluster.change(last, to);
-    load.goes_on(cluster);
+    load.wait_for_progress(cluster);
 }
 
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
-fn voters_go_to_the_next_release_and_back_while_programs_use_them() {
+fn upgrade_and_rollback_under_load_work_with_the_latest_release() {
     upgrade_and_roll_back(Build::latest_release());
 }
 
@@ -42,17 +42,17 @@ fn upgrade_and_rollback_under_load_work_with_older_releases() {
 fn upgrade_and_roll_back(old: Build) {
     let mut cluster = Cluster::of([old, old, old]);
     let load = Load::start(&cluster, old);
-    load.goes_on(&cluster);
+    load.wait_for_progress(&cluster);
     roll(&mut cluster, &load, old, Current);
     roll(&mut cluster, &load, Current, old);
     cluster.change(0, Current);
-    load.goes_on(&cluster);
+    load.wait_for_progress(&cluster);
     load.check(&cluster);
-    have_same_state(&mut cluster);
+    assert_same_state(&mut cluster);
 }
 
-/// Compares what each voter makes of the same log.
-fn have_same_state(cluster: &mut Cluster) {
+/// Asserts that all voters derive the same state from the log.
+fn assert_same_state(cluster: &mut Cluster) {
     let states = until("all voters end at the same entry", || {
         (0..3).for_each(|at| cluster.kill(at));
         let states = [0, 1, 2].map(|at| {
@@ -83,8 +83,8 @@ fn have_same_state(cluster: &mut Cluster) {
 
 type Row = (Vec<u8>, Vec<u8>);
 
-/// The place of a row among the changes that one voter has made.
-type Place = (u64, Vec<u8>);
+/// The position of a row in one voter's change order.
+type Position = (u64, Vec<u8>);
 
 /// A page of a backup: version and kind, whose state it is and its last entry, where the page
 /// begins and ends, and its rows.
@@ -92,8 +92,8 @@ type Page = (
     (u8, u8),
     (u64, (u64, u64), bool),
     bool,
-    Place,
-    Option<Place>,
+    Position,
+    Option<Position>,
     Vec<Row>,
 );
 
@@ -111,15 +111,15 @@ impl State {
             at: (0, 0),
             rows: Vec::new(),
         };
-        // Each piece has its length and a checksum in front. The first one is no page, but a head.
+        // Each record starts with its length and a checksum. The first one is the header.
         let mut rest = &bytes[8..];
-        while let Some((length, behind)) = rest.split_first_chunk::<4>() {
-            let (piece, next) = behind[4..].split_at(u32::from_le_bytes(*length) as usize);
+        while let Some((length, tail)) = rest.split_first_chunk::<4>() {
+            let (record, next) = tail[4..].split_at(u32::from_le_bytes(*length) as usize);
             rest = next;
-            if piece[..2] != [1, 1] {
+            if record[..2] != [1, 1] {
                 continue;
             }
-            let page = bincode::decode_from_slice(piece, bincode::config::standard());
+            let page = bincode::decode_from_slice(record, bincode::config::standard());
             let (page, _): (Page, usize) = page.expect("a page");
             state.at = page.1.1;
             // A stored value begins with the number of the batch that wrote it.

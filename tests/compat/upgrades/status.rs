@@ -23,11 +23,11 @@ fn check_status(old: Build) {
     let expected = [old, old, Current].map(|build| build.level() >= 3);
     let cluster = Cluster::of([old, old, Current]);
     let status = until("the voters that report are measured", || {
-        let went = cluster.lab.once("status --json");
-        let status: Value = serde_json::from_str(&went.out).ok()?;
+        let output = cluster.lab.once("status --json");
+        let status: Value = serde_json::from_str(&output.out).ok()?;
         let is_measured = |at: usize| status["voters"][at]["roundTripMs"].is_number();
         let are_measured = (0..3).all(|at| is_measured(at) || !expected[at]);
-        (went.code == Some(0) && are_measured).then_some(status)
+        (output.code == Some(0) && are_measured).then_some(status)
     });
     for field in ["lag", "behind", "roundTripMs", "fsyncMs", "diskStalled"] {
         let is_known = [0, 1, 2].map(|at| !status["voters"][at][field].is_null());

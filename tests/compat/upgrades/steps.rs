@@ -19,8 +19,8 @@ impl Cluster {
 
     /// Shuts a voter down gracefully.
     pub(super) fn stop(&mut self, at: usize) {
-        self.tell(at);
-        assert_eq!(self.ended(at, false), Some(0));
+        self.terminate(at);
+        assert_eq!(self.wait_for_exit(at, false), Some(0));
     }
 
     pub(super) fn serve_build(&mut self, at: usize, build: Build) {
@@ -53,7 +53,7 @@ impl Cluster {
     pub(super) fn replace_disk(&mut self, at: usize) {
         self.kill(at);
         let data = self.lab.path(&format!("data-{}", NAMES[at]));
-        fs::remove_dir_all(data).expect("our folder");
+        fs::remove_dir_all(data).expect("our directory");
         self.serve(at);
         let lab = self.lab.using(self.builds[at]);
         let line = format!("members replace {}", NAMES[at]);

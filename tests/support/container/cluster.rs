@@ -71,13 +71,13 @@ impl Cluster {
         })
     }
 
-    /// All voters are up.
+    /// Waits until all voters are up.
     pub fn until_healthy(&self) {
         self.until_status(0, "up");
     }
 }
 
-/// Runs tasks from a container, one after the other, until it is told to stop.
+/// Runs tasks from a container, one at a time, until it is stopped.
 pub struct Writer<'a>(&'a Cluster);
 
 const WRITE: &str = r#"
@@ -86,7 +86,7 @@ while [ ! -e /tmp/stop ]; do
     once run "task-$i" -- true || { echo "failed: $i"; exit 1; }
     i=$((i + 1))
     echo "$i"
-    sleep 0.2 # The voters need the processors, too.
+    sleep 0.2 # The voters need CPU time too.
 done
 "#;
 

@@ -39,7 +39,7 @@ docker volume ls --filter name=$P- --format 'volume {{.Name}}'
 docker images --format 'image {{.Repository}}' "$P-*"
 "#;
 
-/// Shows how the containers of a failed test ended, and what they said.
+/// Prints the status and logs of a failed test's containers.
 const LOGS: &str = r#"
 for id in $(docker ps -aq --filter name=$P-); do
     docker ps -a --filter id=$id --format '--- {{.Names}}: {{.Status}}'
@@ -56,7 +56,7 @@ pub fn until<C: Check>(what: &str, check: impl FnMut() -> C) -> C::Value {
 /// Docker, and all that one test has there.
 pub struct Engine {
     prefix: String,
-    folder: PathBuf,
+    dir: PathBuf,
     /// The name of the image with `once`.
     image: String,
 }
@@ -65,11 +65,11 @@ impl Engine {
     pub fn new() -> Self {
         remove_all_at_end();
         let prefix = new_name();
-        let folder = std::env::temp_dir().join(&prefix);
-        fs::create_dir(&folder).expect("a folder");
+        let dir = std::env::temp_dir().join(&prefix);
+        fs::create_dir(&dir).expect("a directory");
         Self {
             prefix,
-            folder,
+            dir,
             image: String::new(),
         }
     }
@@ -77,19 +77,19 @@ impl Engine {
     /// Also builds the image with `once`, which all tests of this process share.
     pub fn with_image() -> Self {
         let mut engine = Self::new();
-        static PLACE: Shared = Shared::new();
-        engine.image = engine.share(&PLACE, |name| {
+        static IMAGE: Shared = Shared::new();
+        engine.image = engine.share(&IMAGE, |name| {
             let root = std::env::temp_dir().join(name);
             fill_root(&root);
             import(name, &root, &["ENV PATH=/usr/local/bin:/usr/bin:/bin"]);
-            fs::remove_dir_all(&root).expect("the folder of the image");
+            fs::remove_dir_all(&root).expect("the directory of the image");
         });
         engine
     }
 
-    /// The name of the image in `place`, which `make` makes for the first test that asks.
-    pub fn share(&self, place: &Shared, make: impl FnOnce(&str)) -> String {
-        let name = place.get_or_init(|| {
+    /// Returns the name of the image in `slot`, which `make` builds for the first caller.
+    pub fn share(&self, slot: &Shared, make: impl FnOnce(&str)) -> String {
+        let name = slot.get_or_init(|| {
             let name = new_name();
             make(&name);
             name
@@ -108,25 +108,25 @@ impl Engine {
         &self.image
     }
 
-    /// A folder of this test, which containers can mount.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    /// A directory of this test, which containers can mount.
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
-    /// Writes a file that everybody can read. Returns its path.
+    /// Writes a world-readable file, and returns its path.
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.join(name);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        let path = self.dir.join(name);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
         fs::write(&path, text).expect("a file");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("a file");
         path
     }
 
-    /// A line for `sh`, in the folder of the test. `$P` begins all names of this test; `$IMAGE` is
+    /// A line for `sh`, in the directory of the test. `$P` begins all names of this test; `$IMAGE` is
     /// the image with `once`.
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new("sh");
-        command.args(["-c", line]).current_dir(&self.folder);
+        command.args(["-c", line]).current_dir(&self.dir);
         command.env("P", &self.prefix).env("IMAGE", &self.image);
         command.stdin(Stdio::null());
         command
@@ -142,7 +142,7 @@ impl Engine {
         self.sh(&format!("{{ {REMOVE} }} >&2 {LIST}"))
     }
 
-    /// Makes an image from the files in a folder. `changes` are lines of a Dockerfile, such as
+    /// Makes an image from the files in a directory. `changes` are lines of a Dockerfile, such as
     /// `USER 65532`.
     pub fn import(&self, part: &str, root: &Path, changes: &[&str]) -> String {
         let name = self.name(part);
@@ -164,10 +164,10 @@ impl Drop for Engine {
             std::thread::sleep(POLLING.interval);
             left = self.remove();
         }
-        // Containers may have left files of other users in the folder.
-        if fs::remove_dir_all(&self.folder).is_err() {
+        // Containers may have left files of other users in the directory.
+        if fs::remove_dir_all(&self.dir).is_err() {
             self.sh("docker run --rm -v $PWD:/files $IMAGE sh -c 'rm -rf /files/*'");
-            let _ = fs::remove_dir_all(&self.folder);
+            let _ = fs::remove_dir_all(&self.dir);
         }
         if !std::thread::panicking() {
             let is_clean = left.code == Some(0) && left.out.is_empty();
@@ -202,18 +202,18 @@ fn remove_all_at_end() {
     });
 }
 
-/// Puts `once`, busybox and their libraries into a folder that becomes the root of containers.
+/// Puts `once`, busybox and their libraries into a directory that becomes the root of containers.
 pub fn fill_root(root: &Path) {
-    for folder in ["bin", "etc", "root", "tmp", "usr/bin", "usr/local/bin"] {
-        fs::create_dir_all(root.join(folder)).expect("a folder");
+    for dir in ["bin", "etc", "root", "tmp", "usr/bin", "usr/local/bin"] {
+        fs::create_dir_all(root.join(dir)).expect("a directory");
     }
-    fs::set_permissions(root.join("tmp"), fs::Permissions::from_mode(0o1777)).expect("a folder");
+    fs::set_permissions(root.join("tmp"), fs::Permissions::from_mode(0o1777)).expect("a directory");
     let users = "root:x:0:0:root:/root:/bin/sh\n";
     fs::write(root.join("etc/passwd"), users).expect("a file");
     fs::write(root.join("etc/group"), "root:x:0:\n").expect("a file");
     let once = Path::new(env!("CARGO_BIN_EXE_once"));
     copy_program(once, root, "usr/local/bin");
-    // What a debugger needs is most of it.
+    // Debug information is most of its size.
     let copy = root.join("usr/local/bin/once");
     succeeds(&format!("strip --strip-debug '{}'", copy.display()));
     let busybox = output("command -v busybox");
@@ -226,17 +226,17 @@ pub fn fill_root(root: &Path) {
     }
 }
 
-/// Copies a program, and each shared library that it needs to the place where it expects it.
-pub fn copy_program(program: &Path, root: &Path, folder: &str) {
+/// Copies a program and its shared libraries to their paths below `root`.
+pub fn copy_program(program: &Path, root: &Path, dir: &str) {
     let name = program.file_name().expect("a program");
-    let to = root.join(folder).join(name);
+    let to = root.join(dir).join(name);
     fs::copy(program, to).unwrap_or_else(|error| panic!("{}: {error}", program.display()));
     // Of a static program `ldd` lists nothing.
     let libraries = output(&format!("ldd '{}' 2>&1 || true", program.display()));
     let paths = libraries.split_whitespace();
     for library in paths.filter(|word| word.starts_with('/') && !word.ends_with(':')) {
         let to = root.join(&library[1..]);
-        fs::create_dir_all(to.parent().expect("a folder")).expect("a folder");
+        fs::create_dir_all(to.parent().expect("a directory")).expect("a directory");
         fs::copy(library, to).unwrap_or_else(|error| panic!("{library}: {error}"));
     }
 }

@@ -1,6 +1,6 @@
 //! The images of `examples/deploy`: `once`, by its Dockerfile, and applications with the binary.
 //!
-//! No registry is asked. Local images stand in for the base images, and these programs are stubs:
+//! No registry is contacted. Local images stand in for the base images, and these programs are stubs:
 //! `cargo`, which copies the `once` of this test run; `rustc`; `python`; the programs of `my-app`.
 
 use std::fs;
@@ -136,11 +136,11 @@ fn build_app(engine: &Engine, once: &str, name: &str) {
 
 /// An image with the client of Docker, as `docker:28-cli` has it.
 pub fn with_client(engine: &Engine) -> String {
-    static PLACE: Shared = Shared::new();
-    engine.share(&PLACE, |name| {
+    static IMAGE: Shared = Shared::new();
+    engine.share(&IMAGE, |name| {
         let client = engine.sh("command -v docker").expect(0);
-        let root = engine.folder().join("client/root");
-        fs::create_dir_all(root.join("usr/local/bin")).expect("a folder");
+        let root = engine.dir().join("client/root");
+        fs::create_dir_all(root.join("usr/local/bin")).expect("a directory");
         copy_program(Path::new(client.trim()), &root, "usr/local/bin");
         let dockerfile = format!("FROM {}\nCOPY root /\n", engine.image());
         engine.write("client/Dockerfile", &dockerfile);

@@ -1,5 +1,5 @@
 //! `docs/deploy.md` shows parts of files, and commands. Tests run the files of `examples/deploy`,
-//! and the commands as they stand on the page.
+//! and the commands as they stand on the guide.
 
 use std::fs;
 use std::path::Path;

@@ -14,7 +14,7 @@ pub struct Cluster {
     pub lab: Lab,
     /// More arguments of `once serve`.
     pub more: &'static str,
-    /// Its variables.
+    /// Environment variables of `once serve`.
     env: Vec<(&'static str, String)>,
     pub voters: String,
     /// What each voter runs from its next start on.
@@ -38,7 +38,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// All voters are up, and have answered. They allow jobs to run commands.
+    /// Starts three voters that allow jobs to run commands, and waits for a quorum.
     pub fn start() -> Self {
         Self::start_with("--allow-commands --allow-local-calls")
     }
@@ -47,7 +47,7 @@ impl Cluster {
     pub fn start_with(more: &'static str) -> Self {
         let mut cluster = Self::prepare(more);
         (0..3).for_each(|at| cluster.serve(at));
-        cluster.answers();
+        cluster.wait_for_quorum();
         cluster
     }
 
@@ -56,11 +56,11 @@ impl Cluster {
         let mut cluster = Self::prepare(more);
         cluster.env = env;
         (0..3).for_each(|at| cluster.serve(at));
-        cluster.answers();
+        cluster.wait_for_quorum();
         cluster
     }
 
-    /// With a secret and a ticket, but no voter runs.
+    /// Creates a secret and a ticket, but starts no voter.
     pub fn prepare(more: &'static str) -> Self {
         let mut cluster = Self {
             lab: Lab::new(),
@@ -101,8 +101,8 @@ impl Cluster {
         self.nodes[at] = Some(command.spawn().unwrap());
     }
 
-    /// Whether a node has said this since it was started.
-    pub fn says(&self, at: usize, what: &str) -> bool {
+    /// Returns whether a voter has logged `what` since its last start.
+    pub fn has_logged(&self, at: usize, what: &str) -> bool {
         let log = self.lab.lines(&format!("{}.log", NAMES[at]));
         log.iter().any(|line| line.contains(what))
     }
@@ -111,23 +111,23 @@ impl Cluster {
         let mut node = self.nodes[at].take().unwrap();
         node.kill().unwrap();
         node.wait().unwrap();
-        assert!(!self.says(at, "panicked at"), "voter {at} panicked");
+        assert!(!self.has_logged(at, "panicked at"), "voter {at} panicked");
     }
 
-    /// Tells it to end, once; it may take its time.
-    pub fn tell(&self, at: usize) {
+    /// Sends SIGTERM, which starts a graceful shutdown.
+    pub fn terminate(&self, at: usize) {
         signal(self.nodes[at].as_ref().unwrap(), Signal::SIGTERM);
     }
 
-    /// Waits until it has ended, telling it again and again if `hurry`; its exit code.
-    pub fn ended(&mut self, at: usize, hurry: bool) -> Option<i32> {
+    /// Waits for a voter's exit, and returns its code. With `force`, repeats SIGTERM until then.
+    pub fn wait_for_exit(&mut self, at: usize, force: bool) -> Option<i32> {
         let mut node = self.nodes[at].take().unwrap();
-        until("a voter ends", || {
-            let ended = node.try_wait().unwrap();
-            if ended.is_none() && hurry {
+        until("a voter exits", || {
+            let exit = node.try_wait().unwrap();
+            if exit.is_none() && force {
                 signal(&node, Signal::SIGTERM);
             }
-            ended.map(|status| status.code())
+            exit.map(|status| status.code())
         })
     }
 
@@ -135,9 +135,9 @@ impl Cluster {
         NAMES.iter().position(|known| *known == name).unwrap()
     }
 
-    /// Waits until a majority answers.
-    pub fn answers(&self) {
-        until("a majority answers", || {
+    /// Waits until a quorum responds.
+    pub fn wait_for_quorum(&self) {
+        until("a quorum responds", || {
             (self.lab.once("list").code == Some(0)).then_some(())
         });
     }

@@ -1,8 +1,10 @@
-//! A place of its own for each test: a state directory, and files that commands write.
+//! A temporary directory for each test, with the local state and the files that commands write.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::Read;
+use std::ops::{Deref, DerefMut};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -17,24 +19,24 @@ use crate::support::output::Finished;
 use crate::support::ports::free_addr;
 use crate::support::wait::{HANG_TIMEOUT, Polling, REAL_TIME, until};
 
-/// In a script: waits until there is a file `go`; for ever it does not, so that nothing is left of
-/// a test that failed.
+/// A shell function that waits for the file `go`. It times out, so that a failed test leaves no
+/// process behind.
 const UNTIL_GO: &str =
     "until_go() { i=0; while [ ! -e go ] && [ $i -lt 15000 ]; do sleep 0.01; i=$((i+1)); done; }; ";
 
 #[derive(Clone)]
 pub struct Lab {
-    folder: Arc<TempDir>,
+    dir: Arc<TempDir>,
     build: Build,
-    /// Of what it is called with.
+    /// The ticket file that commands get.
     pub ticket: Option<PathBuf>,
 }
 
 impl Lab {
     pub fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         Self {
-            folder: Arc::new(folder),
+            dir: Arc::new(dir),
             build: Build::Current,
             ticket: None,
         }
@@ -49,11 +51,11 @@ impl Lab {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
-    /// Writes a file that other users cannot read. Its folder is private, so that nobody can while
-    /// it is written.
+    /// Writes a file that other users cannot read. The private directory protects it until its mode
+    /// is set.
     pub fn write_private(&self, name: &str, text: &str) {
         use std::os::unix::fs::PermissionsExt;
         let path = self.path(name);
@@ -67,7 +69,22 @@ impl Lab {
         text.lines().map(Into::into).collect()
     }
 
-    /// Commands run in the folder of the test, and know no other state.
+    /// Waits until a command has written a line to the file `name`.
+    #[track_caller]
+    pub fn until_written(&self, name: &str) {
+        until(format!("a line in {name}"), || !self.lines(name).is_empty());
+    }
+
+    /// Asserts that no line of `out` is repeated, and returns the number of lines.
+    #[track_caller]
+    pub fn count_unique_runs(&self) -> usize {
+        let lines = self.lines("out");
+        let unique: BTreeSet<_> = lines.iter().collect();
+        assert_eq!(unique.len(), lines.len(), "a command was started twice");
+        lines.len()
+    }
+
+    /// Returns a command that runs in the test's directory, without inherited `ONCE_` variables.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
@@ -76,7 +93,7 @@ impl Lab {
             }
         }
         command
-            .current_dir(self.folder.path())
+            .current_dir(self.dir.path())
             .env("ONCE_STATE_DIR", self.path("state"));
         if let Some(ticket) = &self.ticket {
             command.env("ONCE_TICKET_FILE", ticket);
@@ -93,13 +110,13 @@ impl Lab {
         command.args(args).spawn().expect("once starts")
     }
 
-    /// Runs `once` with the words of `line`; what stands behind ` -- ` is a line for `sh -c`.
+    /// Runs `once` with the words of `line`. The text after ` -- ` is a script for `sh -c`.
     pub fn once(&self, line: &str) -> Finished {
         ended(self.start(words(line)))
     }
 
-    /// Ten racers for each of so many keys, or of as many as `ONCE_RACE_KEYS` says; each begins
-    /// elsewhere.
+    /// Races ten threads for `keys` keys, or `ONCE_RACE_KEYS` if it is set. Each starts at another
+    /// key.
     pub fn race_for_keys(&self, keys: usize) {
         let keys = std::env::var("ONCE_RACE_KEYS")
             .ok()
@@ -126,8 +143,8 @@ impl Lab {
         assert_eq!(lines, (0..keys).collect::<Vec<_>>());
     }
 
-    /// Kills a run of each key: some before they claim, some behind their end, and others in
-    /// between. A command that runs writes its key to `out`. Returns how many keys there are, which
+    /// Kills a run of each key: some before they claim, some after they finish, and others in
+    /// between. A command that runs writes its key to `out`. Returns the number of keys used, which
     /// is a multiple of `keys`.
     pub fn kill_at_any_moment(&self, keys: usize) -> usize {
         let mut killed = 0;
@@ -210,36 +227,61 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
+/// A process that is killed when it is dropped, so that a failed test leaves none behind.
+pub struct KillOnDrop(pub Child);
+
+impl Deref for KillOnDrop {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.0
+    }
+}
+
+impl DerefMut for KillOnDrop {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.0
+    }
+}
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Waits until a process has exited and closed its output.
 pub fn ended(child: Child) -> Finished {
     ended_within(child, HANG_TIMEOUT)
 }
 
 pub fn ended_within(mut child: Child, timeout: Duration) -> Finished {
-    // Meanwhile: what it says may be more than fits into a pipe.
+    // Read concurrently, because the output may exceed a pipe's capacity.
     let out = child.stdout.take().map(read);
     let err = child.stderr.take().map(read);
     let polling = Polling {
         timeout,
         ..REAL_TIME
     };
-    let code = polling.until("a command ends", || {
+    let code = polling.until("a command exits", || {
         child
             .try_wait()
             .expect("a child")
             .map(|status| match status.signal() {
-                // As a shell says it.
+                // As a shell reports it.
                 Some(signal) => Some(128 + signal),
                 None => status.code(),
             })
     });
-    let said = |reading: Option<JoinHandle<String>>| match reading {
-        Some(reading) => reading.join().expect("text"),
+    let join = |reader: Option<JoinHandle<String>>| match reader {
+        Some(reader) => reader.join().expect("text"),
         None => String::new(),
     };
     Finished {
         code,
-        out: said(out),
-        err: said(err),
+        out: join(out),
+        err: join(err),
     }
 }
 
@@ -251,8 +293,7 @@ fn read(mut from: impl Read + Send + 'static) -> JoinHandle<String> {
     })
 }
 
-/// Kills it. What it has started may hold what it would say open for long, so that nobody reads
-/// that.
+/// Kills a process without reading its output, because its children may keep the pipes open.
 pub fn kill(mut child: Child) {
     child.kill().expect("it is there");
     child.wait().expect("it ends");

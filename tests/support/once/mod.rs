@@ -6,4 +6,4 @@ mod lab;
 
 pub use build::Build;
 pub use cluster::{Cluster, NAMES};
-pub use lab::{Lab, ended, ended_within, kill, signal, three_voters};
+pub use lab::{KillOnDrop, Lab, ended, ended_within, kill, signal, three_voters};

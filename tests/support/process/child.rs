@@ -1,4 +1,4 @@
-//! The child's side: a node that does what it is told on stdin.
+//! The child's side: a node that executes commands from stdin.
 
 use std::collections::HashMap;
 use std::io::{BufRead, Write};
@@ -98,7 +98,7 @@ impl Spec {
         let deadline = tokio::time::Instant::now() + HANG_TIMEOUT / 2;
         loop {
             match builder.clone().start().await {
-                // Somebody may have taken the port for a moment.
+                // Another process may have taken the port for a moment.
                 Err(NetworkError::Bind { .. }) if tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
@@ -151,11 +151,11 @@ pub fn child_entry_with(more: More) {
         let network = match spec.start().await {
             Ok(network) => network,
             Err(error) => {
-                say("0", &["failed".into(), error.to_string()]);
+                send_reply("0", &["failed".into(), error.to_string()]);
                 std::process::exit(1);
             }
         };
-        say("0", &["ready".into(), network.local_addr().to_string()]);
+        send_reply("0", &["ready".into(), network.local_addr().to_string()]);
         let node = Arc::new(Running {
             network,
             more,
@@ -166,14 +166,14 @@ pub fn child_entry_with(more: More) {
             let node = node.clone();
             tokio::spawn(async move {
                 let words: Vec<&str> = line.split(FIELD).collect();
-                say(words[0], &node.answer(&words[1..]).await);
+                send_reply(words[0], &node.execute(&words[1..]).await);
             });
         }
     });
 }
 
 /// One write, so that lines of two tasks do not mix.
-fn say(id: &str, fields: &[String]) {
+fn send_reply(id: &str, fields: &[String]) {
     let text = fields.join(&FIELD.to_string()).replace('\n', " ");
     let mut out = std::io::stdout().lock();
     // A parent that is gone does not read it.
@@ -197,60 +197,60 @@ impl Running {
         cell.clone()
     }
 
-    async fn answer(&self, words: &[&str]) -> Vec<String> {
-        let said = |words: &[&dyn ToString]| words.iter().map(|w| w.to_string()).collect();
+    async fn execute(&self, words: &[&str]) -> Vec<String> {
+        let reply = |words: &[&dyn ToString]| words.iter().map(|w| w.to_string()).collect();
         match *words {
             ["write", cell, value] => match self.cell(cell).write(value.into()).await {
-                Ok(version) => said(&[&"ok", &version.as_u64()]),
-                Err(Error::Offline(value)) => said(&[&"offline", &value]),
-                Err(error) => said(&[&"error", &error]),
+                Ok(version) => reply(&[&"ok", &version.as_u64()]),
+                Err(Error::Offline(value)) => reply(&[&"offline", &value]),
+                Err(error) => reply(&[&"error", &error]),
             },
-            // Goes on with the proposal that an earlier claim of this value left behind.
+            // Retries the proposal that an earlier claim of this value left behind.
             ["claim", cell, value] => {
                 let key = format!("{cell}{FIELD}{value}");
                 let left = self.pending.lock().unwrap().remove(&key);
                 let pending = left.unwrap_or_else(|| Pending::from(value.to_string()));
                 match self.cell(cell).claim(pending).await {
-                    Ok(Claim::Won(version)) => said(&[&"won", &version.as_u64()]),
+                    Ok(Claim::Won(version)) => reply(&[&"won", &version.as_u64()]),
                     Ok(Claim::Lost {
                         winner,
                         version,
                         offered,
                         ..
-                    }) => said(&[&"lost", &version.as_u64(), &winner, &offered]),
+                    }) => reply(&[&"lost", &version.as_u64(), &winner, &offered]),
                     Err(ClaimError::Offline(same)) => {
                         let value = same.value().clone();
                         self.pending.lock().unwrap().insert(key, same);
-                        said(&[&"offline", &value])
+                        reply(&[&"offline", &value])
                     }
-                    Err(error) => said(&[&"error", &error]),
+                    Err(error) => reply(&[&"error", &error]),
                 }
             }
             ["read", cell] => found(self.cell(cell).read()),
             ["linear", cell] => match self.cell(cell).read_linearizable().await {
                 Ok(value) => found(value),
-                Err(ReadError::Offline) => said(&[&"offline"]),
-                Err(error) => said(&[&"error", &error]),
+                Err(ReadError::Offline) => reply(&[&"offline"]),
+                Err(error) => reply(&[&"error", &error]),
             },
             ["wait", cell] => match self.cell(cell).await_value().await {
                 Ok(value) => found(Some(value)),
-                Err(error) => said(&[&"error", &error]),
+                Err(error) => reply(&[&"error", &error]),
             },
-            ["online", cell] => said(&[&format!("{:?}", self.cell(cell).when().online().await)]),
-            ["offline", cell] => said(&[&format!("{:?}", self.cell(cell).when().offline().await)]),
-            ["group", cell] => said(&[&self.cell(cell).group_id()]),
+            ["online", cell] => reply(&[&format!("{:?}", self.cell(cell).when().online().await)]),
+            ["offline", cell] => reply(&[&format!("{:?}", self.cell(cell).when().offline().await)]),
+            ["group", cell] => reply(&[&self.cell(cell).group_id()]),
             ["decision", cell] => match self.cell(cell).decision() {
-                Some(decision) => said(&[&"some", &decision.version.as_u64(), &decision.winner]),
-                None => said(&[&"none"]),
+                Some(decision) => reply(&[&"some", &decision.version.as_u64(), &decision.winner]),
+                None => reply(&[&"none"]),
             },
             ["status"] => self.status(),
             ["replace", voter] => match self.network.replace_voter(voter).await {
-                Ok(members) => said(&[&"ok", &members.len()]),
-                Err(error) => said(&[&"error", &error]),
+                Ok(members) => reply(&[&"ok", &members.len()]),
+                Err(error) => reply(&[&"error", &error]),
             },
             ["shutdown"] => {
                 self.network.shutdown().await;
-                said(&[&"done"])
+                reply(&[&"done"])
             }
             _ => {
                 let words = words.iter().map(ToString::to_string).collect();
@@ -273,13 +273,13 @@ impl Running {
         ];
         for voter in status.voters {
             let linked = voter.linked.to_string();
-            let trouble = voter.error.unwrap_or_default();
-            records.push(["voter".into(), voter.name, linked, trouble].join(&field));
+            let error = voter.error.unwrap_or_default();
+            records.push(["voter".into(), voter.name, linked, error].join(&field));
         }
         for cell in status.cells {
             let (version, decided, online) = (cell.version.as_u64(), cell.decided, cell.online);
-            let told = format!("version {version}, decided: {decided}, online: {online}");
-            records.push(["cell".into(), cell.group.to_string(), told].join(&field));
+            let summary = format!("version {version}, decided: {decided}, online: {online}");
+            records.push(["cell".into(), cell.group.to_string(), summary].join(&field));
         }
         vec![records.join(&RECORD.to_string())]
     }

@@ -10,7 +10,7 @@ use crate::support::ports::free_addr;
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
 pub struct Cluster {
-    // Before the folder, so that the processes end first.
+    // Before the directory, so that the processes end first.
     nodes: [Option<Node>; 3],
     pub spec: Spec,
     dir: TempDir,
@@ -32,7 +32,7 @@ impl Cluster {
         Self {
             nodes: Default::default(),
             spec,
-            dir: tempfile::tempdir().expect("a temporary folder"),
+            dir: tempfile::tempdir().expect("a temporary directory"),
         }
     }
 
@@ -72,7 +72,7 @@ impl Cluster {
         }
     }
 
-    /// An observer, linked to every voter that is up.
+    /// An observer, connected to every voter that is up.
     pub fn observer(&self) -> Node {
         let node = Node::spawn(&self.spec);
         node.ready();
@@ -100,7 +100,7 @@ impl Cluster {
         }
     }
 
-    /// An orderly shutdown; returns what the voter had logged.
+    /// Shuts a voter down gracefully, and returns its log.
     pub fn end(&mut self, at: usize) -> String {
         self.nodes[at].take().expect("the voter was started").end()
     }

@@ -1,8 +1,8 @@
 //! Nodes as processes of their own.
 //!
 //! A child is the same test binary, executed again with [`CHILD`] in its environment, so that its
-//! test `child_entry` runs a node instead of returning at once. Parent and child talk by lines on
-//! the child's stdin and stdout. A child ends when its stdin does, and so never outlives its test.
+//! test `child_entry` runs a node instead of returning immediately. Parent and child talk by lines
+//! on the child's stdin and stdout. A child ends when its stdin does, so it never outlives its test.
 
 mod child;
 mod cluster;
@@ -39,11 +39,11 @@ pub struct Spec {
     pub write_timeout_ms: Option<u64>,
     /// An `EnvFilter` for what the child logs; `warn` if there is none.
     pub log: Option<String>,
-    /// Whether what it logs says when.
+    /// Whether its log has timestamps.
     pub log_times: bool,
     /// How big a segment of the log grows; needs the feature `testing`.
     pub segment_bytes: Option<u64>,
-    /// The child aborts after so many changes of its disk; needs the feature `testing`.
+    /// The child aborts after this many changes of its disk; needs the feature `testing`.
     pub abort_after_changes: Option<u64>,
     /// The same test binary of another release, in place of this one.
     pub program: Option<PathBuf>,

@@ -33,13 +33,13 @@ struct Waiting {
     ended: bool,
 }
 
-/// What a node says of itself.
+/// A node's status.
 #[derive(Debug, Clone)]
 pub struct Status {
     pub is_connected: bool,
     pub waiting_for: String,
     pub failure: String,
-    /// By name: linked, and why not.
+    /// By name: whether it is connected, and otherwise why not.
     pub voters: BTreeMap<String, (bool, String)>,
     /// The Raft term; 0 on an observer.
     pub term: u64,
@@ -57,7 +57,7 @@ impl Node {
                 let mut ip = Command::new("ip");
                 ip.args(["netns", "exec", netns]);
                 if let Some(hosts) = &spec.hosts {
-                    // `ip` has given it mounts of its own, so nobody else sees this one.
+                    // `ip` has given it mounts of its own, so no other process sees this one.
                     let mount = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
                     ip.args(["sh", "-c", mount]).arg(hosts);
                 }
@@ -122,7 +122,7 @@ impl Node {
 
     /// Waits until the node has started, and returns why not if it has not.
     pub fn try_ready(&self) -> Result<(), String> {
-        let first = self.first.lock().unwrap().take().expect("asked once");
+        let first = self.first.lock().unwrap().take().expect("called once");
         let reply = self.receive("start", &first).ok_or("the process died")?;
         match reply[0].as_str() {
             "ready" => Ok(()),
@@ -149,7 +149,7 @@ impl Node {
         let field = FIELD.to_string();
         let line = format!("{id}{FIELD}{}\n", words.join(&field));
         if let Some(stdin) = &mut *self.stdin.lock().unwrap() {
-            // A process that is gone does not answer either, which the receiver tells.
+            // If the process is gone, the receiver reports that.
             let _ = stdin.write_all(line.as_bytes());
         }
         receiver
@@ -161,7 +161,7 @@ impl Node {
             Ok(reply) => Some(reply),
             Err(RecvTimeoutError::Disconnected) => None,
             Err(RecvTimeoutError::Timeout) => {
-                panic!("in vain awaited: the reply of {} to {what}", self.name)
+                panic!("timed out waiting for the reply of {} to {what}", self.name)
             }
         }
     }
@@ -174,20 +174,20 @@ impl Node {
     /// The reply to a command.
     pub fn call(&self, words: &[&str]) -> Reply {
         self.try_call(words)
-            .unwrap_or_else(|| panic!("{} died before it answered {words:?}", self.name))
+            .unwrap_or_else(|| panic!("{} died before it replied to {words:?}", self.name))
     }
 
-    /// The same for many commands at once.
+    /// Sends many commands concurrently, and returns their replies.
     pub fn call_all(&self, calls: &[Vec<&str>]) -> Vec<Reply> {
         let begun: Vec<_> = calls.iter().map(|words| self.begin(words)).collect();
         let replies = begun.iter().zip(calls).map(|(reply, words)| {
             self.receive(&words.join(" "), reply)
-                .unwrap_or_else(|| panic!("{} died before it answered {words:?}", self.name))
+                .unwrap_or_else(|| panic!("{} died before it replied to {words:?}", self.name))
         });
         replies.collect()
     }
 
-    /// What a linearizable read says, asked again while too few voters are in touch.
+    /// Reads a cell linearizably, and retries while there is no quorum.
     pub fn linear(&self, cell: &str) -> Reply {
         let mut reply = Reply::new();
         until(format!("{} reads {cell}", self.name), || {
@@ -197,7 +197,7 @@ impl Node {
         reply
     }
 
-    /// A claim, asked about until there is an answer: a slow machine proves nothing.
+    /// Claims a cell, and retries until there is a result, because the machine may be slow.
     pub fn claim(&self, cell: &str, value: &str) -> Reply {
         self.call_until_confirmed(&["claim", cell, value])
     }
@@ -205,7 +205,7 @@ impl Node {
     /// The reply to a claim or a write, asked again while it is not confirmed in time.
     pub fn call_until_confirmed(&self, words: &[&str]) -> Reply {
         let mut reply = Reply::new();
-        until(format!("{} has {words:?} answered", self.name), || {
+        until(format!("{} replies to {words:?}", self.name), || {
             reply = self.call(words);
             reply[0] != "offline"
         });
@@ -241,9 +241,9 @@ impl Node {
         status
     }
 
-    /// Waits until the node is linked to these voters.
+    /// Waits until the node is connected to these voters.
     pub fn linked_to(&self, voters: &[&str]) {
-        until(format!("{} is linked to {voters:?}", self.name), || {
+        until(format!("{} is connected to {voters:?}", self.name), || {
             let status = self.status();
             status.is_connected && voters.iter().all(|voter| status.voters[*voter].0)
         });
@@ -264,7 +264,7 @@ impl Node {
         assert!(!has_panicked, "{} panicked:\n{log}", self.name);
     }
 
-    /// An orderly shutdown, and the end of the process. Returns all that it had logged.
+    /// Shuts the node down gracefully, waits for the process to exit, and returns its log.
     pub fn end(self) -> String {
         assert_eq!(self.call(&["shutdown"]), ["done"]);
         drop(self.stdin.lock().unwrap().take());

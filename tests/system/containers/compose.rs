@@ -8,11 +8,11 @@ use crate::support::container::images::{self, Images, example, replaced};
 use crate::support::container::page;
 use crate::support::output::Finished;
 
-/// A compose project, in a folder of its own.
+/// A compose project, in a directory of its own.
 pub struct Project<'a> {
     engine: &'a Engine,
     name: String,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     compose: String,
 }
 
@@ -31,7 +31,7 @@ impl<'a> Project<'a> {
         Self {
             engine,
             name: engine.name(name),
-            folder: engine.folder().join(name),
+            dir: engine.dir().join(name),
             compose,
         }
     }
@@ -39,10 +39,10 @@ impl<'a> Project<'a> {
     /// Runs a line in which compose is called as `docker compose`.
     pub fn sh(&self, line: &str) -> Finished {
         let line = line.replace("docker compose", &self.compose);
-        let (folder, name) = (self.folder.display(), &self.name);
+        let (dir, name) = (self.dir.display(), &self.name);
         let files = "COMPOSE_FILE=compose.yaml:images.yaml";
         let names = format!("export {files} COMPOSE_PROJECT_NAME={name}");
-        self.engine.sh(&format!("cd {folder} && {names} && {line}"))
+        self.engine.sh(&format!("cd {dir} && {names} && {line}"))
     }
 
     /// The id of the container that `up` has started for a service.
@@ -124,14 +124,14 @@ fn app_waits_when_the_migration_was_killed() {
     let project = one_host(&engine, "host");
     kill_migration(&engine, &project);
 
-    // Nobody knows how far it came, so it does not run again by itself, and the app waits.
+    // Its outcome is unknown, so it does not rerun automatically, and the app waits.
     let up = project.sh("docker compose up -d");
     assert_ne!(up.code, Some(0), "{up:#?}");
     let log = project.log("migrate");
     assert!(log.contains("`once reset migrate-v42`"), "{log}");
     assert!(!project.log("app").contains("the app serves"));
 
-    // The way out, when somebody has looked.
+    // The documented recovery, after an operator has checked the migration.
     let lines = page::block("once reset migrate-v42\n");
     project.sh(&format!("set -e; {lines}")).expect(0);
     assert!(project.log("migrate").contains("migrations are done"));
@@ -142,11 +142,11 @@ fn app_waits_when_the_migration_was_killed() {
 fn repeatable_migration_runs_again_when_it_was_killed() {
     let engine = Engine::with_image();
     let project = one_host(&engine, "host");
-    let (once, again) = (
+    let (once, repeatable) = (
         r#""migrate-v42", "--""#,
         r#""migrate-v42", "--at-least-once", "--""#,
     );
-    let file = replaced(&example("compose.yaml"), once, again);
+    let file = replaced(&example("compose.yaml"), once, repeatable);
     engine.write("host/compose.yaml", &file);
     kill_migration(&engine, &project);
     project.sh("docker compose up -d").expect(0);
@@ -173,12 +173,12 @@ fn three_hosts_run_the_archiver_once() {
     }
     let mut hosts = Vec::new();
     for (name, address) in NAMES.into_iter().zip(&addresses) {
-        let folder = format!("host-{name}");
-        let host = Project::new(&engine, &folder, "compose.cluster.yaml", &services);
+        let dir = format!("host-{name}");
+        let host = Project::new(&engine, &dir, "compose.cluster.yaml", &services);
         let settings = replaced(&settings, "ONCE_VOTER=a", &format!("ONCE_VOTER={name}"));
         let first = format!("HOST_ADDRESS={}", addresses[0]);
         let settings = replaced(&settings, &first, &format!("HOST_ADDRESS={address}"));
-        engine.write(&format!("{folder}/.env"), &settings);
+        engine.write(&format!("{dir}/.env"), &settings);
         hosts.push(host);
     }
     let make = images.named(&page::block("sh\numask 077"));
@@ -207,7 +207,7 @@ fn three_hosts_run_the_archiver_once() {
     assert_eq!(outputs.trim(), "archived: s3");
 }
 
-/// Runs a line as root, in a container that has Docker and the folder of the test.
+/// Runs a line as root, in a container that has Docker and the directory of the test.
 fn as_root(engine: &Engine, line: &str) {
     let client = images::with_client(engine);
     let line = format!(

@@ -6,9 +6,9 @@ use std::path::Path;
 use crate::support::container::page::{blocks, text};
 
 #[apply(test_case!)]
-fn page_shows_parts_of_the_example_files() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/deploy");
-    let files = fs::read_dir(folder).expect("a folder").map(|entry| {
+fn deployment_guide_quotes_the_example_files() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/deploy");
+    let files = fs::read_dir(dir).expect("a directory").map(|entry| {
         let name = entry.expect("a file").file_name();
         text(&format!("examples/deploy/{}", name.display()))
     });

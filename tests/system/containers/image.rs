@@ -20,27 +20,27 @@ fn image_runs_a_command_once_without_root() {
     run("run hello -- true").expect(0);
     let user = run("run user -- id -u").expect(0);
     assert_eq!(user, "65532\n");
-    let again = run("run user -- id -u");
+    let rerun = run("run user -- id -u");
     assert!(
-        again.out.is_empty() && again.err.contains("nothing to do"),
-        "{again:#?}"
+        rerun.out.is_empty() && rerun.err.contains("nothing to do"),
+        "{rerun:#?}"
     );
     run("run fails -- sh -c 'exit 3'").expect(3);
     run("run fails -- true").expect(3);
     run("run missing -- nonesuch").expect(127);
 
-    let licences = format!(
+    let licenses = format!(
         "docker run --rm --entrypoint tar {} -tzf /licences.tar.gz",
         once
     );
-    let licences = engine.sh(&licences).expect(0);
+    let licenses = engine.sh(&licenses).expect(0);
     for name in [
         "LICENSE-MIT",
         "LGPL-2.1",
         "glibc",
         "serde-1.0.0/LICENSE-MIT",
     ] {
-        assert!(licences.contains(name), "{name} is not in {licences}");
+        assert!(licenses.contains(name), "{name} is not in {licenses}");
     }
     if !cfg!(debug_assertions) {
         let size = |name: &str| {
@@ -55,7 +55,7 @@ fn image_runs_a_command_once_without_root() {
 
 #[apply(test_case!)]
 #[requires(DOCKER)]
-fn commands_of_the_page_run_once() {
+fn commands_of_the_deployment_guide_run_once() {
     let engine = Engine::with_image();
     let images = Images::new(&engine);
     let run = |begin: &str| {
@@ -98,7 +98,7 @@ fn process_1_reaps_orphans() {
 
 #[apply(test_case!)]
 #[requires(DOCKER)]
-fn stopped_container_ends_as_its_command_does() {
+fn stopped_container_exits_with_the_code_of_its_command() {
     let engine = Engine::with_image();
     let commands = [
         (

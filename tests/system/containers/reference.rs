@@ -43,7 +43,7 @@ fn containers_started_by_hand_archive_once() {
     let app = Images::new(&engine).app;
     let images = ["migrate", "app", "archiver"].map(|service| (service, app.as_str()));
     let project = Project::new(&engine, "host", "compose.yaml", &images);
-    let more = project.folder.join("images.yaml");
+    let more = project.dir.join("images.yaml");
     let text = std::fs::read_to_string(&more).expect("the file") + &replaced(KEEPER, "$APP", &app);
     engine.write("host/images.yaml", &text);
     engine.write("host/config.yaml", "s3\n");
@@ -86,12 +86,12 @@ fn container_outlives_its_killed_client() {
     let kill = format!("kill -9 -{}", client.id());
     engine.sh(&kill).expect(0);
     client.wait().expect("it has ended");
-    let again = engine.sh(&format!("{host} {binary} run long -- true"));
+    let rerun = engine.sh(&format!("{host} {binary} run long -- true"));
     assert!(
-        again.err.contains("outcome of the command is unknown"),
-        "{again:#?}"
+        rerun.err.contains("outcome of the command is unknown"),
+        "{rerun:#?}"
     );
-    again.expect(79);
+    rerun.expect(79);
     let running = engine.sh("docker ps -q --filter name=$P-long").expect(0);
     assert_eq!(running.lines().count(), 1);
 }

@@ -48,11 +48,11 @@ fn voter_with_a_lost_volume_is_replaced() {
     cluster.until_status(1, "once members replace c");
     cluster.client("once members replace c").expect(0);
     cluster.until_healthy();
-    // It has all data: with it alone as a second voter the cluster goes on.
+    // It has all data: with it alone as a second voter the cluster stays available.
     cluster.engine.sh("docker stop -t 30 $P-a").expect(0);
-    let again = cluster.client("once run before -- echo ran again");
-    assert!(again.err.contains("nothing to do"), "{again:#?}");
-    again.expect(0);
+    let rerun = cluster.client("once run before -- echo ran again");
+    assert!(rerun.err.contains("nothing to do"), "{rerun:#?}");
+    rerun.expect(0);
     cluster.client("once run after -- true").expect(0);
 }
 
@@ -63,7 +63,7 @@ const SMALL_DISK: &str = "\
 
 #[apply(test_case!)]
 #[requires(DOCKER)]
-fn voter_with_a_full_disk_stops_and_returns_when_there_is_room() {
+fn voter_with_a_full_disk_stops_and_returns_when_space_is_freed() {
     let engine = Engine::with_image();
     engine.sh(SMALL_DISK).expect(0);
     let cluster = Cluster::start(engine);
@@ -91,8 +91,8 @@ fn voter_with_a_full_disk_stops_and_returns_when_there_is_room() {
     let log = cluster.log("c");
     assert!(log.contains("the voter has stopped"), "{log}");
     writer.until_more();
-    let make_room = "docker exec $P-disk rm /state/other && docker start $P-c";
-    cluster.engine.sh(make_room).expect(0);
+    let free_space = "docker exec $P-disk rm /state/other && docker start $P-c";
+    cluster.engine.sh(free_space).expect(0);
     cluster.until_healthy();
     writer.stop();
 }
@@ -128,7 +128,7 @@ fn voter_moves_to_another_address() {
 
 #[apply(test_case!)]
 #[requires(DOCKER)]
-fn voters_talk_by_ipv6() {
+fn voters_connect_over_ipv6() {
     let engine = Engine::with_image();
     // Other tests, and other networks of this machine, have other ones.
     let subnet = format!(

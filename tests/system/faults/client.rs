@@ -1,7 +1,7 @@
-//! The child's side: clients that use cells, and write down what they did and saw.
+//! The child's side: clients that use cells and record their history.
 //!
-//! A client writes a line before each call, and another one with the answer. So the file says all
-//! that the process knew when it died. Times are those of the machine's one monotonic clock.
+//! A client writes one line before each call and one with its result, so the file has everything
+//! that the process knew when it died. Times come from the machine's monotonic clock.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,11 +16,11 @@ use raft_once::{Claim, ClaimError, Error, Network, Once, Pending, ReadError};
 
 use super::leases;
 
-/// A new cell comes up so often, on all nodes at the same time.
+/// The interval at which all nodes move on to a new cell.
 const CELL_MS: u64 = 80;
 
-/// The longest pause of a client between two calls, unless the last call took longer.
-const REST_MS_MAX: u64 = 12;
+/// The longest delay between a client's calls, unless the last call took longer.
+const DELAY_MS_MAX: u64 = 12;
 
 /// How long a client waits for a cell to be decided.
 const WAIT_MS: u64 = 700;
@@ -28,8 +28,8 @@ const WAIT_MS: u64 = 700;
 /// How often a client claims with one proposal.
 const CLAIMS_MAX: usize = 3;
 
-/// Cells that are read at once when a life ends.
-const LOOKS: usize = 32;
+/// The number of concurrent reads at the end of a run.
+const FINAL_READS_MAX: usize = 32;
 
 /// Nanoseconds of the clock that all processes of this machine share.
 pub fn now_ns() -> u64 {
@@ -41,45 +41,46 @@ pub fn now_ns() -> u64 {
 struct Shared {
     network: Network,
     file: File,
-    /// Which process of this life it is.
+    /// The number of this process within the run.
     process: u32,
-    /// When the life began.
+    /// When the run began.
     began_ns: u64,
     handles: AtomicU32,
     values: AtomicU32,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 static SHARED: OnceLock<Shared> = OnceLock::new();
 
-/// Does what the parent asks for.
-pub fn answer(network: Network, words: Vec<String>) -> BoxFuture<'static, Vec<String>> {
+/// Handles a command of the parent. Released test binaries receive the same commands, so their
+/// names are fixed.
+pub fn handle_command(network: Network, words: Vec<String>) -> BoxFuture<'static, Vec<String>> {
     Box::pin(async move {
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
         let done = match words[0].as_str() {
             "clients" => {
                 let shared = SHARED.get_or_init(|| Shared {
                     network,
-                    file: File::create(&words[1]).expect("the folder is there"),
+                    file: File::create(&words[1]).expect("the directory is there"),
                     process: number(2) as u32,
                     began_ns: number(3),
                     handles: AtomicU32::new(0),
                     values: AtomicU32::new(0),
-                    is_over: AtomicBool::new(false),
+                    is_stopped: AtomicBool::new(false),
                 });
                 for _ in 0..number(4) {
                     tokio::spawn(shared.run());
                 }
-                let held = File::create(&words[5]).expect("the folder is there");
+                let held = File::create(&words[5]).expect("the directory is there");
                 tokio::spawn(leases::hold(shared.network.clone(), held));
                 Ok(())
             }
             "look" => {
                 let shared = SHARED.get().expect("there are clients");
-                shared.is_over.store(true, Relaxed);
-                let looks = futures::stream::iter(0..=shared.newest());
-                looks
-                    .for_each_concurrent(LOOKS, |cell| shared.look(cell))
+                shared.is_stopped.store(true, Relaxed);
+                let cells = futures::stream::iter(0..=shared.newest());
+                cells
+                    .for_each_concurrent(FINAL_READS_MAX, |cell| shared.final_read(cell))
                     .await;
                 Ok(())
             }
@@ -127,7 +128,7 @@ impl Shared {
     }
 
     async fn run(&self) {
-        while !self.is_over.load(Relaxed) {
+        while !self.is_stopped.load(Relaxed) {
             // Mostly a new one.
             let newest = self.newest();
             let back = match rand::random_range(0..10) {
@@ -139,9 +140,9 @@ impl Shared {
             for _ in 0..rand::random_range(1..6) {
                 let began = Instant::now();
                 handle.call(self.any_call()).await;
-                // On a busy machine, clients leave the processors to the nodes.
-                let rest = Duration::from_millis(rand::random_range(0..=REST_MS_MAX));
-                tokio::time::sleep(rest.max(began.elapsed())).await;
+                // On a busy machine, this leaves CPU time for the nodes.
+                let delay = Duration::from_millis(rand::random_range(0..=DELAY_MS_MAX));
+                tokio::time::sleep(delay.max(began.elapsed())).await;
             }
         }
     }
@@ -157,8 +158,8 @@ impl Shared {
         }
     }
 
-    /// Reads a cell until there is an answer.
-    async fn look(&self, cell: u32) {
+    /// Retries a linearizable read until it has a result.
+    async fn final_read(&self, cell: u32) {
         let handle = self.open(cell);
         while handle.call(Call::ReadLinearizable).await == Outcome::Unclear {}
     }
@@ -175,20 +176,20 @@ impl Handle<'_> {
     async fn call(&self, call: Call) -> Outcome {
         let mut history = History::new();
         let op = history.invoke_at(now_ns(), self.client, self.cell, call);
-        self.note(history.line(op));
-        let outcome = self.ask(call).await;
+        self.record(history.line(op));
+        let outcome = self.execute(call).await;
         history.finish_at(now_ns(), op, outcome);
-        self.note(history.line(op));
+        self.record(history.line(op));
         outcome
     }
 
     /// In one write, so that lines do not mix.
-    fn note(&self, line: String) {
+    fn record(&self, line: String) {
         let written = (&self.shared.file).write_all((line + "\n").as_bytes());
         written.expect("there is space for the history");
     }
 
-    async fn ask(&self, call: Call) -> Outcome {
+    async fn execute(&self, call: Call) -> Outcome {
         match call {
             Call::Write(value) => match self.once.write(value).await {
                 Ok(version) => Outcome::Acknowledged {
@@ -251,8 +252,8 @@ impl Handle<'_> {
     }
 }
 
-/// No fault explains this answer. The parent notices that this process is gone.
+/// Exits on an error that no fault explains, which the parent detects.
 fn unexpected(error: &dyn std::fmt::Display) -> ! {
-    eprintln!("a client got an answer that no fault explains: {error}");
+    eprintln!("a client got an error that no fault explains: {error}");
     std::process::exit(3);
 }

@@ -14,19 +14,19 @@ pub enum Kind {
     Kill,
     /// SIGKILL of every voter.
     KillAll,
-    /// An orderly shutdown and a new start.
+    /// A graceful shutdown and a restart.
     Restart,
     /// A voter that restarts and aborts at one of its changes of the disk.
     Abort,
     /// SIGSTOP, and later SIGCONT.
     Pause,
-    /// Two nodes do not hear each other.
-    Cut,
-    /// The second node does not hear the first.
-    CutOneWay,
-    /// One node, and all others.
+    /// A partition between two nodes.
+    Partition,
+    /// Packets from the first node to the second are dropped.
+    PartitionOneWay,
+    /// A partition between one node and all others.
     Isolate,
-    /// Two sides, one of which has no majority.
+    /// A partition into two sides, one of which has no quorum.
     Split,
     /// A voter that is killed and restarts at another address.
     Move,
@@ -40,14 +40,28 @@ use Kind::*;
 
 /// One deck: the faults of the ordinary run.
 pub const DECK: [Kind; 16] = [
-    Kill, Kill, KillAll, Restart, Abort, Abort, Abort, Abort, Pause, Cut, CutOneWay, Isolate,
-    Split, Move, Renumber, FillDisk,
+    Kill,
+    Kill,
+    KillAll,
+    Restart,
+    Abort,
+    Abort,
+    Abort,
+    Abort,
+    Pause,
+    Partition,
+    PartitionOneWay,
+    Isolate,
+    Split,
+    Move,
+    Renumber,
+    FillDisk,
 ];
 
 /// A round lasts about so long before it is healed.
 const HOLD_MS: (f64, f64) = (50.0, 4_000.0);
 
-/// A process aborts after so many changes of the disk, at most.
+/// A process aborts after this many changes of the disk, at most.
 const CHANGES_MAX: f64 = 1_000.0;
 
 #[derive(Debug, Clone)]
@@ -61,13 +75,13 @@ pub struct Fault {
 
 impl Fault {
     /// Whether it needs all other voters.
-    fn is_alone(&self) -> bool {
+    fn is_exclusive(&self) -> bool {
         matches!(self.kind, KillAll | Abort | Split | FillDisk)
     }
 
     fn clashes(&self, other: &Self) -> bool {
         let shared = self.nodes.iter().any(|node| other.nodes.contains(node));
-        self.is_alone() || other.is_alone() || shared
+        self.is_exclusive() || other.is_exclusive() || shared
     }
 }
 
@@ -108,7 +122,7 @@ impl Deck {
         }
         let kind = self.left.pop().expect("a deck has faults");
         let mut faults = vec![self.fault(kind, voters, nodes)];
-        let kind = [Kill, Pause, Cut][self.random.random_range(0..3)];
+        let kind = [Kill, Pause, Partition][self.random.random_range(0..3)];
         let second = self.fault(kind, voters, nodes);
         if self.random.random_bool(0.3) && !faults[0].clashes(&second) {
             faults.push(second);
@@ -129,7 +143,7 @@ impl Deck {
             Kill | Restart | Pause | Isolate => vec![any],
             Abort | Move | Renumber | FillDisk => vec![voter],
             KillAll => (0..voters).collect(),
-            Cut | CutOneWay => {
+            Partition | PartitionOneWay => {
                 let mut pair = [voter, (voter + self.random.random_range(1..nodes)) % nodes];
                 pair.shuffle(&mut self.random);
                 pair.into()
@@ -150,8 +164,9 @@ impl Deck {
         }
     }
 
-    /// After how many changes of the disk, up to `most`, a process aborts at its first start.
-    pub fn first_changes(&mut self, most: u64) -> u64 {
+    /// Draws the number of disk changes, up to `most`, after which a process aborts during
+    /// bootstrap.
+    pub fn bootstrap_changes(&mut self, most: u64) -> u64 {
         self.random.random_range(0..=most)
     }
 }

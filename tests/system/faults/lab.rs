@@ -16,25 +16,25 @@ pub const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 const PORT: u16 = 7400;
 
-/// A voter's disk: room for the log that it keeps, and for the state.
+/// The size of a voter's disk, which holds its retained log and its state.
 const DISK_BYTES: u64 = 512 * 1024 * 1024;
 
-/// So small that a life sees many segments begin and go.
+/// Small enough that a run creates and deletes many segments.
 const SEGMENT_BYTES: u64 = 128 * 1024;
 
 /// An `EnvFilter` for the log of the processes. If a test fails, it prints these logs.
 const LOG: &str = "RAFT_ONCE_FAULT_LOG";
 
-const FOLDER_PREFIX: &str = "raft-once-faults-";
+const DIR_PREFIX: &str = "raft-once-faults-";
 
 /// No node has it: packets to it are lost.
-const MAC_OF_NOBODY: &str = "02:00:00:00:ff:ff";
+const UNUSED_MAC: &str = "02:00:00:00:ff:ff";
 
 pub struct Lab {
     pub voters: usize,
     /// Voters and observers.
     pub nodes: usize,
-    spaces: Option<Spaces>,
+    namespaces: Option<Namespaces>,
     ports: Vec<String>,
     _disks: Vec<Tmpfs>,
     // Last: the disks are mounted in it.
@@ -78,67 +78,65 @@ pub fn sweep() {
     for at in mounts.map(Path::new).filter(|at| is_left_behind(at)) {
         unmount(at);
     }
-    let folders = fs::read_dir(std::env::temp_dir()).into_iter().flatten();
-    for folder in folders
-        .flatten()
-        .filter(|entry| is_left_behind(&entry.path()))
-    {
-        let _ = fs::remove_dir_all(folder.path());
+    let dirs = fs::read_dir(std::env::temp_dir()).into_iter().flatten();
+    for dir in dirs.flatten().filter(|entry| is_left_behind(&entry.path())) {
+        let _ = fs::remove_dir_all(dir.path());
     }
 }
 
 fn is_left_behind(path: &Path) -> bool {
     let pid = path.components().find_map(|part| {
-        let rest = part.as_os_str().to_str()?.strip_prefix(FOLDER_PREFIX)?;
+        let rest = part.as_os_str().to_str()?.strip_prefix(DIR_PREFIX)?;
         rest.split('-').next()
     });
     pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
 }
 
 impl Lab {
-    pub fn new(voters: usize, observers: usize, in_spaces: bool) -> Self {
-        let prefix = format!("{FOLDER_PREFIX}{}-", std::process::id());
+    pub fn new(voters: usize, observers: usize, in_namespaces: bool) -> Self {
+        let prefix = format!("{DIR_PREFIX}{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&prefix).tempdir();
-        let dir = dir.expect("a temporary folder");
+        let dir = dir.expect("a temporary directory");
         let nodes = voters + observers;
-        for folder in ["history", "leases"] {
-            fs::create_dir(dir.path().join(folder)).expect("the folder is ours");
+        for subdir in ["history", "leases"] {
+            fs::create_dir(dir.path().join(subdir)).expect("the directory is ours");
         }
-        let spaces = in_spaces.then(|| Spaces::new(voters, nodes, dir.path().join("hosts")));
-        let spaces = spaces.transpose().expect("network namespaces");
-        let disks = NAMES[..voters].iter().filter(|_| in_spaces);
+        let namespaces =
+            in_namespaces.then(|| Namespaces::new(voters, nodes, dir.path().join("hosts")));
+        let namespaces = namespaces.transpose().expect("network namespaces");
+        let disks = NAMES[..voters].iter().filter(|_| in_namespaces);
         let disks = disks.map(|name| Tmpfs::mount(dir.path().join(format!("disk-{name}"))));
         let disks = disks.collect::<Result<_, _>>().expect("small file systems");
         Self {
             voters,
             nodes,
             ports: (0..voters).map(|_| free_addr()).collect(),
-            spaces,
+            namespaces,
             _disks: disks,
             dir,
         }
     }
 
-    pub fn has_spaces(&self) -> bool {
-        self.spaces.is_some()
+    pub fn has_namespaces(&self) -> bool {
+        self.namespaces.is_some()
     }
 
-    /// The file in which the clients of a process write down what they see.
+    /// Returns the file in which the clients of a process record their history.
     pub fn history(&self, process: u32) -> PathBuf {
         self.dir.path().join(format!("history/{process}"))
     }
 
-    /// The file in which a process writes down when it relied on which lease.
+    /// Returns the file in which a process records when it relied on which lease.
     pub fn leases(&self, process: u32) -> PathBuf {
         self.dir.path().join(format!("leases/{process}"))
     }
 
-    /// What all processes of this life have written to `history` or `leases`, without lines that
-    /// the death of their process cut short: such a call had not begun, or was never answered.
-    pub fn lines_of(&self, folder: &str) -> String {
+    /// Returns what all processes have written to `history` or `leases`, without lines that a kill
+    /// truncated: such a call had not begun, or had no response.
+    pub fn lines_of(&self, dir: &str) -> String {
         let mut lines = String::new();
-        for entry in fs::read_dir(self.dir.path().join(folder)).expect("the folder is ours") {
-            let path = entry.expect("the folder is ours").path();
+        for entry in fs::read_dir(self.dir.path().join(dir)).expect("the directory is ours") {
+            let path = entry.expect("the directory is ours").path();
             let text = fs::read_to_string(path).expect("it is text");
             let whole = text.rfind('\n').map_or(0, |end| end + 1);
             lines += &text[..whole];
@@ -158,26 +156,26 @@ impl Lab {
     pub fn spec(&self, network: &str, node: usize) -> Spec {
         let names = NAMES[..self.voters].iter();
         let voters = names.zip(&self.ports).map(|(name, port)| {
-            let addr = match self.spaces {
+            let addr = match self.namespaces {
                 Some(_) => format!("voter-{name}:{PORT}"),
                 None => port.clone(),
             };
             (name.to_string(), addr)
         });
         let is_voter = node < self.voters;
-        let spaces = self.spaces.as_ref();
+        let namespaces = self.namespaces.as_ref();
         Spec {
             network: network.into(),
             voters: voters.collect(),
             voter: is_voter.then(|| self.name(node)),
             dir: is_voter.then(|| self.disk(node).join("data")),
             secret: Some(SECRET.into()),
-            bind: spaces.map(|_| format!("0.0.0.0:{PORT}")),
+            bind: namespaces.map(|_| format!("0.0.0.0:{PORT}")),
             segment_bytes: Some(SEGMENT_BYTES),
             log: std::env::var(LOG).ok(),
             log_times: true,
-            netns: spaces.map(|spaces| spaces.nodes[node].0.clone()),
-            hosts: spaces.map(|spaces| spaces.hosts.clone()),
+            netns: namespaces.map(|namespaces| namespaces.nodes[node].0.clone()),
+            hosts: namespaces.map(|namespaces| namespaces.hosts.clone()),
             ..Spec::default()
         }
     }
@@ -205,29 +203,33 @@ impl Lab {
         fs::remove_file(self.disk(voter).join("ballast")).expect("the ballast is there");
     }
 
-    /// Loses what one node sends to another one, or ends that.
-    pub fn cut(&self, from: usize, to: usize, cut: bool) {
-        let spaces = self.spaces.as_ref().expect("there are namespaces");
-        let mac = if cut { MAC_OF_NOBODY.into() } else { mac(to) };
-        must_all(&spaces.nodes[from].0, &neighbours(to, &mac));
+    /// Drops the packets from one node to another, or heals that partition.
+    pub fn set_partitioned(&self, from: usize, to: usize, is_partitioned: bool) {
+        let namespaces = self.namespaces.as_ref().expect("there are namespaces");
+        let mac = if is_partitioned {
+            UNUSED_MAC.into()
+        } else {
+            mac(to)
+        };
+        must_all(&namespaces.nodes[from].0, &neighbors(to, &mac));
     }
 
     /// Gives a node its other address, also where others look up its name.
     pub fn renumber(&mut self, node: usize) {
-        let spaces = self.spaces.as_mut().expect("there are namespaces");
-        let old = spaces.ip(node);
-        spaces.nets[node] = 3 - spaces.nets[node];
+        let namespaces = self.namespaces.as_mut().expect("there are namespaces");
+        let old = namespaces.ip(node);
+        namespaces.nets[node] = 3 - namespaces.nets[node];
         let commands = [
             format!("addr del {old}/16 dev eth0"),
-            format!("addr add {}/16 dev eth0", spaces.ip(node)),
+            format!("addr add {}/16 dev eth0", namespaces.ip(node)),
         ];
-        must_all(&spaces.nodes[node].0, &commands);
-        spaces.write_hosts(self.voters);
+        must_all(&namespaces.nodes[node].0, &commands);
+        namespaces.write_hosts(self.voters);
     }
 }
 
 /// A namespace for each node, and one for the switch between them.
-struct Spaces {
+struct Namespaces {
     nodes: Vec<Netns>,
     switch: Netns,
     hosts: PathBuf,
@@ -235,33 +237,33 @@ struct Spaces {
     nets: Vec<u8>,
 }
 
-impl Spaces {
+impl Namespaces {
     fn new(voters: usize, count: usize, hosts: PathBuf) -> Result<Self, String> {
         let nodes: Vec<_> = (0..count).map(|_| Netns::new()).collect::<Result<_, _>>()?;
         let switch = Netns::new()?;
         must(&format!("-n {} link add br0 type bridge", switch.0));
         must(&format!("-n {} link set br0 up", switch.0));
-        let spaces = Self {
+        let namespaces = Self {
             nodes,
             switch,
             hosts,
             nets: vec![1; count],
         };
-        let switch = &spaces.switch.0;
-        for (node, space) in spaces.nodes.iter().enumerate() {
+        let switch = &namespaces.switch.0;
+        for (node, netns) in namespaces.nodes.iter().enumerate() {
             let mut commands = vec![
                 format!("link add eth0 type veth peer name port{node} netns {switch}"),
                 format!("link set eth0 address {} up", mac(node)),
-                format!("addr add {}/16 dev eth0", spaces.ip(node)),
+                format!("addr add {}/16 dev eth0", namespaces.ip(node)),
             ];
             for other in (0..count).filter(|other| *other != node) {
-                commands.extend(neighbours(other, &mac(other)));
+                commands.extend(neighbors(other, &mac(other)));
             }
-            must_all(&space.0, &commands);
+            must_all(&netns.0, &commands);
             must(&format!("-n {switch} link set port{node} master br0 up"));
         }
-        spaces.write_hosts(voters);
-        Ok(spaces)
+        namespaces.write_hosts(voters);
+        Ok(namespaces)
     }
 
     fn ip(&self, node: usize) -> String {
@@ -273,7 +275,7 @@ impl Spaces {
         let lines = NAMES[..voters].iter().enumerate();
         let lines = lines.map(|(voter, name)| format!("{} voter-{name}\n", self.ip(voter)));
         let text = format!("127.0.0.1 localhost\n{}", lines.collect::<String>());
-        fs::write(&self.hosts, text).expect("the folder is ours");
+        fs::write(&self.hosts, text).expect("the directory is ours");
     }
 }
 
@@ -281,8 +283,8 @@ fn mac(node: usize) -> String {
     format!("02:00:00:00:00:{:02x}", node + 1)
 }
 
-/// Both addresses of a node have this MAC, so that no node asks for it.
-fn neighbours(node: usize, mac: &str) -> Vec<String> {
+/// Maps both addresses of a node to `mac`, so that no node sends ARP requests.
+fn neighbors(node: usize, mac: &str) -> Vec<String> {
     let ips = [1, 2].map(|net| format!("10.77.{net}.{}", node + 1));
     ips.map(|ip| format!("neigh replace {ip} lladdr {mac} dev eth0 nud permanent"))
         .into()

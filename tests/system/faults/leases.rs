@@ -1,5 +1,5 @@
-//! Programs that hold leases on all nodes, and the judgement: no lease is relied on after somebody
-//! with a greater token has relied on it. A paused process is the hard case: it wakes up as if no
+//! Clients that hold leases on all nodes, and their check: no holder relies on a lease after one
+//! with a greater fencing token has. A paused process is the hard case, because it resumes as if no
 //! time had passed.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use raft_once::lease::{Lease, LeaseError, Leases};
 
 use super::client::now_ns;
 
-/// Short, so that dead and paused holders are replaced while a life lasts.
+/// Short, so that dead and paused holders are replaced during a run.
 const TTL: Duration = Duration::from_secs(1);
 
 /// Fewer than there are nodes, so that nodes wait for each other.
@@ -21,10 +21,10 @@ const NAMES: u32 = 2;
 /// The longest that a lease is kept.
 const KEEP_MS_MAX: u64 = 3_000;
 
-/// How often a holder looks whether it may rely on its lease.
-const LOOK_MS: u64 = 5;
+/// How often a holder checks its lease.
+const CHECK_INTERVAL_MS: u64 = 5;
 
-/// Holds one lease after the other, and writes down when it relied on which.
+/// Holds one lease at a time, and records when it relied on which.
 pub async fn hold(network: Network, file: File) {
     let leases = Leases::new(&network, "faults").ttl(TTL);
     loop {
@@ -50,7 +50,7 @@ async fn rely(lease: &Lease, name: u32, mut file: &File) {
         let line = format!("{name} {token} {from} {}\n", now_ns());
         let written = file.write_all(line.as_bytes());
         written.expect("there is space for the history");
-        tokio::time::sleep(Duration::from_millis(LOOK_MS)).await;
+        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
     }
 }
 

@@ -1,7 +1,7 @@
-//! Faults on real processes: voters and observers are killed, paused, cut off, moved, left without
-//! space, and die at a change of their disk, while clients run on all of them. After each round all
-//! nodes must work again. At the end, two judges look at what the clients saw, and at who relied on
-//! which lease.
+//! Faults on real processes: voters and observers are killed, paused, partitioned, moved, left
+//! without disk space and aborted during disk writes, while clients run on all of them. After each
+//! round, all nodes must work again. At the end, two checkers verify the clients' history, and a
+//! third the use of leases.
 //!
 //! ```text
 //! RAFT_ONCE_FAULT_ROUNDS=200 cargo test --all-features --test system processes_die -- --nocapture
@@ -12,9 +12,9 @@
 
 pub mod client;
 mod fault;
-mod judge;
 mod lab;
 mod leases;
+mod linearizability;
 mod run;
 
 use std::path::PathBuf;
@@ -27,8 +27,8 @@ use run::Run;
 
 use crate::support::once::Build;
 
-/// Each network sees so many rounds, and has 3 and 5 voters in turn.
-const ROUNDS_A_LIFE: usize = 8;
+/// Each cluster gets this many rounds. Clusters alternate between 3 and 5 voters.
+const ROUNDS_PER_CLUSTER: usize = 8;
 
 const OBSERVERS: usize = 1;
 
@@ -41,24 +41,24 @@ fn variable(name: &str, default: usize) -> usize {
     })
 }
 
-fn run(rounds: usize, kinds: &[Kind], in_spaces: bool, old: Option<PathBuf>) {
+fn run(rounds: usize, kinds: &[Kind], in_namespaces: bool, old: Option<PathBuf>) {
     // Concurrent runs would starve each other. Under nextest, a test group has the same effect.
-    static ALONE: Mutex<()> = Mutex::new(());
-    let _alone = ALONE
+    static EXCLUSIVE: Mutex<()> = Mutex::new(());
+    let _exclusive = EXCLUSIVE
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
     lab::sweep();
     let seed = variable("RAFT_ONCE_FAULT_SEED", 1) as u64;
     let mut deck = Deck::new(seed, kinds);
-    let (mut checked, mut processes, mut played) = (Checked::default(), 0, 0);
+    let (mut checked, mut processes, mut rounds_done) = (Checked::default(), 0, 0);
     let (mut cells, mut holders, mut mixed) = (0, 0, 0);
-    for life in 0..rounds.div_ceil(ROUNDS_A_LIFE) {
-        let lab = Lab::new(3 + life % 2 * 2, OBSERVERS, in_spaces);
-        let mut run = Run::start(format!("life-{life}"), lab, old.clone(), &mut deck);
-        for _ in 0..ROUNDS_A_LIFE.min(rounds - played) {
-            played += 1;
+    for number in 0..rounds.div_ceil(ROUNDS_PER_CLUSTER) {
+        let lab = Lab::new(3 + number % 2 * 2, OBSERVERS, in_namespaces);
+        let mut run = Run::start(format!("cluster-{number}"), lab, old.clone(), &mut deck);
+        for _ in 0..ROUNDS_PER_CLUSTER.min(rounds - rounds_done) {
+            rounds_done += 1;
             mixed += usize::from(run.is_mixed());
-            run.round(played, &mut deck);
+            run.round(rounds_done, &mut deck);
         }
         processes += run.processes;
         let seen = run.end();
@@ -67,10 +67,10 @@ fn run(rounds: usize, kinds: &[Kind], in_spaces: bool, old: Option<PathBuf>) {
         holders += seen.holders;
     }
     println!(
-        "{played} rounds, {processes} processes, faults: {:?}",
+        "{rounds_done} rounds, {processes} processes, faults: {:?}",
         deck.dealt
     );
-    println!("{checked}; {cells} cells judged twice, {holders} holders of leases");
+    println!("{checked}; {cells} cells checked twice, {holders} holders of leases");
     if old.is_some() {
         println!("{mixed} rounds began with voters of both releases");
         assert!(mixed > 0);
@@ -80,33 +80,38 @@ fn run(rounds: usize, kinds: &[Kind], in_spaces: bool, old: Option<PathBuf>) {
         holders > rounds || rounds < DECK.len(),
         "programs held few leases: {holders}"
     );
-    let answered = [
+    let completed = [
         checked.acknowledged,
         checked.won,
         checked.lost,
         checked.observations,
     ];
     assert!(
-        answered.iter().all(|count| *count > rounds as u64),
+        completed.iter().all(|count| *count > rounds as u64),
         "clients did little: {checked}"
     );
 }
 
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES, TMPFS)]
-fn promises_hold_while_processes_die_pause_move_and_lose_links_and_space() {
+fn guarantees_hold_while_processes_die_pause_move_and_lose_connections_and_disk_space() {
     run(variable(ROUNDS, DECK.len()), &DECK, true, None);
 }
 
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES, TMPFS, RELEASES)]
-fn promises_hold_while_each_restart_changes_the_release() {
+fn guarantees_hold_while_each_restart_changes_the_release() {
     let old = Build::latest_release().program("system");
-    run(variable(ROUNDS, ROUNDS_A_LIFE), &DECK, true, Some(old));
+    run(variable(ROUNDS, ROUNDS_PER_CLUSTER), &DECK, true, Some(old));
 }
 
 #[apply(test_case!)]
-fn promises_hold_while_the_transport_refuses_links() {
-    use Kind::{Cut, CutOneWay, Isolate, Kill, Split};
-    run(5, &[Cut, CutOneWay, Isolate, Split, Kill], false, None);
+fn guarantees_hold_while_the_transport_refuses_connections() {
+    use Kind::{Isolate, Kill, Partition, PartitionOneWay, Split};
+    run(
+        5,
+        &[Partition, PartitionOneWay, Isolate, Split, Kill],
+        false,
+        None,
+    );
 }

@@ -1,4 +1,4 @@
-//! One life of a cluster: rounds of faults while clients run, then the judgement of what they saw.
+//! One run of a cluster: rounds of faults while clients work, then the checks of their history.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt;
@@ -11,9 +11,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::now_ns;
 use super::fault::{Deck, Fault, Kind};
-use super::judge::judge;
 use super::lab::{Lab, NAMES};
 use super::leases;
+use super::linearizability::check_linearizable;
 use crate::support::process::{Node, Reply};
 use crate::support::wait::until;
 
@@ -23,20 +23,20 @@ const CLIENTS: usize = 12;
 /// A value that nearly fills a segment.
 const FILL_BYTES: usize = 100 * 1024;
 
-/// A voter makes more changes of its disk at its first start, also if it is alone.
-const FIRST_CHANGES: u64 = 20;
+/// A voter makes more disk changes than this during bootstrap, even if it is alone.
+const BOOTSTRAP_CHANGES: u64 = 20;
 
-/// What the programs of a life saw, and nothing wrong in it.
+/// The counts of a run that passed its checks.
 pub struct Seen {
     pub checked: Checked,
-    /// How many cells the second judge has looked at.
+    /// The number of cells that the second checker verified.
     pub cells: usize,
     /// How many holders of leases there were.
     pub holders: usize,
 }
 
 pub struct Run {
-    // In this order: the processes end before their namespaces and folders go.
+    // In this order: the processes end before their namespaces and directories go.
     nodes: Vec<Node>,
     lab: Lab,
     network: String,
@@ -56,7 +56,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Starts a network. Each voter dies once in the middle of its first start.
+    /// Starts a cluster. Each voter aborts once during bootstrap.
     pub fn start(network: String, lab: Lab, old: Option<PathBuf>, deck: &mut Deck) -> Self {
         let mut run = Self {
             nodes: Vec::new(),
@@ -71,7 +71,7 @@ impl Run {
             fills: 0,
         };
         for node in 0..run.lab.nodes {
-            let changes = deck.first_changes(FIRST_CHANGES);
+            let changes = deck.bootstrap_changes(BOOTSTRAP_CHANGES);
             let process = run.spawn(node, (node < run.lab.voters).then_some(changes));
             run.nodes.push(process);
         }
@@ -93,14 +93,14 @@ impl Run {
         voters.contains(&true) && voters.contains(&false)
     }
 
-    /// `changes`: the process aborts after so many changes of the disk.
+    /// `changes`: the process aborts after this many changes of the disk.
     fn spawn(&mut self, node: usize, changes: Option<u64>) -> Node {
         self.processes += 1;
         self.started.insert(node);
         let mut spec = self.lab.spec(&self.network, node);
         spec.abort_after_changes = changes;
-        // Only a network that began with the earlier release lets its voters in. Then each new
-        // process goes forward, or back.
+        // Only a cluster that was bootstrapped by the earlier release admits its voters. Each
+        // restart then upgrades or rolls back.
         if self.old.is_some() {
             self.is_old[node] = self.checks == 0 || !self.is_old[node];
         }
@@ -143,7 +143,7 @@ impl Run {
         for fault in &faults {
             self.await_effect(fault);
         }
-        // The last one first: a process that is paused cannot open its links again.
+        // The last one first: a process that is paused cannot open its connections again.
         for fault in faults.iter().rev() {
             self.heal(fault);
         }
@@ -153,7 +153,7 @@ impl Run {
         println!(": {all} ms, {healed} ms of them until all nodes worked again");
     }
 
-    /// Checks that all nodes are linked, that each one can write a new cell, and that all nodes
+    /// Checks that all nodes are connected, that each one can write a new cell, and that all nodes
     /// learn the values by waiting.
     fn check_progress(&mut self) {
         for node in std::mem::take(&mut self.started) {
@@ -192,7 +192,9 @@ impl Run {
                 self.nodes[node] = self.spawn(node, Some(fault.changes));
             }
             Kind::Pause => self.signal(node, Signal::STOP),
-            Kind::Cut | Kind::CutOneWay | Kind::Isolate | Kind::Split => self.cut(fault, true),
+            Kind::Partition | Kind::PartitionOneWay | Kind::Isolate | Kind::Split => {
+                self.set_partitioned(fault, true);
+            }
             Kind::Renumber => self.lab.renumber(node),
             Kind::FillDisk => self.lab.fill_disk(node),
         }
@@ -209,9 +211,9 @@ impl Run {
                 let pid = self.nodes[node].pid();
                 until(format!("process {pid} stops"), || state(pid) == Some('T'));
             }
-            Kind::Cut | Kind::CutOneWay | Kind::Isolate | Kind::Split => {
-                for (from, to) in self.cuts(fault) {
-                    // A node tells of its links to voters.
+            Kind::Partition | Kind::PartitionOneWay | Kind::Isolate | Kind::Split => {
+                for (from, to) in self.blocked_pairs(fault) {
+                    // A node reports only its connections to voters.
                     let (node, voter) = if from < self.lab.voters {
                         (to, from)
                     } else {
@@ -225,7 +227,7 @@ impl Run {
             Kind::FillDisk => {
                 let mut failure = String::new();
                 until(format!("{} has no space", self.lab.name(node)), || {
-                    self.write_much(node);
+                    self.write_large_value(node);
                     failure = self.nodes[node].status().failure;
                     !failure.is_empty()
                 });
@@ -243,7 +245,9 @@ impl Run {
                 }
             }
             Kind::Pause => self.signal(node, Signal::CONT),
-            Kind::Cut | Kind::CutOneWay | Kind::Isolate | Kind::Split => self.cut(fault, false),
+            Kind::Partition | Kind::PartitionOneWay | Kind::Isolate | Kind::Split => {
+                self.set_partitioned(fault, false);
+            }
             Kind::Move => {
                 self.lab.renumber(node);
                 self.restart(node);
@@ -269,7 +273,7 @@ impl Run {
     fn await_abort(&mut self, node: usize) {
         let mut ended = None;
         until(format!("{} aborts", self.lab.name(node)), || {
-            self.write_much(node);
+            self.write_large_value(node);
             ended = self.nodes[node].ended();
             ended.is_some()
         });
@@ -278,7 +282,7 @@ impl Run {
         assert_eq!(signal, Some(Signal::ABORT.as_raw()), "{ended:?}: {log}");
     }
 
-    /// Waits until a node has no link to a voter.
+    /// Waits until a node has no connection to a voter.
     fn await_loss(&self, node: usize, voter: usize) {
         let (name, voter) = (self.lab.name(node), NAMES[voter]);
         until(format!("{name} loses {voter}"), || {
@@ -287,7 +291,7 @@ impl Run {
     }
 
     /// Another voter than `node` writes a large value, whatever comes of it.
-    fn write_much(&mut self, node: usize) {
+    fn write_large_value(&mut self, node: usize) {
         self.fills += 1;
         let cell = format!("fill-{}", self.fills);
         let writer = &self.nodes[(node + 1) % self.lab.voters];
@@ -295,19 +299,19 @@ impl Run {
         let _ = written.recv_timeout(Duration::from_millis(50));
     }
 
-    /// Who does not hear whom: pairs of a sender and a receiver.
-    fn cuts(&self, fault: &Fault) -> Vec<(usize, usize)> {
-        if fault.kind == Kind::CutOneWay {
+    /// Returns the pairs of a sender and a receiver between which packets are dropped.
+    fn blocked_pairs(&self, fault: &Fault) -> Vec<(usize, usize)> {
+        if fault.kind == Kind::PartitionOneWay {
             return vec![(fault.nodes[0], fault.nodes[1])];
         }
         let others: Vec<usize> = match fault.kind {
-            Kind::Cut => vec![fault.nodes[1]],
+            Kind::Partition => vec![fault.nodes[1]],
             _ => (0..self.lab.nodes)
                 .filter(|node| !fault.nodes.contains(node))
                 .collect(),
         };
         let side = match fault.kind {
-            Kind::Cut => &fault.nodes[..1],
+            Kind::Partition => &fault.nodes[..1],
             _ => &fault.nodes[..],
         };
         let pairs = side
@@ -318,10 +322,10 @@ impl Run {
             .collect()
     }
 
-    fn cut(&self, fault: &Fault, cut: bool) {
-        for (from, to) in self.cuts(fault) {
-            if self.lab.has_spaces() {
-                self.lab.cut(from, to, cut);
+    fn set_partitioned(&self, fault: &Fault, is_partitioned: bool) {
+        for (from, to) in self.blocked_pairs(fault) {
+            if self.lab.has_namespaces() {
+                self.lab.set_partitioned(from, to, is_partitioned);
                 continue;
             }
             // Nodes know voters by name alone.
@@ -331,31 +335,35 @@ impl Run {
                 (from, to)
             };
             if voter < self.lab.voters {
-                let reply = self.nodes[node].call(&["refuse", NAMES[voter], &cut.to_string()]);
+                let reply =
+                    self.nodes[node].call(&["refuse", NAMES[voter], &is_partitioned.to_string()]);
                 assert_eq!(reply, ["ok"]);
             }
         }
     }
 
-    /// Every node reads every cell once more. Then all that was seen is judged.
+    /// Reads every cell on every node once more, and then checks the whole history.
     pub fn end(self) -> Seen {
-        let looks: Vec<Receiver<Reply>> = self
+        let reads: Vec<Receiver<Reply>> = self
             .nodes
             .iter()
             .map(|node| node.begin(&["look"]))
             .collect();
-        for (node, look) in self.nodes.iter().zip(&looks) {
-            let reply = node.receive("look", look).expect("no process dies now");
+        for (node, read) in self.nodes.iter().zip(&reads) {
+            let reply = node.receive("look", read).expect("no process dies now");
             assert_eq!(reply, ["ok"]);
         }
         (0..self.lab.nodes).for_each(|node| self.kill(node));
         let lines = self.lab.lines_of("history");
         let history = History::from_lines(&lines).expect("clients write good lines");
         let checked = history.check();
-        let checked = checked.unwrap_or_else(|violation| keep(&lines, &violation.to_string()));
-        let cells = judge(&history).unwrap_or_else(|violation| keep(&lines, &violation));
+        let checked =
+            checked.unwrap_or_else(|violation| fail_with_history(&lines, &violation.to_string()));
+        let cells = check_linearizable(&history)
+            .unwrap_or_else(|violation| fail_with_history(&lines, &violation));
         let lines = self.lab.lines_of("leases");
-        let holders = leases::check(&lines).unwrap_or_else(|violation| keep(&lines, &violation));
+        let holders =
+            leases::check(&lines).unwrap_or_else(|violation| fail_with_history(&lines, &violation));
         Seen {
             checked,
             cells,
@@ -364,15 +372,15 @@ impl Run {
     }
 }
 
-/// A promise is broken: what shows that is kept.
-fn keep(lines: &str, violation: &str) -> ! {
+/// Saves the history that shows a violated guarantee, and fails the test.
+fn fail_with_history(lines: &str, violation: &str) -> ! {
     let name = format!("raft-once-history-{}.txt", std::process::id());
     let kept = std::env::temp_dir().join(name);
     std::fs::write(&kept, lines).expect("there is space for a history");
     panic!("{violation}\nthe history is in {}", kept.display())
 }
 
-/// The state of a process, as the system tells it: `T` is stopped.
+/// Returns the state of a process from `/proc`, where `T` means stopped.
 fn state(pid: u32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit(") ").next()?.chars().next()

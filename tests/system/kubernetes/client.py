@@ -49,7 +49,7 @@ client.CoreV1Api().create_namespace({"metadata": {"name": f"{namespace}3"}})
 create("q", f"{namespace}3")
 show(next(everywhere))
 
-# A watch from an earlier version replays a deletion. Any server may answer 410 instead, after which
+# A watch from an earlier version replays a deletion. Any server may return 410 instead, after which
 # a client starts again.
 for _ in range(20):
     create("r")

@@ -7,7 +7,7 @@ const LIST: &str = "kubectl get --raw /apis/konductor.io/v1/onces";
 
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES, KUBERNETES, OPENSSL, CURL)]
-fn voters_serve_a_managed_cluster_or_say_why_not() {
+fn voters_serve_a_managed_cluster_or_report_why_not() {
     let mut plane = ControlPlane::prepare();
     plane.run("certify_v1 front-proxy proxy-ca");
     plane.start_kubernetes("");

@@ -14,7 +14,7 @@ fn controllers_and_deployment_tools_follow_tasks_that_run() {
     roles_apply_and_users_are_recorded(&plane);
     routine_deletions_keep_other_tasks(&plane);
     manifest_follows_the_first_run(&plane);
-    namespace_goes_whatever_its_tasks_are_called(&plane);
+    namespace_is_deleted_whatever_its_task_names(&plane);
     garbage_collector_works(&plane);
     failed_task_is_unhealthy(&plane);
 
@@ -64,7 +64,7 @@ fn manifest_follows_the_first_run(plane: &ControlPlane) {
     plane.warns(shorten, "it expires now and can run again");
 }
 
-fn namespace_goes_whatever_its_tasks_are_called(plane: &ControlPlane) {
+fn namespace_is_deleted_whatever_its_task_names(plane: &ControlPlane) {
     plane.run(
         "kubectl create namespace old
          for name in db/migrate 100% .. $(seq 200); do task $name; echo ---; done | once -n old apply -f -

@@ -5,11 +5,11 @@ use std::thread;
 use super::pods::Kubernetes;
 use crate::support::container::engine::until;
 
-/// A busy voter may hang up on a probe without an answer, and the kubelet asks again.
+/// A busy voter may close a probe's connection without a response, and the kubelet retries.
 fn until_not_ready(kubernetes: &Kubernetes, pod: &str) {
-    until(&format!("{pod} says that it is not ready"), || {
-        let answer = kubernetes.probe(pod, "readinessProbe").unwrap_err();
-        answer.contains("this voter is not ready").then_some(())
+    until(&format!("{pod} reports that it is not ready"), || {
+        let response = kubernetes.probe(pod, "readinessProbe").unwrap_err();
+        response.contains("this voter is not ready").then_some(())
     });
 }
 
@@ -62,7 +62,7 @@ fn pod_without_its_volume_is_ready_after_members_replace() {
     engine.sh("docker volume rm $P-data-once-2").expect(0);
     kubernetes.start_voter("once-2");
     kubernetes.publish_names();
-    until("the log says what to do", || {
+    until("the log suggests the replacement", || {
         let log = engine.sh("docker logs $P-once-2 2>&1").out;
         log.contains("once members replace once-2").then_some(())
     });
@@ -74,7 +74,7 @@ fn pod_without_its_volume_is_ready_after_members_replace() {
     kubernetes.until_ready("once-2");
 }
 
-/// As many images, these have a user of their own. He reads the ticket by the group of the pod.
+/// Like many images, these have their own user, which reads the ticket through the pod's group.
 const USER: [&str; 2] = ["--user", "1000:1000"];
 
 #[apply(test_case!)]
@@ -102,7 +102,7 @@ fn replicas_run_one_migration_and_cron_jobs_one_job_a_day() {
     let run = |pod| kubernetes.run(pod, container, &USER).expect(0);
     let start = day();
     assert_eq!(run("archiver-1").trim(), "archived: s3");
-    let again = run("archiver-2");
+    let rerun = run("archiver-2");
     // At midnight a new day begins.
-    assert!(again.is_empty() || day() != start, "{again}");
+    assert!(rerun.is_empty() || day() != start, "{rerun}");
 }

@@ -66,19 +66,19 @@ def refusals(pod):
 
 
 def main():
-    verb, file = sys.argv[1:]
+    subcommand, file = sys.argv[1:]
     with open(file, encoding="utf-8") as text:
         documents = list(yaml.safe_load_all(text))
-    if verb == "values":
+    if subcommand == "values":
         for document in documents:
             name = document["metadata"]["name"]
             for path, value in values(document, f"{document['kind']}/{name}"):
                 print(path, value, sep="\t")
         return
-    if verb == "restricted":
+    if subcommand == "restricted":
         found = [(path, pod) for document in documents for path, pod in pods(document)]
-        wrong = [f"{path}: {why}" for path, pod in found for why in refusals(pod)]
-        sys.exit("\n".join(wrong) if wrong else 0 if found else "there are no pods")
+        errors = [f"{path}: {why}" for path, pod in found for why in refusals(pod)]
+        sys.exit("\n".join(errors) if errors else 0 if found else "there are no pods")
     import kubernetes_validate
 
     version = kubernetes_validate.latest_version()

@@ -30,8 +30,8 @@ impl Manifest {
 
     /// What is directly below a path, in the order of the file.
     pub fn below(&self, path: &str) -> Vec<&str> {
-        let folder = format!("{path}/");
-        let paths = self.0.iter().filter_map(|(at, _)| at.strip_prefix(&folder));
+        let prefix = format!("{path}/");
+        let paths = self.0.iter().filter_map(|(at, _)| at.strip_prefix(&prefix));
         let mut names: Vec<&str> = paths.filter_map(|rest| rest.split('/').next()).collect();
         names.dedup();
         names
@@ -62,11 +62,11 @@ fn pods_are_allowed_in_namespaces_with_the_level_restricted() {
     }
 }
 
-fn script(file: &str, verb: &str) -> Finished {
+fn script(file: &str, subcommand: &str) -> Finished {
     let root = env!("CARGO_MANIFEST_DIR");
     python(&[
         &format!("{root}/tests/system/platforms/manifest.py"),
-        verb,
+        subcommand,
         &format!("{root}/examples/deploy/{file}"),
     ])
 }

@@ -1,5 +1,4 @@
-//! `once` on platforms: the files of `examples/deploy` for Kubernetes and systemd. Containers play
-//! the pods and the hosts.
+//! The Kubernetes and systemd files of `examples/deploy`. Containers emulate the pods and hosts.
 
 mod kubernetes;
 mod manifest;

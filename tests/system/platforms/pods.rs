@@ -1,7 +1,7 @@
-//! Plays Kubernetes: starts the pods of `examples/deploy/kubernetes.yaml` as containers.
+//! Emulates Kubernetes: starts the pods of `examples/deploy/kubernetes.yaml` as containers.
 //!
-//! It does as the kubelet does with volumes, secrets and probes. The file `hosts`, which all pods
-//! have, plays the DNS: so a test can say when a name resolves.
+//! Volumes, secrets and probes behave as under the kubelet. A `hosts` file that all pods share
+//! replaces DNS, so that a test controls when a name resolves.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ const SET: &str = "StatefulSet/once/spec";
 /// The path of their container.
 const VOTER: &str = "StatefulSet/once/spec/template/spec/containers/once";
 
-/// The verbs of `kubectl` that the page uses.
+/// The subcommands of `kubectl` that the guide uses.
 const KUBECTL: &str = r#"kubectl() {
     case "$1" in
         create) mkdir -p "secrets/$4" && cp "${5#*=}" "secrets/$4/" ;;
@@ -37,7 +37,7 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// A cluster with the secrets that the page makes.
+    /// A cluster with the secrets that the guide makes.
     pub fn new() -> Self {
         let manifest = Manifest::read();
         let engine = Engine::with_image();
@@ -53,7 +53,7 @@ impl Kubernetes {
         kubernetes
     }
 
-    /// Runs a block of the page. The manifest has the same lines in its comments.
+    /// Runs a block of the guide. The manifest has the same lines in its comments.
     pub fn run_block(&self, text: &str) {
         let code = page::block(text);
         let manifest = example("kubernetes.yaml");
@@ -90,7 +90,7 @@ impl Kubernetes {
         }
     }
 
-    /// The same, until all have their names and are ready.
+    /// Starts all voters, publishes their names and waits until they are ready.
     pub fn start_ready_voters(&self) {
         self.start_voters();
         self.publish_names();
@@ -113,7 +113,7 @@ impl Kubernetes {
             }
         }
         // In place, since the file is mounted.
-        fs::write(self.engine.folder().join("hosts"), hosts).expect("a file");
+        fs::write(self.engine.dir().join("hosts"), hosts).expect("a file");
     }
 
     /// The address of a pod, if it runs.
@@ -158,8 +158,8 @@ impl Kubernetes {
 
     /// Runs a container of a pod. `container` is its path in the manifest.
     pub fn run(&self, pod: &str, container: &str, options: &[&str]) -> Finished {
-        let mut folders = container.rsplitn(3, '/');
-        let spec = folders.nth(2).expect("the path of the pod");
+        let mut parts = container.rsplitn(3, '/');
+        let spec = parts.nth(2).expect("the path of the pod");
         let at = |path: &str| self.manifest.find(&format!("{container}/{path}"));
         let group = self
             .manifest
@@ -168,9 +168,9 @@ impl Kubernetes {
         let mut command = self.engine.command("exec docker run \"$@\"");
         command.arg("sh").args(options);
         command.args(["--name", &self.engine.name(pod), "--hostname", pod]);
-        let hosts = self.engine.folder().join("hosts");
+        let hosts = self.engine.dir().join("hosts");
         command.args(["-v", &format!("{}:/etc/hosts:ro", hosts.display())]);
-        // Nobody knows names that are not in `hosts`.
+        // Only the names in `hosts` resolve.
         command.args(["--network", &self.engine.name("net"), "--dns", "127.0.0.1"]);
         if let Some(group) = group {
             command.args(["--group-add", group]);
@@ -224,7 +224,7 @@ impl Kubernetes {
         self.engine.sh(&line).expect(0);
     }
 
-    /// What fills a volume, and the rights that its group gets.
+    /// What fills a volume, and the permissions that its group gets.
     fn volume(&self, spec: &str, name: &str) -> (String, &'static str) {
         let at = |path: &str| self.manifest.find(&format!("{spec}/volumes/{name}/{path}"));
         if let Some(secret) = at("secret/secretName") {
@@ -246,9 +246,9 @@ impl Kubernetes {
     }
 }
 
-/// Succeeds if the answer comes in time and is a good one.
+/// Succeeds on a timely response with a status that the kubelet accepts.
 fn get(address: SocketAddr, path: &str, timeout: Duration) -> Result<(), String> {
-    let ask = || {
+    let send = || {
         let mut stream = TcpStream::connect_timeout(&address, timeout)?;
         stream.set_read_timeout(Some(timeout))?;
         let request = format!(
@@ -256,14 +256,14 @@ fn get(address: SocketAddr, path: &str, timeout: Duration) -> Result<(), String>
              Accept: */*\r\nConnection: close\r\n\r\n"
         );
         stream.write_all(request.as_bytes())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
-    let answer = ask().map_err(|error: std::io::Error| error.to_string())?;
-    let code = answer.split_whitespace().nth(1);
+    let response = send().map_err(|error: std::io::Error| error.to_string())?;
+    let code = response.split_whitespace().nth(1);
     match code.and_then(|code| code.parse::<u16>().ok()) {
         Some(200..400) => Ok(()),
-        _ => Err(answer),
+        _ => Err(response),
     }
 }

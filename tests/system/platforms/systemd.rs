@@ -22,7 +22,7 @@ fn systemd_accepts_the_units() {
 
 #[apply(test_case!)]
 #[requires(DOCKER, SYSTEMD)]
-fn voter_counts_as_started_when_all_have_answered() {
+fn voter_becomes_active_only_after_bootstrap() {
     let hosts = Hosts::boot(&NAMES);
     thread::scope(|scope| {
         for name in ["a", "b"] {
@@ -77,7 +77,7 @@ fn voter_returns_after_a_crash_and_a_reboot_and_not_after_its_removal() {
     assert_eq!(hosts.property("a", VOTER, "Result"), "success");
 }
 
-/// Each second, in the place of each night.
+/// Makes the timer fire every second instead of every night.
 const SOON: &str = "mkdir /etc/systemd/system/archiver.timer.d
 cat > /etc/systemd/system/archiver.timer.d/soon.conf <<END
 [Timer]

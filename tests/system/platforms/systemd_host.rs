@@ -27,18 +27,18 @@ const FILES: [(&str, &str); 5] = [
 
 /// systemd needs a shared mount for the credentials of services, and writes to its cgroups.
 const BOOT: &str = "mount --make-rshared /
-for folder in /sys/fs/cgroup /sys/fs/cgroup/systemd; do
-    if [ -d $folder ]; then mount -o remount,rw,bind $folder; fi
+for dir in /sys/fs/cgroup /sys/fs/cgroup/systemd; do
+    if [ -d $dir ]; then mount -o remount,rw,bind $dir; fi
 done
 exec /usr/lib/systemd/systemd --unit=multi-user.target --show-status=no";
 
-/// In the place of Docker, which the unit of the archiver calls.
+/// A stub of Docker, which the archiver's unit calls.
 const DOCKER: &str = "#!/bin/sh\necho \"$ONCE_KEY by docker $*\"\n";
 
-/// The voters on the page.
+/// The voters on the guide.
 const VOTERS: &str = "a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400";
 
-/// The hosts `a`, `b` and `c`. The folder `/files` has what the page says to copy to all of them.
+/// The hosts `a`, `b` and `c`. The directory `/files` has what the guide says to copy to all of them.
 pub struct Hosts {
     engine: Engine,
     pub voters: String,
@@ -76,15 +76,15 @@ impl Hosts {
 
     /// Makes the image, and the files.
     fn prepare(&self) {
-        let root = self.engine.folder().join("root");
-        for folder in ["etc/systemd/system", "root", "run", "tmp", "usr", "var"] {
-            fs::create_dir_all(root.join(folder)).expect("a folder");
+        let root = self.engine.dir().join("root");
+        for dir in ["etc/systemd/system", "root", "run", "tmp", "usr", "var"] {
+            fs::create_dir_all(root.join(dir)).expect("a directory");
         }
         for (name, text) in FILES {
             fs::write(root.join("etc").join(name), text).expect("a file");
         }
-        for folder in ["bin", "lib", "lib64", "sbin"] {
-            symlink(Path::new("usr").join(folder), root.join(folder)).expect("a link");
+        for dir in ["bin", "lib", "lib64", "sbin"] {
+            symlink(Path::new("usr").join(dir), root.join(dir)).expect("a link");
         }
         symlink("/run", root.join("var/run")).expect("a link");
         self.engine.import("image", &root, &[]);
@@ -102,7 +102,7 @@ impl Hosts {
     }
 
     fn start_host(&self, name: &str) {
-        // These units would look after devices of this machine.
+        // These units would manage devices of this machine.
         let hidden = ["sysinit", "multi-user"];
         let hidden =
             hidden.map(|unit| format!("--tmpfs /usr/lib/systemd/system/{unit}.target.wants"));
@@ -120,12 +120,12 @@ impl Hosts {
         self.engine.sh(&line).expect(0);
     }
 
-    /// A block of the page, with the voters of this test.
+    /// A block of the guide, with the voters of this test.
     fn block(&self, text: &str) -> String {
         replaced(&page::block(text), VOTERS, &self.voters)
     }
 
-    /// Does what the page says about a voter. Ends when the voter has started.
+    /// Does what the guide says about a voter. Ends when the voter has started.
     pub fn install_voter(&self, name: &str) {
         let code = self.block("install -D");
         let code = replaced(&code, "ONCE_VOTER=a\n", &format!("ONCE_VOTER={name}\n"));
@@ -133,7 +133,7 @@ impl Hosts {
             .expect(0);
     }
 
-    /// The same on all hosts at once.
+    /// Installs the voters on all hosts concurrently.
     pub fn install_voters(&self) {
         std::thread::scope(|scope| {
             for name in NAMES {
@@ -142,14 +142,14 @@ impl Hosts {
         });
     }
 
-    /// Does what the page says about a timer.
+    /// Does what the guide says about a timer.
     pub fn install_timer(&self, name: &str) {
         let code = page::block("cp archiver.service");
         self.on(name, &format!("set -e; cd /files; {code}"))
             .expect(0);
     }
 
-    /// Runs a line for `sh` on a host, as root. It may wait for other hosts, but not for ever.
+    /// Runs a line for `sh` on a host, as root. It may wait for other hosts, but not forever.
     pub fn on(&self, name: &str, line: &str) -> Finished {
         let mut command = self.engine.command("exec docker exec \"$@\"");
         command.args([

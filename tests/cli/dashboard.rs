@@ -1,4 +1,4 @@
-//! The page, as a browser shows it: Chromium by its driver, both of Debian's packages.
+//! The web dashboard in Chromium, driven by chromedriver.
 //!
 //! Buttons have `data-act`, and `data-job` if they are about a job; entries have `data-job`,
 //! `data-task`, `data-voter` or `data-trouble`.
@@ -9,10 +9,10 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
-use super::web::{JSON, Node, TOKEN, ask};
+use super::web::{JSON, Node, TOKEN, request};
 use crate::support::wait::until;
 
-const NAME_OF_ELEMENTS: &str = "element-6066-11e4-a52e-4f735466cecf";
+const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// A browser with one window.
 pub(super) struct Browser {
@@ -24,7 +24,7 @@ pub(super) struct Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         if !self.session.is_empty() {
-            let _ = ask(self.addr, "DELETE", &self.session, &[], None);
+            let _ = request(self.addr, "DELETE", &self.session, &[], None);
         }
         let _ = self.driver.kill();
         let _ = self.driver.wait();
@@ -40,36 +40,36 @@ impl Browser {
             .stderr(Stdio::null())
             .spawn();
         let driver = driver.expect("the driver starts");
-        // It is ended whatever comes.
+        // From here on, `Drop` kills the driver even if the test fails.
         let mut browser = Self {
             driver,
             addr: ([127, 0, 0, 1], 0).into(),
             session: String::new(),
         };
-        let port: u16 = until("the driver says where it is", || {
-            let said = node.lab.lines("chromedriver.out");
-            let mut said = said.iter();
-            let port = said
+        let port: u16 = until("the driver prints its port", || {
+            let lines = node.lab.lines("chromedriver.out");
+            let mut lines = lines.iter();
+            let port = lines
                 .find_map(|line| line.split_once("successfully on port "))?
                 .1;
             port.trim_end_matches('.').parse().ok()
         });
         browser.addr.set_port(port);
-        let folder = node.lab.path("chromium");
+        let dir = node.lab.path("chromium");
         let args = [
             "--headless=new".into(),
-            // In containers there is neither what its sandbox needs, nor much shared memory.
+            // Containers lack what the sandbox needs, and have little shared memory.
             "--no-sandbox".into(),
             "--disable-dev-shm-usage".into(),
             "--disable-gpu".into(),
-            // It asks nobody but the voter.
+            // The browser contacts only the voter.
             "--disable-background-networking".into(),
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1".into(),
-            format!("--user-data-dir={}", folder.display()),
+            format!("--user-data-dir={}", dir.display()),
         ];
         let wanted =
             json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": args}}}});
-        let made = ask(
+        let created = request(
             browser.addr,
             "POST",
             "/session",
@@ -77,7 +77,10 @@ impl Browser {
             Some(&wanted.to_string()),
         )
         .expect(200);
-        browser.session = format!("/session/{}", made["value"]["sessionId"].as_str().unwrap());
+        browser.session = format!(
+            "/session/{}",
+            created["value"]["sessionId"].as_str().unwrap()
+        );
         browser.act(
             "url",
             json!({"url": format!("http://{}/{fragment}", node.addr)}),
@@ -86,16 +89,17 @@ impl Browser {
     }
 
     #[track_caller]
-    fn act(&self, verb: &str, what: Value) -> Value {
-        let path = format!("{}/{verb}", self.session);
-        ask(self.addr, "POST", &path, &[JSON], Some(&what.to_string())).expect(200)["value"].clone()
+    fn act(&self, endpoint: &str, what: Value) -> Value {
+        let path = format!("{}/{endpoint}", self.session);
+        request(self.addr, "POST", &path, &[JSON], Some(&what.to_string())).expect(200)["value"]
+            .clone()
     }
 
     fn script(&self, text: &str) -> Value {
         self.act("execute/sync", json!({"script": text, "args": []}))
     }
 
-    /// What the page shows of an element; nothing if there is none.
+    /// Returns the text of an element, or an empty string if it is missing.
     fn text(&self, selector: &str) -> String {
         let script = "return document.querySelector(arguments[0])?.innerText ?? ''";
         let shown = self.act(
@@ -121,9 +125,9 @@ impl Browser {
         let wanted = json!({"using": "css selector", "value": selector});
         let path = format!("{}/element", self.session);
         until(format!("there is {selector}"), || {
-            let found = ask(self.addr, "POST", &path, &[JSON], Some(&wanted.to_string()));
+            let found = request(self.addr, "POST", &path, &[JSON], Some(&wanted.to_string()));
             let found = (found.status == 200).then(|| found.json())?;
-            Some(found["value"][NAME_OF_ELEMENTS].as_str()?.into())
+            Some(found["value"][ELEMENT_KEY].as_str()?.into())
         })
     }
 
@@ -137,7 +141,7 @@ impl Browser {
         self.act(&format!("element/{element}/value"), json!({"text": text}));
     }
 
-    /// A command of Chromium itself.
+    /// Sends a command of the DevTools protocol.
     pub(super) fn chromium(&self, command: &str, params: Value) -> Value {
         self.act(
             "goog/cdp/execute",
@@ -160,7 +164,7 @@ fn button(id: u64, act: &str) -> String {
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn the_page_shows_what_is_wrong_first_until_it_is_well_again() {
+fn failures_are_shown_first_until_they_are_resolved() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     browser.until_shows("#summary", "All is well");
@@ -168,20 +172,20 @@ fn the_page_shows_what_is_wrong_first_until_it_is_well_again() {
     let id = create(&node, "Charges everybody", &["sh", "-c", "test -e go"]);
     browser.click(&button(id, "run-now"));
     browser.until_shows("#summary", "1 job failed");
-    let trouble = format!("[data-trouble='job {id}']");
-    browser.until_shows(&trouble, "xit code 1");
-    browser.until_shows(&trouble, "It runs at most once, so it was not retried.");
+    let entry = format!("[data-trouble='job {id}']");
+    browser.until_shows(&entry, "xit code 1");
+    browser.until_shows(&entry, "It runs at most once, so it was not retried.");
     let is_first = "const top = (id) => document.getElementById(id).getBoundingClientRect().top; \
                     return top('now') < top('trouble') && top('trouble') < top('jobs')";
     assert_eq!(browser.script(is_first), true);
     std::fs::write(node.lab.path("go"), "").unwrap();
     browser.click(&format!(
-        "{trouble} [data-act='run-now'][aria-disabled='false']"
+        "{entry} [data-act='run-now'][aria-disabled='false']"
     ));
     browser.until_shows("#summary", "All is well");
-    browser.until_is_gone(&trouble);
+    browser.until_is_gone(&entry);
 
-    // The API tells of tasks by name.
+    // The API lists tasks by name, so these come before the failed one.
     let task = "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: a";
     let tasks: Vec<_> = (0..100).map(|n| format!("{task}{n}\n")).collect();
     std::fs::write(node.lab.path("tasks.yaml"), tasks.join("---\n")).unwrap();
@@ -196,19 +200,19 @@ fn the_page_shows_what_is_wrong_first_until_it_is_well_again() {
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn buttons_of_the_page_pause_resume_and_run_a_job_and_open_its_history() {
+fn buttons_pause_resume_and_run_a_job_and_open_its_history() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     browser.until_shows("#jobs", "No jobs yet");
     let id = create(&node, "Says hello", &["echo", "hello"]);
-    let state = || node.ask("GET", &format!("/api/jobs/{id}")).expect(200)["state"].clone();
+    let state = || node.request("GET", &format!("/api/jobs/{id}")).expect(200)["state"].clone();
     let job = format!("#jobs li[data-job='{id}']");
     browser.until_shows(&job, "Says hello");
     browser.until_shows(&job, "0 0 0 1 1 *");
     browser.click(&button(id, "pause"));
     browser.until_shows(&job, "Resume");
     assert_eq!(state(), "PAUSED");
-    // Who uses the keyboard stays where they are.
+    // The keyboard focus stays on the button.
     let focused = "return document.activeElement.dataset.act";
     assert_eq!(browser.script(focused), "resume");
     browser.click(&button(id, "resume"));
@@ -224,13 +228,14 @@ fn buttons_of_the_page_pause_resume_and_run_a_job_and_open_its_history() {
     browser.element(&format!("{job} .marks .SUCCESS"));
     browser.click(&button(id, "history"));
     browser.until_is_gone(&history);
-    node.ask("DELETE", &format!("/api/jobs/{id}")).expect(204);
+    node.request("DELETE", &format!("/api/jobs/{id}"))
+        .expect(204);
     browser.until_is_gone(&job);
 }
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn the_page_says_why_a_job_does_not_run_and_why_a_button_did_nothing() {
+fn stuck_job_and_refused_click_are_explained() {
     let node = Node::start(1, "--allow-commands");
     let id = create(&node, "", &["true"]);
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
@@ -244,7 +249,7 @@ fn the_page_says_why_a_job_does_not_run_and_why_a_button_did_nothing() {
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn a_double_click_runs_a_job_once() {
+fn double_click_runs_a_job_once() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     let id = create(&node, "Charges everybody", &["true"]);
@@ -255,14 +260,14 @@ fn a_double_click_runs_a_job_once() {
     }
     // It can be clicked again when both clicks have had their effect.
     browser.element(&format!("{run}[aria-disabled='false']"));
-    let history = node.ask("GET", &format!("/api/jobs/{id}/history"));
+    let history = node.request("GET", &format!("/api/jobs/{id}/history"));
     let runs = history.expect(200)["executions"].clone();
     assert_eq!(runs.as_array().unwrap().len(), 1, "{runs}");
 }
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn a_failure_that_was_seen_is_put_aside_until_the_next_one() {
+fn dismissed_failure_is_hidden_until_the_next_one() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     let id = create(&node, "Charges everybody", &["false"]);
@@ -277,10 +282,10 @@ fn a_failure_that_was_seen_is_put_aside_until_the_next_one() {
     fails();
 }
 
-/// The page shows 50 jobs, and speaks for all.
+/// The dashboard lists 50 jobs, but its summary covers all of them.
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn a_job_behind_a_thousand_others_is_found_and_its_failure_is_told() {
+fn job_among_a_thousand_others_is_found_and_its_failure_is_shown() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     for n in 0..1_050 {
@@ -289,7 +294,7 @@ fn a_job_behind_a_thousand_others_is_found_and_its_failure_is_told() {
     let id = create(&node, "Bills everybody", &["false"]);
     browser.until_shows("#jobs-count", "1,051");
     browser.until_shows("#jobs .more", "Show the first 1,000 of 1,051");
-    node.ask("POST", &format!("/api/jobs/{id}/run-now"))
+    node.request("POST", &format!("/api/jobs/{id}/run-now"))
         .expect(200);
     browser.until_shows("#summary", "1 job failed");
     browser.until_shows(&format!("[data-trouble='job {id}']"), "xit code 1");
@@ -300,7 +305,7 @@ fn a_job_behind_a_thousand_others_is_found_and_its_failure_is_told() {
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn hostile_and_long_texts_stay_texts_and_fit_on_a_phone() {
+fn markup_is_escaped_and_long_texts_fit_on_a_phone() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let long = "x".repeat(600);
     let image = "<img src=x onerror='window.isHostile=1'>";
@@ -332,28 +337,28 @@ fn hostile_and_long_texts_stay_texts_and_fit_on_a_phone() {
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn the_page_says_that_the_voter_does_not_answer_and_keeps_what_it_knows() {
+fn unreachable_voter_is_reported_and_stale_data_stays() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     let id = create(&node, "Says hello", &["echo", "hello"]);
     let job = format!("#jobs li[data-job='{id}']");
     browser.until_shows(&job, "Says hello");
-    let cut = |is_cut: bool| {
-        let network = json!({"offline": is_cut, "latency": 0, "downloadThroughput": -1, "uploadThroughput": -1});
+    let set_offline = |is_offline: bool| {
+        let network = json!({"offline": is_offline, "latency": 0, "downloadThroughput": -1, "uploadThroughput": -1});
         browser.chromium("Network.emulateNetworkConditions", network);
     };
     browser.chromium("Network.enable", json!({}));
-    cut(true);
+    set_offline(true);
     browser.until_shows("#summary", "The voter has not answered since");
     assert!(browser.text(&job).contains("Says hello"));
     browser.element("#jobs.old");
-    cut(false);
+    set_offline(false);
     browser.until_shows("#summary", "All is well");
 }
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn the_page_shows_the_namespace_that_its_address_names() {
+fn namespace_comes_from_the_url() {
     let node = Node::start(1, "");
     node.lab.once("-n shop create migration").expect(0);
     let browser = Browser::start(&node, &format!("?namespace=shop#{TOKEN}"));
@@ -363,7 +368,7 @@ fn the_page_shows_the_namespace_that_its_address_names() {
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn the_page_asks_for_the_token() {
+fn login_requires_the_api_token() {
     let node = Node::start(1, "");
     let browser = Browser::start(&node, "");
     browser.until_shows("#summary", "This voter asks for its token");
@@ -401,7 +406,7 @@ fn tables_have_headings_times_have_zones_and_an_undelivered_notification_is_show
         "type": "AT_MOST_ONCE", "command": ["false"], "onFailure": {"command": ["false"]}});
     let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
     node.lab.once("run migrate -- true").expect(0);
-    ask(
+    request(
         node.addr,
         "PUT",
         "/api/leases/l?id=1&ttl=1h",
@@ -453,7 +458,7 @@ fn blocked_job_has_no_countdown_and_its_button_stops_the_run() {
     browser.element(&button(id, "stop"));
     browser.click("#trouble [data-act='stop']");
     until("the run is stopped", || {
-        let history = node.ask("GET", &format!("/api/jobs/{id}/history"));
+        let history = node.request("GET", &format!("/api/jobs/{id}/history"));
         history.body.contains("stopped by a")
     });
 }
@@ -467,7 +472,7 @@ fn traceback_keeps_its_lines_times_use_one_zone_and_jobs_are_on_the_first_screen
         "command": ["sh", "-c", script]});
     let ids = [(); 7].map(|()| node.create(&job).expect(201)["id"].as_u64().unwrap());
     for id in ids {
-        node.ask("POST", &format!("/api/jobs/{id}/run-now"))
+        node.request("POST", &format!("/api/jobs/{id}/run-now"))
             .expect(200);
     }
     let browser = Browser::start(&node, "");

@@ -1,10 +1,10 @@
-//! Tasks of one machine.
+//! Tasks in local mode, without a cluster.
 
 use crate::support::once::{Lab, ended, kill};
 use crate::support::wait::until;
 
 #[apply(test_case!)]
-fn of_fifty_that_race_one_runs() {
+fn fifty_runs_race_and_one_executes() {
     let lab = Lab::new();
     let racers: Vec<_> = (0..50)
         .map(|_| lab.start_line("run k -- echo x >> out"))
@@ -16,44 +16,44 @@ fn of_fifty_that_race_one_runs() {
 }
 
 #[apply(test_case!)]
-fn many_keys_are_raced_for_without_a_double() {
+fn runs_race_for_many_keys_and_each_executes_once() {
     Lab::new().race_for_keys(40);
 }
 
 #[apply(test_case!)]
-fn a_watch_that_nobody_reads_ends() {
+fn watch_exits_when_its_pipe_is_closed() {
     let lab = Lab::new();
     lab.once("create a").expect(0);
     lab.script("once watch | head -1").expect(0);
 }
 
 #[apply(test_case!)]
-fn task_keeps_the_policy_of_its_creator_but_once_is_once() {
+fn at_most_once_run_does_not_retry_an_at_least_once_task() {
     let lab = Lab::new();
     lab.once("create a --at-least-once --backoff 1ms").expect(0);
-    let went = lab.once("run a -- echo x >> out; exit 3");
-    assert!(went.err.contains("at least once"), "{went:?}");
-    went.expect(3);
+    let output = lab.once("run a -- echo x >> out; exit 3");
+    assert!(output.err.contains("at least once"), "{output:?}");
+    output.expect(3);
     assert_eq!(lab.lines("out").len(), 1);
 }
 
 #[apply(test_case!)]
-fn waiting_run_goes_on_when_the_task_is_reset() {
+fn waiter_continues_after_a_reset() {
     let lab = Lab::new();
     let old = lab.start_line("run a -- echo x >> out; until_go");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
-    let waits = lab.start_line("wait a");
+    lab.until_written("out");
+    let waiter = lab.start_line("wait a");
     let reset = lab.once("reset a");
     assert!(reset.err.contains("still running"), "{reset:?}");
     lab.once("run a -- exit 6").expect(6);
-    ended(waits).expect(6);
+    ended(waiter).expect(6);
     std::fs::write(lab.path("go"), "").unwrap();
     ended(old).expect(0);
     assert_eq!(lab.state_of("a"), "failed");
 }
 
 #[apply(test_case!)]
-fn the_command_is_told_what_it_is() {
+fn command_gets_its_task_in_environment_variables() {
     let lab = Lab::new();
     lab.once("run a/b -- echo $ONCE_KEY $ONCE_ATTEMPT $ONCE_VERSION $ONCE_CLAIM_ID $ONCE_STATE_DIR > out").expect(0);
     let line = lab.lines("out").join("");
@@ -64,7 +64,7 @@ fn the_command_is_told_what_it_is() {
 }
 
 #[apply(test_case!)]
-fn namespaces_know_nothing_of_each_other() {
+fn namespaces_are_isolated() {
     let lab = Lab::new();
     for namespace in ["a", "b", "../c"] {
         lab.once(&format!("-n {namespace} run k -- echo x >> out"))
@@ -81,15 +81,15 @@ fn hint_acts_on_the_namespace_of_the_task() {
     for (variable, namespace) in [("", "shop"), ("ONCE_NAMESPACE=shop ", "default")] {
         let run = format!("{variable}once -n {namespace} run a -- false");
         lab.script(&run).expect(1);
-        let told = lab.script(&run).err;
-        let reset = told.split('`').nth(1).expect("what to do");
+        let stderr = lab.script(&run).err;
+        let reset = stderr.split('`').nth(1).expect("a suggested command");
         lab.script(&format!("{variable}{reset}")).expect(0);
         lab.once(&format!("-n {namespace} check a")).expect(1);
     }
 }
 
 #[apply(test_case!)]
-fn a_failure_is_tried_again_where_that_is_asked_for() {
+fn at_least_once_task_is_retried_after_a_failure() {
     let lab = Lab::new();
     let script = "echo $ONCE_ATTEMPT >> out; [ $ONCE_ATTEMPT = 3 ]";
     lab.once(&format!("run a --at-least-once --backoff 1ms -- {script}"))
@@ -99,7 +99,7 @@ fn a_failure_is_tried_again_where_that_is_asked_for() {
         .expect(9);
     assert_eq!(lab.lines("out")[3..], ["b", "b"]);
     lab.once("run b -- true").expect(9);
-    // A process that does not wait for the next attempt ends as the last one did.
+    // A process that does not wait for the next attempt exits with the last one's code.
     lab.once("run c --at-least-once --backoff 1h --no-wait -- exit 8")
         .expect(8);
     lab.once("run c --at-least-once --no-wait -- true")
@@ -107,11 +107,11 @@ fn a_failure_is_tried_again_where_that_is_asked_for() {
 }
 
 #[apply(test_case!)]
-fn a_dead_executor_is_followed_by_one_that_waits() {
+fn waiter_takes_over_from_a_dead_executor() {
     let lab = Lab::new();
     let run = "run a --at-least-once --backoff 1ms -- echo $ONCE_ATTEMPT >> out; [ $ONCE_ATTEMPT = 2 ] || until_go";
     let first = lab.start_line(run);
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     let second = lab.start_line(run);
     kill(first);
     // The command of the first one holds the claim until it has ended.
@@ -122,46 +122,46 @@ fn a_dead_executor_is_followed_by_one_that_waits() {
 }
 
 #[apply(test_case!)]
-fn wait_for_one_that_follows_a_dead_executor_looks_now_and_then() {
+fn wait_on_a_dead_executor_does_not_busy_poll() {
     let lab = Lab::new();
     let dead = lab.start_line("run a --at-least-once -- echo x > out; until_go");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     kill(dead);
     std::fs::write(lab.path("go"), "").unwrap();
-    let mut waits = lab.start_line("wait a --timeout 1s");
+    let mut waiter = lab.start_line("wait a --timeout 1s");
     let mut reads = 0;
     until("it gives up", || {
-        let io = std::fs::read_to_string(format!("/proc/{}/io", waits.id()));
+        let io = std::fs::read_to_string(format!("/proc/{}/io", waiter.id()));
         let io = io.unwrap_or_default();
         let count = io.lines().find_map(|line| line.strip_prefix("syscr: "));
         reads = count.map_or(reads, |count| count.parse().unwrap());
-        waits.try_wait().unwrap()
+        waiter.try_wait().unwrap()
     });
     assert!(reads < 1_000, "it has read {reads} times");
 }
 
-/// Somebody reads the file of the tasks, and does not end.
+/// A reader holds a transaction open on the state file.
 #[apply(test_case!)]
-fn outcome_that_cannot_be_recorded_is_told_with_its_claim() {
+fn unrecorded_outcome_is_reported_with_its_claim() {
     let lab = Lab::new();
     let run = lab.start_line("run a --record-within 1ms -- echo x > out; until_go; exit 3");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     let reader = rusqlite::Connection::open(lab.path("state/once.db")).unwrap();
     reader.execute_batch("BEGIN").unwrap();
     let count = "SELECT count(*) FROM rows";
     reader.query_row(count, [], |_| Ok(())).unwrap();
     std::fs::write(lab.path("go"), "").unwrap();
-    let went = ended(run);
+    let output = ended(run);
     drop(reader);
-    let mut quoted = went.err.split('`');
+    let mut quoted = output.err.split('`');
     let finish = quoted.find(|text| text.starts_with("once finish"));
-    lab.script(finish.expect("what to do")).expect(0);
+    lab.script(finish.expect("a suggested command")).expect(0);
     assert_eq!(lab.state_of("a"), "failed");
-    went.expect(79);
+    output.expect(79);
 }
 
 #[apply(test_case!)]
-fn a_script_claims_and_finishes() {
+fn script_claims_and_finishes() {
     let lab = Lab::new();
     let claim = lab.once("claim a").expect(0);
     lab.once("claim a").expect(1);
@@ -171,7 +171,7 @@ fn a_script_claims_and_finishes() {
     lab.once(&format!("finish a --claim {other}")).expect(1);
     let finish = format!("finish a --claim {claim}");
     lab.once(&format!("{finish} --exit-code 4")).expect(0);
-    // Twice is as once, and the first outcome stays.
+    // `finish` is idempotent, and the first outcome stays.
     lab.once(&format!("{finish} --exit-code 4")).expect(0);
     let refused = lab.once(&finish);
     assert!(refused.err.contains("not recorded"), "{refused:?}");
@@ -211,10 +211,10 @@ fn tasks_are_created_shown_reset_and_deleted() {
 }
 
 #[apply(test_case!)]
-fn a_task_that_is_over_runs_again() {
+fn expired_task_runs_again() {
     let lab = Lab::new();
     lab.once("run a --ttl 1ms -- echo x >> out").expect(0);
-    until("it is forgotten", || {
+    until("the task expires", || {
         (lab.once("get a").code == Some(1)).then_some(())
     });
     lab.once("run a -- echo x >> out").expect(0);
@@ -222,7 +222,7 @@ fn a_task_that_is_over_runs_again() {
 }
 
 #[apply(test_case!)]
-fn run_says_that_a_task_keeps_its_ttl() {
+fn run_warns_that_a_task_keeps_its_ttl() {
     let lab = Lab::new();
     lab.once("create a --ttl 1h").expect(0);
     for _ in 0..2 {
@@ -234,7 +234,7 @@ fn run_says_that_a_task_keeps_its_ttl() {
 }
 
 #[apply(test_case!)]
-fn a_schedule_s_tick_is_in_the_name() {
+fn period_is_part_of_the_task_name() {
     let lab = Lab::new();
     for every in ["hour", "day", "week", "month"] {
         // The tick may change between two, once.
@@ -259,7 +259,7 @@ fn a_schedule_s_tick_is_in_the_name() {
 }
 
 #[apply(test_case!)]
-fn a_report_says_what_came_of_it() {
+fn report_records_the_outcome() {
     let lab = Lab::new();
     let report =
         || -> serde_json::Value { serde_json::from_str(&lab.lines("report").join("")).unwrap() };
@@ -275,7 +275,7 @@ fn a_report_says_what_came_of_it() {
 }
 
 #[apply(test_case!)]
-fn changes_are_shown_as_they_come() {
+fn watch_prints_each_change() {
     use std::io::{BufRead, BufReader};
     let lab = Lab::new();
     lab.once("create a").expect(0);
@@ -295,20 +295,20 @@ fn changes_are_shown_as_they_come() {
 }
 
 #[apply(test_case!)]
-fn reason_of_a_failure_does_not_reach_the_terminal_as_it_is() {
+fn control_characters_of_a_failure_reason_are_escaped() {
     let lab = Lab::new();
     let claim = lab.once("claim a").expect(0);
     let finish = format!("finish a --failed \u{1b}[2J --claim {claim}");
     lab.once(&finish).expect(0);
     let waited = lab.once("wait a").expect(1);
     let watched = lab.script("once watch | head -1").expect(0);
-    for said in [waited, watched] {
-        assert!(said.contains(r"\u{1b}[2J"), "{said:?}");
+    for printed in [waited, watched] {
+        assert!(printed.contains(r"\u{1b}[2J"), "{printed:?}");
     }
 }
 
 #[apply(test_case!)]
-fn there_are_completions_and_manual_pages() {
+fn completions_and_man_pages_are_generated() {
     let lab = Lab::new();
     for shell in ["bash", "zsh", "fish"] {
         assert!(
@@ -324,52 +324,48 @@ fn there_are_completions_and_manual_pages() {
 }
 
 #[apply(test_case!)]
-fn a_wrapper_killed_at_any_moment_starts_it_at_most_once() {
+fn wrapper_killed_at_any_moment_starts_its_command_at_most_once() {
     let lab = Lab::new();
     let keys = lab.kill_at_any_moment(60);
     let mut ran = 0;
     for key in 0..keys {
         match lab.once(&format!("run {key} -- echo {key} >> out")).code {
             Some(0) => ran += 1,
-            // Claimed, and nobody knows how far it came.
+            // The task was claimed, and its outcome is unknown.
             Some(79) => assert_eq!(lab.state_of(&key.to_string()), "abandoned"),
             other => panic!("{key}: {other:?}"),
         }
     }
-    let mut lines = lab.lines("out");
-    lines.sort();
-    let count = lines.len();
-    lines.dedup();
-    assert_eq!(lines.len(), count, "one was started twice");
+    let count = lab.count_unique_runs();
     assert!((ran..=keys).contains(&count), "{ran} of {count}");
 }
 
 #[apply(test_case!)]
-fn skip_and_wait_say_in_one_line_why() {
+fn skip_and_wait_print_their_reason() {
     let lab = Lab::new();
     let first = lab.start_line("run a -- echo x >> out; until_go");
-    until("it runs", || (!lab.lines("out").is_empty()).then_some(()));
+    lab.until_written("out");
     let mut second = lab.command("sh");
-    let waits = "exec $0 run a -- true 2> said";
-    let second = second.args(["-c", waits, env!("CARGO_BIN_EXE_once")]);
+    let script = "exec $0 run a -- true 2> stderr";
+    let second = second.args(["-c", script, env!("CARGO_BIN_EXE_once")]);
     let second = second.spawn().unwrap();
-    until("it says that it waits", || {
-        let said = lab.lines("said").concat();
-        said.contains("already running on").then_some(())
+    until("the second run waits", || {
+        let stderr = lab.lines("stderr").concat();
+        stderr.contains("already running on").then_some(())
     });
     std::fs::write(lab.path("go"), "").unwrap();
     ended(first).expect(0);
     ended(second).expect(0);
-    let told = lab.once("run a -- true").err;
+    let skipped = lab.once("run a -- true").err;
     assert!(
-        told.contains("a: succeeded on") && told.contains("nothing to do"),
-        "{told}"
+        skipped.contains("a: succeeded on") && skipped.contains("nothing to do"),
+        "{skipped}"
     );
 }
 
-/// Cron sends mail if a command says anything.
+/// Cron sends mail if a command prints anything.
 #[apply(test_case!)]
-fn quiet_run_says_only_what_went_wrong() {
+fn quiet_run_prints_only_failures() {
     let lab = Lab::new();
     lab.once("run a -- true").expect(0);
     let skipped = lab.once("run a --quiet -- true");
@@ -382,15 +378,15 @@ fn quiet_run_says_only_what_went_wrong() {
 }
 
 #[apply(test_case!)]
-fn wrong_command_lines_are_told_how_to_be_right() {
+fn usage_errors_suggest_the_fix() {
     let lab = Lab::new();
-    for (line, says) in [
+    for (line, advice) in [
         ("run x sh -c true", "put `--` before the command"),
         ("resolve x", "--failed REASON"),
         ("get x -o xml", "jsonpath=TEMPLATE"),
     ] {
         let refused = lab.once(line);
-        assert!(refused.err.contains(says), "{line}: {}", refused.err);
+        assert!(refused.err.contains(advice), "{line}: {}", refused.err);
         refused.expect(64);
     }
     let refused = ended(lab.start(["run", "x", "--", "ls -l"]));
@@ -432,7 +428,7 @@ fn task_of_a_period_is_reset_by_its_short_name() {
 }
 
 #[apply(test_case!)]
-fn state_of_an_older_version_is_refused_in_words() {
+fn state_of_an_older_version_is_refused_with_a_reason() {
     let lab = Lab::new();
     std::fs::create_dir_all(lab.path("state/tasks/default")).unwrap();
     let refused = lab.once("run a -- true");
@@ -440,10 +436,10 @@ fn state_of_an_older_version_is_refused_in_words() {
     refused.expect(69);
 }
 
-/// A new container has no state folder yet.
+/// A new container has no state directory yet.
 #[apply(test_case!)]
 #[requires(SHARED_MEMORY_DIR)]
-fn first_call_warns_of_a_disk_that_goes_with_the_container() {
+fn first_run_warns_of_an_ephemeral_disk() {
     let lab = Lab::new();
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     for line in ["run a -- true", "lock a -- true", "claim a"] {
@@ -456,7 +452,7 @@ fn first_call_warns_of_a_disk_that_goes_with_the_container() {
 
 /// The application reads `RUST_LOG`, too.
 #[apply(test_case!)]
-fn log_filter_of_the_application_stops_no_command() {
+fn unsupported_rust_log_directive_only_warns() {
     let lab = Lab::new();
     let run = "RUST_LOG='warn,my_app[req{id=7}]=debug' once run a -- true";
     let warned = lab.script(run);

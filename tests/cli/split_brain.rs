@@ -1,11 +1,9 @@
-//! Voters that belong to different networks, and what is said when most disks are lost.
+//! Voters that belong to different clusters, and the diagnostics after quorum loss.
 
 use std::process::{Child, Stdio};
 
-use crate::support::once::{Lab, ended, three_voters};
+use crate::support::once::{Lab, NAMES, ended, three_voters};
 use crate::support::wait::until;
-
-const NAMES: [&str; 3] = ["a", "b", "c"];
 
 struct Voters {
     lab: Lab,
@@ -20,7 +18,7 @@ impl Drop for Voters {
 }
 
 impl Voters {
-    /// A secret and an admin's ticket with the whole list. No voter runs.
+    /// Creates a secret and an admin ticket for all voters, but starts none.
     fn new() -> Self {
         let (mut lab, list) = (Lab::new(), three_voters());
         lab.once("secret --out secret").expect(0);
@@ -61,41 +59,41 @@ impl Voters {
         std::fs::remove_dir_all(self.lab.path(&format!("data-{}", NAMES[at]))).unwrap();
     }
 
-    /// Waits until a command ends with 69 and says this.
-    fn until_says(&self, line: &str, words: &str) {
-        until(format!("`once {line}` says {words:?}"), || {
-            let went = self.lab.once(line);
-            let says = went.out.contains(words) || went.err.contains(words);
-            (went.code == Some(69) && says).then_some(())
+    /// Waits until a command exits with 69 and prints `message`.
+    fn until_fails_with(&self, line: &str, message: &str) {
+        until(format!("`once {line}` prints {message:?}"), || {
+            let output = self.lab.once(line);
+            let has_message = output.out.contains(message) || output.err.contains(message);
+            (output.code == Some(69) && has_message).then_some(())
         });
     }
 }
 
-/// The first list is what people type who copy one machine's configuration to the others. The second
-/// one lets the voters see what has happened.
+/// First each voter lists only itself, as when one machine's configuration is copied to the others.
+/// Then the full list lets the voters detect the split brain.
 #[apply(test_case!)]
-fn nothing_runs_while_the_voters_belong_to_different_networks() {
+fn nothing_runs_while_the_voters_belong_to_different_clusters() {
     let mut voters = Voters::new();
     for (at, own) in voters.list.clone().iter().enumerate() {
         voters.serve(at, own);
     }
-    let words = "belong to different clusters, so nothing is done";
-    voters.until_says("status", words);
+    let message = "belong to different clusters, so nothing is done";
+    voters.until_fails_with("status", message);
     for _ in 0..6 {
-        let went = voters.lab.once("run deploy -- echo x >> out");
-        assert!(went.err.contains(words), "{went:?}");
-        went.expect(69);
+        let output = voters.lab.once("run deploy -- echo x >> out");
+        assert!(output.err.contains(message), "{output:?}");
+        output.expect(69);
     }
     (0..3).for_each(|at| voters.kill(at));
     voters.serve_all();
-    voters.until_says("status", words);
-    let went = voters.lab.once("run deploy -- echo x >> out");
-    went.expect(69);
+    voters.until_fails_with("status", message);
+    let output = voters.lab.once("run deploy -- echo x >> out");
+    output.expect(69);
     assert!(voters.lab.lines("out").is_empty());
 }
 
 #[apply(test_case!)]
-fn lost_disks_and_a_replaced_network_are_named() {
+fn lost_disks_and_a_replaced_cluster_are_reported() {
     let mut voters = Voters::new();
     voters.serve_all();
     voters
@@ -114,15 +112,15 @@ fn lost_disks_and_a_replaced_network_are_named() {
         "status",
         "--answer-within 2s backup file",
     ] {
-        voters.until_says(line, advice);
+        voters.until_fails_with(line, advice);
     }
     (0..3).for_each(|at| voters.lose_disk(at));
     voters.serve_all();
-    let went = ended(watch);
-    for words in ["no majority answers", "restored or bootstrapped again"] {
-        assert!(went.err.contains(words), "{went:?}");
+    let output = ended(watch);
+    for message in ["no majority answers", "restored or bootstrapped again"] {
+        assert!(output.err.contains(message), "{output:?}");
     }
-    went.expect(69);
+    output.expect(69);
     voters
         .lab
         .once("run k --answer-within 2m -- true")

@@ -10,10 +10,10 @@ use crate::support::once::{Lab, ended};
 use crate::support::output::Finished;
 use crate::support::wait::until;
 
-/// A folder with all below it.
-fn all_in(folder: &Path) -> Vec<PathBuf> {
-    let mut all = vec![folder.to_path_buf()];
-    for entry in fs::read_dir(folder).unwrap() {
+/// Returns a directory and everything below it.
+fn all_in(dir: &Path) -> Vec<PathBuf> {
+    let mut all = vec![dir.to_path_buf()];
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             all.extend(all_in(&path));
@@ -33,10 +33,10 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 #[track_caller]
-fn assert_private(folder: &Path, names: &[&str]) {
-    let all = all_in(folder);
+fn assert_private(dir: &Path, names: &[&str]) {
+    let all = all_in(dir);
     for name in names {
-        assert!(all.contains(&folder.join(name)), "no {name} in {all:?}");
+        assert!(all.contains(&dir.join(name)), "no {name} in {all:?}");
     }
     for path in all {
         let expected = if path.is_dir() { 0o700 } else { 0o600 };
@@ -44,15 +44,15 @@ fn assert_private(folder: &Path, names: &[&str]) {
     }
 }
 
-/// As versions before this one left them.
-fn open_to_all(folder: &Path) {
-    for path in all_in(folder) {
+/// Sets the permissions that earlier versions used.
+fn open_to_all(dir: &Path) {
+    for path in all_in(dir) {
         set_mode(&path, if path.is_dir() { 0o755 } else { 0o644 });
     }
 }
 
 #[apply(test_case!)]
-fn the_data_of_a_voter_is_private_whatever_the_umask() {
+fn data_of_a_voter_is_private_whatever_the_umask() {
     for umask in ["000", "022", "277"] {
         let mut voter = Voter::start(&format!("umask {umask}"), "");
         let data = voter.lab.path("data");
@@ -65,7 +65,7 @@ fn the_data_of_a_voter_is_private_whatever_the_umask() {
 }
 
 #[apply(test_case!)]
-fn a_folder_with_other_files_keeps_its_rights_and_theirs() {
+fn directory_with_other_files_keeps_its_permissions_and_theirs() {
     let mut voter = Voter::start("umask 000", "");
     let data = voter.lab.path("data");
     let other = data.join("notes");
@@ -80,7 +80,7 @@ fn a_folder_with_other_files_keeps_its_rights_and_theirs() {
 }
 
 #[apply(test_case!)]
-fn the_state_of_one_machine_is_private_whatever_the_umask() {
+fn local_state_is_private_whatever_the_umask() {
     for umask in ["000", "022", "277"] {
         let lab = Lab::new();
         let script = format!("umask {umask}; once run a -- true && once claim b");
@@ -90,17 +90,17 @@ fn the_state_of_one_machine_is_private_whatever_the_umask() {
 }
 
 #[apply(test_case!)]
-fn full_disk_leaves_no_half_secret() {
+fn full_disk_leaves_no_partial_secret() {
     let lab = Lab::new();
     let full = "trap '' XFSZ; ulimit -f 0; once secret --out secret";
-    let went = lab.script(full);
-    assert!(went.err.contains("cannot write"), "{went:?}");
-    went.expect(1);
+    let output = lab.script(full);
+    assert!(output.err.contains("cannot write"), "{output:?}");
+    output.expect(1);
     lab.once("secret --out secret").expect(0);
 }
 
 #[apply(test_case!)]
-fn folder_that_everybody_can_write_is_refused() {
+fn world_writable_state_directory_is_refused() {
     let lab = Lab::new();
     lab.once("create a").expect(0);
     set_mode(&lab.path("state"), 0o777);
@@ -109,20 +109,20 @@ fn folder_that_everybody_can_write_is_refused() {
     refused.expect(64);
 }
 
-/// The attack: the token of the API becomes a text that everybody can read.
+/// The attack: a symlink turns a world-readable text into the API token.
 #[apply(test_case!)]
-fn voter_trusts_no_data_folder_that_everybody_can_write() {
+fn voter_refuses_a_world_writable_data_directory_and_a_symlinked_token() {
     let lab = Lab::new();
     let (data, known) = (lab.path("data"), lab.path("known"));
     fs::create_dir(&data).unwrap();
     fs::write(&known, "a text that all can read").unwrap();
     set_mode(&known, 0o644);
     std::os::unix::fs::symlink(&known, data.join("http.token")).unwrap();
-    for (folder_mode, says) in [(0o777, "chmod o-w"), (0o755, "is a link")] {
-        set_mode(&data, folder_mode);
+    for (dir_mode, message) in [(0o777, "chmod o-w"), (0o755, "is a link")] {
+        set_mode(&data, dir_mode);
         let serve = "serve --voters a=127.0.0.1:0 --http 127.0.0.1:0 --data-dir data";
         let refused = lab.once(serve);
-        assert!(refused.err.contains(says), "{refused:?}");
+        assert!(refused.err.contains(message), "{refused:?}");
         refused.expect(64);
         assert_eq!(mode(&known), 0o644);
     }
@@ -134,7 +134,7 @@ fn as_user(lab: &Lab, uid: u32, gid: u32, line: &str) -> Finished {
 }
 
 fn start_as_user(lab: &Lab, uid: u32, gid: u32, line: &str) -> Child {
-    // Others can come as far as the folders that are theirs.
+    // Other users must be able to reach their own directories.
     set_mode(lab.path("").parent().unwrap(), 0o755);
     set_mode(&lab.path(""), 0o755);
     let once = lab.path("once");
@@ -148,10 +148,10 @@ fn start_as_user(lab: &Lab, uid: u32, gid: u32, line: &str) -> Child {
     command.spawn().unwrap()
 }
 
-/// The attack: a link of the user leads to a file of root.
+/// The attack: the user's symlink leads to root's file.
 #[apply(test_case!)]
 #[requires(ROOT)]
-fn root_in_the_folder_of_a_user_locks_nobody_out_and_follows_no_link() {
+fn root_in_a_users_directory_keeps_it_usable_and_follows_no_symlink() {
     use std::os::unix::fs::{chown, symlink};
     const USER: u32 = 4_242;
     let lab = Lab::new();
@@ -181,7 +181,7 @@ fn root_in_the_folder_of_a_user_locks_nobody_out_and_follows_no_link() {
 /// As `sudo` leaves it on some systems.
 #[apply(test_case!)]
 #[requires(ROOT)]
-fn root_with_the_home_of_a_user_makes_the_folders_for_that_user() {
+fn root_with_a_users_home_creates_directories_for_that_user() {
     use std::os::unix::fs::{MetadataExt, chown};
     const USER: u32 = 4_242;
     let lab = Lab::new();
@@ -206,7 +206,7 @@ fn root_with_the_home_of_a_user_makes_the_folders_for_that_user() {
 
 #[apply(test_case!)]
 #[requires(ROOT)]
-fn two_users_share_a_folder_on_purpose_and_read_one_that_they_cannot_write() {
+fn group_shares_a_directory_and_can_read_a_read_only_one() {
     use std::os::unix::fs::chown;
     const GROUP: u32 = 4_300;
     let lab = Lab::new();
@@ -221,7 +221,7 @@ fn two_users_share_a_folder_on_purpose_and_read_one_that_they_cannot_write() {
     run(4_302, "run a -- false").expect(0);
     run(4_302, "run b -- true").expect(0);
     run(4_301, "run b -- false").expect(0);
-    // As on a disk that is mounted to be read.
+    // As on a read-only mount.
     set_mode(&state, 0o550);
     set_mode(&state.join("once.db"), 0o440);
     for line in ["get a", "list", "check a", "wait a"] {
@@ -232,7 +232,7 @@ fn two_users_share_a_folder_on_purpose_and_read_one_that_they_cannot_write() {
 
 #[apply(test_case!)]
 #[requires(ROOT)]
-fn outcomes_of_users_who_share_a_folder_are_delivered_later() {
+fn outcomes_of_users_who_share_a_directory_are_delivered_later() {
     use std::os::unix::fs::chown;
     const USERS: [u32; 2] = [4_301, 4_302];
     const GROUP: u32 = 4_300;
@@ -260,8 +260,8 @@ fn outcomes_of_users_who_share_a_folder_are_delivered_later() {
     voter.process.wait().unwrap();
     fs::write(lab.path("go"), "").unwrap();
     for run in runs {
-        let went = ended(run);
-        assert!(went.err.contains("is saved in"), "{went:?}");
+        let output = ended(run);
+        assert!(output.err.contains("is saved in"), "{output:?}");
     }
     voter.restart();
     for user in USERS {
@@ -272,7 +272,7 @@ fn outcomes_of_users_who_share_a_folder_are_delivered_later() {
 
 #[apply(test_case!)]
 #[requires(ROOT)]
-fn data_that_root_saves_or_restores_stays_the_users() {
+fn backup_and_restore_by_root_keep_the_owner() {
     use std::os::unix::fs::{MetadataExt, chown};
     const USER: u32 = 4_242;
     let mut voter = Voter::start(":", "");
@@ -280,7 +280,7 @@ fn data_that_root_saves_or_restores_stays_the_users() {
     voter.process.kill().unwrap();
     voter.process.wait().unwrap();
     let lab = &voter.lab;
-    // The folder is made by the restore.
+    // The directory is made by the restore.
     let (around, data) = (lab.path("once"), lab.path("once/data"));
     fs::create_dir(&around).unwrap();
     chown(&around, Some(USER), Some(USER)).unwrap();

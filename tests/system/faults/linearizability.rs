@@ -1,25 +1,25 @@
-//! A second judge of what the clients saw: the algorithm that Jepsen's Knossos and porcupine use,
-//! as the crate `todc-utils` has it. It knows nothing but what a write-once cell is.
+//! A second linearizability checker: the algorithm of Jepsen's Knossos and of porcupine, from the
+//! crate `todc-utils`. It knows only the specification of a write-once cell.
 
 use std::collections::{BTreeMap, HashSet};
 
 use raft_once::testing::History;
 use todc_utils::{Action, Specification, WGLChecker};
 
-/// A cell in the eyes of the judge.
+/// The sequential specification of a cell.
 struct Cell;
 
-/// What a client did, and what came of it.
+/// An operation and its result.
 #[derive(Debug, Clone, Copy)]
 enum Done {
-    /// The value counts if it is the first one. Nobody knows more.
-    Offered(u64),
+    /// The value wins if it is the first one. The result is unknown.
+    Proposed(u64),
     /// The value was the first one.
     Won(u64),
     /// The cell had this value, or nothing.
     Saw(Option<u64>),
     /// The value counts if it is the first one. Then the cell had the second one.
-    OfferedAndSaw(u64, u64),
+    ProposedAndSaw(u64, u64),
 }
 
 impl Specification for Cell {
@@ -32,10 +32,10 @@ impl Specification for Cell {
 
     fn apply(done: &Done, cell: &Option<u64>) -> (bool, Option<u64>) {
         match *done {
-            Done::Offered(value) => (true, cell.or(Some(value))),
+            Done::Proposed(value) => (true, cell.or(Some(value))),
             Done::Won(value) => (cell.is_none(), Some(value)),
             Done::Saw(value) => (*cell == value, *cell),
-            Done::OfferedAndSaw(value, seen) => {
+            Done::ProposedAndSaw(value, seen) => {
                 let now = cell.or(Some(value));
                 (now == Some(seen), now)
             }
@@ -43,15 +43,15 @@ impl Specification for Cell {
     }
 }
 
-/// An operation, and when it began and ended. One without an answer never ends.
+/// An operation with its start and end. One without a response never ends.
 type Timed = (u64, u64, Done);
 
-/// Returns how many cells were judged, or the operations of a cell that is not linearizable.
-pub fn judge(history: &History) -> Result<usize, String> {
+/// Returns how many cells were checked, or the operations of a cell that is not linearizable.
+pub fn check_linearizable(history: &History) -> Result<usize, String> {
     let mut cells: BTreeMap<&str, Vec<(&str, Timed)>> = BTreeMap::new();
     let lines = history.to_lines();
     for line in lines.lines() {
-        let (cell, done) = parse(line).ok_or_else(|| format!("the judge cannot read {line}"))?;
+        let (cell, done) = parse(line).ok_or_else(|| format!("cannot parse {line}"))?;
         if let Some(done) = done {
             cells.entry(cell).or_default().push((line, done));
         }
@@ -70,14 +70,14 @@ fn is_linearizable(mut operations: Vec<Timed>) -> bool {
         .iter()
         .filter_map(|(_, _, done)| match *done {
             Done::Won(value) | Done::Saw(Some(value)) => Some(value),
-            Done::OfferedAndSaw(_, value) => Some(value),
+            Done::ProposedAndSaw(_, value) => Some(value),
             _ => None,
         })
         .collect();
     // What never ended, and was never seen, may come after all others. The search is short without
     // it.
     operations.retain(|(_, ended, done)| {
-        !matches!(done, Done::Offered(value) if *ended == u64::MAX && !seen.contains(value))
+        !matches!(done, Done::Proposed(value) if *ended == u64::MAX && !seen.contains(value))
     });
     let mut actions: Vec<(u64, bool, usize, Done)> = Vec::new();
     for (number, (began, ended, done)) in operations.into_iter().enumerate() {
@@ -99,42 +99,42 @@ fn is_linearizable(mut operations: Vec<Timed>) -> bool {
         || WGLChecker::<Cell>::is_linearizable(todc_utils::History::from_actions(actions))
 }
 
-/// The cell and the operation of a line. `None` inside if it says nothing: a local read may find
-/// nothing although others know the value.
+/// Parses the cell and the operation of a line. The operation is `None` if it constrains nothing: a
+/// local read may miss a value that other nodes know.
 fn parse(line: &str) -> Option<(&str, Option<Timed>)> {
     let words: Vec<&str> = line
         .split([' ', ':'])
         .filter(|word| !word.is_empty())
         .collect();
-    let [times, "client", _, "cell", cell, told @ ..] = words.as_slice() else {
+    let [times, "client", _, "cell", cell, rest @ ..] = words.as_slice() else {
         return None;
     };
     let (began, ended) = times.split_once("..")?;
     let number = |text: &str| text.parse::<u64>().ok();
-    let done = match told {
-        ["write" | "claim" | "get_or_init", value, "unclear"] => Done::Offered(number(value)?),
+    let done = match rest {
+        ["write" | "claim" | "get_or_init", value, "unclear"] => Done::Proposed(number(value)?),
         [_, "unclear"] | ["read", "saw", "nothing", ..] => return Some((cell, None)),
-        ["write", value, "acknowledged", ..] => Done::Offered(number(value)?),
+        ["write", value, "acknowledged", ..] => Done::Proposed(number(value)?),
         ["claim", value, "won", ..] => Done::Won(number(value)?),
         ["claim", _, "lost", "to", winner] => Done::Saw(Some(number(winner)?)),
         ["get_or_init", value, "saw", seen, ..] => {
-            Done::OfferedAndSaw(number(value)?, number(seen)?)
+            Done::ProposedAndSaw(number(value)?, number(seen)?)
         }
         [_, "saw", "nothing", ..] => Done::Saw(None),
         [_, "saw", value, ..] => Done::Saw(Some(number(value)?)),
         _ => return None,
     };
-    let is_unclear = told.last() == Some(&"unclear");
+    let is_unclear = rest.last() == Some(&"unclear");
     let ended = if is_unclear { u64::MAX } else { number(ended)? };
     Some((cell, Some((number(began)?, ended, done))))
 }
 
 fn verdict(lines: &str) -> Result<usize, String> {
-    judge(&History::from_lines(lines).expect("these are operations"))
+    check_linearizable(&History::from_lines(lines).expect("these are operations"))
 }
 
 #[apply(test_case!)]
-fn judge_accepts_one_value_and_refuses_two() {
+fn checker_accepts_one_value_and_refuses_two() {
     let begins =
         "1.. client 1 cell 0 write 10: unclear\n2..5 client 2 cell 0 claim 20: lost to 10\n";
     let sees = |what: &str| format!("{begins}6..7 client 3 cell 0 read_linearizable: saw {what}\n");
