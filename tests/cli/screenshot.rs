@@ -7,7 +7,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 
-use super::page::Browser;
+use super::dashboard::Browser;
 use super::web::{Node, TOKEN};
 
 /// A hash of the files of the page.
