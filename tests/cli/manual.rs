@@ -8,6 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
+use super::voter::Voter;
 use crate::support::once::Lab;
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
@@ -248,6 +249,31 @@ fn first_job_is_applied_by_the_command_and_by_curl() {
     assert!(!responses.contains(r#"{"error""#), "{responses}");
     shell.run(&block("docs/jobs.md", "once jobs on-failure"));
     shell.run(&block("docs/jobs.md", "once jobs stop"));
+}
+
+#[apply(test_case!)]
+#[requires(JQ)]
+fn recipe_reruns_only_the_failed_jobs() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    let has_status = |name: &str, status: &str| {
+        (lab.json(&format!("jobs get {name}"))["last"]["status"] == status).then_some(())
+    };
+    for (name, check, status) in [("good", ":", "SUCCESS"), ("bad", "[ -e up ]", "FAILED")] {
+        let job = format!(
+            r#"{{"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{check}"]}}"#
+        );
+        fs::write(lab.path(&format!("{name}.json")), job).unwrap();
+        lab.once(&format!("jobs apply -f {name}.json")).expect(0);
+        lab.once(&format!("jobs run-now {name}")).expect(0);
+        until("the job finishes", || has_status(name, status));
+    }
+    let succeeded = lab.json("jobs get good")["last"].clone();
+
+    fs::write(lab.path("up"), "").unwrap();
+    lab.script(&block("docs/jobs.md", "| jq ")).expect(0);
+    until("the failed job succeeds", || has_status("bad", "SUCCESS"));
+    assert_eq!(lab.json("jobs get good")["last"], succeeded);
 }
 
 #[apply(test_case!)]

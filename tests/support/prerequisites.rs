@@ -66,6 +66,7 @@ prerequisites! {
         "ulimit -c 0; for s in HUP INT QUIT; do ! sh -c \"kill -$s \\$\\$\" || exit 1; done";
     PRELOAD: "glibc and `cc`, to stall fsync with LD_PRELOAD", "getconf GNU_LIBC_VERSION && cc --version";
     CURL: "curl", "curl --version";
+    JQ: "jq", "jq --version";
     NGINX: "nginx (Debian: nginx-light)", "nginx -v";
     NODE: "Node.js 18 or later (Debian: nodejs)", "node -e fetch";
     WRK: "wrk", "command -v wrk";
