@@ -97,9 +97,8 @@ async fn observer_of_one_voter_works_while_others_of_its_ticket_are_down_or_new(
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_call_does_not_extend_discovery_timeout() {
+async fn write_to_a_single_voter_waits_for_the_discovery_timeout() {
     let cluster = bootstrap_separately(1, "a").await;
-    // Add latency, so that the calls start waiting before the node's subscriber does.
     let delay = Duration::from_millis(5);
     cluster.net.set_delay(delay, delay);
     let observer = join(&cluster, "abc").await;

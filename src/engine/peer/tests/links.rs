@@ -7,6 +7,7 @@ use futures::StreamExt;
 use super::super::contacts::LinkError;
 use super::super::limits::VOTER_CLIENT_REQUESTS_MAX;
 use super::super::refusal::Refusal;
+use super::super::split_brain::wait_until_network_confirmed;
 use super::*;
 
 fn voters_in(network: u8) -> [Disk; 3] {
@@ -451,4 +452,20 @@ async fn required_level_excludes_old_voter_but_not_observer() {
     })
     .await;
     assert!(!new.is_linked(id(2)) && observer.is_linked(id(1)));
+}
+
+/// A whole node would hide the fault if its subscriber, which never gives up, waited first.
+#[tokio::test(start_paused = true)]
+async fn cancelled_call_does_not_extend_discovery_timeout() {
+    let net = SimNet::new(1);
+    let _voter = start_voter(&net, "a", &disk_in("a", 1, Some(7)), "a");
+    let observer = start(observer_config(&net, "abc"));
+    wait_until("the observer is linked", || observer.is_linked(id(1))).await;
+    // The discovery timeout of 3 s ends during the second call.
+    let call = || {
+        let confirmed = wait_until_network_confirmed(&observer);
+        tokio::time::timeout(Duration::from_secs(2), confirmed)
+    };
+    assert!(call().await.is_err());
+    assert!(call().await.is_ok());
 }
