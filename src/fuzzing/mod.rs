@@ -2,7 +2,7 @@
 //! the library mishandles them.
 //!
 //! This module is compiled for tests, and for `tests/fuzz` under `--cfg fuzzing` with the `testing`
-//! feature. CONTRIBUTING.md explains how to run the targets. Start reading at [`TARGETS`].
+//! feature. docs/testing.md explains how to run the targets. Start reading at [`TARGETS`].
 
 #[cfg(test)]
 mod memory;

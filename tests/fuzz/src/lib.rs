@@ -1,7 +1,7 @@
 //! What all fuzz targets share: each runs the target of its name in `raft_once::fuzzing`, and
 //! checks how much memory it takes.
 
-#[path = "../../src/fuzzing/memory.rs"]
+#[path = "../../../src/fuzzing/memory.rs"]
 mod memory;
 
 pub use libfuzzer_sys::fuzz_target;
