@@ -50,6 +50,9 @@ pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// names. Growing the buffer incrementally would cost more than the encoding itself.
 const INITIAL_CAPACITY: usize = 384;
 
+/// The [`DecodeError::reason`] if a type's `Deserialize` panicked.
+pub(crate) const DESERIALIZE_PANICKED: &str = "its Deserialize panicked";
+
 const VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_DECODE_BYTES_MAX>();
 const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
@@ -304,8 +307,7 @@ pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
 
 fn catch_panic<T>(decode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     // Unwind safety: any state that the panic leaves behind is dropped with the value.
-    catch_unwind(AssertUnwindSafe(decode))
-        .unwrap_or_else(|_| Err("its Deserialize panicked".into()))
+    catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_| Err(DESERIALIZE_PANICKED.into()))
 }
 
 fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {

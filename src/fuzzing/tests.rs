@@ -153,3 +153,10 @@ fn job_with_empty_schedule_is_rejected() {
         &data_encoding::HEXLOWER.decode(page).unwrap(),
     );
 }
+
+/// Regression test: the decoder quotes an unknown variant, whose name the target took for a panic.
+#[test]
+fn variant_named_like_a_panic_is_an_ordinary_error() {
+    let value = TARGETS.iter().find(|target| target.name == "value");
+    run(value.unwrap(), b"\x0a\xa9panicked\n");
+}
