@@ -130,7 +130,8 @@ pub struct DecodeError {
     pub type_name: &'static str,
     /// The size of the committed value, in bytes.
     pub bytes: usize,
-    /// The decoder's description of the mismatch.
+    /// The decoder's description of the mismatch. It can quote the stored value verbatim, so the
+    /// error's message escapes it and shows at most 1,024 characters.
     pub reason: String,
 }
 
@@ -161,6 +162,7 @@ impl fmt::Display for DecodeError {
         if *type_name == Self::KEY {
             return write!(f, "the initializer did not run, because {reason}");
         }
+        let reason = printable(reason);
         write!(
             f,
             "the committed value ({bytes} bytes) is not a {type_name}: {reason}; open the cell \
@@ -171,6 +173,24 @@ impl fmt::Display for DecodeError {
 }
 
 impl std::error::Error for DecodeError {}
+
+/// Makes a decoder's reason safe for a log or a terminal. serde quotes an unknown variant or field
+/// verbatim, and whoever wrote the value chose that name.
+fn printable(reason: &str) -> String {
+    const CHARS_MAX: usize = 1024;
+    let mut chars = reason.chars();
+    let mut text = String::new();
+    for c in chars.by_ref().take(CHARS_MAX) {
+        match c {
+            '"' | '\'' | '\\' => text.push(c),
+            _ => text.extend(c.escape_debug()),
+        }
+    }
+    if chars.next().is_some() {
+        text.push_str("...");
+    }
+    text
+}
 
 /// A writer with a size limit, so that an unbounded value cannot exhaust memory.
 struct BoundedWriter {

@@ -49,6 +49,7 @@ fn check_self_describing<T: DeserializeOwned>(body: &[u8]) {
     bytes.extend_from_slice(body);
     if let Err(error) = decode_value::<T>(&bytes) {
         assert_ne!(error.reason, DESERIALIZE_PANICKED);
+        assert!(!error.to_string().contains(char::is_control));
     }
 }
 

@@ -154,6 +154,30 @@ async fn changed_type_reads_the_old_meaning_or_an_error() {
     network.shutdown().await;
 }
 
+#[tokio::test]
+async fn decode_error_quotes_the_stored_value_as_one_short_line() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Plan {
+        Free,
+    }
+    let network = network().await;
+
+    let name = "é\"\nERROR \u{1b}[2J\u{202e}";
+    let result = evolved::<Plan>(&network, name.to_string()).await;
+    let Err(ReadError::Decode(error)) = result else {
+        panic!("{result:?}");
+    };
+    assert!(error.reason.contains(name), "{error}");
+    let escaped = r#"`é"\nERROR \u{1b}[2J\u{202e}`, expected `Free`;"#;
+    assert!(error.to_string().contains(escaped), "{error}");
+
+    let result = evolved::<Plan>(&network, "é".repeat(100_000)).await;
+    let message = result.unwrap_err().to_string();
+    assert!(message.chars().count() < 1_500, "{message}");
+    assert!(message.contains("é...; open the cell"), "{message}");
+    network.shutdown().await;
+}
+
 async fn refusal<T: Value>(network: &Network, value: T, config: OnceConfig) -> EncodeError {
     let cell = Once::<T>::writer_with_config(network, "refused", config);
     let Err(Error::Encoding(returned, error)) = cell.write(value.clone()).await else {
