@@ -100,7 +100,7 @@ fn main() {
             } else {
                 format!("k{round}")
             };
-            command.args(["run", &name, "--", "true"]);
+            command.args(["run", &name, "--quiet", "--", "true"]);
             command
         }
     };

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 mod harness;
 
-const VOTERSPACE: &str = "bench";
+const NAMESPACE: &str = "bench";
 const JOBS_IDLE: usize = 10_000;
 const CREATES_IN_FLIGHT: usize = 256;
 const SETTLE: Duration = Duration::from_secs(15);
@@ -139,7 +139,7 @@ impl Cluster {
         let directory = temp_dir();
         let (servers, ticket) = start_once(
             directory.path(),
-            &["--jobs", VOTERSPACE, "--allow-local-calls"],
+            &["--jobs", NAMESPACE, "--allow-local-calls"],
         );
         Self {
             servers,
@@ -223,7 +223,7 @@ async fn idle(target: &Target) {
     let cluster = Cluster::start();
     cluster.print_idle_usage("no jobs").await;
     let network = Network::join(&cluster.ticket).await.expect("an observer");
-    let jobs = Jobs::new(&network, VOTERSPACE);
+    let jobs = Jobs::new(&network, NAMESPACE);
     let start = Instant::now();
     create(&jobs, JOBS_IDLE, |n| {
         json!({
@@ -249,7 +249,7 @@ async fn sustained(
 ) {
     let cluster = Cluster::start();
     let network = Network::join(&cluster.ticket).await.expect("an observer");
-    let jobs = Jobs::new(&network, VOTERSPACE);
+    let jobs = Jobs::new(&network, NAMESPACE);
     create(&jobs, count, |n| {
         json!({
             "schedule": schedule(n), "type": "AT_MOST_ONCE", "isRecurring": true,
