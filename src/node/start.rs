@@ -115,6 +115,7 @@ impl Node {
         let metrics = config.metrics.clone();
         config.log_config.metrics = metrics.clone();
         let (store, voter) = open_store(&config)?;
+        config.thread.forbid_fsync();
         metrics.is_voter.set(store.is_some().into());
         let data_dir = match &config.voter {
             Some((_, DataLocation::Dir(dir))) => Some(dir.clone()),
@@ -326,7 +327,9 @@ fn open_store(
         network: &config.network,
         name,
     };
-    let (store, identity) = Store::open(location, voter_name, id_bytes, config.log_config.clone())?;
+    let (mut store, identity) =
+        Store::open(location, voter_name, id_bytes, config.log_config.clone())?;
+    store.blocking = config.thread.blocking();
     let store = Arc::new(store);
     let contact = config.voters.iter().find(|voter| voter.name == *name);
     let voter = VoterConfig {
@@ -358,10 +361,20 @@ async fn run_voter(node: Weak<Node>, timing: Timing) {
     let blocking = strong.thread.blocking();
     // Release the strong reference, or a node without handles would never be dropped.
     drop(strong);
-    let bootstrap = bootstrap::run(&links, &wait_tx).await;
-    let reason = match bootstrap {
-        Ok(outcome) => run_raft(outcome, &links, &store, &server, &wait_tx, timing, blocking).await,
-        Err(error) => error.to_string(),
+    let run = async {
+        match bootstrap::run(&links, &wait_tx).await {
+            Ok(outcome) => {
+                run_raft(outcome, &links, &store, &server, &wait_tx, timing, blocking).await
+            }
+            Err(error) => error.to_string(),
+        }
+    };
+    let reason = tokio::select! {
+        // Report the root cause first, because a failed disk also stops Raft.
+        biased;
+        error = store.log.wait_for_failure() => error.to_string(),
+        error = store.state.wait_for_failure() => error.to_string(),
+        reason = run => reason,
     };
     if let Some(node) = node.upgrade() {
         node.fail(reason);
@@ -425,10 +438,7 @@ async fn run_raft(
     };
     let mut identity = links.identity();
     tokio::select! {
-        // Report the root cause first, because a failed disk also stops Raft.
         biased;
-        error = store.log.wait_for_failure() => error.to_string(),
-        error = store.state.wait_for_failure() => error.to_string(),
         error = raft.wait_until_stopped() => error.to_string(),
         reason = split_brain::wait_for_fatal_conflict(links, &raft) => reason,
         _ = identity.wait_for(|identity| identity.is_removed) => REMOVED.into(),

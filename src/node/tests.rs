@@ -3,6 +3,7 @@
 mod clock_skew;
 mod disks;
 mod expiry;
+mod failed_fsyncs;
 mod false_refusals;
 mod health;
 mod hostile;

@@ -14,6 +14,7 @@ use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
 use crate::engine::raft::BlockingPool;
+use crate::engine::storage::forbid_fsync_on_this_thread;
 use crate::engine::transport::without_spans;
 use crate::sync::lock;
 
@@ -141,6 +142,14 @@ impl NodeThread {
     /// saturation would stall the state machine while heartbeats continue.
     pub(super) fn blocking(&self) -> BlockingPool {
         self.blocking.clone()
+    }
+
+    /// Declares that the storage is open, after which a dedicated thread must not fsync. Call this
+    /// on that thread.
+    pub(super) fn forbid_fsync(&self) {
+        if self.thread.is_some() {
+            forbid_fsync_on_this_thread();
+        }
     }
 
     /// Runs `future` on the node's runtime. On a dedicated thread it continues if this call is

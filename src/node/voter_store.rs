@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::NetworkError;
 use crate::engine::peer::{Identity, VoterStore};
+use crate::engine::raft::BlockingPool;
 use crate::engine::storage::{
     AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, Overlay,
     StateConfig, VoterState,
@@ -61,6 +62,8 @@ pub(super) struct Store {
     pub(super) state: VoterState,
     identity: AtomicFile,
     disk: Arc<dyn Disk>,
+    /// Runs the saves of the identity.
+    pub(super) blocking: BlockingPool,
 }
 
 impl DataLocation {
@@ -165,6 +168,7 @@ impl Store {
             state,
             identity: AtomicFile::new(disk.clone(), IDENTITY),
             disk,
+            blocking: BlockingPool::inline(),
         }
     }
 
@@ -207,9 +211,15 @@ impl VoterStore for Store {
     }
 
     fn save_identity(&self, identity: &Identity) -> io::Result<()> {
-        self.identity
-            .replace(&identity.encode())
-            .map_err(io::Error::other)
+        let saved = self.identity.replace(&identity.encode());
+        // The file may hold either identity now. Its directory fsync also covers the log and the
+        // state, which would not see the error again.
+        let saved = saved.inspect_err(|error| self.log.poison(&error.to_string()));
+        saved.map_err(io::Error::other)
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.blocking.spawn(work);
     }
 
     fn has_log(&self) -> bool {

@@ -66,6 +66,7 @@ impl World {
     /// Injects one random fault, and counts it if it was applicable.
     #[expect(clippy::too_many_lines, reason = "one arm per fault")]
     pub(super) async fn inject_fault(&mut self) -> Result<(), String> {
+        self.check_failed_fsyncs();
         let fault = self.pick_fault();
         let n = self.rng.random_range(0..self.voters.len());
         let is_up = self.voters[n].incarnation.is_some();
@@ -175,6 +176,20 @@ impl World {
             self.count(fault);
         }
         Ok(())
+    }
+
+    /// Reports voters that keep running after a failed fsync. Stopping takes no simulated time.
+    fn check_failed_fsyncs(&mut self) {
+        for (n, voter) in self.voters.iter().enumerate() {
+            let failed_at = voter.disk.sync_failed_at();
+            if failed_at.is_some_and(|at| !at.elapsed().is_zero())
+                && let Some(incarnation) = &voter.incarnation
+                && incarnation.network.status().failure.is_none()
+            {
+                self.violations
+                    .push(format!("voter {n} keeps running after a failed fsync"));
+            }
+        }
     }
 
     /// Isolates a node that holds a reservation until that has expired. The other faults are too

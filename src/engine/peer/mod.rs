@@ -81,8 +81,12 @@ pub(crate) trait VoterStore: Send + Sync + 'static {
     fn peer_synced(&self, peer: NodeId) -> u64;
     /// Records a peer's synced record number. It becomes durable with this voter's next fsync.
     fn record_peer_synced(&self, peer: NodeId, synced: u64);
-    /// Saves the identity, blocking until it is durable.
+    /// Saves the identity, blocking until it is durable. A failure stops the voter.
     fn save_identity(&self, identity: &Identity) -> io::Result<()>;
+    /// Runs `work` on a thread that may wait for the disk.
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
     /// Returns whether this voter's log holds a vote or an entry.
     fn has_log(&self) -> bool;
 }

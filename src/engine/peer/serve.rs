@@ -121,7 +121,7 @@ async fn handle_incoming(
     let charge = charge.filter(|_| !is_voter);
     let mut reply = match kind {
         kind::PING => Vec::new(),
-        kind::BOOTSTRAP => messages::handle_request(links, &link.peer, &frame),
+        kind::BOOTSTRAP => messages::handle_request(links, &link.peer, &frame).await,
         // A request or a stream.
         _ => {
             // Reset the stream if no handler is installed yet or either end has not joined the

@@ -1,5 +1,6 @@
 //! A data directory on a real file system, exclusively locked while it is open.
 
+use std::cell::Cell;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,16 @@ const OWN_FILE_STEMS: [&str; 5] = [LOCK, LOG_DIR, "identity", "state", "http"];
 
 /// Marks a data directory in a pre-release format, which is refused.
 const LEGACY_STATE_FILE: &str = "checkpoint.redb";
+
+thread_local! {
+    static MAY_FSYNC: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Makes every later fsync on this thread panic in debug builds, so that each test on real files
+/// checks that a slow disk cannot delay heartbeats.
+pub(crate) fn forbid_fsync_on_this_thread() {
+    MAY_FSYNC.set(false);
+}
 
 /// A data directory. Everything that it creates is accessible only to the owner, regardless of the
 /// umask.
@@ -178,6 +189,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 
 #[cfg(unix)]
 fn sync_dir(dir: &Path) -> io::Result<()> {
+    debug_assert!(MAY_FSYNC.get(), "an fsync on the Raft thread");
     File::open(dir)?.sync_all()
 }
 
@@ -250,6 +262,7 @@ impl DiskFile for OpenFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        debug_assert!(MAY_FSYNC.get(), "an fsync on the Raft thread");
         self.0.sync_data()
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! The source of the frames, such as a snapshot of the state, can be released as soon as all are
 //! written. It is therefore pinned for as long as the disk takes, not the receiver.
+//!
+//! The file is never fsynced, so a failed writeback goes unreported, and the frame reads as zeros
+//! once it leaves the page cache. Each frame therefore has a checksum in memory.
 
 use std::io;
 use std::sync::Arc;
@@ -32,6 +35,8 @@ pub(crate) enum SpoolError {
 struct SpoolProgress {
     /// The end offset of each frame.
     frame_ends: Vec<u64>,
+    /// The CRC-32 of each frame.
+    checksums: Vec<u32>,
     /// Set once no more frames will follow.
     outcome: Option<Result<(), SpoolError>>,
 }
@@ -52,6 +57,7 @@ pub(crate) struct SpooledFrame {
     file: Arc<dyn DiskFile>,
     offset: u64,
     bytes: usize,
+    checksum: u32,
 }
 
 /// Creates an empty spool. Its file is unlinked immediately, so the OS deletes it with the last
@@ -138,8 +144,11 @@ impl SpoolWriter {
         }
         let result = self.file.write_at(offset, frame);
         result.map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
-        self.progress
-            .send_modify(|progress| progress.frame_ends.push(end));
+        let checksum = crc32fast::hash(frame);
+        self.progress.send_modify(|progress| {
+            progress.frame_ends.push(end);
+            progress.checksums.push(checksum);
+        });
         Ok(end)
     }
 }
@@ -163,6 +172,7 @@ impl SpoolReader {
             file: self.file.clone(),
             offset,
             bytes: (end - offset) as usize,
+            checksum: progress.checksums[n],
         }))
     }
 }
@@ -173,6 +183,10 @@ impl SpooledFrame {
         let mut frame = vec![0; self.bytes];
         let result = self.file.read_at(self.offset, &mut frame);
         result.map_err(|error| SpoolError::Failed(error.to_string()))?;
+        if crc32fast::hash(&frame) != self.checksum {
+            let reason = "the disk has corrupted the copy; check the disk";
+            return Err(SpoolError::Failed(reason.into()));
+        }
         Ok(frame)
     }
 }
@@ -219,6 +233,18 @@ mod tests {
         assert!(reader.frame(200).await.unwrap().is_none());
         writer_thread.join().unwrap();
         assert_eq!(disk.files(), [""; 0], "the spool file was not unlinked");
+    }
+
+    /// Only an fsync would report that the kernel has failed to write the frame back.
+    #[tokio::test]
+    async fn frame_lost_in_writeback_is_an_error() {
+        let disk = SimDisk::new(1);
+        let (writer, mut reader) = spool(&disk);
+        writer.write_all(frames(3));
+        disk.fail_after_syncs(0);
+        reader.file.sync().unwrap_err();
+        disk.evict();
+        assert!(reader.frame(2).await.unwrap().unwrap().read().is_err());
     }
 
     #[tokio::test]

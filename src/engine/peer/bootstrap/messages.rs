@@ -85,25 +85,26 @@ pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
 }
 
 /// Handles an encoded request. A malformed or unauthorized one is rejected.
-pub(crate) fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u8]) -> Vec<u8> {
+pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u8]) -> Vec<u8> {
     let response = match BootstrapRequest::decode(request) {
         Ok(BootstrapRequest::Unreachable) => {
             BootstrapResponse::Unreachable(AtMost::new(unreachable_voters(links)))
         }
         Ok(request) if links.is_voter() && peer.is_voter() => {
-            handle_voter_request(links, peer, request)
+            handle_voter_request(links, peer, request).await
         }
         _ => BootstrapResponse::Rejected(ProposalRejection::Retry),
     };
     response.encode()
 }
 
-fn handle_voter_request(
-    links: &Links,
+async fn handle_voter_request(
+    links: &Arc<Links>,
     peer: &Peer,
     request: BootstrapRequest,
 ) -> BootstrapResponse {
     let rejection = Err(ProposalRejection::Retry);
+    let (shared, peer_network) = (links.clone(), peer.network);
     let result = match request {
         BootstrapRequest::State => return BootstrapResponse::State(local_state(links)),
         BootstrapRequest::Unreachable => {
@@ -112,43 +113,50 @@ fn handle_voter_request(
         BootstrapRequest::Propose { proposal, previous } => {
             let names = proposal.members.iter().map(|member| &member.name);
             let matches_configured = names.eq(&links.contacts.configured_names());
-            links.update_identity(|identity| {
-                if matches_configured && !has_log(links, identity) {
+            let update = links.update_identity(move |identity| {
+                if matches_configured && !has_log(&shared, identity) {
                     identity.accept(proposal, previous)
                 } else {
                     rejection
                 }
-            })
+            });
+            update.await
         }
-        BootstrapRequest::Invite { members } => links.update_identity(|identity| {
-            let is_member = members.iter().any(|member| member.id == identity.id);
-            let network = peer
-                .network
-                .filter(|_| is_member)
-                .ok_or(ProposalRejection::Retry)?;
-            // Only an empty disk may join. A voter that has already joined this cluster accepts the
-            // invitation again, which makes it idempotent.
-            if !has_log(links, identity) {
-                identity.join(network);
-                links.set_members(&[], &members);
-            }
-            if identity.network == Some(network) {
-                Ok(())
-            } else {
-                rejection
-            }
-        }),
-        BootstrapRequest::Removed { members_at } => links.update_identity(|identity| {
-            let is_same_network = identity.network.is_some() && identity.network == peer.network;
-            // A voter with a rolled-back disk may lead alone and announce a removal from an
-            // outdated membership.
-            let (term, index) = members_at;
-            let position = MembershipPosition { term, index };
-            let is_stale = |handler: Arc<dyn Handler>| handler.is_member_since(position);
-            let is_removed = is_same_network && !links.handler().is_some_and(is_stale);
-            identity.is_removed |= is_removed;
-            if is_removed { Ok(()) } else { rejection }
-        }),
+        BootstrapRequest::Invite { members } => {
+            let update = links.update_identity(move |identity| {
+                let is_member = members.iter().any(|member| member.id == identity.id);
+                let network = peer_network
+                    .filter(|_| is_member)
+                    .ok_or(ProposalRejection::Retry)?;
+                // Only an empty disk may join. A voter that has already joined this cluster accepts
+                // the invitation again, which makes it idempotent.
+                if !has_log(&shared, identity) {
+                    identity.join(network);
+                    shared.set_members(&[], &members);
+                }
+                if identity.network == Some(network) {
+                    Ok(())
+                } else {
+                    rejection
+                }
+            });
+            update.await
+        }
+        BootstrapRequest::Removed { members_at } => {
+            let update = links.update_identity(move |identity| {
+                let is_same_network =
+                    identity.network.is_some() && identity.network == peer_network;
+                // A voter with a rolled-back disk may lead alone and announce a removal from an
+                // outdated membership.
+                let (term, index) = members_at;
+                let position = MembershipPosition { term, index };
+                let is_stale = |handler: Arc<dyn Handler>| handler.is_member_since(position);
+                let is_removed = is_same_network && !shared.handler().is_some_and(is_stale);
+                identity.is_removed |= is_removed;
+                if is_removed { Ok(()) } else { rejection }
+            });
+            update.await
+        }
     };
     match result {
         Ok(Ok(())) => BootstrapResponse::Accepted,

@@ -143,15 +143,20 @@ async fn try_bootstrap(
     let joined_peers = peers
         .iter()
         .filter_map(|peer| Some((peer.name()?, peer.id, peer.network?)));
-    for (_, id, network) in joined_peers.clone() {
-        links.update_identity(|identity| identity.observe_joined_peer(id, network))?;
+    let joined_peers: Vec<_> = joined_peers.collect();
+    for &(_, id, network) in &joined_peers {
+        let observe = move |identity: &mut Identity| identity.observe_joined_peer(id, network);
+        links.update_identity(observe).await?;
     }
     if links.identity().borrow().network.is_some() {
         return Ok(None);
     }
     // Include peers that are not in the configured list: the list may be outdated and the cluster
     // may have moved to other voters.
-    let mut members: Vec<_> = joined_peers.map(|(name, ..)| name.to_owned()).collect();
+    let mut members: Vec<_> = joined_peers
+        .into_iter()
+        .map(|(name, ..)| name.to_owned())
+        .collect();
     if !members.is_empty() {
         members.sort_unstable();
         let configured = links.contacts.configured_names();
@@ -235,8 +240,9 @@ async fn propose(
         members: local_member.into_iter().chain(members).collect(),
     };
     let local_previous = local.proposal().map(|previous| previous.network);
-    let accept = |identity: &mut Identity| identity.accept(proposal.clone(), local_previous);
-    if let Err(reason) = links.update_identity(accept)? {
+    let local_proposal = proposal.clone();
+    let accept = move |identity: &mut Identity| identity.accept(local_proposal, local_previous);
+    if let Err(reason) = links.update_identity(accept).await? {
         return Ok(vec![(local.name.clone(), MissingReason::Rejected(reason))]);
     }
     let requests = others.into_iter().map(|(peer, previous)| {
@@ -258,7 +264,8 @@ async fn propose(
     });
     let missing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
     if missing.is_empty() {
-        links.update_identity(|identity| identity.commit(proposal.network))?;
+        let commit = move |identity: &mut Identity| identity.commit(proposal.network);
+        links.update_identity(commit).await?;
     }
     Ok(missing)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -158,9 +158,26 @@ impl Links {
         })
     }
 
-    /// Applies `change` to the identity. A voter saves the result before publishing it, blocking
-    /// the thread. When a voter joins a cluster, its links are closed because they advertised none.
-    pub(crate) fn update_identity<T>(
+    /// Applies `change` to the identity. A voter saves the result before publishing it. When a
+    /// voter joins a cluster, its links are closed because they advertised none.
+    ///
+    /// # Cancel safety
+    ///
+    /// The update completes in the background, so that the saved identity is also published.
+    pub(crate) async fn update_identity<T: Send + 'static>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Identity) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (links, (tx, rx)) = (self.clone(), oneshot::channel());
+        let update = move || drop(tx.send(links.update_identity_blocking(change)));
+        match &self.config.voter {
+            Some(voter) => voter.store.spawn_blocking(Box::new(update)),
+            None => update(),
+        }
+        rx.await.map_err(io::Error::other)?
+    }
+
+    fn update_identity_blocking<T>(
         &self,
         change: impl FnOnce(&mut Identity) -> T,
     ) -> io::Result<T> {
@@ -171,7 +188,6 @@ impl Links {
             return Ok(result);
         }
         if let Some(voter) = &self.config.voter {
-            // Blocking is acceptable: this happens only a few times in a voter's life.
             voter.store.save_identity(&identity)?;
         }
         // Publish under the table lock, so that no link with the old identity can be added

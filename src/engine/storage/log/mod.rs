@@ -319,6 +319,13 @@ impl Log {
         &self.0.shared.metrics
     }
 
+    /// Poisons the log after a failure elsewhere in its directory, unless it is closed.
+    pub(crate) fn poison(&self, reason: &str) {
+        if self.0.closed_rx.has_changed().is_ok() {
+            self.0.shared.health.poison(reason);
+        }
+    }
+
     /// Waits until the log is poisoned. Closing it does not count as a failure.
     pub(crate) async fn wait_for_failure(&self) -> StorageError {
         self.0.shared.health.wait_for_failure().await

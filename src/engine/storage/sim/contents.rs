@@ -18,8 +18,6 @@ pub(super) struct Contents {
     pub(super) cached: Bytes,
     durable: Bytes,
     dirty: BTreeSet<usize>,
-    /// Pages whose fsync failed. They remain cached but count as clean, so later fsyncs skip them.
-    lost: BTreeSet<usize>,
 }
 
 impl Contents {
@@ -51,15 +49,28 @@ impl Contents {
         }
     }
 
+    /// Marks the dirty pages as clean without writing them, as Linux does. They remain cached, and
+    /// later fsyncs skip them.
     pub(super) fn fail_sync(&mut self) {
-        self.lost.append(&mut self.dirty);
+        self.dirty.clear();
+    }
+
+    /// Drops the clean pages from the cache, so that reads return what the disk holds.
+    pub(super) fn evict(&mut self) {
+        let len = self.cached.len();
+        let mut reloaded = self.durable.clone();
+        reloaded.set_len(len);
+        for &page in &self.dirty {
+            let (from, to) = bounds(page, len);
+            reloaded.copy_from(&self.cached, from, to);
+        }
+        self.cached = reloaded;
     }
 
     /// Makes the cached bytes durable, as in a copy of the file.
     pub(super) fn make_durable(&mut self) {
         self.durable.clone_from(&self.cached);
         self.dirty.clear();
-        self.lost.clear();
     }
 
     /// Flips one durable bit, and the cached bit too unless its page is dirty.
@@ -74,7 +85,6 @@ impl Contents {
 
     /// Simulates a power cut, which each unsynced page survives with probability `survival_rate`.
     pub(super) fn crash(&mut self, rng: &mut StdRng, survival_rate: f64, faults: &mut Faults) {
-        self.dirty.append(&mut self.lost);
         let mut len = self.cached.len();
         if len != self.durable.len() && !rng.random_bool(survival_rate) {
             len = self.durable.len();

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use tokio::time::Instant;
+
 /// A kind of injected fault. Tests count them to prove coverage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::engine::storage) enum Fault {
@@ -39,6 +41,8 @@ pub(super) struct Faults {
     /// The number of changes that still succeed. All later ones fail.
     pub(super) changes_left: Option<u64>,
     syncs: Option<FaultWindow>,
+    /// When an fsync of this process failed.
+    pub(super) sync_failed_at: Option<Instant>,
     reads: Option<FaultWindow>,
     /// Here `successes` counts bytes, and `failures` counts calls.
     space: Option<FaultWindow>,
@@ -57,10 +61,9 @@ impl Faults {
     }
 
     pub(super) fn fail_after_syncs(&mut self, successes: u64) {
-        let failures = u64::MAX;
         self.syncs = Some(FaultWindow {
             successes,
-            failures,
+            failures: 1,
         });
     }
 
@@ -79,7 +82,10 @@ impl Faults {
     }
 
     pub(super) fn has_write_fault(&self) -> bool {
-        self.syncs.is_some() || self.space.is_some() || self.changes_left.is_some()
+        self.syncs.is_some()
+            || self.sync_failed_at.is_some()
+            || self.space.is_some()
+            || self.changes_left.is_some()
     }
 
     pub(super) fn count(&mut self, fault: Fault, times: u64) {
@@ -103,8 +109,8 @@ impl Faults {
     }
 
     pub(super) fn sync(&mut self) -> io::Result<()> {
-        self.change()?;
         if next_call_fails(&mut self.syncs) {
+            self.sync_failed_at.get_or_insert_with(Instant::now);
             self.count(Fault::SyncFailed, 1);
             return Err(io::Error::other("the sync failed"));
         }

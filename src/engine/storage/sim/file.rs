@@ -58,6 +58,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.lock_for_sync();
+        state.faults.change()?;
         state.faults.sync()?;
         if !state.ignores_syncs {
             state.sync_dir();
@@ -140,6 +141,7 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.lock_for_sync();
+        state.faults.change()?;
         let result = state.faults.sync();
         if state.ignores_syncs {
             return result;

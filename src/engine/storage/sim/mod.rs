@@ -13,6 +13,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use contents::Contents;
 use faults::Faults;
@@ -88,10 +89,21 @@ impl SimDisk {
         self.state().faults.changes_left = Some(changes);
     }
 
-    /// Fails all fsyncs after this many more. The pages of a failed fsync stay cached but are not
-    /// durable.
+    /// Fails one fsync after this many more, on whichever thread. As on Linux, later fsyncs succeed
+    /// without writing its pages. Those stay readable, also after `kill`, until `evict` or
+    /// `cut_power`.
     pub(crate) fn fail_after_syncs(&self, syncs: u64) {
         self.state().faults.fail_after_syncs(syncs);
+    }
+
+    /// Returns when an fsync of the current process failed, if one did.
+    pub(crate) fn sync_failed_at(&self) -> Option<Instant> {
+        self.state().faults.sync_failed_at
+    }
+
+    /// Drops all clean pages from the page cache.
+    pub(super) fn evict(&self) {
+        self.state().files.iter_mut().for_each(Contents::evict);
     }
 
     /// Fails `failures` reads, after `after` more have succeeded.
@@ -110,7 +122,7 @@ impl SimDisk {
         self.state().free_bytes = Some(bytes);
     }
 
-    /// Returns whether a write or fsync fault is scheduled or active.
+    /// Returns whether a write or fsync fault is scheduled or active, or an fsync has failed.
     pub(crate) fn has_write_fault(&self) -> bool {
         self.state().faults.has_write_fault()
     }
@@ -341,5 +353,33 @@ impl State {
             });
         }
         next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::storage::Disk;
+
+    #[test]
+    fn failed_fsync_is_reported_once_and_its_pages_are_only_cached() {
+        for seed in 0..10 {
+            let disk = SimDisk::new(seed);
+            let file = disk.open("file").unwrap();
+            file.write_at(0, b"old").unwrap();
+            file.sync().unwrap();
+            disk.sync_dir().unwrap();
+            file.write_at(0, b"new").unwrap();
+            disk.fail_after_syncs(0);
+            assert!(file.sync().is_err() && file.sync().is_ok());
+            assert!(disk.has_write_fault());
+            let disk = disk.kill();
+            assert!(!disk.has_write_fault());
+            disk.open("file").unwrap().sync().unwrap();
+            assert_eq!(disk.bytes("file"), b"new");
+            assert_eq!(disk.cut_power().bytes("file"), b"old");
+            disk.evict();
+            assert_eq!(disk.bytes("file"), b"old");
+        }
     }
 }

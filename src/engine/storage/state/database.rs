@@ -101,7 +101,7 @@ impl StateDatabase {
             let stored = StoredRows::open(&database, None)?;
             Ok((stored, database, format))
         };
-        let result = catch_unwind(AssertUnwindSafe(open));
+        let result = file.with_early_fsyncs(|| catch_unwind(AssertUnwindSafe(open)));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
         let (stored, database, format) = result.map_err(to_open_error)?;
         match format.as_deref() {
@@ -189,7 +189,7 @@ impl StateDatabase {
         change: impl FnOnce(&WriteTransaction, &mut WriterState) -> Result<T, Error>,
     ) -> Result<T, StorageError> {
         let mut writer = lock(&self.writer);
-        self.guarded(|| {
+        self.guarded_write(|| {
             let frozen = lock(&self.current).memtable.freeze();
             let transaction = self.begin_write(durability)?;
             if let Some(at) = frozen.at {
@@ -246,7 +246,7 @@ impl StateDatabase {
         if !self.needs_migration() {
             return Ok(false);
         }
-        self.guarded(|| {
+        self.guarded_write(|| {
             // Only a durable commit lets redb reuse the pages of the plain rows.
             let transaction = self.begin_write(Durability::Immediate)?;
             layout::migrate(&transaction, self.config.maintenance_step_rows)?;
@@ -285,6 +285,14 @@ impl StateDatabase {
         })
     }
 
+    /// Works like [`guarded`](Self::guarded) for write transactions. The caller holds `writer`.
+    fn guarded_write<T>(
+        &self,
+        transactions: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<T, StorageError> {
+        self.file.with_early_fsyncs(|| self.guarded(transactions))
+    }
+
     /// Runs a redb operation, and distinguishes corruption from other failures.
     pub(super) fn try_operation<T>(
         &self,
@@ -295,6 +303,8 @@ impl StateDatabase {
         }
         let result = catch_unwind(AssertUnwindSafe(operation));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
+        // redb reports success if a write fails within a read.
+        let result = self.file.check().map_err(Error::Io).and(result);
         result.map_err(|error| {
             let reason = format!("the state failed: {error}").into();
             match &error {

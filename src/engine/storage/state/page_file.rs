@@ -12,11 +12,16 @@
 //! Crash safety: redb is copy-on-write and never overwrites pages of the last durable commit, and
 //! `state.head` is replaced atomically after everything else is fsynced. A crash therefore leaves
 //! that commit with matching checksums.
+//!
+//! Invariant: after a failed write or fsync, every call fails. redb discards the errors of the
+//! writes that its readers make, and Linux reports a failed writeback only once, so a later commit
+//! would succeed without those pages.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
+use std::thread::{self, ThreadId};
 
 use redb::{BackendError, StorageBackend};
 
@@ -48,6 +53,10 @@ pub(super) struct PageFile {
     /// a crash starts over.
     is_initialized: AtomicBool,
     writeback: Mutex<Writeback>,
+    /// The thread that runs a write transaction, which alone may fsync early.
+    writer_thread: Mutex<Option<ThreadId>>,
+    /// The first failed write or fsync.
+    failure: OnceLock<String>,
 }
 
 #[derive(Clone)]
@@ -93,6 +102,8 @@ impl PageFile {
             metadata: Mutex::new(metadata),
             is_initialized: AtomicBool::new(!is_new),
             writeback: Mutex::default(),
+            writer_thread: Mutex::default(),
+            failure: OnceLock::new(),
         };
         Ok((Arc::new(file), is_new))
     }
@@ -100,7 +111,7 @@ impl PageFile {
     /// Persists a newly created database, so that the next start finds it.
     pub(super) fn mark_initialized(&self) -> io::Result<()> {
         self.is_initialized.store(true, Ordering::Relaxed);
-        self.sync()
+        self.change(|files| self.sync(files))
     }
 
     /// Closes the files before redb does. redb would make all commits durable on close, which could
@@ -110,7 +121,7 @@ impl PageFile {
         files.take();
     }
 
-    /// Returns the size of the page file, or 0 if it is closed.
+    /// Returns the size of the page file, or 0 if it is closed or has failed.
     pub(super) fn bytes(&self) -> u64 {
         let files = self.files();
         files.and_then(|files| files.pages.len()).unwrap_or(0)
@@ -120,14 +131,40 @@ impl PageFile {
         read(&self.files).is_none()
     }
 
+    /// Runs write transactions, whose writes may fsync early. Those of readers never do, because a
+    /// reader may be the Raft thread. Calls must not overlap.
+    pub(super) fn with_early_fsyncs<T>(&self, transactions: impl FnOnce() -> T) -> T {
+        *lock(&self.writer_thread) = Some(thread::current().id());
+        let output = transactions();
+        *lock(&self.writer_thread) = None;
+        output
+    }
+
+    fn is_writer_thread(&self) -> bool {
+        *lock(&self.writer_thread) == Some(thread::current().id())
+    }
+
+    /// Fails if any write or fsync has failed.
+    pub(super) fn check(&self) -> io::Result<()> {
+        let failure = self.failure.get().cloned();
+        failure.map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+    }
+
+    /// Runs an operation that changes the files, and remembers its failure.
+    fn change(&self, operation: impl FnOnce(Files) -> io::Result<()>) -> io::Result<()> {
+        operation(self.files()?).inspect_err(|error| {
+            self.failure.get_or_init(|| error.to_string());
+        })
+    }
+
     fn files(&self) -> io::Result<Files> {
+        self.check()?;
         let files = read(&self.files);
         let closed = || io::Error::new(ErrorKind::BrokenPipe, "the state is closed");
         files.clone().ok_or_else(closed)
     }
 
-    fn sync(&self) -> io::Result<()> {
-        let Files { pages, checksums } = self.files()?;
+    fn sync(&self, Files { pages, checksums }: Files) -> io::Result<()> {
         let (head, dirty_blocks) = {
             let mut metadata = self.metadata();
             let dirty_blocks = std::mem::take(&mut metadata.dirty_blocks);
@@ -244,21 +281,26 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        Ok(self.0.files()?.pages.set_len(len)?)
+        Ok(self.0.change(|files| files.pages.set_len(len))?)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.0.sync()?)
+        Ok(self.0.change(|files| self.0.sync(files))?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        let pages = self.0.files()?.pages;
         if offset == 0 {
+            self.0.files()?;
             self.0.metadata().head = data.to_vec();
             return Ok(());
         }
-        pages.write_at(offset, data)?;
-        lock(&self.0.writeback).on_write(data.len(), || pages.sync())?;
+        self.0.change(|Files { pages, .. }| {
+            pages.write_at(offset, data)?;
+            if self.0.is_writer_thread() {
+                lock(&self.0.writeback).on_write(data.len(), || pages.sync())?;
+            }
+            Ok(())
+        })?;
         let first = page_at(offset);
         let mut metadata = self.0.metadata();
         for (page, checksum) in (first..).zip(page_checksums(data)) {

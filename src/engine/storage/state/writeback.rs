@@ -1,7 +1,8 @@
 //! Spreads the writeback of a large flush over its duration, like RocksDB's `bytes_per_sync`.
 //!
 //! Otherwise the final fsync queues tens of megabytes on the disk, and the log's fsyncs wait
-//! behind them. Durability does not depend on these early fsyncs.
+//! behind them. Durability does not depend on these early fsyncs, but a failed one is fatal like
+//! any other, because the final fsync does not report the error again.
 
 use std::io;
 

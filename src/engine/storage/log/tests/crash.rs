@@ -146,6 +146,9 @@ impl Harness {
     }
 
     fn crash(&mut self) -> SimDisk {
+        if self.rng.random_bool(0.1) {
+            self.disk.evict();
+        }
         if self.rng.random_bool(0.3) {
             self.disk.kill()
         } else {

@@ -3,6 +3,7 @@
 mod bit_rot;
 mod churn;
 mod crash;
+mod failed_io;
 mod footprint;
 mod layout;
 mod lifecycle;
