@@ -120,7 +120,7 @@ impl<'a> Route<'a> {
             _ => {
                 let prefetched = async {
                     self.server.disk_reads.prefetch_listing(&request.body).await;
-                    dispatch(leader, request).await
+                    dispatch_in_term(leader, request).await
                 };
                 Box::pin(prefetched).await
             }
@@ -182,6 +182,21 @@ impl<'a> Route<'a> {
         }
         response
     }
+}
+
+/// Dispatches a request, and withholds the response to a heartbeat if the term has changed
+/// meanwhile. A confirmation of leadership is valid only for its own term: the next one does not
+/// know which sessions have expired, and may still commit their end.
+async fn dispatch_in_term(
+    leader: &Leader,
+    validated: ValidatedRequest,
+) -> Result<Response, LeaderError> {
+    let term = validated.body.is_heartbeat().then(|| leader.term());
+    let response = dispatch(leader, validated).await?;
+    if term.is_some_and(|term| term != leader.term()) {
+        return Err(LeaderError::NotLeader);
+    }
+    Ok(response)
 }
 
 async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Response, LeaderError> {

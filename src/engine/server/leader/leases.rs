@@ -93,7 +93,7 @@ impl LeaseLeader<'_> {
     ) -> Result<LeasesResponse, LeaderError> {
         let LeasesQuery::Renew(session) = query;
         // Any later leader is elected after this confirmation, and then grants the session a full
-        // TTL.
+        // TTL. `dispatch_in_term` discards the response if the term has changed by then.
         self.0.confirm_term().await?;
         // The order matters: an ending session is marked expired first, and its row is deleted
         // later.

@@ -1,11 +1,12 @@
 //! Tests the leader's responses to lease sessions.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::*;
-use crate::engine::protocol::RequestBody;
+use crate::engine::protocol::{RequestBody, TasksQuery};
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::{NodeId, Version};
 use crate::node::tests::tuned::TunedCluster;
@@ -85,4 +86,32 @@ async fn partitioned_leader_confirms_no_lease() {
         Response::Indeterminate | Response::Redirect { .. }
     );
     assert!(is_inconclusive, "{response:?}");
+}
+
+/// The new term does not know that the old one has expired the session and appended its end.
+#[tokio::test(start_paused = true)]
+async fn heartbeat_that_resumes_in_a_later_term_is_not_confirmed() {
+    let lease = RequestBody::Leases {
+        group: group(),
+        query: LeasesQuery::Renew(session(1)),
+    };
+    let task = RequestBody::Tasks {
+        group: GroupId::of_tasks("tasks"),
+        query: TasksQuery::Renew {
+            task: "task".into(),
+            claim: ClaimId([1; 16]),
+        },
+    };
+    for heartbeat in [lease, task] {
+        let voters = TunedCluster::voters("abc").await;
+        assert!(try_acquire(&voters, 1).await);
+        let (leader, _) = voters.roles().await;
+        let mut response = pin!(voters.request(leader, heartbeat));
+        assert!(futures::poll!(&mut response).is_pending());
+        // A quorum confirms the leader meanwhile, but the handler is not polled.
+        sleep(Duration::from_millis(100)).await;
+        let raft = voters.server(leader).raft().unwrap();
+        assert!(raft.transfer_leadership().await && !raft.is_leader());
+        assert_eq!(response.await, Response::Redirect { leader: None });
+    }
 }
