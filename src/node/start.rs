@@ -413,11 +413,10 @@ async fn run_raft(
         tokio::time::sleep(membership.delay).await;
         // A log means that another founder has initialized Raft and reached this voter during the
         // delay.
-        if !store.has_log() {
-            if let Err(error) = raft.initialize(membership.members).await {
-                return error.to_string();
-            }
-            server.on_bootstrapped();
+        if !store.has_log()
+            && let Err(error) = raft.initialize(membership.members).await
+        {
+            return error.to_string();
         }
     }
     let mut status = raft.status();

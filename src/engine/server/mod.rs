@@ -228,12 +228,11 @@ impl Server {
             self.metrics.clone(),
         );
         self.links.spawn(contact_task);
-    }
-
-    /// Raises the feature level in the background after this voter has bootstrapped a new cluster.
-    pub(crate) fn on_bootstrapped(self: &Arc<Self>) {
-        self.links
-            .spawn(leader::members::raise_initial_level(self.clone()));
+        let network = self.links.identity().borrow().network;
+        if let Some(level) = network.and_then(|id| id.founding_level()) {
+            self.links
+                .spawn(leader::members::finish_bootstrap(self.clone(), level));
+        }
     }
 
     pub(crate) fn raft(&self) -> Option<&Arc<Raft>> {

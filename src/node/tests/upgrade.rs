@@ -1,7 +1,9 @@
 //! Tests of a cluster's feature level, from bootstrap to the end of an upgrade.
 
+use super::machines::{SimCluster, raft};
+use super::tuned::TunedCluster;
 use super::*;
-use crate::engine::state_machine::level::LEVEL;
+use crate::engine::state_machine::level::{INITIAL, LEVEL};
 use crate::node::{UpgradeError, UpgradeStatus};
 
 async fn wait_for_current_level(network: &Network) -> UpgradeStatus {
@@ -41,4 +43,37 @@ async fn upgrade_is_not_finalized_while_a_voter_is_down() {
     nodes.pop().unwrap().shutdown().await;
     let expected = UpgradeError::Missing(vec!["c".into()]);
     assert_eq!(nodes[0].finalize_upgrade().await, Err(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn bootstrap_is_finished_after_every_founder_has_restarted() {
+    for names in ["a", "abc"] {
+        let mut cluster = SimCluster::new(1);
+        for name in names.chars() {
+            cluster.start(name, names).await;
+            cluster.disks[&name].set_sync_ms(10, 10);
+        }
+        while !raft(cluster.node('a')).is_some_and(|raft| raft.is_leader()) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(cluster.node('a').node.links.required_level(), INITIAL);
+        names.chars().for_each(|name| cluster.cut_power(name));
+        // The first founder returns long after the others.
+        for name in names.chars().rev() {
+            tokio::time::sleep(Duration::from_secs(70)).await;
+            cluster.start(name, names).await;
+        }
+        let raised = wait_for_current_level(cluster.node('a'));
+        let raised = tokio::time::timeout(Duration::from_secs(20), raised).await;
+        assert!(raised.is_ok(), "{names}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_of_an_older_release_is_never_finalized_by_itself() {
+    let mut cluster = TunedCluster::not_finalized().await;
+    cluster.restart_sole_voter().await;
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    let status = cluster.node('a').upgrade_status().await.unwrap();
+    assert!(status.level == INITIAL && status.can_finalize());
 }

@@ -235,8 +235,10 @@ async fn propose(
 ) -> Result<Vec<(String, MissingReason)>, BootstrapError> {
     let local_member = links.local_member();
     let members = others.iter().filter_map(|(peer, _)| peer.voter.clone());
+    let levels = others.iter().map(|(peer, _)| peer.level);
+    let level = levels.fold(links.config.level, u32::min);
     let proposal = NetworkProposal {
-        network: NetworkId(links.random()),
+        network: NetworkId::founded_at(level, links.random()),
         members: local_member.into_iter().chain(members).collect(),
     };
     let local_previous = local.proposal().map(|previous| previous.network);

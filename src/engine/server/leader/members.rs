@@ -24,11 +24,14 @@ use crate::id::{GroupId, NodeId};
 /// client's timeout for one attempt.
 const CHANGE_STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long a new cluster waits for all its voters to connect before it keeps its initial feature
-/// level.
-const INITIAL_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a follower leaves the end of the bootstrap to its leader, which may run a release that
+/// does not finish it.
+const FOLLOWER_BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The bounds of the delay between attempts to finish the bootstrap. It is a tenth of the time so
+/// far, because a voter may be missing for days.
+const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn handle_request(
     leader: &Leader,
@@ -92,19 +95,34 @@ async fn raise_level(leader: &Leader) -> Result<Levels, LeaderError> {
     levels(leader).await
 }
 
-/// Raises a newly bootstrapped cluster to the feature level that all its voters support, so that
-/// its operator has no upgrade to finalize.
-pub(crate) async fn raise_initial_level(server: Arc<Server>) {
-    let give_up_at = Instant::now() + INITIAL_LEVEL_TIMEOUT;
-    while Instant::now() < give_up_at {
-        let request = RequestBody::Members(MembersRequest::RaiseLevel);
+/// Raises the cluster to `level`, which all its founders supported, so that its operator has no
+/// upgrade to finalize. Every voter runs this after each start, because any of them may be the only
+/// one left that knows to.
+pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
+    let request = |request| {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
-        match server.handle(request, deadline).await {
-            Response::Levels(levels) if levels.common().is_some() => return,
-            // The leader runs an older release.
-            Response::Refused { .. } => return,
+        server.handle(RequestBody::Members(request), deadline)
+    };
+    let started_at = Instant::now();
+    loop {
+        sleep((started_at.elapsed() / 10).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX)).await;
+        if server.links.required_level() >= level {
+            return;
+        }
+        let is_leader = server.raft().is_some_and(|raft| raft.is_leader());
+        if !is_leader && started_at.elapsed() < FOLLOWER_BOOTSTRAP_DELAY {
+            continue;
+        }
+        let Response::Levels(levels) = request(MembersRequest::Levels).await else {
+            continue;
+        };
+        match levels.common() {
+            _ if levels.network >= level => return,
+            Some(common) if common == level => drop(request(MembersRequest::RaiseLevel).await),
+            // The voters have been upgraded or rolled back since, so their operator decides.
+            Some(_) => return,
             // Not all voters are connected yet.
-            _ => sleep(RETRY_INTERVAL).await,
+            None => {}
         }
     }
 }

@@ -130,23 +130,26 @@ async fn raising_to_current_level_logs_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn initial_level_raise_is_retried_only_while_a_voter_is_missing() {
+async fn follower_finishes_bootstrap_only_at_the_level_of_the_founders() {
     let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
-    let levels = |level_of_c| {
-        let members = vec![("b".into(), Some(LEVEL)), ("c".into(), level_of_c)];
-        Response::Levels(Levels {
-            network: INITIAL,
-            members,
-        })
-    };
-    for (response, retries) in [
-        (levels(Some(INITIAL)), false),
-        (Response::refused("an older release"), false),
-        (levels(None), true),
+    for (network, level_of_c, raises, retries) in [
+        (INITIAL, Some(2), true, true),
+        (INITIAL, None, false, true),
+        (INITIAL, Some(INITIAL), false, false),
+        (INITIAL, Some(LEVEL), false, false),
+        (2, Some(LEVEL), false, false),
     ] {
-        leader.respond_with(response);
-        members::raise_initial_level(voter.server.clone()).await;
-        assert_eq!(leader.take_requests().len() > 1, retries);
+        let members = vec![("b".into(), Some(LEVEL)), ("c".into(), level_of_c)];
+        leader.respond_with(Response::Levels(Levels { network, members }));
+        let finish = members::finish_bootstrap(voter.server.clone(), 2);
+        assert_eq!(timeout(TEST_TIMEOUT, finish).await.is_err(), retries);
+        let is_raise = |request: &Request| {
+            matches!(
+                request.body,
+                RequestBody::Members(MembersRequest::RaiseLevel)
+            )
+        };
+        assert_eq!(leader.take_requests().iter().any(is_raise), raises);
     }
 }
 
