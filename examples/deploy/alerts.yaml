@@ -21,6 +21,10 @@ groups:
     expr: raft_once_state_corrupt > 0
     annotations:
       summary: "The state of {{ $labels.node }} of {{ $labels.network }} is corrupt. Replace that voter."
+  - alert: OnceVoterDiverged
+    expr: max by (network) (raft_once_diverged_voters) > 0
+    annotations:
+      summary: "Voters of {{ $labels.network }} have decided different values. Run `once status`."
   - alert: OnceClockSkew
     expr: raft_once_clock_skew_seconds > 1
     for: 5m

@@ -197,6 +197,9 @@ define_metrics! {
     state_verifications: Counter, "raft_once_state_verifications_total";
     /// 1 if the last verification found this voter's state corrupt, otherwise 0.
     state_corrupt: Gauge, "raft_once_state_corrupt";
+    /// Voters known to this node, itself included, that have stopped because they decided other
+    /// values than the Raft leader.
+    diverged_voters: Gauge, "raft_once_diverged_voters";
     /// 1 on a voter, 0 on an observer.
     is_voter: Gauge, "raft_once_is_voter";
     /// 1 if this voter is connected to a quorum and to the Raft leader, otherwise 0.

@@ -14,6 +14,7 @@ mod health;
 pub(crate) mod join;
 mod members;
 pub(crate) mod restore;
+mod retirement;
 mod split_brain;
 mod start;
 mod status;

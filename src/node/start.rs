@@ -16,13 +16,15 @@ use tokio_util::task::TaskTracker;
 use super::health::HealthMonitor;
 use super::thread::NodeThread;
 use super::voter_store::{DataLocation, Store, VoterName};
-use super::{NetworkError, split_brain, voter_store};
+use super::{NetworkError, retirement, split_brain, voter_store};
 use crate::clock::Clock;
 use crate::engine::client::{Client, View};
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
-use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterConfig, VoterStore};
-use crate::engine::raft::{self, BlockingPool, Raft, Timing};
+use crate::engine::peer::{
+    self, Access, Contact, Links, Retirement, Ticket, VoterConfig, VoterStore,
+};
+use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
 use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::LogConfig;
@@ -90,7 +92,7 @@ pub(crate) struct Node {
     pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     pub(super) waiters: Waiters,
     ticket: Ticket,
-    store: Option<Arc<Store>>,
+    pub(super) store: Option<Arc<Store>>,
     transport: Arc<dyn Transport>,
     thread: NodeThread,
     failure: Mutex<Option<String>>,
@@ -129,6 +131,7 @@ impl Node {
             voters: config.voters,
             transport: config.transport.clone(),
             level: LEVEL,
+            witness_timeout: config.timing.lease(),
             limits: config.limits,
             metrics: metrics.clone(),
             clock: config.clock.clone(),
@@ -185,7 +188,13 @@ impl Node {
         if let Some(voter_store) = &node.store {
             links.spawn(voter_store.log.run_warnings());
             links.spawn(node.health.clone().run_polls(node.metrics.clone()));
-            links.spawn(run_voter(Arc::downgrade(&node), config.timing));
+            links.spawn(voter_store.log.run_idle_flush());
+            let members = raft::stored_members(&voter_store.log, &voter_store.state);
+            if links.retirement().is_some() {
+                // Close it before the program can read from it.
+                voter_store.state.close();
+            }
+            links.spawn(run_voter(Arc::downgrade(&node), members, config.timing));
         } else {
             links.spawn(run_observer(Arc::downgrade(&node), links.clone()));
         }
@@ -338,6 +347,7 @@ fn open_store(
             .map(|contact| contact.addr.clone())
             .unwrap_or_default(),
         store: store.clone() as Arc<dyn VoterStore>,
+        retirement: store.retirement(),
     };
     Ok((Some(store), Some(voter)))
 }
@@ -351,30 +361,43 @@ async fn run_observer(node: Weak<Node>, links: Arc<Links>) {
 }
 
 /// Bootstraps or joins the cluster, then runs Raft until a fatal condition stops the node.
-async fn run_voter(node: Weak<Node>, timing: Timing) {
+/// `members` is the membership that the disk had at startup.
+async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
     let Some(strong) = node.upgrade() else { return };
     let (Some(store), Some(server)) = (strong.store.clone(), strong.server.clone()) else {
         return;
     };
     let links = strong.links.clone();
     let wait_tx = strong.wait_tx.clone();
-    let blocking = strong.thread.blocking();
     // Release the strong reference, or a node without handles would never be dropped.
     drop(strong);
     let run = async {
         match bootstrap::run(&links, &wait_tx).await {
             Ok(outcome) => {
-                run_raft(outcome, &links, &store, &server, &wait_tx, timing, blocking).await
+                run_raft(outcome, &members, &links, &store, &server, &wait_tx, timing).await
             }
             Err(error) => error.to_string(),
         }
+    };
+    let run_until_retired = async {
+        let cause = tokio::select! {
+            biased;
+            cause = links.wait_for_retirement() => cause,
+            reason = run => return reason,
+        };
+        retirement::retire(cause, &store, &server, &wait_tx).await;
+        // An old copy stays up to tell its peers why it is missing. A sole voter has none.
+        if cause == Retirement::OldCopy && !split_brain::is_sole_voter(&members, links.local_id()) {
+            std::future::pending::<()>().await;
+        }
+        cause.to_string()
     };
     let reason = tokio::select! {
         // Report the root cause first, because a failed disk also stops Raft.
         biased;
         error = store.log.wait_for_failure() => error.to_string(),
         error = store.state.wait_for_failure() => error.to_string(),
-        reason = run => reason,
+        reason = run_until_retired => reason,
     };
     if let Some(node) = node.upgrade() {
         node.fail(reason);
@@ -384,17 +407,16 @@ async fn run_voter(node: Weak<Node>, timing: Timing) {
 /// Runs Raft, and returns the reason why this voter must stop.
 async fn run_raft(
     outcome: BootstrapOutcome,
+    members: &Members,
     links: &Arc<Links>,
     store: &Store,
     server: &Arc<Server>,
     wait_tx: &watch::Sender<WaitReason>,
     timing: Timing,
-    blocking: BlockingPool,
 ) -> String {
-    let members = raft::stored_members(&store.log, &store.state);
-    if let Some(reason) = split_brain::check_before_start(links, &members, wait_tx).await {
-        return reason;
-    }
+    split_brain::check_before_start(links, members, wait_tx).await;
+    // The first links are vetted while Raft starts, and the configured list may be outdated.
+    publish_members(links, members);
     let started = Raft::start(raft::RaftParts {
         local_id: links.local_id(),
         timing,
@@ -402,7 +424,7 @@ async fn run_raft(
         state: store.state.clone(),
         links: links.clone(),
         listener: Arc::downgrade(server) as Weak<dyn raft::ApplyListener>,
-        blocking,
+        blocking: store.blocking.clone(),
     });
     let raft = match started.await {
         Ok(raft) => raft,
@@ -423,13 +445,7 @@ async fn run_raft(
     let track_members = async {
         loop {
             let current = status.borrow_and_update().members.clone();
-            let voters: Vec<_> = current.target_voters().cloned().collect();
-            let non_voters = current
-                .nodes
-                .values()
-                .filter(|member| !voters.contains(member))
-                .cloned();
-            links.set_members(&voters, &non_voters.collect::<Vec<_>>());
+            publish_members(links, &current);
             if status.changed().await.is_err() {
                 return;
             }
@@ -443,6 +459,16 @@ async fn run_raft(
         _ = identity.wait_for(|identity| identity.is_removed) => REMOVED.into(),
         () = track_members => "the Raft core of this voter has stopped".into(),
     }
+}
+
+/// Passes a membership to the peer layer, unless this voter has not learned one yet.
+fn publish_members(links: &Links, members: &Members) {
+    if members.voters.is_empty() {
+        return;
+    }
+    let voters: Vec<_> = members.target_voters().cloned().collect();
+    let non_voters = members.nodes.values().filter(|it| !voters.contains(it));
+    links.set_members(&voters, &non_voters.cloned().collect::<Vec<_>>());
 }
 
 /// Stops all background work if the last handle is dropped without a shutdown.

@@ -2,6 +2,7 @@
 
 mod clock_skew;
 mod disks;
+mod divergence;
 mod expiry;
 mod failed_fsyncs;
 mod false_refusals;
@@ -14,6 +15,7 @@ mod overload;
 mod partitions;
 mod refusals;
 mod requests;
+mod rollbacks;
 mod secret_rotation;
 mod slow;
 mod split_brain;

@@ -6,24 +6,30 @@
 //! Invariant: a refused directory is unchanged, because it may be the last copy of the data. The
 //! identity, the log and the state are all checked before the first write.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::NetworkError;
-use crate::engine::peer::{Identity, VoterStore};
+use crate::codec;
+use crate::engine::peer::{Identity, Retirement, VoterStore};
 use crate::engine::raft::BlockingPool;
 use crate::engine::storage::{
     AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, Overlay,
     StateConfig, VoterState,
 };
 use crate::id::NodeId;
+use crate::sync::lock;
 
 /// The name of the identity file in a data directory.
 pub(super) const IDENTITY: &str = "identity";
+
+/// The first byte of an identity file that holds a `Retirement` and then the identity.
+const RETIRED_VERSION: u8 = 2;
 
 /// The error for a directory that has data but no identity.
 pub(super) const UNFINISHED: &str =
@@ -60,10 +66,41 @@ pub(super) struct VoterName<'a> {
 pub(super) struct Store {
     pub(super) log: Log,
     pub(super) state: VoterState,
-    identity: AtomicFile,
+    identity: Mutex<IdentityFile>,
     disk: Arc<dyn Disk>,
     /// Runs the saves of the identity.
     pub(super) blocking: BlockingPool,
+}
+
+/// The identity file and its contents.
+struct IdentityFile {
+    file: AtomicFile,
+    identity: Identity,
+    retirement: Option<Retirement>,
+}
+
+impl IdentityFile {
+    fn decode(dir: &Path, file: AtomicFile, bytes: &[u8]) -> Result<Self, NetworkError> {
+        let contents = match bytes.first() {
+            Some(&RETIRED_VERSION) => codec::decode(RETIRED_VERSION, bytes)
+                .map(|(cause, identity)| (Some(cause), identity)),
+            _ => Identity::decode(bytes).map(|identity| (None, identity)),
+        };
+        let (retirement, identity) =
+            contents.map_err(|error| NetworkError::invalid_data(dir, &error))?;
+        Ok(Self {
+            file,
+            identity,
+            retirement,
+        })
+    }
+
+    fn save(&self) -> Result<(), OpenError> {
+        self.file.replace(&match self.retirement {
+            Some(cause) => codec::encode(RETIRED_VERSION, &(cause, &self.identity)),
+            None => self.identity.encode(),
+        })
+    }
 }
 
 impl DataLocation {
@@ -104,8 +141,8 @@ impl Store {
         let open_error = |error: OpenError| NetworkError::from_open_error(&dir, error);
         let (disk, log_writer) = location.open_disk().map_err(open_error)?;
         let file = AtomicFile::new(disk.clone(), IDENTITY);
-        let identity = match file.read().map_err(open_error)? {
-            Some(bytes) => decode_identity(&dir, &bytes)?,
+        let bytes = match file.read().map_err(open_error)? {
+            Some(bytes) => bytes,
             None => {
                 let names = disk
                     .list()
@@ -115,11 +152,13 @@ impl Store {
                 if names.iter().any(|file_name| is_data(file_name)) {
                     return Err(NetworkError::invalid_data(&dir, &UNFINISHED));
                 }
-                let identity = Identity::new(network, name, id_bytes);
-                file.replace(&identity.encode()).map_err(open_error)?;
-                identity
+                let bytes = Identity::new(network, name, id_bytes).encode();
+                file.replace(&bytes).map_err(open_error)?;
+                bytes
             }
         };
+        let file = IdentityFile::decode(&dir, file, &bytes)?;
+        let identity = file.identity.clone();
         if identity.network_name != network || identity.name != name {
             return Err(NetworkError::DataDirOfAnother {
                 found_voter: identity.name,
@@ -132,9 +171,12 @@ impl Store {
         if identity.is_removed {
             return Err(NetworkError::Removed { dir });
         }
+        if let Some(cause @ Retirement::Diverged) = file.retirement {
+            return Err(NetworkError::invalid_data(&dir, &cause));
+        }
         let log = open_log(&disk, &identity, config, log_writer).map_err(open_error)?;
         let state = VoterState::open(&disk, StateConfig::default()).map_err(open_error)?;
-        Ok((Self::new(log, state, disk), identity))
+        Ok((Self::new(log, state, file, disk), identity))
     }
 
     /// Opens the storage of a stopped voter. All changes stay in memory.
@@ -149,8 +191,9 @@ impl Store {
         }
         let disk = Overlay::over(Arc::new(DataDir::open(dir).map_err(open_error)?));
         let file = AtomicFile::new(disk.clone(), IDENTITY);
-        let identity =
-            decode_identity(dir, &file.read().map_err(open_error)?.ok_or_else(no_data)?)?;
+        let bytes = file.read().map_err(open_error)?.ok_or_else(no_data)?;
+        let file = IdentityFile::decode(dir, file, &bytes)?;
+        let identity = file.identity.clone();
         let log = open_log(
             &disk,
             &identity,
@@ -159,17 +202,37 @@ impl Store {
         );
         let log = log.map_err(open_error)?;
         let state = VoterState::open_in_overlay(&disk).map_err(open_error)?;
-        Ok((Self::new(log, state, disk), identity))
+        Ok((Self::new(log, state, file, disk), identity))
     }
 
-    fn new(log: Log, state: VoterState, disk: Arc<dyn Disk>) -> Self {
+    fn new(log: Log, state: VoterState, identity: IdentityFile, disk: Arc<dyn Disk>) -> Self {
         Self {
             log,
             state,
-            identity: AtomicFile::new(disk.clone(), IDENTITY),
+            identity: Mutex::new(identity),
             disk,
             blocking: BlockingPool::inline(),
         }
+    }
+
+    pub(super) fn retirement(&self) -> Option<Retirement> {
+        lock(&self.identity).retirement
+    }
+
+    /// Marks the disk as retired, blocking until that is durable.
+    pub(super) fn save_retirement(&self, cause: Retirement) -> io::Result<()> {
+        self.change_identity_file(|file| file.retirement = Some(cause))
+    }
+
+    fn change_identity_file(&self, change: impl FnOnce(&mut IdentityFile)) -> io::Result<()> {
+        let mut file = lock(&self.identity);
+        change(&mut file);
+        // The file may hold either identity now. Its directory fsync also covers the log and the
+        // state, which would not see the error again.
+        let saved = file
+            .save()
+            .inspect_err(|error| self.log.poison(&error.to_string()));
+        saved.map_err(io::Error::other)
     }
 
     /// Closes all files, even if this store is still referenced, so that another node can open the
@@ -192,18 +255,13 @@ fn open_log(
     Log::open_if(disk.clone(), config, mode, &check_state)
 }
 
-fn decode_identity(dir: &Path, identity: &[u8]) -> Result<Identity, NetworkError> {
-    let identity = Identity::decode(identity);
-    identity.map_err(|error| NetworkError::invalid_data(dir, &error))
-}
-
 impl VoterStore for Store {
     fn synced(&self) -> u64 {
         self.log.synced_sequence()
     }
 
-    fn peer_synced(&self, peer: NodeId) -> u64 {
-        self.log.peers().get(&peer).copied().unwrap_or(0)
+    fn peers_synced(&self) -> BTreeMap<NodeId, u64> {
+        self.log.peers()
     }
 
     fn record_peer_synced(&self, peer: NodeId, synced: u64) {
@@ -211,11 +269,7 @@ impl VoterStore for Store {
     }
 
     fn save_identity(&self, identity: &Identity) -> io::Result<()> {
-        let saved = self.identity.replace(&identity.encode());
-        // The file may hold either identity now. Its directory fsync also covers the log and the
-        // state, which would not see the error again.
-        let saved = saved.inspect_err(|error| self.log.poison(&error.to_string()));
-        saved.map_err(io::Error::other)
+        self.change_identity_file(|file| file.identity = identity.clone())
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {

@@ -41,6 +41,18 @@ tests:
     eval_time: 13m
     exp_samples:
     - {labels: 'ALERTS{alertname="OnceNoLeader",alertstate="firing",network="shop"}', value: 1}
+- name: two voters report that the third has diverged
+  interval: 1m
+  input_series:
+  - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}
+  - {series: 'raft_once_diverged_voters{network="shop",node="a"}', values: 0x5 1x15}
+  - {series: 'raft_once_diverged_voters{network="shop",node="b"}', values: 0x5 1x15}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 5m, exp_samples: []}
+  - expr: ALERTS
+    eval_time: 7m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceVoterDiverged",alertstate="firing",network="shop"}', value: 1}
 - name: a corrupt state and clock skew
   interval: 1m
   input_series:

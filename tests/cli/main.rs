@@ -68,6 +68,7 @@ mod refusals;
 mod relay;
 mod repair;
 mod reservations;
+mod restored_disks;
 mod screenshot;
 mod scripts;
 mod signals;

@@ -4,11 +4,14 @@
 //! checks for a rolled-back disk, a duplicate process and a different cluster. Handshakes are
 //! bounded in number and duration, so unauthenticated peers cannot exhaust this node.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{Semaphore, SetOnce};
+use tokio::time::{Instant, timeout};
 
 use super::auth::proof::{AdmissionKeys, ChannelBinding};
 use super::auth::scope::TicketScope;
@@ -23,7 +26,7 @@ use super::link::registry::Links;
 use super::link::stream::SyncTracker;
 use super::link::{Link, Peer, code};
 use super::refusal::Refusal;
-use super::{VoterStore, serve};
+use super::{VoterStore, serve, vetting};
 use crate::engine::transport::{Connection, NO_ADDRESS, PeerKey, TransportError};
 use crate::id::{NetworkId, NodeId};
 
@@ -36,6 +39,9 @@ const REFUSAL_LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an existing link may take to respond to a ping when another process presents the same
 /// voter ID. This delays the admission of a restarted voter.
 const DUPLICATE_PING_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// A connection attempt that is younger than this is not repeated when another link waits for it.
+const FRESH_ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the transport closes.
 pub(super) async fn run_acceptor(links: Arc<Links>) {
@@ -111,6 +117,11 @@ async fn handle_hello(
     if !links.is_voter() {
         return Err(Refusal::NotAVoter);
     }
+    if let Some(cause) = links.retirement() {
+        // Earlier releases could not decode a new refusal, but they show why a connection closed.
+        connection.close(cause.close_code(), &cause.to_string());
+        return Err(Refusal::NotReady);
+    }
     // Knowing the secret is not enough to be a voter: the TLS key must match the claimed name.
     if let Some(voter) = &hello.info.voter
         && !links
@@ -180,7 +191,7 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
     }
     let mut last_error = unresponsive();
     for address in addresses {
-        let connection = match links.config.transport.dial(contact.key, address).await {
+        let connection = match connect(links, contact.key, address).await {
             Ok(connection) => connection,
             Err(error) => {
                 last_error = match error {
@@ -211,6 +222,30 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
     })
 }
 
+/// Connects to a voter. An attempt that got no response repeats its packet only after a second or
+/// more, so another one joins it whenever a new link waits for this voter.
+async fn connect(
+    links: &Links,
+    key: PeerKey,
+    address: SocketAddr,
+) -> Result<Arc<dyn Connection>, TransportError> {
+    let mut redials = links.redials.subscribe();
+    let attempt = || links.config.transport.dial(key, address);
+    let mut attempts = FuturesUnordered::from_iter([attempt()]);
+    let mut attempted_at = Instant::now();
+    loop {
+        tokio::select! {
+            biased;
+            result = attempts.select_next_some() => return result,
+            _ = redials.changed() => {}
+        }
+        if attempted_at.elapsed() >= FRESH_ATTEMPT_INTERVAL {
+            attempts.push(attempt());
+            attempted_at = Instant::now();
+        }
+    }
+}
+
 /// Runs the dialer's side of the handshake.
 async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), LinkError> {
     let binding = ChannelBinding {
@@ -227,16 +262,12 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         .await?;
     let response =
         decode_response(&response).map_err(|error| Refusal::Malformed(error.to_string()))?;
-    if let Err(Refusal::RolledBack { expected, .. }) = response {
-        // This may be a false alarm: a frame on another link can overtake the hello and report a
-        // higher record number. Only the local log can confirm a rollback.
-        if links
-            .store()
-            .is_some_and(|store| store.synced() >= expected)
-        {
-            return Err(Refusal::NotReady.into());
-        }
-        links.split_brain.rollback_detected.cancel();
+    // This may be a false alarm: a frame on another link can overtake the hello and report a higher
+    // record number. Only the local log can confirm a rollback.
+    if let Err(Refusal::RolledBack { expected, .. }) = response
+        && vetting::is_own_disk_current(links, expected)
+    {
+        return Err(Refusal::NotReady.into());
     }
     let welcome = response?;
     welcome.check(keys, hello.kind, &binding)?;
@@ -333,6 +364,7 @@ fn establish_link(
     let store = store_for(links, &peer, advertised_network);
     let link = Arc::new(Link {
         sync_tracker: Arc::new(SyncTracker::new(store, peer.id)),
+        vetted: SetOnce::new(),
         budget: budget(peer.is_voter(), &links.observer_pool),
         peer: Arc::new(peer),
         connection: connection.clone(),
@@ -355,6 +387,9 @@ fn establish_link(
     }
     if links.is_voter() && link.peer.is_voter() {
         links.spawn(serve::run_sync_reports(link.clone()));
+    }
+    if link.joins_voters() {
+        links.spawn(vetting::run(links.clone(), link.clone()));
     }
     if let Some(scope) = &link.peer.scope {
         links.spawn(serve::close_on_ticket_expiry(

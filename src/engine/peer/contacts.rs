@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use super::identity::Member;
 use super::refusal::Refusal;
 use super::resolver::Resolver;
+use super::retirement::Retirement;
 use crate::codec::{Decode, Encode};
 use crate::engine::transport::{Closed, PeerKey, TransportError};
 
@@ -52,16 +53,40 @@ pub(crate) enum LinkError {
     KeyMismatch { addr: String },
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
+    /// One of the two voters has left the cluster permanently.
     #[error(transparent)]
-    Transport(#[from] TransportError),
+    Retired(Retirement),
+    #[error(transparent)]
+    Transport(TransportError),
     #[error("the link is {0}")]
-    Lost(#[from] Closed),
+    Lost(Closed),
+}
+
+impl From<TransportError> for LinkError {
+    fn from(error: TransportError) -> Self {
+        let retirement = match &error {
+            TransportError::Closed(closed) => Retirement::announced_by(closed),
+            _ => None,
+        };
+        retirement.map_or(Self::Transport(error), Self::Retired)
+    }
+}
+
+impl From<Closed> for LinkError {
+    fn from(closed: Closed) -> Self {
+        Retirement::announced_by(&closed).map_or(Self::Lost(closed), Self::Retired)
+    }
 }
 
 /// Each voter's candidate contacts by name. The one from the current membership comes first.
 type ContactTable = BTreeMap<String, Vec<Contact>>;
 
 impl LinkError {
+    /// Returns whether only an operator can resolve it.
+    pub(super) fn is_permanent(&self) -> bool {
+        self.permanent_refusal().is_some() || matches!(self, Self::Retired(_))
+    }
+
     /// Returns the refusal if only an operator can resolve it.
     pub(super) fn permanent_refusal(&self) -> Option<&Refusal> {
         match self {

@@ -99,11 +99,6 @@ pub(crate) async fn wait_for_voter_link(links: &Links) {
     while links.linked_voters().is_empty() && changes.changed().await.is_ok() {}
 }
 
-/// Waits until another voter reports that this voter's disk was rolled back.
-pub(crate) async fn wait_for_rollback_detection(links: &Links) {
-    links.split_brain.rollback_detected.cancelled().await;
-}
-
 /// Returns whether the node is linked and responds to a ping.
 pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
     let Some(link) = links.link(node) else {
@@ -116,6 +111,7 @@ pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
 async fn run_redial_loop(links: Arc<Links>, name: String) {
     let mut changes = links.changes();
     let mut identity = links.identity();
+    let mut redials = links.redials.subscribe();
     let dials_second = links.is_voter() && links.identity().borrow().name > name;
     let initial_backoff = if links.is_voter() {
         VOTER_BACKOFF
@@ -123,9 +119,10 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         OBSERVER_BACKOFF
     };
     let mut backoff = initial_backoff.clone();
-    loop {
+    while links.retirement().is_none() {
         changes.mark_unchanged();
         identity.mark_unchanged();
+        redials.mark_unchanged();
         if links.peer_named(&name).is_some() {
             backoff = initial_backoff.clone();
             // This fails only after `Links` has been dropped.
@@ -144,8 +141,8 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
             match admission::dial(&links, &contact).await {
                 Ok(()) => break,
                 Err(error) => {
-                    is_permanent = error.permanent_refusal().is_some();
-                    links.outages.record(&name, error);
+                    is_permanent = error.is_permanent();
+                    links.record_outage(&name, error);
                 }
             }
         }
@@ -157,13 +154,15 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         } else {
             backoff_ms
         });
-        // Cut the backoff short if the voter dials this node or the local identity changes.
+        // Cut the backoff short if the voter dials this node, the local identity changes, or
+        // another link waits for the voter.
         let linked =
             async { while links.peer_named(&name).is_none() && changes.changed().await.is_ok() {} };
         let _ = timeout(delay, async {
             tokio::select! {
                 () = linked => {}
                 _ = identity.changed() => {}
+                _ = redials.changed() => {}
             }
         })
         .await;

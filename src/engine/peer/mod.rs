@@ -1,7 +1,7 @@
 //! The peer layer: authentication, node identity, bootstrap, and the links between nodes.
 //!
 //! ```text
-//! start -> dial, admit -> Links -> call, open -> the peer's serve -> its Handler
+//! start -> dial, admit, vet -> Links -> call, open -> the peer's serve -> its Handler
 //! bootstrap::run: waits until this voter has joined a cluster
 //! ```
 //!
@@ -22,12 +22,15 @@ mod link;
 mod lookup;
 mod refusal;
 mod resolver;
+mod retirement;
 mod serve;
 mod split_brain;
 #[cfg(test)]
 mod tests;
+mod vetting;
 pub(crate) mod voter_list;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,9 +47,7 @@ pub(crate) use admission::check_presented_ticket;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
-pub(crate) use dial::{
-    is_responsive, link_voter, wait_for_rollback_detection, wait_for_voter_link,
-};
+pub(crate) use dial::{is_responsive, link_voter, wait_for_voter_link};
 pub(crate) use identity::{Identity, Member};
 pub(crate) use limits::{HEARTBEAT_STREAMS, client_requests_max};
 pub(crate) use link::registry::Links;
@@ -54,6 +55,7 @@ pub(crate) use link::stream::{FrameReceiver, FrameSender, FrameStream};
 pub(crate) use link::{CallError, Peer};
 pub(crate) use lookup::lookup;
 pub(crate) use refusal::Refusal;
+pub(crate) use retirement::Retirement;
 pub(crate) use split_brain::{
     knows_members, set_closed_to_observers, wait_for_link_or_refusal, wait_for_network_mismatch,
     wait_for_split_brain, wait_for_split_brain_resolution, wait_until_network_confirmed,
@@ -77,8 +79,12 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 pub(crate) trait VoterStore: Send + Sync + 'static {
     /// Returns the number of the last fsynced record in this voter's log. It never decreases.
     fn synced(&self) -> u64;
+    /// Returns the highest synced record number that each peer has reported.
+    fn peers_synced(&self) -> BTreeMap<NodeId, u64>;
     /// Returns the highest synced record number that `peer` has reported.
-    fn peer_synced(&self, peer: NodeId) -> u64;
+    fn peer_synced(&self, peer: NodeId) -> u64 {
+        self.peers_synced().get(&peer).copied().unwrap_or(0)
+    }
     /// Records a peer's synced record number. It becomes durable with this voter's next fsync.
     fn record_peer_synced(&self, peer: NodeId, synced: u64);
     /// Saves the identity, blocking until it is durable. A failure stops the voter.
@@ -139,6 +145,8 @@ pub(crate) struct VoterConfig {
     /// The advertised address, taken from the configured voter list.
     pub(crate) addr: String,
     pub(crate) store: Arc<dyn VoterStore>,
+    /// Set if an earlier process has retired this disk.
+    pub(crate) retirement: Option<Retirement>,
 }
 
 /// The configuration of the peer layer.
@@ -155,6 +163,8 @@ pub(crate) struct Config {
     pub(crate) transport: Arc<dyn Transport>,
     /// The highest feature level that this build supports, as advertised to peers.
     pub(crate) level: u32,
+    /// How long a new link between voters waits for the others to report a rolled-back disk.
+    pub(crate) witness_timeout: Duration,
     pub(crate) limits: Limits,
     pub(crate) metrics: Arc<NodeMetrics>,
     /// The wall clock, used for ticket expiry.

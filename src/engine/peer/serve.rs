@@ -8,7 +8,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::auth::scope::TicketScope;
 use super::bootstrap::messages;
-use super::contacts::LinkError;
 use super::link::registry::Links;
 use super::link::stream::FrameStream;
 use super::link::{Link, TRAILER_BYTES_MAX, code, kind};
@@ -58,7 +57,7 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
             if !is_graceful {
                 tracing::warn!(voter = name, %closed, "lost the connection to a voter");
             }
-            links.outages.record(name, LinkError::Lost(closed));
+            links.record_outage(name, closed.into());
         }
         None => tracing::debug!(peer = %link.peer, %closed, "connection lost"),
     }
@@ -131,6 +130,7 @@ async fn handle_incoming(
                 .handler()
                 .filter(|_| are_both_joined)
                 .ok_or(TransportError::Reset)?;
+            link.wait_until_vetted().await?;
             if kind == kind::STREAM {
                 let stream = incoming.into_stream()?;
                 let stream =

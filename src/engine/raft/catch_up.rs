@@ -7,12 +7,13 @@
 //! NextPage      ->  reports what it lacks, or where an interrupted transfer resumes
 //! (the leader spools all pages to its own disk)
 //! Page ...      ->  stages each page on disk, in order; several are in flight
-//! Install       ->  replaces its state with the staged pages
+//! Install       ->  compares its state with the staged pages, and replaces it with them
 //! ```
 
 mod pipeline;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::errors::StreamingError;
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use pipeline::{SpooledPages, TransferError, send_pages};
 
-use super::Raft;
 use super::blocking::BlockingPool;
 use super::config::PAGE_TIMEOUT_MS;
 use super::messages::{RaftRequest, RaftResponse, send_request, unreachable};
@@ -29,8 +29,11 @@ use super::types::{
     Members, RaftVote, Snapshot, SnapshotData, SnapshotMeta, Types, from_raft_vote, log_id,
     position, to_raft_vote,
 };
-use crate::engine::peer::Links;
-use crate::engine::storage::{Log, PageRequest, SpoolError, StatePage, VoterState};
+use super::{Raft, divergence};
+use crate::engine::peer::{Links, Retirement};
+use crate::engine::storage::{
+    Comparison, Log, LogPosition, PageRequest, SpoolError, StatePage, Vote, VoterState,
+};
 use crate::id::NodeId;
 
 /// The timeout of each request, not of the whole transfer, so that a large state can take as long
@@ -113,6 +116,8 @@ pub(super) struct IncomingPages {
     transfer_lock: Arc<Mutex<()>>,
     /// Wakes the pages that wait for earlier ones.
     stored: Notify,
+    /// Set if the last comparison was inconclusive.
+    needs_all_rows: AtomicBool,
 }
 
 /// Stages a page once its predecessors have arrived, and returns the page that the follower needs
@@ -153,10 +158,9 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
     let page_request = match request {
         RaftRequest::NextPage => {
             let _guard = transfer_lock.lock().await;
-            let page_request = raft
-                .blocking
-                .run_on_writer(move || state.next_page_request())
-                .await;
+            let needs_all_rows = raft.incoming_pages.needs_all_rows.load(Ordering::Relaxed);
+            let request = move || state.first_page_request(needs_all_rows);
+            let page_request = raft.blocking.run_on_writer(request).await;
             page_request.ok().and_then(Result::ok)
         }
         RaftRequest::Page(bytes) => {
@@ -175,15 +179,8 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                 return RaftResponse::Unavailable;
             };
             let guard = transfer_lock.lock_owned().await;
-            // Check that all pages are staged first, because openraft stops this voter if an
-            // installation fails.
-            match raft
-                .blocking
-                .run_on_writer(move || state.next_page_request())
-                .await
-            {
-                Ok(Ok(page_request)) if page_request.is_complete_for(at) => {}
-                _ => return RaftResponse::Unavailable,
+            if !may_install(raft, vote, at).await {
+                return RaftResponse::Unavailable;
             }
             let snapshot = Snapshot {
                 meta: SnapshotMeta {
@@ -211,6 +208,31 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
         _ => return RaftResponse::Unavailable,
     };
     page_request.map_or(RaftResponse::Unavailable, RaftResponse::NextPage)
+}
+
+/// Returns whether the snapshot at `at` is completely staged and continues this voter's history.
+/// Retires the voter if the two have diverged.
+async fn may_install(raft: &Raft, leader: Vote, at: LogPosition) -> bool {
+    let state = raft.state.clone();
+    let compare = move || {
+        // openraft stops this voter if an installation fails.
+        let is_complete = state.next_page_request().ok()?.is_complete_for(at);
+        is_complete.then(|| state.compare_staged().ok())?
+    };
+    let Ok(Some(comparison)) = raft.blocking.run_on_writer(compare).await else {
+        return false;
+    };
+    // openraft installs nothing from an earlier leader, and responds with its own vote.
+    if !divergence::is_current(raft, leader) {
+        return true;
+    }
+    let needs_all_rows = &raft.incoming_pages.needs_all_rows;
+    needs_all_rows.store(comparison == Comparison::NeedsAllRows, Ordering::Relaxed);
+    if comparison == Comparison::Differs {
+        tracing::error!("the leader's snapshot has other records than this voter's state");
+        raft.links.retire(Retirement::Diverged);
+    }
+    divergence::check_positions(raft, leader, [at].into_iter()) && comparison == Comparison::Agrees
 }
 
 /// Waits until the log is durable. Returns `false` if the disk has failed.

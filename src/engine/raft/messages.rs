@@ -7,7 +7,7 @@ use openraft::errors::Unreachable;
 use tokio::time::timeout;
 
 use super::types::Types;
-use crate::codec::{Decode, Encode, versioned};
+use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::Links;
 use crate::engine::storage::{LogPosition, PageRequest, Vote};
 use crate::id::NodeId;
@@ -41,6 +41,9 @@ pub(crate) enum RaftRequest {
         at: LogPosition,
         membership: Vec<u8>,
     },
+    /// Requests a description of the log from this index on. Releases before 0.1.4 respond with
+    /// `Unavailable`.
+    Tail { from: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -58,6 +61,19 @@ pub(crate) enum RaftResponse {
     },
     /// The request cannot be served now. The sender retries.
     Unavailable,
+    Tail(LogTail),
+}
+
+pub(super) const TAIL_ENTRIES_MAX: usize = 256;
+
+/// A part of a voter's log, for comparison with another's.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct LogTail {
+    /// The voter's term, if it is the leader.
+    pub(crate) leads_term: Option<u64>,
+    pub(crate) last: Option<LogPosition>,
+    /// The entries that are not purged, each with the CRC-32 of its command.
+    pub(crate) checksums: AtMost<(LogPosition, u32), TAIL_ENTRIES_MAX>,
 }
 
 /// The first frame of a long-lived stream, which selects its protocol.

@@ -15,6 +15,7 @@ mod blocking;
 mod catch_up;
 mod check_quorum;
 mod config;
+mod divergence;
 mod election;
 mod first_append;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
@@ -105,6 +106,7 @@ pub(crate) struct Raft {
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
     incoming_pages: Arc<catch_up::IncomingPages>,
+    history: divergence::HistoryCheck,
     last_verification: Mutex<Option<scrubber::Verification>>,
     /// Canceled when the core has stopped.
     core_stopped: CancellationToken,
@@ -206,6 +208,7 @@ impl Raft {
             runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
             incoming_pages: Arc::default(),
+            history: divergence::HistoryCheck::new(stored.at),
             last_verification: Mutex::default(),
             core_stopped: CancellationToken::new(),
             log_filter,

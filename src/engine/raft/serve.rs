@@ -1,16 +1,19 @@
 //! Handles incoming Raft RPCs from other voters.
 
-use futures::StreamExt;
+use std::future::ready;
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
 
 use super::messages::{Append, Appended, RaftRequest, RaftResponse};
 use super::types::{Types, decode_entry, from_raft_vote, log_id, position, to_raft_vote};
-use super::{Raft, catch_up, election};
-use crate::engine::peer::FrameStream;
+use super::{Raft, catch_up, divergence, election};
+use crate::engine::peer::{FrameReceiver, FrameSender, FrameStream};
 use crate::engine::storage::LogEntry;
 
 /// Handles one RPC. An invalid request gets `Unavailable`.
-pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftResponse {
+pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> RaftResponse {
     match request {
         RaftRequest::Vote {
             vote,
@@ -24,6 +27,9 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                     return RaftResponse::Unavailable;
                 }
                 election::suspect_leader(raft).await;
+            }
+            if !pre_vote && divergence::is_current(raft, vote) {
+                divergence::prepare_for(raft, vote);
             }
             // The wire format does not name the leader that requested the transfer. openraft waives
             // its lease only for the leader that this voter follows, so name that one.
@@ -59,25 +65,52 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
             let response = raft.core.handle_transfer_leader(transfer).await;
             RaftResponse::Transferred(matches!(response, Ok(Ok(()))))
         }
+        RaftRequest::Tail { from } => {
+            let tail = divergence::read_tail(raft, from).await;
+            tail.map_or(RaftResponse::Unavailable, RaftResponse::Tail)
+        }
         request => catch_up::handle_request(raft, request).await,
     }
 }
 
 /// Serves a leader's AppendEntries stream until it ends.
-pub(super) async fn serve_appends(raft: &Raft, stream: FrameStream) {
-    let (mut tx, rx) = stream.split();
-    // A malformed message ends the stream.
-    let election = raft.election.clone();
-    let requests = rx.map(move |frame| {
-        let append = Append::decode(&frame).ok()?;
-        election.on_append(append.vote);
-        decode_append(append)
+pub(super) async fn serve_appends(raft: &Arc<Raft>, stream: FrameStream) {
+    let (mut tx, mut rx) = stream.split();
+    if let Some(Ok(first)) = rx.next().await.map(|frame| Append::decode(&frame)) {
+        if let Some(vote) = divergence::outbid_rival(raft, first.vote) {
+            let _ = tx.send(Appended::HigherVote(vote).encode()).await;
+        } else {
+            raft.election.on_append(first.vote);
+            if divergence::check_entries(raft, first.vote).await {
+                append(raft, first, rx, &mut tx).await;
+            }
+        }
+    }
+    // Finish the stream so that the last response is delivered. It may be a conflict, without which
+    // the leader would resend the same entries.
+    tx.finish();
+}
+
+/// Passes a stream's requests to openraft and sends its responses.
+async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut FrameSender) {
+    let (leader, election) = (first.vote, raft.election.clone());
+    let rest = rest.map(move |frame| {
+        // The checks of the first request hold only for its leader.
+        let append = Append::decode(&frame).ok().filter(|it| it.vote == leader)?;
+        election.on_append(leader);
+        Some(append)
     });
-    let requests = requests.take_while(|request| std::future::ready(request.is_some()));
-    let mut results = std::pin::pin!(
-        raft.core
-            .stream_append(requests.filter_map(std::future::ready))
-    );
+    // openraft's task owns the stream, and must not keep this voter alive.
+    let voter = Arc::downgrade(raft);
+    let requests = stream::iter([Some(first)]).chain(rest).map(move |append| {
+        let append = append?;
+        let positions = append.entries.iter().map(|(at, _)| *at).chain(append.prev);
+        let fits = divergence::check_positions(&*voter.upgrade()?, leader, positions);
+        decode_append(append).filter(|_| fits)
+    });
+    // A malformed or refused message ends the stream.
+    let requests = requests.take_while(|request| ready(request.is_some()));
+    let mut results = std::pin::pin!(raft.core.stream_append(requests.filter_map(ready)));
     while let Some(Ok(result)) = results.next().await {
         let response = match result {
             Ok(matched) => Appended::UpTo(matched.as_ref().map(position)),
@@ -88,9 +121,6 @@ pub(super) async fn serve_appends(raft: &Raft, stream: FrameStream) {
             return;
         }
     }
-    // Finish the stream so that the last response is delivered. It may be a conflict, without which
-    // the leader would resend the same entries.
-    tx.finish();
 }
 
 pub(super) fn decode_append(append: Append) -> Option<AppendEntriesRequest<Types>> {

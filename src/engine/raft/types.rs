@@ -183,6 +183,11 @@ pub(super) fn to_raft_vote(vote: Vote) -> RaftVote {
     }
 }
 
+/// Returns whether an encoded entry holds a command.
+pub(super) fn is_command(payload: &[u8]) -> bool {
+    !matches!(payload.first(), None | Some(&BLANK | &MEMBERSHIP))
+}
+
 pub(super) fn encode_entry(entry: &RaftEntry) -> LogEntry {
     let at = position(&entry.log_id);
     let payload = match &entry.payload {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::groups;
 use super::names::{self, CellName};
-use super::rows::{self, RECORD, Rows, RowsMut};
+use super::rows::{self, KeyRange, RECORD, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::{GroupId, GroupKind, NodeId, ProposalId, Version};
 
@@ -67,6 +67,35 @@ impl Record {
     pub(crate) fn proposer(&self) -> NodeId {
         self.proposal.id.node()
     }
+}
+
+/// How long the record in a row lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecordKind {
+    Permanent,
+    Expiring,
+}
+
+impl RecordKind {
+    /// Returns the keys of all rows that hold a record.
+    pub(crate) fn row_keys() -> KeyRange {
+        vec![RECORD]..vec![RECORD + 1]
+    }
+
+    /// Returns `None` if the row with this key holds no record.
+    pub(crate) fn of_row(key: &[u8]) -> Option<Self> {
+        let group = GroupId::from_bytes(*key.strip_prefix(&[RECORD])?.first_chunk()?);
+        Some(if group.is_expiring_map() {
+            Self::Expiring
+        } else {
+            Self::Permanent
+        })
+    }
+}
+
+/// Returns the version of the record in a row.
+pub(crate) fn decided_at(row: &[u8]) -> Result<Version, MalformedError> {
+    Ok(rows::unpack::<Record>(row)?.version)
 }
 
 /// A slot and its record.

@@ -41,8 +41,8 @@ pub(crate) use overlay::Overlay;
 pub(crate) use sim::SimDisk;
 pub(crate) use spool::{SpoolError, SpoolReader};
 pub(crate) use state::{
-    AppliedTo, NotInMemory, PageRequest, RowsInMemory, ScrubCursor, StateConfig, StatePage,
-    StateReader, VoterState,
+    AppliedTo, Comparison, NotInMemory, PageRequest, RowsInMemory, ScrubCursor, StateConfig,
+    StatePage, StateReader, VoterState,
 };
 
 use crate::codec::{Decode, Encode};

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::{MembersError, Network, NetworkBuilder, NetworkError};
 use crate::clock::Clock;
 use crate::engine::raft::Raft;
-use crate::engine::storage::SimDisk;
+use crate::engine::storage::{Log, SimDisk};
 use crate::engine::transport::sim::SimNet;
 use crate::once::Once;
 pub(crate) use crate::testing::sim_cluster::SimCluster;
@@ -110,4 +110,10 @@ impl SimCluster {
 
 pub(crate) fn raft(node: &Network) -> Option<&Raft> {
     node.node.server.as_ref()?.raft().map(|raft| &**raft)
+}
+
+impl Network {
+    pub(crate) fn voter_log(&self) -> Log {
+        self.node.store.as_ref().expect("a voter").log.clone()
+    }
 }

@@ -3,6 +3,7 @@
 //! It combines the leader's view of the members with a probe of each voter, and falls back to this
 //! node's own view if no leader responds. Failure tolerance accounts for partial partitions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_once::{BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth};
@@ -29,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// releases.
 const LAGGING_ERROR_PREFIX: &str = "it catches up";
 
+/// Part of the error of a voter that has stopped because it decided other values than the leader.
+const DIVERGED_ERROR: &str = "this voter has diverged";
+
 /// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
 /// tolerate another failure.
 pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
@@ -36,14 +40,21 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     let response = timeout(STATUS_TIMEOUT, cluster.network.members()).await;
     // Afterwards, each voter is either connected or has a known error.
     wait_for_connection_errors(cluster).await;
-    let (members, status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
-    let broken = broken_pairs(&status, cluster.network.broken_links().await);
-    let (summary, code) = match (&members, &status.failure) {
+    let (mut members, mut status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
+    let reports = cluster.network.broken_links().await;
+    let diverged = mark_diverged(&reports, members.as_deref_mut(), &mut status);
+    let broken = broken_pairs(&status, reports);
+    let (mut summary, mut code) = match (&members, &status.failure) {
         (Some(members), _) => summarize_health(members, &broken, &status),
         (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
         (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
         (None, None) => (unavailable_reason(&status), UNAVAILABLE),
     };
+    if !diverged.is_empty() {
+        let names = console::escape(&Vec::from_iter(diverged).join(", "));
+        summary = format!("voters have decided different values (stopped: {names}); {summary}");
+        code = code.max(FAILED);
+    }
     if common.json {
         let view = StatusView::of(&status);
         let mut object = serde_json::to_value(view).expect("strings and numbers serialize as JSON");
@@ -80,6 +91,33 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     let skewed: String = skewed.collect();
     console::print(&format!("{table}{broken}{skewed}{summary}\n"))?;
     Ok(code)
+}
+
+/// Returns the voters that any other one reports as diverged, and makes that their error. Such a
+/// voter has exited, so only those that were connected to it know.
+fn mark_diverged(
+    reports: &[BrokenLink],
+    mut members: Option<&mut [MemberStatus]>,
+    status: &mut NetworkStatus,
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for report in reports
+        .iter()
+        .filter(|it| it.reason.contains(DIVERGED_ERROR))
+    {
+        let members = members.iter_mut().flat_map(|members| members.iter_mut());
+        let members = members.map(|member| (&member.name, &mut member.error));
+        let voters = status.voters.iter_mut();
+        let voters = voters.map(|voter| (&voter.name, &mut voter.error));
+        for (_, error) in members
+            .chain(voters)
+            .filter(|(name, _)| **name == report.to)
+        {
+            *error = Some(report.reason.clone());
+        }
+        names.insert(report.to.clone());
+    }
+    names
 }
 
 /// Probes the voters and sets an error on each unhealthy member. Returns no members if the leader

@@ -12,9 +12,12 @@ use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalR
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::voter_list::VOTERS_MAX;
-use crate::id::NetworkId;
+use crate::id::{NetworkId, NodeId};
 
 const VERSION: u8 = 1;
+
+/// As many as a log remembers, including those of former voters.
+const RECORD_NUMBERS_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum BootstrapRequest {
@@ -32,6 +35,9 @@ pub(crate) enum BootstrapRequest {
     Removed { members_at: (u64, u64) },
     /// Requests the voters that this one cannot reach. Requires feature level 2.
     Unreachable,
+    /// Requests the synced record numbers that this voter remembers of the others. Releases before
+    /// 0.1.4 reject it.
+    RecordNumbers,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -41,6 +47,7 @@ pub(crate) enum BootstrapResponse {
     Rejected(ProposalRejection),
     /// The name of each unreachable voter, with the reason.
     Unreachable(AtMost<(String, String), VOTERS_MAX>),
+    RecordNumbers(AtMost<(NodeId, u64), RECORD_NUMBERS_MAX>),
 }
 
 /// The state that decides whether a voter can found a cluster.
@@ -107,6 +114,11 @@ async fn handle_voter_request(
     let (shared, peer_network) = (links.clone(), peer.network);
     let result = match request {
         BootstrapRequest::State => return BootstrapResponse::State(local_state(links)),
+        BootstrapRequest::RecordNumbers => {
+            let numbers = links.store().into_iter().flat_map(|it| it.peers_synced());
+            let numbers = AtMost::new(numbers.take(RECORD_NUMBERS_MAX).collect());
+            return BootstrapResponse::RecordNumbers(numbers);
+        }
         BootstrapRequest::Unreachable => {
             return BootstrapResponse::Rejected(ProposalRejection::Retry);
         }

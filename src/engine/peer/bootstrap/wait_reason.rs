@@ -10,6 +10,7 @@ use crate::engine::peer::contacts::LinkError;
 use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::retirement::Retirement;
 
 /// What keeps a voter from joining or leading its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +46,8 @@ pub(crate) enum WaitReason {
         _0.join(", ")
     )]
     SplitBrain(Vec<String>),
+    #[error(transparent)]
+    Retired(Retirement),
 }
 
 fn format_missing(missing: &[(String, MissingReason)]) -> String {

@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::timeout;
 
 use super::auth::scope::{Permission, TicketScope};
@@ -43,7 +43,7 @@ pub(super) mod kind {
     pub(crate) const PING: u8 = 4;
 }
 
-/// Connection close codes.
+/// Connection close codes. `Retirement::close_code` has the next two.
 pub(super) mod code {
     pub(crate) const REPLACED: u32 = 1;
     pub(crate) const REFUSED: u32 = 2;
@@ -132,6 +132,8 @@ pub(super) struct Link {
     /// The cluster ID that this node advertised in the handshake.
     pub(super) advertised_network: Option<NetworkId>,
     pub(super) sync_tracker: Arc<SyncTracker>,
+    /// Set once the link may carry requests and streams: see `vetting`.
+    pub(super) vetted: SetOnce<()>,
     /// Bounds the memory that the peer can consume on this node.
     pub(super) budget: Arc<Budget>,
     /// Limits concurrent client requests, reserving the other streams for Raft. Otherwise requests
@@ -149,6 +151,27 @@ impl Link {
         let peer_has_joined = !self.peer.is_voter() || self.peer.network.is_some();
         let local_has_joined = !local_is_voter || self.advertised_network.is_some();
         peer_has_joined && local_has_joined
+    }
+
+    /// Returns whether both ends are voters of the cluster. Only such a link is vetted.
+    pub(super) fn joins_voters(&self) -> bool {
+        self.sync_tracker.is_tracking() && self.peer.network.is_some()
+    }
+
+    /// Waits until the link may carry requests and streams. Fails if it closes first.
+    pub(super) async fn wait_until_vetted(&self) -> Result<(), TransportError> {
+        if !self.joins_voters() || self.vetted.initialized() {
+            return Ok(());
+        }
+        // Boxed, because this is part of every request's future.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                _ = self.vetted.wait() => Ok(()),
+                closed = self.connection.closed() => Err(closed.into()),
+            }
+        })
+        .await
     }
 
     /// Raises the connection's flow-control limits from those of an unauthenticated peer.
@@ -169,6 +192,9 @@ impl Link {
         kind: u8,
         mut frame: Vec<u8>,
     ) -> Result<Vec<u8>, TransportError> {
+        if kind == kind::REQUEST {
+            self.wait_until_vetted().await?;
+        }
         self.sync_tracker.append_trailer(&mut frame);
         frame.push(kind);
         let reply_bytes_max = if self.peer.is_voter() {
@@ -186,6 +212,7 @@ impl Link {
 
     /// Opens a long-lived stream. Its first frame is empty apart from the trailer.
     pub(super) async fn open(&self) -> Result<FrameStream, TransportError> {
+        self.wait_until_vetted().await?;
         let mut stream = self.connection.open().await?;
         let mut first_frame = Vec::with_capacity(TRAILER_BYTES_MAX);
         self.sync_tracker.append_trailer(&mut first_frame);

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::engine::peer::contacts::LinkError;
 use crate::engine::peer::refusal::Refusal;
+use crate::engine::peer::retirement::Retirement;
 
 /// How long an outage must last before it is logged as a warning.
 const WARN_DELAY: Duration = Duration::from_secs(5);
@@ -34,6 +35,8 @@ pub(crate) struct Outage {
     key_mismatch_since: Option<Instant>,
     /// Set if the voter belonged to another cluster when it last responded.
     network_mismatch: Option<Refusal>,
+    /// Why the voter has retired. It may have exited since, which would explain less.
+    retirement: Option<Retirement>,
     logged: Vec<LinkError>,
 }
 
@@ -57,6 +60,7 @@ impl Outages {
                 last_error: error.clone(),
                 key_mismatch_since: None,
                 network_mismatch: None,
+                retirement: None,
                 logged: Vec::new(),
             });
             outage.last_error = error.clone();
@@ -66,8 +70,10 @@ impl Outages {
             if let LinkError::Refused(mismatch @ Refusal::NetworkMismatch { .. }) = error {
                 outage.network_mismatch = Some(mismatch.clone());
             }
-            let is_due =
-                error.permanent_refusal().is_some() || outage.since.elapsed() >= WARN_DELAY;
+            if let LinkError::Retired(cause) = error {
+                outage.retirement = Some(*cause);
+            }
+            let is_due = error.is_permanent() || outage.since.elapsed() >= WARN_DELAY;
             let is_new = outage.logged.len() < REASONS_MAX && !outage.logged.contains(error);
             should_warn = is_due && is_new;
             if should_warn {
@@ -89,7 +95,13 @@ impl Outages {
 
     pub(crate) fn last_error(&self, name: &str) -> Option<LinkError> {
         let outages = self.by_voter.borrow();
-        outages.get(name).map(|outage| outage.last_error.clone())
+        let outage = outages.get(name)?;
+        let retired = outage.retirement.map(LinkError::Retired);
+        Some(retired.unwrap_or_else(|| outage.last_error.clone()))
+    }
+
+    pub(crate) fn retirement(&self, name: &str) -> Option<Retirement> {
+        self.by_voter.borrow().get(name)?.retirement
     }
 
     /// Returns the voters known to belong to another cluster. A voter stays in this set until it is

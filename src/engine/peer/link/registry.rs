@@ -3,7 +3,7 @@
 //! Invariants: at most one link is registered per peer, no link leads to a node of another cluster,
 //! and a voter's identity is durable before any peer sees it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{SetOnce, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -26,7 +26,7 @@ use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
-use crate::engine::peer::{Access, Config, Handler, VoterStore};
+use crate::engine::peer::{Access, Config, Handler, Retirement, VoterStore};
 use crate::engine::transport::{AdmissionSlots, BytePool, PeerKey};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -56,6 +56,10 @@ pub(crate) struct Links {
     pub(in crate::engine::peer) contacts: Contacts,
     pub(crate) outages: Outages,
     pub(crate) split_brain: SplitBrainGuard,
+    /// Set once this voter has left the cluster permanently. It has no links from then on.
+    retirement: SetOnce<Retirement>,
+    /// Notified when every voter that is not linked should be dialed without delay.
+    pub(in crate::engine::peer) redials: watch::Sender<()>,
     table: Mutex<LinkTable>,
     /// Incremented when a link to a voter is added or removed.
     changes_tx: watch::Sender<u64>,
@@ -95,6 +99,8 @@ impl Links {
             contacts: Contacts::new(std::mem::take(&mut config.voters)),
             outages: Outages::default(),
             split_brain: SplitBrainGuard::default(),
+            retirement: SetOnce::new_with(config.voter.as_ref().and_then(|it| it.retirement)),
+            redials: watch::Sender::new(()),
             table: Mutex::default(),
             changes_tx: watch::Sender::new(0),
             handler: OnceLock::new(),
@@ -208,6 +214,27 @@ impl Links {
         Ok(result)
     }
 
+    /// Takes this voter out of the cluster permanently, and tells its peers why.
+    pub(crate) fn retire(&self, cause: Retirement) {
+        // Set it before taking the links, so that one that is added concurrently sees it.
+        if self.retirement.set(cause).is_ok() {
+            self.publish_diverged();
+            let links = self.take_all(&mut self.table());
+            for link in links {
+                link.connection
+                    .close(cause.close_code(), &cause.to_string());
+            }
+        }
+    }
+
+    pub(crate) fn retirement(&self) -> Option<Retirement> {
+        self.retirement.get().copied()
+    }
+
+    pub(crate) async fn wait_for_retirement(&self) -> Retirement {
+        *self.retirement.wait().await
+    }
+
     /// Derives the TLS public keys that the named voter may have. Empty without the secret.
     pub(crate) fn voter_keys(&self, name: &str) -> Vec<PeerKey> {
         self.config.access.voter_keys(&self.config.network, name)
@@ -297,9 +324,31 @@ impl Links {
 
     /// Returns why the named voter is not linked.
     pub(crate) fn link_error(&self, name: &str) -> Option<LinkError> {
+        if let Some(cause) = self.retirement() {
+            return Some(LinkError::Retired(cause));
+        }
         let stalled = self.contacts.stalled_lookup(name);
         let stalled = stalled.filter(|_| self.peer_named(name).is_none());
         self.outages.last_error(name).or(stalled)
+    }
+
+    /// Records why the named voter is not linked.
+    pub(in crate::engine::peer) fn record_outage(&self, name: &str, error: LinkError) {
+        if error == LinkError::Retired(Retirement::OldCopy) {
+            self.config.metrics.refused_old_disk.increment();
+        }
+        self.outages.record(name, error);
+        self.publish_diverged();
+    }
+
+    /// Updates the gauge of the voters that have diverged and were neither replaced nor removed.
+    fn publish_diverged(&self) {
+        let names: BTreeSet<String> = self.voters().into_iter().map(|it| it.name).collect();
+        let causes = names.iter().map(|name| self.outages.retirement(name));
+        let causes = causes.chain([self.retirement()]);
+        let diverged = causes.filter(|cause| *cause == Some(Retirement::Diverged));
+        let gauge = &self.config.metrics.diverged_voters;
+        gauge.set(diverged.count() as u64);
     }
 
     /// Returns the names of the configured voters, sorted.
@@ -316,6 +365,7 @@ impl Links {
     /// voters.
     pub(crate) fn set_members(&self, voters: &[Member], non_voters: &[Member]) {
         self.contacts.set_members(voters, non_voters);
+        self.publish_diverged();
     }
 
     // Requests and streams.
@@ -425,6 +475,7 @@ impl Links {
         }
         if let Some(name) = link.peer.name() {
             self.outages.clear(name);
+            self.publish_diverged();
         }
         self.notify_change(is_voter);
         Ok(())
@@ -434,8 +485,9 @@ impl Links {
     /// peer's here.
     fn check_admission(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
         let network = self.identity.borrow().network;
-        // This voter may have joined a cluster during the handshake.
-        if self.shutdown.is_cancelled() || (self.is_voter() && network != link.advertised_network) {
+        // This voter may have stopped, retired or joined a cluster during the handshake.
+        let has_left = self.shutdown.is_cancelled() || self.retirement.initialized();
+        if has_left || (self.is_voter() && network != link.advertised_network) {
             return Err(Refusal::NotReady);
         }
         let level = self.required_level.load(Ordering::SeqCst);

@@ -5,16 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::outages::Outages;
 use crate::engine::peer::refusal::Refusal;
 
-/// What this node has learned about split brain and about a rollback of its own disk.
+/// What this node has learned about split brain.
 #[derive(Default)]
 pub(crate) struct SplitBrainGuard {
-    /// Canceled when another voter reports that this voter's disk was rolled back.
-    pub(crate) rollback_detected: CancellationToken,
     /// Set while this voter is the only member of its cluster and has not ruled out a split brain.
     pub(crate) is_closed_to_observers: AtomicBool,
     /// Initialized once an observer has ruled out a split brain.

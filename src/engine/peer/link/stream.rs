@@ -37,6 +37,16 @@ impl SyncTracker {
         }
     }
 
+    /// Returns whether the peer is a voter, and this node a voter that has joined a cluster.
+    pub(crate) fn is_tracking(&self) -> bool {
+        self.store.is_some()
+    }
+
+    /// Returns the highest number that the peer has reported on this link.
+    pub(crate) fn max_received(&self) -> u64 {
+        self.max_received.load(Ordering::Relaxed)
+    }
+
     fn synced(&self) -> u64 {
         self.store.as_ref().map_or(0, |store| store.synced())
     }

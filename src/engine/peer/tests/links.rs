@@ -240,14 +240,12 @@ async fn rolled_back_disk_is_refused() {
     disks[0].with(|data| data.synced = 9);
     let recorded = copy.with(|data| data.peers.clone());
     let restored = start_voter(&net, "b", &copy, "abc");
-    let expected = Refusal::RolledBack {
-        actual: 0,
-        expected: 5,
-    };
-    wait_until("b is refused", || {
-        ["a", "c"]
-            .iter()
-            .all(|name| restored.link_error(name) == Some(LinkError::Refused(expected.clone())))
+    let expected = Some(LinkError::Retired(Retirement::OldCopy));
+    wait_until("all know that b is refused", || {
+        let mut errors = [&nodes[0], &nodes[2]]
+            .map(|node| node.link_error("b"))
+            .into_iter();
+        restored.link_error("a") == expected && errors.all(|error| error == expected)
     })
     .await;
     assert!(restored.peers().is_empty());
@@ -269,12 +267,8 @@ async fn voter_restored_from_vm_snapshot_is_refused() {
     net.isolate(addr_of("b"));
     wait_until("the links are lost", || nodes[1].peers().is_empty()).await;
     net.heal_all();
-    let expected = Refusal::RolledBack {
-        actual: 3,
-        expected: 5,
-    };
     wait_until("b is refused", || {
-        nodes[1].link_error("a") == Some(LinkError::Refused(expected.clone()))
+        nodes[1].retirement() == Some(Retirement::OldCopy)
     })
     .await;
 }

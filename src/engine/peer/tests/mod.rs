@@ -61,8 +61,8 @@ impl VoterStore for Disk {
         self.with(|data| data.synced)
     }
 
-    fn peer_synced(&self, peer: NodeId) -> u64 {
-        self.with(|data| data.peers.get(&peer).copied().unwrap_or(0))
+    fn peers_synced(&self) -> BTreeMap<NodeId, u64> {
+        self.with(|data| data.peers.clone())
     }
 
     fn record_peer_synced(&self, peer: NodeId, synced: u64) {
@@ -152,6 +152,7 @@ fn config(net: &SimNet, seed: [u8; 32], addr: SocketAddr, names: &str) -> Config
         voters: contacts(names),
         transport: Arc::new(net.bind(seed, addr).unwrap()),
         level: 1,
+        witness_timeout: Duration::from_millis(250),
         limits: Limits::default(),
         metrics: Arc::default(),
         clock: Clock::default(),
@@ -177,6 +178,7 @@ pub(super) fn voter_config(
         identity,
         addr: addr.to_string(),
         store: Arc::new(disk.clone()),
+        retirement: None,
     });
     config
 }

@@ -157,6 +157,7 @@ fn bootstrap_lines() -> Vec<Line> {
     let mut removed = agreed.clone();
     removed.join(NETWORK);
     removed.is_removed = true;
+    let numbers = crate::codec::AtMost::new(vec![(NodeId::from_u64(300), 7)]);
     vec![
         request("Standing", BootstrapRequest::State),
         request("Propose", BootstrapRequest::Propose { proposal, previous }),
@@ -177,6 +178,8 @@ fn bootstrap_lines() -> Vec<Line> {
             "No, Bound",
             BootstrapResponse::Rejected(ProposalRejection::AlreadyPromised),
         ),
+        request("RecordNumbers", BootstrapRequest::RecordNumbers),
+        response("RecordNumbers", BootstrapResponse::RecordNumbers(numbers)),
         identity_line("identity of a new disk", new),
         identity_line("identity that has agreed", agreed),
         identity_line("identity that was removed", removed),

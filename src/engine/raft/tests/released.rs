@@ -90,6 +90,11 @@ fn request_lines() -> Vec<Line> {
         granted: true,
         last: None,
     };
+    let tail = super::super::messages::LogTail {
+        leads_term: Some(3),
+        last,
+        checksums: codec::AtMost::new(vec![(AT, 7)]),
+    };
     vec![
         request_line("Vote", vote_request(false, false)),
         request_line("Vote before an election", vote_request(false, true)),
@@ -110,6 +115,8 @@ fn request_lines() -> Vec<Line> {
         ),
         response_line("Installed", RaftResponse::Installed { vote: vote(true) }),
         response_line("Unavailable", RaftResponse::Unavailable),
+        request_line("Tail", RaftRequest::Tail { from: 300 }),
+        response_line("Tail", RaftResponse::Tail(tail)),
     ]
 }
 

@@ -10,7 +10,8 @@
 //! read from the segments. `recovery` describes how the files are validated at startup.
 //!
 //! Lazy records (the purged and committed positions, and the peers' sequence numbers) trigger no
-//! fsync. They are written with the next record that a caller waits for, or when the log is closed.
+//! fsync. They are written with the next record that a caller waits for, when the log becomes idle,
+//! or when it is closed.
 
 mod config;
 mod contents;
@@ -56,6 +57,10 @@ use crate::metrics::NodeMetrics;
 
 /// The result of a probe is reused for this long, so that requests cannot keep the disk busy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The log is idle once it has not advanced for two of these intervals. By then the peers have
+/// reported their last records.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A cloneable handle to the log. If the last one is dropped without [`Log::close`], queued records
 /// are still written.
@@ -312,6 +317,31 @@ impl Log {
     pub(crate) fn run_warnings(&self) -> impl Future<Output = ()> + Send + 'static {
         let shared = self.0.shared.clone();
         async move { shared.fsync_latency.run_warnings(&shared.metrics).await }
+    }
+
+    /// Returns a task that makes the peers' sequence numbers durable whenever the log becomes idle.
+    /// After a crash, this voter would otherwise admit a copy of a peer's disk that lacks the last
+    /// write. The task never ends, and does not keep the log open.
+    pub(crate) fn run_idle_flush(&self) -> impl Future<Output = ()> + Send + 'static {
+        let shared = self.0.shared.clone();
+        async move {
+            // The peers' numbers do not count as progress, because each flush raises this voter's
+            // own, and two voters would keep each other flushing.
+            let progress = || shared.contents(|it| (it.state.vote, it.last(), it.state.committed));
+            let (mut seen, mut idle_checks) = (progress(), u32::MAX);
+            loop {
+                tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+                let has_advanced = std::mem::replace(&mut seen, progress()) != seen;
+                idle_checks = if has_advanced {
+                    0
+                } else {
+                    idle_checks.saturating_add(1)
+                };
+                if idle_checks == 2 {
+                    shared.flush_peers();
+                }
+            }
+        }
     }
 
     /// Returns the metrics of the voter that owns this log.

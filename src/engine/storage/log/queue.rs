@@ -99,6 +99,19 @@ impl BatchQueue {
         self.waiters += 1;
     }
 
+    /// Returns whether the records that no caller waits for include a peer's sequence number, but no
+    /// truncation, which must not become durable early: see `take_batch`.
+    pub(super) fn can_flush_peers(&self) -> bool {
+        let mut unawaited = self.items.iter().rev().map_while(|item| match item {
+            Item::Record(record) => Some(record),
+            Item::Waiter(_) | Item::Probe(_) => None,
+        });
+        let has_peer = unawaited
+            .clone()
+            .any(|it| matches!(it, LogRecord::Peer(..)));
+        has_peer && !unawaited.any(|it| matches!(it, LogRecord::TruncateFrom(_)))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
@@ -221,6 +234,21 @@ mod tests {
             assert_eq!((batch.records, batch.has_probe), (expected, true));
             assert!(!queue.has_waiters() && !queue.is_empty());
         }
+    }
+
+    #[test]
+    fn peers_are_not_flushed_behind_a_truncation() {
+        let mut queue = BatchQueue::default();
+        queue.push_record(committed(1));
+        assert!(!queue.can_flush_peers());
+        queue.push_record(peer(1, 1));
+        assert!(queue.can_flush_peers());
+        queue.push_record(LogRecord::TruncateFrom(7));
+        queue.push_record(peer(1, 2));
+        assert!(!queue.can_flush_peers());
+        queue.push_waiter(Completion::new(|_| ()));
+        queue.push_record(peer(1, 3));
+        assert!(queue.can_flush_peers());
     }
 
     #[test]

@@ -85,6 +85,16 @@ impl SharedLog {
         }
     }
 
+    /// Writes the queued lazy records if a peer's sequence number is among them.
+    pub(super) fn flush_peers(&self) {
+        let mut state = self.lock();
+        if state.queue.can_flush_peers() {
+            state.queue.push_waiter(Completion::new(|_| ()));
+            drop(state);
+            self.changed.notify_one();
+        }
+    }
+
     pub(super) fn push_probe(&self, completion: Completion) {
         let mut state = self.lock();
         if let Err(error) = self.check(&state, &[]) {

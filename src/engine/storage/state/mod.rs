@@ -15,6 +15,7 @@ mod block;
 mod bloom;
 mod compact;
 mod compaction;
+mod comparison;
 mod database;
 mod flush;
 mod key_filters;
@@ -46,6 +47,7 @@ use database::StateDatabase;
 use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
+pub(crate) use comparison::Comparison;
 pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
 pub(crate) use scrub::ScrubCursor;
@@ -272,6 +274,28 @@ impl VoterState {
     /// [`StateReader::next_page`].
     pub(crate) fn next_page_request(&self) -> Result<PageRequest, StorageError> {
         self.read_stored()?.next_page_request()
+    }
+
+    /// Returns the request with which a transfer begins or resumes. It includes the latest changes
+    /// that this state has, or with `needs_all_rows` everything, for
+    /// [`compare_staged`](Self::compare_staged).
+    pub(crate) fn first_page_request(
+        &self,
+        needs_all_rows: bool,
+    ) -> Result<PageRequest, StorageError> {
+        let reader = self.read_stored()?;
+        let transfer = reader.next_page_request()?.transfer;
+        Ok(PageRequest {
+            applied: reader
+                .with_stored(comparison::base)?
+                .filter(|_| !needs_all_rows),
+            transfer: transfer.filter(|it| it.snapshot.is_full || !needs_all_rows),
+        })
+    }
+
+    /// Compares the staged snapshot, all of whose pages must have arrived, with this state.
+    pub(crate) fn compare_staged(&self) -> Result<Comparison, StorageError> {
+        self.read_stored()?.with_stored(comparison::compare)
     }
 
     /// Stages a snapshot page and returns the request for the next one. An unexpected page is

@@ -51,6 +51,14 @@ impl StateReader {
             .guarded(|| is_mostly_free(&self.stored, file_bytes))
     }
 
+    /// Runs `read` on the rows in redb.
+    pub(super) fn with_stored<T>(
+        &self,
+        read: fn(&StoredRows) -> Result<T, redb::Error>,
+    ) -> Result<T, StorageError> {
+        self.shared.guarded(|| read(&self.stored))
+    }
+
     pub(crate) fn applied(&self) -> AppliedTo {
         let membership = self.memtable.membership.as_ref();
         AppliedTo {

@@ -91,6 +91,7 @@ fn config(net: &SimNet, seed: [u8; 32], addr: SocketAddr, listed: &str) -> peer:
         voters: listed.chars().map(contact).collect(),
         transport: Arc::new(net.bind(seed, addr).unwrap()),
         level: LEVEL,
+        witness_timeout: Duration::from_millis(250),
         limits: Limits::default(),
         metrics: Arc::default(),
         clock: Clock::default(),
@@ -108,6 +109,7 @@ fn voter_links(net: &SimNet, name: char, listed: &str, level: u32) -> Arc<Links>
         identity,
         addr: addr_of(name).to_string(),
         store: Arc::new(NoopStore),
+        retirement: None,
     };
     peer::start(peer::Config {
         voter: Some(voter),
@@ -144,8 +146,8 @@ impl VoterStore for NoopStore {
         0
     }
 
-    fn peer_synced(&self, _: NodeId) -> u64 {
-        0
+    fn peers_synced(&self) -> std::collections::BTreeMap<NodeId, u64> {
+        Default::default()
     }
 
     fn record_peer_synced(&self, _: NodeId, _: u64) {}

@@ -2,6 +2,7 @@
 
 mod bit_rot;
 mod churn;
+mod comparison;
 mod crash;
 mod failed_io;
 mod footprint;

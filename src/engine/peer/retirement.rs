@@ -1,0 +1,41 @@
+//! Why a data directory must never take part in its cluster again.
+//!
+//! A retired voter closes every connection with the cause. All releases show that text, and this
+//! one also recognizes the close code.
+
+use crate::codec::{Decode, Encode};
+use crate::engine::transport::Closed;
+
+/// Why a voter has left its cluster permanently. It is stored: only append variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, thiserror::Error)]
+pub(crate) enum Retirement {
+    /// Another voter remembers a later log record of this disk.
+    #[error(
+        "this voter's disk was rolled back and is an old copy; stop the voter, empty its data \
+         directory, start it, and run `once members replace`"
+    )]
+    OldCopy,
+    /// The voter's history differs from the leader's, after a rollback that was not detected.
+    #[error(
+        "this voter has diverged: it decided other values than the Raft leader, because some \
+         voter's disk was restored from a copy; keep its data directory, and see \
+         docs/operations.md#diverged-voters"
+    )]
+    Diverged,
+}
+
+impl Retirement {
+    /// Returns a code that `link::code` does not use.
+    pub(super) fn close_code(self) -> u32 {
+        match self {
+            Self::OldCopy => 5,
+            Self::Diverged => 6,
+        }
+    }
+
+    /// Returns the retirement that the peer announced when it closed the connection, if any.
+    pub(super) fn announced_by(closed: &Closed) -> Option<Self> {
+        let mut causes = [Self::OldCopy, Self::Diverged].into_iter();
+        causes.find(|cause| closed.by_peer && closed.code == Some(cause.close_code()))
+    }
+}

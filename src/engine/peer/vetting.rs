@@ -1,0 +1,146 @@
+//! Vets each new link between voters for a rolled-back disk, before it carries any request.
+//!
+//! The handshake compares a voter's record number only with what its peer remembers. A peer that
+//! was down remembers too little, and the two would form a quorum without the writes that the disk
+//! has lost. Each end therefore first collects the numbers that all other voters remember:
+//!
+//! ```text
+//! a (up, knows b = 90)      b (old copy at 40)      c (restarts, knows b = 40)
+//! <- ask ------------------ learns 90: retires
+//! <- ask ------------------------------------------ learns 90: pings b, gets 40, refuses it
+//! ```
+//!
+//! Either end suffices, so one of them may run a release without this module. A voter that does not
+//! respond in time is passed over, because a quorum must be able to restart without it.
+//!
+//! Invariant: a healthy disk is never refused. A number was fsynced before it was first sent, and is
+//! only compared with one that was read from that disk's log afterward.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
+use super::link::registry::Links;
+use super::link::{Link, code, kind};
+use super::retirement::Retirement;
+use crate::id::NodeId;
+
+/// How long one request may take. It matches the handshake timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The other voters get at least this many of the link's own round trips, because one that is as
+/// distant needs three to connect and respond.
+const ROUND_TRIPS: u32 = 4;
+
+/// The highest synced record number that a voter remembers of each other voter.
+type RecordNumbers = BTreeMap<NodeId, u64>;
+
+/// Opens `link` for requests, or closes it.
+pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
+    if vet(&links, &link).await == Some(true) && links.retirement().is_none() {
+        let _ = link.vetted.set(());
+    } else {
+        let reason = "the check for a rolled-back disk did not finish";
+        link.connection.close(code::REFUSED, reason);
+    }
+}
+
+/// Returns whether the peer's disk is current as far as the voters know, or `None` if the peer does
+/// not respond.
+async fn vet(links: &Arc<Links>, link: &Link) -> Option<bool> {
+    let started_at = Instant::now();
+    // A witness may have become reachable together with this peer.
+    links.redials.send_replace(());
+    let mut responses = consult_others(links, link);
+    // A response also proves that the peer has admitted this voter.
+    exchange(links, link).await?;
+    let wait = (ROUND_TRIPS * started_at.elapsed()).max(links.config.witness_timeout);
+    let mut expected = 0;
+    while let Ok(Some(numbers)) = timeout_at(started_at + wait, responses.recv()).await {
+        expected = expected.max(numbers.get(&link.peer.id).copied().unwrap_or(0));
+    }
+    has_reached(links, link, expected).await
+}
+
+/// Queries the voters at neither end of `link`. The channel closes when all have responded. The
+/// queries outlive it, so that a late response still ends the link to a stale disk.
+fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<RecordNumbers> {
+    let local_name = links.identity().borrow().name.clone();
+    let mut names: BTreeSet<String> = links.voters().into_iter().map(|it| it.name).collect();
+    names.retain(|name| *name != local_name && Some(name.as_str()) != link.peer.name());
+    let (tx, rx) = mpsc::unbounded_channel();
+    for name in names {
+        let (task_links, tx) = (links.clone(), tx.clone());
+        links.spawn(async move {
+            if let Ok(Some(numbers)) = timeout(RESPONSE_TIMEOUT, consult(&task_links, &name)).await
+            {
+                let _ = tx.send(numbers);
+            }
+        });
+    }
+    rx
+}
+
+/// Queries the named voter as soon as it is linked.
+async fn consult(links: &Arc<Links>, name: &str) -> Option<RecordNumbers> {
+    let mut changes = links.changes();
+    loop {
+        if let Some(link) = links.peer_named(name).and_then(|peer| links.link(peer.id))
+            && let Some(numbers) = exchange(links, &link).await
+        {
+            return Some(numbers);
+        }
+        changes.changed().await.ok()?;
+    }
+}
+
+/// Requests the numbers that the peer remembers, and checks this voter and all linked ones against
+/// them. An earlier release responds without numbers.
+async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
+    let request = link.request(kind::BOOTSTRAP, BootstrapRequest::RecordNumbers.encode());
+    let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()?;
+    let Ok(BootstrapResponse::RecordNumbers(numbers)) = BootstrapResponse::decode(&response) else {
+        return Some(RecordNumbers::new());
+    };
+    for &(id, expected) in numbers.iter() {
+        if id == links.local_id() {
+            is_own_disk_current(links, expected);
+        } else if let Some(other) = links.link(id).filter(|other| other.joins_voters()) {
+            let task_links = links.clone();
+            links.spawn(async move {
+                has_reached(&task_links, &other, expected).await;
+            });
+        }
+    }
+    Some(numbers.iter().copied().collect())
+}
+
+/// Returns whether this voter's log has reached record `expected`, and retires the voter if not.
+pub(super) fn is_own_disk_current(links: &Links, expected: u64) -> bool {
+    let is_current = links.store().is_none_or(|store| store.synced() >= expected);
+    if !is_current {
+        links.retire(Retirement::OldCopy);
+    }
+    is_current
+}
+
+/// Returns whether the peer's log has reached record `expected`, or `None` if it does not respond.
+/// If its log has not, closes the link and records the number, which makes the handshake refuse it.
+async fn has_reached(links: &Links, link: &Link, expected: u64) -> Option<bool> {
+    if link.sync_tracker.max_received() < expected {
+        // The peer's last frame may merely be older than the number, so request a new one.
+        let ping = timeout(RESPONSE_TIMEOUT, link.request(kind::PING, Vec::new()));
+        ping.await.ok()?.ok()?;
+    }
+    let has_reached = link.sync_tracker.max_received() >= expected;
+    if !has_reached {
+        links.store()?.record_peer_synced(link.peer.id, expected);
+        let reason = "another voter remembers a later state of this disk";
+        link.connection.close(code::REFUSED, reason);
+    }
+    Some(has_reached)
+}

@@ -1,0 +1,221 @@
+//! Detects a leader whose history differs from what this voter has committed, and retires the voter.
+//!
+//! Raft rules that out, unless a rolled-back disk has voted before any voter could refuse it. It
+//! then no longer holds that a leader has every committed entry, that a term has one leader, or that
+//! a position identifies an entry. openraft relies on all three, so they are checked before it sees
+//! a message:
+//!
+//! - Every position that the leader names must fit this voter's last committed one.
+//! - Once for each leader, the entries around that one are compared by their checksums.
+//! - A second leader of one term is answered with the next term, which forces an election.
+//!
+//! A snapshot's rows are compared in `catch_up`. A leader of an earlier release has no checksums, so
+//! only its positions and rows are checked.
+
+use std::cmp::Ordering;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::OnceCell;
+
+use super::Raft;
+use super::config::RPC_TIMEOUT;
+use super::messages::{LogTail, RaftRequest, RaftResponse, TAIL_ENTRIES_MAX, send_request};
+use super::types::is_command;
+use crate::codec::AtMost;
+use crate::engine::peer::Retirement;
+use crate::engine::storage::{LogEntry, LogPosition, Vote};
+use crate::id::NodeId;
+use crate::sync::lock;
+
+/// How many committed entries are compared. One is not enough, because a client that retries can
+/// put the same command at the same position of both histories.
+const COMMITTED_ENTRIES: u64 = 8;
+
+/// The most payload that one comparison reads: about twice as many of the largest entries.
+const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A leader's term, ID and process. A disk that is rolled back can win the same term again.
+type Reign = (u64, NodeId, u64);
+
+pub(super) struct HistoryCheck {
+    /// The state's position at startup. After a crash it can be ahead of the log's commit record.
+    applied_at_start: Option<LogPosition>,
+    /// The latest leader or candidate. The cell is set once its log has agreed with this one.
+    compared: Mutex<Option<(Reign, Arc<OnceCell<()>>)>>,
+}
+
+/// Why a comparison has not confirmed the other voter's log.
+#[derive(PartialEq, Eq)]
+enum Unconfirmed {
+    Differs,
+    Unknown,
+}
+
+impl HistoryCheck {
+    pub(super) fn new(applied_at_start: Option<LogPosition>) -> Self {
+        Self {
+            applied_at_start,
+            compared: Mutex::default(),
+        }
+    }
+
+    fn cell_for(&self, reign: Reign) -> Arc<OnceCell<()>> {
+        let mut compared = lock(&self.compared);
+        compared.take_if(|(latest, _)| *latest != reign);
+        let (_, cell) = compared.get_or_insert_with(|| (reign, Arc::default()));
+        cell.clone()
+    }
+}
+
+fn committed(raft: &Raft) -> Option<LogPosition> {
+    let logged = raft.log.committed().max(raft.log.purged());
+    logged.max(raft.history.applied_at_start)
+}
+
+/// Returns whether openraft would follow `leader`. An earlier one may lack committed entries.
+pub(super) fn is_current(raft: &Raft, leader: Vote) -> bool {
+    let is_superseded = |own: Vote| own.term > leader.term || are_rivals(own, leader);
+    !raft.log.vote().is_some_and(is_superseded)
+}
+
+fn are_rivals(a: Vote, b: Vote) -> bool {
+    a.committed && b.committed && a.term == b.term && a.node != b.node
+}
+
+/// If this voter follows another leader of the same term, returns a vote that deposes `leader`.
+/// Otherwise the two would reject each other indefinitely, and never compare their logs.
+pub(super) fn outbid_rival(raft: &Raft, leader: Vote) -> Option<Vote> {
+    let own = raft.log.vote().filter(|own| are_rivals(*own, leader))?;
+    Some(Vote {
+        term: own.term + 1,
+        committed: false,
+        ..own
+    })
+}
+
+/// Returns whether one log can hold both positions, given that terms never decrease along it.
+fn fit_one_log(a: LogPosition, b: LogPosition) -> bool {
+    match a.index.cmp(&b.index) {
+        Ordering::Less => a.term <= b.term,
+        Ordering::Equal => a.term == b.term,
+        Ordering::Greater => a.term >= b.term,
+    }
+}
+
+/// Checks positions in the log of `leader`. Returns `false` if this voter has retired.
+pub(super) fn check_positions(
+    raft: &Raft,
+    leader: Vote,
+    mut positions: impl Iterator<Item = LogPosition>,
+) -> bool {
+    // Read the position before the vote, which then is at least the term that committed it.
+    if let Some(own) = committed(raft)
+        && is_current(raft, leader)
+        && let Some(theirs) = positions.find(|theirs| !fit_one_log(own, *theirs))
+    {
+        tracing::error!(?own, ?theirs, "the leader's log lacks a committed entry");
+        raft.links.retire(Retirement::Diverged);
+    }
+    raft.links.retirement().is_none()
+}
+
+/// Compares this voter's log with that of `leader`, unless it has already. Returns whether this
+/// voter may accept its entries.
+pub(super) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
+    if !is_current(raft, leader) {
+        return true;
+    }
+    let result = compare_once(raft, leader).await;
+    if result == Err(Unconfirmed::Differs) {
+        tracing::error!("the leader's log has other entries than this voter's");
+        raft.links.retire(Retirement::Diverged);
+    }
+    result.is_ok()
+}
+
+/// Begins the comparison with a candidate, so that its first entries need not wait for it.
+pub(super) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
+    let task_raft = raft.clone();
+    raft.links.spawn(async move {
+        let _ = compare_once(&task_raft, candidate).await;
+    });
+}
+
+async fn compare_once(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
+    let peer = raft.links.peer(other.node).ok_or(Unconfirmed::Unknown)?;
+    let reign = (other.term, other.node, peer.incarnation);
+    let cell = raft.history.cell_for(reign);
+    let result = cell.get_or_try_init(|| compare(raft, other)).await;
+    result.copied()
+}
+
+async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
+    let committed = committed(raft).map_or(0, |at| at.index);
+    // Uncommitted entries count too, because this voter keeps those whose positions match.
+    let from = (committed + 1).saturating_sub(COMMITTED_ENTRIES);
+    let request = RaftRequest::Tail { from };
+    let response = send_request(&raft.links, other.node, &request, RPC_TIMEOUT);
+    let (own, response) = tokio::join!(read_tail(raft, from), response);
+    let theirs = match response {
+        Ok(RaftResponse::Tail(theirs)) => theirs,
+        // An earlier release does not know the request.
+        Ok(_) => return Ok(()),
+        Err(_) => return Err(Unconfirmed::Unknown),
+    };
+    let own = own.ok_or(Unconfirmed::Unknown)?.checksums;
+    let differs = |(at, checksum): &(LogPosition, u32)| {
+        let same_position = own.iter().find(|(own_at, _)| own_at == at);
+        same_position.is_some_and(|(_, own_checksum)| own_checksum != checksum)
+    };
+    let is_shorter = theirs.last.map_or(0, |at| at.index) < committed;
+    // Only a leader must have every committed entry. It may have restarted since, and lost its tail.
+    let is_leader = theirs.leads_term == Some(other.term);
+    if theirs.checksums.iter().any(differs) || (is_shorter && is_leader) {
+        Err(Unconfirmed::Differs)
+    } else if is_shorter {
+        Err(Unconfirmed::Unknown)
+    } else {
+        Ok(())
+    }
+}
+
+/// Describes this voter's log from index `from` on. Returns `None` if the voter is stopping.
+pub(super) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
+    let leads_term = raft.log.vote().filter(|_| raft.is_leader());
+    let leads_term = leads_term.map(|vote| vote.term);
+    let (log, last) = (raft.log.clone(), raft.log.last());
+    let read = move || {
+        let to = from.saturating_add(TAIL_ENTRIES_MAX as u64);
+        let entries = log.read(from, to, TAIL_BYTES_MAX).ok()?;
+        // Only commands are copied verbatim. Each voter encodes the other entries itself.
+        let checksum = |LogEntry { at, payload }| {
+            let command = if is_command(&payload) { &*payload } else { &[] };
+            (at, crc32fast::hash(command))
+        };
+        Some(entries.into_iter().map(checksum).collect())
+    };
+    let checksums = AtMost::new(raft.blocking.run(read).await.ok()??);
+    Some(LogTail {
+        leads_term,
+        last,
+        checksums,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_fit_unless_a_later_index_has_an_earlier_term() {
+        let at = |term, index| LogPosition { term, index };
+        let fitting = [at(1, 4), at(2, 4), at(2, 5), at(2, 6), at(3, 6)];
+        let conflicting = [at(3, 4), at(1, 5), at(3, 5), at(1, 6)];
+        assert!(fitting.iter().all(|other| fit_one_log(at(2, 5), *other)));
+        assert!(
+            !conflicting
+                .iter()
+                .any(|other| fit_one_log(at(2, 5), *other))
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! A follower compares a staged snapshot with its own state.
+
+use super::*;
+use crate::engine::state_machine::Proposal;
+use crate::id::{NodeId, ProposalId};
+
+/// A cell and the value that is proposed for it, or a change of some other row.
+type Entry = Option<(u8, u8)>;
+
+fn replay(entries: &[Entry], batch_rows: usize) -> VoterState {
+    let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+    let config = StateConfig {
+        batch_rows,
+        ..StateConfig::default()
+    };
+    let state = VoterState::open(&disk, config).unwrap();
+    for (entry, index) in entries.iter().zip(1..) {
+        let mut writer = state.write().unwrap();
+        if let Some((cell, value)) = *entry {
+            let proposal = Proposal {
+                id: ProposalId::new([value; 16], NodeId::from_u64(1), [0; 16], &[value]),
+                value: Arc::from([value]),
+                proposed_at_ms: 0,
+            };
+            let (slot, name) = (Vec::new(), None);
+            let op = Op::Set {
+                slot,
+                proposal,
+                name,
+            };
+            let group = GroupId::from_bytes([cell; 32]);
+            state_machine::apply(&mut writer, Version::new(index), &Command { group, op }).unwrap();
+        } else {
+            writer.put(vec![0], index.to_be_bytes().to_vec());
+        }
+        writer.commit(at(index), None).unwrap();
+        if index % 5 == 0 {
+            state.flush().unwrap();
+        }
+    }
+    state
+}
+
+/// Stages a snapshot as a voter would, and returns whether it is full, and the comparison.
+fn stage(leader: &VoterState, follower: &VoterState, all_rows: bool) -> (bool, Comparison) {
+    let reader = leader.read_stored().unwrap();
+    let mut request = follower.first_page_request(all_rows).unwrap();
+    while let Some(page) = reader.next_page(&request, 200).unwrap() {
+        request = follower.stage_page(&page).unwrap();
+    }
+    let is_full = request.transfer.unwrap().snapshot.is_full;
+    (is_full, follower.compare_staged().unwrap())
+}
+
+fn random_entries(rng: &mut StdRng, count: usize) -> Vec<Entry> {
+    let entry = |_| {
+        rng.random_bool(0.4)
+            .then(|| (rng.random_range(0..60), rng.random()))
+    };
+    (0..count).map(entry).collect()
+}
+
+#[test]
+fn snapshot_of_the_same_history_agrees() {
+    let mut incremental = 0;
+    for seed in 0..30 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let entries = random_entries(&mut rng, 80);
+        let leader = replay(&entries, 3);
+        let follower = replay(&entries[..rng.random_range(0..80)], 2);
+        for all_rows in [false, true] {
+            let (is_full, comparison) = stage(&leader, &follower, all_rows);
+            assert_eq!(comparison, Comparison::Agrees, "seed {seed}");
+            assert!(is_full || !all_rows);
+            incremental += u32::from(!is_full);
+        }
+    }
+    assert!(incremental > 20, "{incremental}");
+}
+
+#[test]
+fn snapshot_of_another_history_differs_wherever_a_value_does() {
+    let common = random_entries(&mut StdRng::seed_from_u64(1), 30);
+    let history = |cell: Option<(u8, u8)>, at: usize, length: usize| {
+        let mut entries = common.clone();
+        entries.resize(length, None);
+        entries[at] = cell;
+        replay(&entries, 3)
+    };
+    let (first, second) = (Some((100, 1)), Some((100, 2)));
+    // The leader decides its value before or after the follower's position.
+    for (own, theirs, at) in [
+        (first, second, 32),
+        (first, second, 70),
+        (first, None, 70),
+        (None, second, 32),
+    ] {
+        let (follower, leader) = (history(own, 32, 60), history(theirs, at, 80));
+        let expected = match theirs {
+            Some(_) => Comparison::Differs,
+            None => Comparison::NeedsAllRows,
+        };
+        assert_eq!(stage(&leader, &follower, false), (false, expected));
+        assert_eq!(stage(&leader, &follower, true), (true, Comparison::Differs));
+    }
+}

@@ -1,0 +1,39 @@
+//! Takes a voter out of service once its disk has turned out to be an old copy or to have diverged.
+//!
+//! The verdict is stored in the identity file, so it outlasts restarts and the voters that could
+//! repeat it. Earlier releases cannot decode that file, and so refuse the directory too.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::voter_store::Store;
+use crate::engine::peer::Retirement;
+use crate::engine::peer::bootstrap::wait_reason::WaitReason;
+use crate::engine::server::Server;
+
+/// Stores the verdict and stops Raft and all reads. The links are closed already.
+pub(super) async fn retire(
+    cause: Retirement,
+    store: &Arc<Store>,
+    server: &Server,
+    wait_tx: &watch::Sender<WaitReason>,
+) {
+    let reason = WaitReason::Retired(cause);
+    tracing::error!("{reason}");
+    wait_tx.send_replace(reason);
+    let task_store = store.clone();
+    // A failure poisons the log, which stops the voter.
+    let save = store.blocking.run(move || match task_store.retirement() {
+        Some(_) => Ok(()),
+        None => task_store.save_retirement(cause),
+    });
+    let stop = async {
+        if let Some(raft) = server.raft() {
+            raft.stop().await;
+        }
+    };
+    let _ = tokio::join!(save, stop);
+    let state = store.state.clone();
+    let _ = store.blocking.run(move || state.close()).await;
+}
