@@ -7,7 +7,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::client::lock_state;
-use super::world::{Substitute, World, addr};
+use super::world::{World, addr};
 
 /// The faults and their weights. Recovery is weighted heavily, so that the cluster can make
 /// progress for most of a run.
@@ -40,7 +40,7 @@ const FAULTS: [(&str, u32); 32] = [
     ("clock jump", 4),
     ("backup", 6),
     ("disk away", 5),
-    ("old disk", 18),
+    ("old disk", 8),
     ("disk returned", 6),
     ("voters set", 8),
     ("voter replaced", 8),
@@ -148,9 +148,9 @@ impl World {
                 self.jump_clock(n);
                 is_up
             }
-            "backup" => self.back_up(n),
-            "disk away" => self.swap_disk(n, Substitute::Empty).await?,
-            "old disk" => self.swap_disk(n, Substitute::Copy).await?,
+            "backup" if self.plan.has_rollbacks => self.back_up(n),
+            "disk away" => self.unmount(n).await?,
+            "old disk" => self.roll_back(n).await?,
             "disk returned" => self.restore_disks().await?,
             "voters set" => self.change_voters(),
             "voter replaced" => self.replace_voter(),
@@ -203,7 +203,7 @@ impl World {
         tracing::info!(target: "simulation", %holder_addr, "holder cut off");
         self.count("holder cut off");
         self.net.isolate(holder_addr);
-        tokio::time::sleep(Duration::from_secs(20)).await;
+        self.sleep(Duration::from_secs(20)).await;
         self.heal_links();
     }
 
@@ -226,9 +226,13 @@ impl World {
         };
         // A shutdown releases all leases immediately.
         lock_state(&self.state).leases.forget(incarnation.number);
+        let network = incarnation.network.clone();
+        // It is no witness of rollbacks while it shuts down.
+        let incarnation = self.voters[n].incarnation.take();
+        self.check_rollbacks();
+        self.voters[n].incarnation = incarnation;
         // A stalled or failing disk may block the shutdown, in which case the voter is killed.
-        let stopped =
-            tokio::time::timeout(Duration::from_secs(10), incarnation.network.shutdown()).await;
+        let stopped = tokio::time::timeout(Duration::from_secs(10), network.shutdown()).await;
         self.crash(n, false);
         self.power_up(n).await?;
         Ok(stopped.is_ok())
@@ -278,18 +282,35 @@ impl World {
     /// Sleeps for a random time of up to `ms_max` milliseconds.
     pub(super) async fn sleep_random(&mut self, ms_max: u64) {
         let us = self.rng.random_range(0..=ms_max * 1_000);
-        tokio::time::sleep(Duration::from_micros(us)).await;
+        self.sleep(Duration::from_micros(us)).await;
+    }
+
+    async fn sleep(&mut self, duration: Duration) {
+        self.check_rollbacks();
+        tokio::time::sleep(duration).await;
+        self.check_rollbacks();
     }
 
     /// Ends all faults and starts every voter that is down.
     pub(super) async fn heal(&mut self) -> Result<(), String> {
+        self.end_faults();
+        self.restore_disks().await?;
+        for n in 0..self.voters.len() {
+            if self.voters[n].incarnation.is_none() {
+                self.power_up(n).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the faults of links, clocks and disks, and the processes that those have broken.
+    pub(super) fn end_faults(&mut self) {
         self.heal_links();
         if self.plan.expiry.is_some() {
             self.correct_clocks();
         }
         self.reap_crashed();
         self.cancel_crashes();
-        self.restore_disks().await?;
         for n in 0..self.voters.len() {
             // A disk that has failed, or is about to, is usable again only after a restart.
             if self.voters[n].disk.has_write_fault() {
@@ -299,12 +320,6 @@ impl World {
         }
         self.reap_stopped_voters();
         self.reset_speeds();
-        for n in 0..self.voters.len() {
-            if self.voters[n].incarnation.is_none() {
-                self.power_up(n).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Ends the processes of voters that stopped by themselves, and reports those that did so with
@@ -326,12 +341,13 @@ impl World {
                 continue;
             }
             let cuts_power = self.voters[n].disk.is_off();
-            self.count(if cuts_power {
-                "power failed at a change"
-            } else {
-                "stopped by its disk"
+            self.count(match &failure {
+                failure if failure.contains("has diverged") => "voter diverged",
+                _ if cuts_power => "power failed at a change",
+                _ => "stopped by its disk",
             });
-            if !self.voters[n].disk.has_write_fault() {
+            let is_old_copy = self.voters[n].detached.is_some() && failure.contains("rolled back");
+            if !self.voters[n].disk.has_write_fault() && !is_old_copy {
                 self.violations
                     .push(format!("voter {n} stopped with a healthy disk: {failure}"));
             }

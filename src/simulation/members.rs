@@ -98,7 +98,8 @@ impl World {
     /// are at least three voters, all are up, and no membership change is in progress.
     pub(super) async fn may_lose_disk(&mut self, n: usize) -> bool {
         self.collect_changes();
-        if !self.changes.is_empty() || self.changed_at.elapsed() < SETTLE_DELAY {
+        let has_substitute = self.voters.iter().any(|voter| voter.detached.is_some());
+        if has_substitute || !self.changes.is_empty() || self.changed_at.elapsed() < SETTLE_DELAY {
             return false;
         }
         let Some(incarnation) = &self.voters[n].incarnation else {
@@ -125,7 +126,7 @@ impl World {
     pub(super) fn wipe_disk(&mut self, n: usize) {
         self.count("removed");
         self.voters[n].disk = SimDisk::new(self.rng.random());
-        self.voters[n].detached = None;
+        (self.voters[n].detached, self.voters[n].backup) = (None, None);
     }
 
     /// Returns whether the voter's substitute disk has, or may have, joined the cluster.

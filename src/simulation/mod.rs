@@ -4,7 +4,7 @@
 //!
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
-//! - `faults`, `clocks`, `disks`, `polls`, `slow`, `overload`: fault injection
+//! - `faults`, `clocks`, `disks`, `copies`, `rollbacks`, `polls`, `slow`, `overload`: fault injection
 //! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `reservations`, `members`,
 //!   `burst`: workloads
 //! - `run`: runs one seed and checks the result
@@ -14,6 +14,7 @@
 mod burst;
 mod client;
 mod clocks;
+mod copies;
 mod disks;
 mod expiring;
 mod expiring_check;
@@ -29,6 +30,7 @@ mod plan;
 mod polls;
 mod records;
 mod reservations;
+mod rollbacks;
 mod run;
 mod slow;
 mod subscriber;

@@ -39,6 +39,8 @@ pub(super) struct Plan {
     pub(super) steps: u64,
     /// Whether operators add, remove and replace voters. Such a run has five machines.
     pub(super) changes_members: bool,
+    /// Whether disks are rolled back. That can excuse a run, so most runs have none.
+    pub(super) has_rollbacks: bool,
     /// Whether the lease workload runs.
     pub(super) has_leases: bool,
     /// Whether the job workload runs. No seed sets it, so that a seed means the same under all
@@ -95,6 +97,7 @@ impl Plan {
             // Membership changes are slow, and the run should continue after them.
             steps: if changes_members { 2 * STEPS } else { STEPS },
             changes_members,
+            has_rollbacks: StdRng::seed_from_u64(seed ^ 0x01D).random_bool(0.4),
             has_leases,
             #[cfg(feature = "jobs")]
             has_jobs: false,

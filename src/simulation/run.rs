@@ -89,13 +89,23 @@ async fn simulate(plan: &Plan) -> Report {
     STARTED_AT.set(Some(world.started_at));
     let outcome = run_scenario(&mut world).await;
     expiring_check::check_history(&mut world);
-    let history = std::mem::take(&mut lock_state(&world.state).history);
-    let verdict = history.check();
-    let mut violations = PANICS.take();
+    let verdict = lock_state(&world.state).history.check();
+    // A workload panics at a result that no history explains. Nothing excuses the library's panics.
+    let is_workload = |panic: &String| panic.contains("panicked at src/simulation");
+    let (mut violations, panics): (Vec<_>, Vec<_>) =
+        PANICS.take().into_iter().partition(is_workload);
     violations.extend(verdict.as_ref().err().map(ToString::to_string));
     violations.append(&mut lock_state(&world.state).violations);
     violations.append(&mut world.violations);
     violations.extend(outcome.err());
+    if world.is_excused && !violations.is_empty() {
+        tracing::info!(target: "simulation", ?violations, "excused");
+        world.count("history excused");
+        violations = Vec::from_iter(world.check_agreement().await.err());
+        PANICS.with_borrow_mut(|panics| panics.retain(|panic| !is_workload(panic)));
+    }
+    violations.extend(panics.into_iter().chain(PANICS.take()));
+    let history = std::mem::take(&mut lock_state(&world.state).history);
     for violation in &violations {
         tracing::error!(target: "simulation", violation);
     }

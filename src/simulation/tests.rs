@@ -20,7 +20,7 @@ const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 500 };
 
 /// The minimum count of each event per 16 seeds, about a third of the usual count. A fault that is
 /// never injected proves nothing.
-const MIN_COVERAGE: [(&str, u64); 32] = [
+const MIN_COVERAGE: [(&str, u64); 33] = [
     ("acknowledged", 600),
     ("won", 15),
     ("lost", 600),
@@ -48,7 +48,8 @@ const MIN_COVERAGE: [(&str, u64); 32] = [
     ("messages lost", 15),
     ("clock jump", 10),
     ("disk away", 1),
-    ("old disk", 1),
+    ("old disk", 8),
+    ("old disk refused", 2),
     ("disk returned", 2),
     ("members changed", 5),
     ("observer joins", 5),

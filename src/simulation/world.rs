@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::client::{Client, SharedState, lock_state, run_watcher};
+use super::copies::{Backup, Rollback};
 use super::expiring::ExpiringClient;
 use super::leases;
 use super::plan::{NAMES, Plan};
@@ -51,6 +52,10 @@ pub(super) struct Incarnation {
 }
 
 impl Incarnation {
+    pub(super) fn is_doomed(&self) -> bool {
+        self.crash.is_some()
+    }
+
     /// If the scheduled crash has happened, returns whether it cut the power.
     fn crashed(&self) -> Option<bool> {
         let crash = self.crash.as_ref()?;
@@ -61,8 +66,7 @@ impl Incarnation {
 pub(super) struct Voter {
     pub(super) disk: SimDisk,
     pub(super) incarnation: Option<Incarnation>,
-    /// An older copy of the disk.
-    pub(super) backup: Option<SimDisk>,
+    pub(super) backup: Option<Backup>,
     /// The voter's own disk while a substitute is in use.
     pub(super) detached: Option<DetachedDisk>,
     pub(super) clock: MachineClock,
@@ -73,7 +77,7 @@ pub(super) struct Voter {
 pub(super) enum Substitute {
     Empty,
     /// A copy from before the voter's latest acknowledgments.
-    Copy,
+    Copy(Rollback),
 }
 
 /// A voter's own disk while a substitute is in use.
@@ -129,6 +133,10 @@ pub(super) struct World {
     pub(super) changes: JoinSet<bool>,
     pub(super) changed_at: Instant,
     pub(super) clock_faults: ClockFaults,
+    /// Whether a disk was rolled back where the manual says that detection is impossible.
+    pub(super) is_excused: bool,
+    /// When the last lost message stops affecting handshakes.
+    pub(super) reliable_from: Instant,
 }
 
 pub(super) fn addr(n: usize) -> SocketAddr {
@@ -168,6 +176,8 @@ impl World {
             changes: JoinSet::new(),
             changed_at: Instant::now(),
             clock_faults: ClockFaults::default(),
+            is_excused: false,
+            reliable_from: Instant::now(),
             plan: plan.clone(),
         };
         world.reset_speeds();
@@ -377,7 +387,6 @@ impl World {
         let Some(incarnation) = self.voters[n].incarnation.take() else {
             return;
         };
-        let cuts_power = cuts_power && self.may_lose_power();
         let disk = &mut self.voters[n].disk;
         *disk = if cuts_power {
             disk.cut_power()

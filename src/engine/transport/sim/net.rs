@@ -132,6 +132,21 @@ impl SimNet {
         std::hash::Hasher::finish(&self.wire.lock().history)
     }
 
+    /// Returns whether any message may be lost outright.
+    #[cfg(test)]
+    pub(crate) fn is_lossy(&self) -> bool {
+        let net = self.wire.lock();
+        net.conditions.lost_per_mille > 0 || !net.replies_lost.is_empty()
+    }
+
+    /// Returns the longest round trip of a small message, or `None` across a partition.
+    #[cfg(test)]
+    pub(crate) fn round_trip_max(&self, a: SocketAddr, b: SocketAddr) -> Option<Duration> {
+        let net = self.wire.lock();
+        let time = 2 * net.conditions.delay_max + net.latency(a, b) + net.latency(b, a);
+        (!net.is_cut(a, b) && !net.is_cut(b, a)).then_some(time)
+    }
+
     /// Partitions `a` from `b`, in both directions.
     pub fn cut(&self, a: SocketAddr, b: SocketAddr) {
         self.wire.change_topology(|net| {

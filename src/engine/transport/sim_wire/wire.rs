@@ -257,7 +257,7 @@ pub(crate) struct Node {
 }
 
 impl Net {
-    fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
+    pub(crate) fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let is_isolated_from = |a, b| {
             let exceptions = self.isolated.get(&a);
             exceptions.is_some_and(|exceptions| !exceptions.contains(&b))
