@@ -84,7 +84,10 @@ jobs:
       matrix:
         include:
           - name: planted bugs
-            run: .ci/replay-bugs
+            # The power cuts mount file systems.
+            run: >-
+              sudo apt-get install -y xfsprogs &&
+              sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/replay-bugs
           - name: simulator
             run: >-
               RAFT_ONCE_SIM_FIRST=$((GITHUB_RUN_NUMBER * 10000)) RAFT_ONCE_SIM_SEEDS=10000

@@ -58,6 +58,10 @@ prerequisites! {
     NETWORK_NAMESPACES: "root and `ip` (Debian: iproute2), to create network namespaces",
         "ip netns add raft-once-probe-$$ && ip netns del raft-once-probe-$$";
     TMPFS: "root, to mount small file systems", "unshare --mount mount -t tmpfs none /tmp";
+    LOOP_DEVICES: "root and a free loop device, to mount disk images",
+        "[ $(id -u) = 0 ] && [ -w \"$(losetup --find)\" ]";
+    MKFS_EXT4: "mkfs.ext4 (Debian: e2fsprogs)", "mkfs.ext4 -V";
+    XFS_IO: "xfs_io (Debian: xfsprogs)", "xfs_io -V";
     MOUNT_NAMESPACES: "unprivileged mount namespaces", "unshare --map-root-user --mount true";
     PID_NAMESPACES: "root, to create PID namespaces", "unshare -pf --mount-proc true";
     IPV6: "IPv6 on loopback", "[ $(uname) != Linux ] || grep -q ' lo$' /proc/net/if_inet6";

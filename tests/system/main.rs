@@ -1,4 +1,4 @@
-//! Whole systems: network namespaces, injected faults, containers, pods and systemd hosts.
+//! Whole systems: network namespaces, injected faults, power cuts, containers, pods and systemd hosts.
 //!
 //! Most of these tests need root or Docker, and all need Linux.
 #![cfg_attr(not(target_os = "linux"), allow(unused))]
@@ -21,7 +21,11 @@ mod partitions;
 #[cfg(target_os = "linux")]
 mod platforms;
 #[cfg(target_os = "linux")]
+mod power_cuts;
+#[cfg(target_os = "linux")]
 mod relay;
+#[cfg(target_os = "linux")]
+mod scratch;
 
 /// Runs a node if `support::process` started this binary as a child.
 #[cfg(target_os = "linux")]

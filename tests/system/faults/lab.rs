@@ -3,12 +3,13 @@
 
 use std::fs;
 use std::io::{ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::support::netns::{self, Netns, must, must_all};
+use crate::scratch;
+use crate::support::netns::{Netns, must, must_all};
 use crate::support::ports::free_addr;
 use crate::support::process::{SECRET, Spec};
 
@@ -24,8 +25,6 @@ const SEGMENT_BYTES: u64 = 128 * 1024;
 
 /// An `EnvFilter` for the log of the processes. If a test fails, it prints these logs.
 const LOG: &str = "RAFT_ONCE_FAULT_LOG";
-
-const DIR_PREFIX: &str = "raft-once-faults-";
 
 /// No node has it: packets to it are lost.
 const UNUSED_MAC: &str = "02:00:00:00:ff:ff";
@@ -61,42 +60,13 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        unmount(&self.0);
+        scratch::unmount(&self.0);
     }
-}
-
-fn unmount(at: &Path) {
-    // Lazily: a process that is about to end may have a file of it open.
-    let _ = Command::new("umount").arg("-l").arg(at).output();
-}
-
-/// Removes what killed runs have left behind.
-pub fn sweep() {
-    netns::sweep();
-    let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-    let mounts = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    for at in mounts.map(Path::new).filter(|at| is_left_behind(at)) {
-        unmount(at);
-    }
-    let dirs = fs::read_dir(std::env::temp_dir()).into_iter().flatten();
-    for dir in dirs.flatten().filter(|entry| is_left_behind(&entry.path())) {
-        let _ = fs::remove_dir_all(dir.path());
-    }
-}
-
-fn is_left_behind(path: &Path) -> bool {
-    let pid = path.components().find_map(|part| {
-        let rest = part.as_os_str().to_str()?.strip_prefix(DIR_PREFIX)?;
-        rest.split('-').next()
-    });
-    pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
 }
 
 impl Lab {
     pub fn new(voters: usize, observers: usize, in_namespaces: bool) -> Self {
-        let prefix = format!("{DIR_PREFIX}{}-", std::process::id());
-        let dir = tempfile::Builder::new().prefix(&prefix).tempdir();
-        let dir = dir.expect("a temporary directory");
+        let dir = scratch::new_dir();
         let nodes = voters + observers;
         for subdir in ["history", "leases"] {
             fs::create_dir(dir.path().join(subdir)).expect("the directory is ours");

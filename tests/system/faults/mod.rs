@@ -25,6 +25,8 @@ use lab::Lab;
 use raft_once::testing::Checked;
 use run::Run;
 
+use crate::scratch;
+use crate::support::netns;
 use crate::support::once::Build;
 
 /// Each cluster gets this many rounds. Clusters alternate between 3 and 5 voters.
@@ -47,7 +49,8 @@ fn run(rounds: usize, kinds: &[Kind], in_namespaces: bool, old: Option<PathBuf>)
     let _exclusive = EXCLUSIVE
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
-    lab::sweep();
+    netns::sweep();
+    scratch::sweep();
     let seed = variable("RAFT_ONCE_FAULT_SEED", 1) as u64;
     let mut deck = Deck::new(seed, kinds);
     let (mut checked, mut processes, mut rounds_done) = (Checked::default(), 0, 0);
