@@ -252,8 +252,11 @@ impl Handle<'_> {
     }
 }
 
+/// What [`unexpected`] logs, also in released test binaries.
+pub const UNEXPECTED: &str = "a client got an error that no fault explains";
+
 /// Exits on an error that no fault explains, which the parent detects.
 fn unexpected(error: &dyn std::fmt::Display) -> ! {
-    eprintln!("a client got an error that no fault explains: {error}");
+    eprintln!("{UNEXPECTED}: {error}");
     std::process::exit(3);
 }

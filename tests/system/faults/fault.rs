@@ -30,7 +30,7 @@ pub enum Kind {
     Split,
     /// A voter that is killed and restarts at another address.
     Move,
-    /// A running voter that gets another address.
+    /// A running node that gets another address.
     Renumber,
     /// A voter without space on its disk.
     FillDisk,
@@ -74,9 +74,9 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Whether it needs all other voters.
+    /// Whether it takes effect only while another voter's writes commit.
     fn is_exclusive(&self) -> bool {
-        matches!(self.kind, KillAll | Abort | Split | FillDisk)
+        matches!(self.kind, Abort | FillDisk)
     }
 
     fn clashes(&self, other: &Self) -> bool {
@@ -140,8 +140,8 @@ impl Deck {
         let any = self.random.random_range(0..nodes);
         let voter = self.random.random_range(0..voters);
         let nodes = match kind {
-            Kill | Restart | Pause | Isolate => vec![any],
-            Abort | Move | Renumber | FillDisk => vec![voter],
+            Kill | Restart | Pause | Isolate | Renumber => vec![any],
+            Abort | Move | FillDisk => vec![voter],
             KillAll => (0..voters).collect(),
             Partition | PartitionOneWay => {
                 let mut pair = [voter, (voter + self.random.random_range(1..nodes)) % nodes];

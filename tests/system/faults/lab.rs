@@ -101,17 +101,17 @@ impl Lab {
         self.dir.path().join(format!("leases/{process}"))
     }
 
-    /// Returns what all processes have written to `history` or `leases`, without lines that a kill
+    /// Returns what each process has written to `history` or `leases`, without lines that a kill
     /// truncated: such a call had not begun, or had no response.
-    pub fn lines_of(&self, dir: &str) -> String {
-        let mut lines = String::new();
+    pub fn files_in(&self, dir: &str) -> Vec<String> {
+        let mut files = Vec::new();
         for entry in fs::read_dir(self.dir.path().join(dir)).expect("the directory is ours") {
             let path = entry.expect("the directory is ours").path();
             let text = fs::read_to_string(path).expect("it is text");
             let whole = text.rfind('\n').map_or(0, |end| end + 1);
-            lines += &text[..whole];
+            files.push(text[..whole].into());
         }
-        lines
+        files
     }
 
     pub fn name(&self, node: usize) -> String {

@@ -57,38 +57,45 @@ async fn rely(lease: &Lease, name: u32, mut file: &File) {
 /// When a holder relied on its lease for certain.
 #[derive(Debug, Clone, Copy)]
 struct Relied {
+    process: usize,
     /// Not later than this for the first time.
     first_ns: u64,
     /// Not earlier than this for the last time.
     last_ns: u64,
 }
 
-/// Returns how many holders there were.
-pub fn check(lines: &str) -> Result<usize, String> {
+/// Checks the lines of each process, and returns how many holders there were.
+pub fn check(files: &[impl AsRef<str>]) -> Result<usize, String> {
     let mut holders: BTreeMap<(u64, u64), Relied> = BTreeMap::new();
-    for line in lines.lines() {
-        let numbers = line.split(' ').map(str::parse::<u64>);
-        let numbers: Result<Vec<_>, _> = numbers.collect();
-        let Ok(&[name, token, from, to]) = numbers.as_deref() else {
-            return Err(format!("this is no line of a holder: {line}"));
-        };
-        let relied = holders.entry((name, token)).or_insert(Relied {
-            first_ns: to,
-            last_ns: from,
-        });
-        relied.first_ns = relied.first_ns.min(to);
-        relied.last_ns = relied.last_ns.max(from);
+    for (process, file) in files.iter().enumerate() {
+        for line in file.as_ref().lines() {
+            let numbers = line.split(' ').map(str::parse::<u64>);
+            let numbers: Result<Vec<_>, _> = numbers.collect();
+            let Ok(&[name, token, from, to]) = numbers.as_deref() else {
+                return Err(format!("this is no line of a holder: {line}"));
+            };
+            let relied = holders.entry((name, token)).or_insert(Relied {
+                process,
+                first_ns: to,
+                last_ns: from,
+            });
+            if relied.process != process {
+                return Err(format!("lease {name}: two processes held token {token}"));
+            }
+            relied.first_ns = relied.first_ns.min(to);
+            relied.last_ns = relied.last_ns.max(from);
+        }
     }
-    let next = holders.iter().skip(1);
-    for ((one, relied), (other, later)) in holders.iter().zip(next) {
-        if one.0 == other.0 && relied.last_ns > later.first_ns {
-            return Err(format!(
-                "lease {}: the holder of token {} relied on it {} ms after that of token {}",
-                one.0,
-                one.1,
-                (relied.last_ns - later.first_ns) / 1_000_000,
-                other.1
-            ));
+    // Every later holder, because the times of the next one may be too vague to show an overlap.
+    for (&(name, token), relied) in &holders {
+        for ((_, later_token), later) in holders.range((name, token + 1)..(name + 1, 0)) {
+            if relied.last_ns > later.first_ns {
+                return Err(format!(
+                    "lease {name}: the holder of token {token} relied on it {} ms after that of \
+                     token {later_token}",
+                    (relied.last_ns - later.first_ns) / 1_000_000,
+                ));
+            }
         }
     }
     Ok(holders.len())
@@ -97,10 +104,13 @@ pub fn check(lines: &str) -> Result<usize, String> {
 #[apply(test_case!)]
 fn holder_that_relies_on_a_lost_lease_is_found() {
     let one_after_another = "0 5 10 11\n0 5 20 21\n1 6 15 16\n0 7 22 23\n";
-    assert_eq!(check(one_after_another), Ok(3));
-    assert!(check("0 5 10 11\n0 7 15 16\n0 5 20 21\n").is_err());
+    assert_eq!(check(&[one_after_another]), Ok(3));
+    assert!(check(&["0 5 10 11\n0 7 15 16\n0 5 20 21\n"]).is_err());
     // A token that does not grow.
-    assert!(check("0 7 10 11\n0 5 15 16\n").is_err());
+    assert!(check(&["0 7 10 11\n0 5 15 16\n"]).is_err());
+    assert!(check(&["0 7 10 11\n", "0 7 15 16\n"]).is_err());
     // It may have been before the other one began.
-    assert_eq!(check("0 5 10 30\n0 7 20 21\n"), Ok(2));
+    assert_eq!(check(&["0 5 10 30\n0 7 20 21\n"]), Ok(2));
+    // The holder between them overlaps with neither for certain.
+    assert!(check(&["0 5 20 21\n0 6 10 30\n0 7 15 16\n"]).is_err());
 }

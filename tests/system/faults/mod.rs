@@ -79,10 +79,8 @@ fn run(rounds: usize, kinds: &[Kind], in_namespaces: bool, old: Option<PathBuf>)
         assert!(mixed > 0);
     }
     // Holders keep a lease for seconds: in a few short rounds there are hardly any.
-    assert!(
-        holders > rounds || rounds < DECK.len(),
-        "programs held few leases: {holders}"
-    );
+    let too_few = if rounds < DECK.len() { 0 } else { rounds };
+    assert!(holders > too_few, "programs held few leases: {holders}");
     let completed = [
         checked.acknowledged,
         checked.won,
@@ -105,7 +103,7 @@ fn guarantees_hold_while_processes_die_pause_move_and_lose_connections_and_disk_
 #[requires(NETWORK_NAMESPACES, TMPFS, RELEASES)]
 fn guarantees_hold_while_each_restart_changes_the_release() {
     let old = Build::latest_release().program("system");
-    run(variable(ROUNDS, ROUNDS_PER_CLUSTER), &DECK, true, Some(old));
+    run(variable(ROUNDS, DECK.len()), &DECK, true, Some(old));
 }
 
 #[apply(test_case!)]

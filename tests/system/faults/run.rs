@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use raft_once::testing::{Checked, History};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::client::now_ns;
+use super::client::{UNEXPECTED, now_ns};
 use super::fault::{Deck, Fault, Kind};
 use super::lab::{Lab, NAMES};
 use super::leases;
@@ -122,7 +122,8 @@ impl Run {
     fn kill(&self, node: usize) {
         self.nodes[node].kill();
         let log = self.nodes[node].log();
-        assert!(!log.contains("panicked at"), "{log}");
+        // A process that has already exited would otherwise pass for the victim of this kill.
+        assert!(!log.contains(UNEXPECTED), "{log}");
     }
 
     /// Starts a node again. If its process still runs, it is killed.
@@ -354,16 +355,16 @@ impl Run {
             assert_eq!(reply, ["ok"]);
         }
         (0..self.lab.nodes).for_each(|node| self.kill(node));
-        let lines = self.lab.lines_of("history");
+        let lines = self.lab.files_in("history").concat();
         let history = History::from_lines(&lines).expect("clients write good lines");
         let checked = history.check();
         let checked =
             checked.unwrap_or_else(|violation| fail_with_history(&lines, &violation.to_string()));
         let cells = check_linearizable(&history)
             .unwrap_or_else(|violation| fail_with_history(&lines, &violation));
-        let lines = self.lab.lines_of("leases");
-        let holders =
-            leases::check(&lines).unwrap_or_else(|violation| fail_with_history(&lines, &violation));
+        let files = self.lab.files_in("leases");
+        let holders = leases::check(&files)
+            .unwrap_or_else(|violation| fail_with_history(&files.join("\n"), &violation));
         Seen {
             checked,
             cells,
