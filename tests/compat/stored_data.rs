@@ -1,4 +1,6 @@
 //! The current build opens everything that earlier releases stored: see `tests/released/README.md`.
+//!
+//! The gate opens the data of the last release of each feature level, and the long tier the rest.
 
 #[allow(clippy::match_bool, reason = "it is as it was when it made the stores")]
 #[path = "../released/store/main.rs"]
@@ -7,13 +9,16 @@ mod store;
 use std::fs;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
+use crate::support::once::Build;
 use crate::support::ports::free_addr;
+use crate::support::wait::finish;
 use crate::support::webhook::{RATE_LIMITED, Webhook};
 use raft_once::{Network, Once, Ticket};
 use serde_json::{Map, Value, json};
 use store::lab::{Lab, NAMES, until};
-use store::{conversion, level_2, level_3, look, values};
+use store::{conversion, level_2, level_3, look, reservations, stops, values};
 use tempfile::TempDir;
 
 const ONCE: &str = env!("CARGO_BIN_EXE_once");
@@ -25,16 +30,25 @@ const EXPIRED: &str = "forgotten";
 /// conditions are derived from the state.
 const NOT_STORED: [&str; 3] = ["pid", "command", "conditions"];
 
-/// The directory of each release.
-fn releases() -> Vec<PathBuf> {
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    let all = fs::read_dir(all).expect("the releases");
-    let all = all.map(|entry| entry.expect("a directory").path());
-    let releases: Vec<_> = all
-        .filter(|path| path.join("machine.json").exists())
-        .collect();
-    assert!(!releases.is_empty());
-    releases
+/// Returns whether a later release has the same feature level.
+fn is_superseded(release: Build) -> bool {
+    let mut later = Build::releases()
+        .skip_while(|other| *other != release)
+        .skip(1);
+    later.any(|other| other.level() == release.level())
+}
+
+/// Returns the directories of the releases that `is_wanted` selects.
+fn directories(is_wanted: impl Fn(Build) -> bool) -> Vec<PathBuf> {
+    let wanted = Build::releases().filter(|release| is_wanted(*release));
+    let directories: Vec<_> = wanted.map(Build::recording).collect();
+    assert!(!directories.is_empty());
+    directories
+}
+
+/// Returns the directory of the last release of each feature level.
+fn last_of_each_level() -> Vec<PathBuf> {
+    directories(|release| !is_superseded(release))
 }
 
 /// What a release has stored, in a directory of our own.
@@ -94,6 +108,10 @@ impl Stored {
             let now = level_3::read(&self.lab, Path::new(ONCE));
             assert_eq!(difference("", then, &now), None);
         }
+        if let Some(then) = self.then.get(stops::KEY) {
+            let now = stops::read(&self.lab, Path::new(ONCE));
+            assert_eq!(difference("", then, &now), None);
+        }
     }
 
     async fn join(&self) -> Network {
@@ -106,6 +124,23 @@ impl Stored {
     async fn check_converted_entries(&self) {
         let network = self.join().await;
         assert_eq!(conversion::read(&network).await, self.then[conversion::KEY]);
+        network.shutdown().await;
+    }
+
+    #[tokio::main]
+    async fn check_reservations(&self, tokens: &Value, started_at: Instant) {
+        let network = self.join().await;
+        reservations::check(&self.lab, &network, tokens, started_at).await;
+        network.shutdown().await;
+    }
+
+    /// The node that held a reservation is dead, so another gets the cell.
+    #[tokio::main]
+    async fn take_over_reservation(&self, token: &Value) {
+        let network = self.join().await;
+        let reservation = finish("the takeover", reservations::hold_in_library(&network)).await;
+        assert!(reservation.token().as_u64() > token.as_u64().expect("a token"));
+        assert_eq!(reservation.commit(7).await.expect("a commit"), 7);
         network.shutdown().await;
     }
 
@@ -139,7 +174,11 @@ impl Stored {
 
     /// All of a cluster is read, changed, and read again after a restart.
     fn check_cluster(&mut self) {
+        let started_at = Instant::now();
         self.serve();
+        if let Some(tokens) = self.then.get(reservations::KEY) {
+            self.check_reservations(tokens, started_at);
+        }
         self.check_output();
         self.check_values("new");
 
@@ -159,6 +198,12 @@ impl Stored {
             (runs.len() == then.len() + 1 && runs[0]["status"] == "SUCCESS").then_some(())
         });
         self.finish_claimed();
+        if let Some(token) = self.then.get(reservations::LIBRARY_KEY) {
+            self.take_over_reservation(token);
+        }
+        if self.then.contains_key(stops::KEY) {
+            stops::check_completion(&self.lab, Path::new(ONCE));
+        }
 
         (0..self.lab.voters.len()).for_each(|at| self.lab.stop(at));
         self.serve();
@@ -200,7 +245,11 @@ fn difference(path: &str, then: &Value, now: &Value) -> Option<String> {
 
 #[apply(test_case!)]
 fn local_tasks_of_a_release_stay_usable() {
-    for release in releases() {
+    check_local_tasks(last_of_each_level());
+}
+
+fn check_local_tasks(releases: Vec<PathBuf>) {
+    for release in releases {
         let stored = Stored::unpack(&release, "machine");
         stored.check_output();
         stored.finish_claimed();
@@ -216,10 +265,14 @@ fn local_tasks_of_a_release_stay_usable() {
 
 #[apply(test_case!)]
 fn voter_and_tickets_of_a_release_stay_usable() {
+    check_voter_and_tickets(last_of_each_level());
+}
+
+fn check_voter_and_tickets(releases: Vec<PathBuf>) {
     // The tickets contain the voter's address, so only one test at a time can use it.
     let alone = || UdpSocket::bind("127.84.0.1:15001").ok();
     let _alone = until("no other test uses the address", alone);
-    for release in releases() {
+    for release in releases {
         let mut stored = Stored::unpack(&release, "one");
         let voters = stored.then["voters"].as_array().expect("a list");
         let voters = voters.iter().filter_map(Value::as_str);
@@ -233,7 +286,11 @@ fn voter_and_tickets_of_a_release_stay_usable() {
 
 #[apply(test_case!)]
 fn three_voters_of_a_release_restart_at_new_addresses() {
-    for release in releases() {
+    check_three_voters(last_of_each_level());
+}
+
+fn check_three_voters(releases: Vec<PathBuf>) {
+    for release in releases {
         let mut stored = Stored::unpack(&release, "three");
         stored.lab.voters = NAMES.map(|name| format!("{name}={}", free_addr())).into();
         stored
@@ -245,7 +302,11 @@ fn three_voters_of_a_release_restart_at_new_addresses() {
 
 #[apply(test_case!)]
 fn backup_of_a_release_is_restored() {
-    for release in releases() {
+    check_backup(last_of_each_level());
+}
+
+fn check_backup(releases: Vec<PathBuf>) {
+    for release in releases {
         let mut stored = Stored::unpack(&release, "one");
         fs::remove_dir_all(stored.lab.path("data-a")).expect("our directory");
         let backup = release.join("backup");
@@ -274,7 +335,10 @@ fn backup_of_a_release_is_restored() {
 
 #[apply(test_case!)]
 fn interrupted_state_conversion_loses_nothing() {
-    let mut releases = releases();
+    check_conversion(last_of_each_level());
+}
+
+fn check_conversion(mut releases: Vec<PathBuf>) {
     releases.retain(|release| release.join("conversion.json").exists());
     assert!(!releases.is_empty());
     for release in releases {
@@ -291,10 +355,23 @@ fn interrupted_state_conversion_loses_nothing() {
     }
 }
 
+#[apply(test_case!)]
+fn data_of_older_releases_of_a_level_stays_usable() {
+    for check in [
+        check_local_tasks,
+        check_voter_and_tickets,
+        check_three_voters,
+        check_backup,
+        check_conversion,
+    ] {
+        check(directories(is_superseded));
+    }
+}
+
 /// The stored cluster has feature level 2 until it is finalized, and so no queue.
 #[apply(test_case!)]
 fn notifications_are_retried_before_and_after_the_upgrade_is_finalized() {
-    let release = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0.1.1");
+    let release = Build::Release("0.1.1").recording();
     let mut stored = Stored::unpack(&release, "three");
     stored.lab.voters = NAMES.map(|name| format!("{name}={}", free_addr())).into();
     stored

@@ -1,4 +1,4 @@
-//! Replicas of the latest release and of this build exclude each other's initializers.
+//! Replicas of a release and of this build exclude each other's initializers.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -18,15 +18,15 @@ const EXCLUDED_FOR: Duration = Duration::from_secs(3);
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program `initializer.rs`, of the latest release.
+/// The program `initializer.rs`, of a release.
 struct OldReplica {
     process: KillOnDrop,
     lines: Receiver<String>,
 }
 
 impl OldReplica {
-    fn call(cluster: &Cluster, cell: &str) -> Self {
-        let mut process = Command::new(Build::latest_release().program("initializer"))
+    fn call(old: Build, cluster: &Cluster, cell: &str) -> Self {
+        let mut process = Command::new(old.program("initializer"))
             .arg(cluster.lab.path("ticket"))
             .arg(cell)
             .stdin(Stdio::piped())
@@ -56,14 +56,23 @@ impl OldReplica {
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn initializers_of_both_builds_exclude_each_other() {
-    let old = Build::latest_release();
+    check_exclusion(Build::latest_release());
+}
+
+#[apply(test_case!)]
+#[requires(RELEASES)]
+fn initializers_exclude_those_of_older_releases() {
+    Build::older_releases_with_all_programs().for_each(check_exclusion);
+}
+
+fn check_exclusion(old: Build) {
     let cluster = Cluster::of([old, old, Current]);
     let runtime = Runtime::new().unwrap();
     let ticket: Ticket = cluster.lab.lines("ticket").concat().parse().unwrap();
     let network = runtime.block_on(Network::join(ticket)).unwrap();
     let cell = |name: &str| Once::<String>::writer(&network, name);
 
-    let mut old_replica = OldReplica::call(&cluster, "old first");
+    let mut old_replica = OldReplica::call(old, &cluster, "old first");
     assert_eq!(old_replica.next_line(), "running");
     runtime.block_on(async {
         let cell = cell("old first");
@@ -88,7 +97,7 @@ fn initializers_of_both_builds_exclude_each_other() {
             slow.get_or_try_init_exclusive(init).await.map(drop)
         });
         started.blocking_recv().unwrap();
-        let mut old_replica = OldReplica::call(&cluster, name);
+        let mut old_replica = OldReplica::call(old, &cluster, name);
         assert_eq!(old_replica.lines.recv_timeout(EXCLUDED_FOR).ok(), None);
         finish.send(()).unwrap();
         if result.is_err() {

@@ -1,6 +1,6 @@
 //! A replica that initializes one cell exclusively: `initializer TICKET-FILE CELL`.
 //!
-//! `.ci/old-once` builds it with the library of the latest release. It prints `calling`, then
+//! `.ci/old-once` builds it with the library of a release. It prints `calling`, then
 //! `running` if its initializer runs, and finally the cell's value. The initializer returns the
 //! first line of stdin.
 

@@ -8,11 +8,11 @@ use crate::support::once::Build::{self, Current};
 use crate::support::once::Cluster;
 use crate::support::wait::until;
 
-/// The voters of the latest release are a quorum, and the only workers.
-#[apply(test_case!)]
-#[requires(LATEST_RELEASE)]
-fn stop_that_an_old_worker_ignores_fails_and_starts_no_second_copy() {
-    let old = Build::latest_release();
+/// The last release whose workers ignore a request to stop.
+const WITHOUT_STOP: Build = Build::Release("0.1.2");
+
+/// Returns a cluster in which a worker of `old` runs the job `hangs` until the file `go` exists.
+fn hang_on_old_worker(old: Build) -> Cluster {
     let mut cluster = Cluster::of([old, old, Current]);
     cluster.stop(2);
     cluster.wait_for_quorum();
@@ -24,6 +24,25 @@ fn stop_that_an_old_worker_ignores_fails_and_starts_no_second_copy() {
     cluster.lab.once("jobs apply -f hangs.json").expect(0);
     until("it runs", || cluster.lab.path("out").exists());
     cluster.serve(2);
+    cluster
+}
+
+#[apply(test_case!)]
+#[requires(LATEST_RELEASE)]
+fn worker_of_the_latest_release_stops_its_run() {
+    let cluster = hang_on_old_worker(Build::latest_release());
+    let lab = &cluster.lab;
+    lab.once("jobs pause hangs").expect(0);
+    lab.once("jobs stop hangs").expect(0);
+    let last = &lab.json("jobs get hangs")["last"];
+    assert!(last["error"].as_str().unwrap().starts_with("stopped by "));
+    assert_eq!(lab.lines("out"), ["start"]);
+}
+
+#[apply(test_case!)]
+#[requires(RELEASES)]
+fn stop_that_older_releases_ignore_fails_and_starts_no_second_copy() {
+    let cluster = hang_on_old_worker(WITHOUT_STOP);
     let lab = &cluster.lab;
 
     let refused = lab.once("jobs stop hangs");
@@ -31,7 +50,7 @@ fn stop_that_an_old_worker_ignores_fails_and_starts_no_second_copy() {
     refused.expect(75);
     assert_eq!(lab.lines("out"), ["start"]);
     assert_eq!(
-        lab.using(old).json("jobs get hangs")["last"]["status"],
+        lab.using(WITHOUT_STOP).json("jobs get hangs")["last"]["status"],
         "RUNNING"
     );
     fs::write(lab.path("go"), "").unwrap();
@@ -42,7 +61,16 @@ fn stop_that_an_old_worker_ignores_fails_and_starts_no_second_copy() {
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn current_worker_stops_its_run_in_a_cluster_of_old_voters() {
-    let old = Build::latest_release();
+    stop_on_current_worker(Build::latest_release());
+}
+
+#[apply(test_case!)]
+#[requires(RELEASES)]
+fn current_worker_stops_its_run_among_voters_of_older_releases() {
+    stop_on_current_worker(WITHOUT_STOP);
+}
+
+fn stop_on_current_worker(old: Build) {
     let mut cluster = Cluster::of([old, old, Current]);
     let job = json!({"schedule": "@yearly", "type": "AT_LEAST_ONCE", "command": ["sleep", "150"]});
     fs::write(cluster.lab.path("hangs.json"), job.to_string()).unwrap();

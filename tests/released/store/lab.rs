@@ -18,7 +18,7 @@ pub const NAMES: [&str; 3] = ["a", "b", "c"];
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// In a script: waits for a file, but not for ever, so that a failed test leaves nothing behind.
-const UNTIL: &str = "until_there() { i=0; while [ ! -e $1 ] && [ $i -lt 15000 ]; do sleep 0.01; i=$((i+1)); done; }; ";
+pub const UNTIL: &str = "until_there() { i=0; while [ ! -e $1 ] && [ $i -lt 15000 ]; do sleep 0.01; i=$((i+1)); done; }; ";
 
 /// What a command came to.
 #[derive(Debug)]

@@ -7,6 +7,8 @@ pub(crate) mod conversion;
 pub(crate) mod lab;
 pub(crate) mod level_2;
 pub(crate) mod level_3;
+pub(crate) mod reservations;
+pub(crate) mod stops;
 pub(crate) mod values;
 
 use std::fs;
@@ -258,6 +260,8 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
     level_3::write_in_cluster(&lab, once);
     let executions = if count == 1 { EXECUTIONS } else { 1 };
     store_jobs(&lab, once, executions);
+    stops::write(&lab, once);
+    let tokens = reservations::hold_over_http(&lab);
     let lock = |name: &str, ttl: &str| {
         let line =
             format!("lock {name} --ttl {ttl} -- echo $ONCE_VERSION > {name}; until_there killed");
@@ -277,6 +281,11 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
     }
     let mut expected = read_with_command(&lab, once);
     expected.extend(runtime.block_on(read_with_library(&network)));
+    expected.insert(stops::KEY.into(), stops::read(&lab, once));
+    expected.insert(reservations::KEY.into(), tokens);
+    let reservation = runtime.block_on(reservations::hold_in_library(&network));
+    let token = reservation.token().as_u64();
+    expected.insert(reservations::LIBRARY_KEY.into(), token.into());
     // This lease is free soon after its holder has died.
     let free = lock("free", "1s");
 
@@ -284,6 +293,7 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
     let late = "run late --record-within 1ms -- touch runs; until_there killed; exit 6";
     let late = lab.spawn(once, late);
     lab.until_file("runs");
+    let deletion = stops::leave_unfinished(&lab, once);
     let acknowledged = Arc::new(AtomicU64::new(0));
     let counter = acknowledged.clone();
     let writes = runtime.spawn(async move { values::write_on(&network, &counter).await });
@@ -291,13 +301,15 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
         (acknowledged.load(Ordering::Relaxed) >= ACKNOWLEDGED_MIN).then_some(())
     });
     (0..count).for_each(|at| lab.kill(at));
-    for mut lock in [held, free] {
-        lock.kill().expect("it runs");
-        lock.wait().expect("it ends");
+    for mut command in [held, free, deletion] {
+        command.kill().expect("it runs");
+        command.wait().expect("it ends");
     }
     lab.write("killed", "");
     ended(late).expect(79);
+    stops::confirm_unfinished(&lab);
     runtime.block_on(writes).expect("no panic");
+    drop(reservation);
 
     let folders = ["data-a", "data-b", "data-c"];
     let files = ["state", "secret", "ticket", "shop.ticket", "claim"];

@@ -24,12 +24,17 @@ impl Build {
         Self::releases().filter(|release| *release != Self::latest_release())
     }
 
+    /// Returns the older releases of which `.ci/old-once` also builds `initializer` and `system`.
+    pub fn older_releases_with_all_programs() -> impl Iterator<Item = Self> {
+        Self::older_releases().filter(|release| release.level() >= 3)
+    }
+
     /// Returns the highest feature level that this build supports.
     pub fn level(self) -> u64 {
         match self {
             Self::Release("0.1.0") => 1,
             Self::Release("0.1.1") => 2,
-            Self::Release("0.1.2") | Self::Current => 3,
+            Self::Release("0.1.2" | "0.1.3") | Self::Current => 3,
             Self::Release(version) => panic!("add the feature level of {version}"),
         }
     }
@@ -39,6 +44,15 @@ impl Build {
             Self::Current => env!("CARGO_BIN_EXE_once").into(),
             Self::Release(_) => self.program("once"),
         }
+    }
+
+    /// Returns the directory with the data that this release has stored.
+    pub fn recording(self) -> PathBuf {
+        let Self::Release(version) = self else {
+            panic!("only releases are recorded");
+        };
+        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+        releases.join(version)
     }
 
     /// Returns the path of a program of this release.

@@ -107,6 +107,15 @@ fn guarantees_hold_while_each_restart_changes_the_release() {
 }
 
 #[apply(test_case!)]
+#[requires(NETWORK_NAMESPACES, TMPFS, RELEASES)]
+fn guarantees_hold_while_restarts_switch_to_and_from_older_releases() {
+    for release in Build::older_releases_with_all_programs() {
+        let old = release.program("system");
+        run(variable(ROUNDS, ROUNDS_PER_CLUSTER), &DECK, true, Some(old));
+    }
+}
+
+#[apply(test_case!)]
 fn guarantees_hold_while_the_transport_refuses_connections() {
     use Kind::{Isolate, Kill, Partition, PartitionOneWay, Split};
     run(
