@@ -3,7 +3,7 @@
 
 use super::plan::CATCH_UP_WINDOW_MS;
 use super::schedule::{Schedule, timestamp};
-use crate::engine::state_machine::job::{ExecutionRow, JobRow, Marker, Tick};
+use crate::engine::state_machine::job::{ExecutionRow, JobRow, Marker, NO_TIMEOUT_MS, Tick};
 
 /// A job is blocked once this many ticks could not start, or one has waited for `WAIT_MS_MAX`.
 const TICKS_MAX: usize = 3;
@@ -30,9 +30,12 @@ pub(super) fn blocked_at_ms(job: &JobRow, schedule: &Schedule, first: Tick) -> O
 pub(super) fn blocking_run<'a>(
     job: &'a JobRow,
     schedule: &Schedule,
+    now_ms: u64,
 ) -> Option<(&'a ExecutionRow, u64)> {
-    let run = job.exclusive_run()?;
     let mut first = first_unclaimed(job, schedule)?;
+    let Some(run) = job.exclusive_run() else {
+        return hung_run(job, schedule).filter(|(_, at_ms)| *at_ms <= now_ms);
+    };
     // This run has not blocked the ticks that were already late when it began. The row does not
     // record when a retried execution began.
     if run.attempt == 1
@@ -43,8 +46,27 @@ pub(super) fn blocking_run<'a>(
     Some((run, blocked_at_ms(job, schedule, first)?))
 }
 
-pub(super) fn describe_run(run: &ExecutionRow) -> String {
+/// Returns the oldest run of a job with overlap, and when it would block a job without. No tick
+/// waits for it, so unless it has a timeout, nothing else would report that it hangs.
+fn hung_run<'a>(job: &'a JobRow, schedule: &Schedule) -> Option<(&'a ExecutionRow, u64)> {
+    let run = running(job).find(|_| job.spec.timeout_ms == NO_TIMEOUT_MS)?;
+    let first = first_after(schedule, run)?;
+    Some((run, blocked_at_ms(job, schedule, first)?))
+}
+
+fn running(job: &JobRow) -> impl Iterator<Item = &ExecutionRow> {
+    job.executions.iter().filter(|run| run.end.is_none())
+}
+
+pub(super) fn describe_run(job: &JobRow, run: &ExecutionRow) -> String {
     match run.end {
+        None if !job.spec.is_exclusive() => {
+            let runs = running(job).map(|run| format!("{} on worker {}", run.slot, run.worker));
+            format!(
+                "runs have not ended ({})",
+                runs.collect::<Vec<_>>().join(", ")
+            )
+        }
         None => format!("its run on worker {} has not ended", run.worker),
         Some(_) => "its last run is still being retried".into(),
     }

@@ -15,8 +15,8 @@ use super::JobsError;
 use super::client::{StepResponse, retry_while_offline};
 use super::delivery::{self, DeliveryError, SEND_INTERVAL};
 use super::failure_report::{FailureReport, Incident};
-use super::notifier::Notifier;
-use crate::engine::protocol::NotificationPage;
+use super::notifier::{Notifier, incidents};
+use crate::engine::protocol::{JobsQuery, NotificationPage};
 use crate::engine::state_machine::job::{
     Action, DeliveryResult, DestinationId, ERROR_BYTES_MAX, JobRow, JobStep, NotificationRow,
     NotifyCommand, NotifyStep, QueuedNotification,
@@ -236,6 +236,13 @@ impl DestinationSender {
                 (result, error.retry_after.max(SEND_INTERVAL))
             }
         };
+        let is_delivered_stop = result == DeliveryResult::Delivered && incident.is_stop();
+        if is_delivered_stop {
+            // Settling a delivery starts the quiet period, unless the notification is gone.
+            let attempts = row.attempts.saturating_add(1);
+            let id = self.notifier.client.new_claim_id();
+            let _ = self.commit(row, id, NotifyStep::Discard { attempts }).await;
+        }
         let cooldown_ms = busy_for.as_millis() as u64;
         let settle = NotifyStep::Settle {
             result,
@@ -243,7 +250,25 @@ impl DestinationSender {
         };
         // This fails only if the node shuts down, in which case the claim expires.
         let _ = self.commit(row, id, settle).await;
+        if is_delivered_stop {
+            self.report_failure_behind(row).await;
+        }
         busy_for
+    }
+
+    /// Reports a real failure that was not queued because the notification of a stop stood for it.
+    async fn report_failure_behind(&self, stop: &NotificationRow) {
+        let client = &self.notifier.client;
+        let lookup = || async { Ok(client.lookup(JobsQuery::Get { job: stop.job }).await?) };
+        let observed = retry_while_offline(lookup).await.ok();
+        let Some(observed) = observed.and_then(|lookup| lookup.observed) else {
+            return;
+        };
+        let later = incidents(&observed.job, stop.kind, stop.queued_version, 0);
+        if let Some(failure) = later.iter().find(|incident| !incident.is_stop()) {
+            sleep(SEND_INTERVAL).await;
+            self.notifier.notify_directly(&observed.job, failure).await;
+        }
     }
 
     async fn commit(

@@ -6,7 +6,7 @@ use super::Slot;
 use super::miss::Miss;
 use super::outcome::one_line;
 use super::tick::idempotency_key;
-use crate::engine::state_machine::job::{FailureKind, JobRow};
+use crate::engine::state_machine::job::{FailureKind, JobRow, stopped_by};
 
 /// An execution that failed after its retries, was missed or was abandoned.
 pub(super) struct Incident {
@@ -14,6 +14,13 @@ pub(super) struct Incident {
     pub(super) slot: Slot,
     pub(super) reason: String,
     pub(super) worker: String,
+}
+
+impl Incident {
+    /// Returns whether an operator's stop is the cause. Its notification starts no quiet period.
+    pub(super) fn is_stop(&self) -> bool {
+        self.reason.starts_with(&stopped_by("").to_string())
+    }
 }
 
 pub(super) struct FailureReport {

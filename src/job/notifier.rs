@@ -155,6 +155,10 @@ impl Notifier {
 
     /// Returns whether this worker wins the right to send the notification.
     async fn claim(&self, job: JobId, incident: &Incident) -> bool {
+        // Only the execution's worker sees a stop.
+        if incident.is_stop() {
+            return true;
+        }
         // Level 2 has one quiet period for each job, which a missed tick must not start.
         if incident.kind != FailureKind::Missed && !self.client.has_level_1_voters() {
             let id = self.client.new_claim_id();
@@ -182,14 +186,19 @@ impl Notifier {
     }
 }
 
-/// Returns the executions that were abandoned after version `after` and time `since_ms`.
-pub(super) fn abandoned_incidents(job: &JobRow, after: Version, since_ms: u64) -> Vec<Incident> {
+/// Returns the failures of this kind that were recorded after version `after` and time `since_ms`.
+pub(super) fn incidents(
+    job: &JobRow,
+    wanted: FailureKind,
+    after: Version,
+    since_ms: u64,
+) -> Vec<Incident> {
     let incidents = job.executions.iter().filter_map(|execution| {
         let end = execution.end.as_ref()?;
         let (kind, reason) = failure_of(job, execution)?;
         let ended_ms = execution.at_ms.saturating_add(end.duration_ms);
         let is_new = end.version > after && ended_ms > since_ms;
-        (kind == FailureKind::Abandoned && is_new).then(|| Incident {
+        (kind == wanted && is_new).then(|| Incident {
             kind,
             slot: execution.slot,
             reason,

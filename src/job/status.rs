@@ -114,6 +114,13 @@ impl Status {
         &self.observed.job
     }
 
+    /// Returns the time since the last heartbeat of a running execution.
+    pub(super) fn heartbeat_age_ms(&self, slot: Slot) -> u64 {
+        let mut ages = self.observed.heartbeat_ages_ms.iter();
+        ages.find(|(other, _)| *other == slot)
+            .map_or(0, |(_, ms)| *ms)
+    }
+
     /// Returns whether a worker could start an execution within `ms`.
     pub(super) fn may_start_within(&self, ms: u64) -> bool {
         let job = self.row();
@@ -230,7 +237,8 @@ impl Status {
     }
 
     /// Returns whether three ticks could not start, or one has waited for an hour, because an
-    /// execution has not ended or every worker is full. [`note`](Self::note) says which.
+    /// execution has not ended or every worker is full. [`note`](Self::note) says which. If overlap
+    /// is allowed, a command without a timeout counts as if the ticks had waited for it.
     pub fn is_blocked(&self) -> bool {
         self.schedule()
             .is_some_and(|schedule| self.blocked_note(&schedule).is_some())
@@ -245,8 +253,8 @@ impl Status {
         let job = self.row();
         let now_ms = self.now_ms();
         let name = self.name().map_or_else(|| job.id.to_string(), String::from);
-        if let Some((run, at_ms)) = blocked::blocking_run(job, schedule) {
-            let reason = blocked::describe_run(run);
+        if let Some((run, at_ms)) = blocked::blocking_run(job, schedule, now_ms) {
+            let reason = blocked::describe_run(job, run);
             return (at_ms <= now_ms)
                 .then(|| format!("blocked because {reason}: end it with `once jobs stop {name}`"));
         }
@@ -388,13 +396,9 @@ impl Status {
 
     fn execution(&self, execution: &job::ExecutionRow) -> Execution {
         let job = &self.observed.job;
-        let heartbeat_ages = self.observed.heartbeat_ages_ms.iter();
-        let is_unresponsive =
-            |(slot, ms): &(Slot, u64)| *slot == execution.slot && *ms >= LIVENESS_TIMEOUT_MS;
+        let is_unresponsive = self.heartbeat_age_ms(execution.slot) >= LIVENESS_TIMEOUT_MS;
         let state = match job.phase(execution) {
-            ExecutionPhase::Running
-                if !job.is_at_least_once() && heartbeat_ages.clone().any(is_unresponsive) =>
-            {
+            ExecutionPhase::Running if !job.is_at_least_once() && is_unresponsive => {
                 State::Abandoned
             }
             ExecutionPhase::Running => State::Running,

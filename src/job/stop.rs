@@ -4,6 +4,7 @@
 //! records the end after its action has ended, so nothing that the execution excludes can start
 //! earlier, even if that worker runs an older release and ignores the request.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use super::client::JobsClient;
 use super::{JobId, JobsError, Slot, Status};
 use crate::engine::protocol::JobsQuery;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
-use crate::engine::state_machine::job::{ExecutionRow, JobRow, JobStep, Marker};
+use crate::engine::state_machine::job::{ExecutionResult, ExecutionRow, JobRow, JobStep, Marker};
 use crate::engine::state_machine::task::{HistoryAction, HistoryRow};
+use crate::id::Version;
 
 /// Long enough for a command's grace period, and for the attempt of a dead worker to expire.
 const STOP_TIMEOUT: Duration = Duration::from_millis(LIVENESS_TIMEOUT_MS + 5_000);
@@ -34,7 +36,7 @@ pub enum StopError {
     /// An execution was still running after 20 s. The request stays in effect.
     #[error(
         "worker {worker} has not stopped the job within 20 s: if it runs release 0.1.2 or older, \
-         end the command on its machine; otherwise try again"
+         end the command on its machine; otherwise check its log and try again"
     )]
     #[non_exhaustive]
     StillRunning {
@@ -47,22 +49,44 @@ pub enum StopError {
          otherwise upgrade all voters to release 0.1.3 or later"
     )]
     RetryPending,
+    /// An execution ended only because its worker stopped sending heartbeats, so its command may
+    /// still be running. The execution is not retried.
+    #[error(
+        "worker {worker} stopped sending heartbeats, so its command may still be running unless \
+         that worker has restarted since: restart it, or end the command on its machine"
+    )]
+    #[non_exhaustive]
+    Unreached {
+        /// The worker that ran it.
+        worker: String,
+    },
 }
 
 debug_is_display!(StopError);
 
 /// Stops the job's active executions, and returns their slots once they have ended.
 pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, StopError> {
-    let mut job = lookup(client, id).await?.row().clone();
+    let status = lookup(client, id).await?;
+    let job = status.row();
     let slots: Vec<Slot> = job.active_executions().map(|active| active.slot).collect();
+    // The last run may have been abandoned before this call. Only the first stop reports that.
+    let last_run = job.last_run().filter(|run| job.stop_request(run).is_none());
+    let watched: Vec<Slot> = (slots.iter().copied().chain(last_run.map(|run| run.slot))).collect();
+    let mut unreached = Unreached::default();
+    unreached.update(&status, &watched);
     // Commit the request even if nothing is active, because an abandoned execution may be alive.
-    request_stop(client, &job).await?;
+    request_stop(client, job).await?;
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
-        job = lookup(client, id).await?.row().clone();
+        let status = lookup(client, id).await?;
+        unreached.update(&status, &watched);
+        let job = status.row();
         let is_target = |active: &&ExecutionRow| slots.contains(&active.slot);
         let Some(active) = job.active_executions().find(is_target) else {
-            return Ok(slots);
+            return match unreached.0.into_values().next() {
+                Some(worker) => Err(StopError::Unreached { worker }),
+                None => Ok(slots),
+            };
         };
         let is_late = Instant::now() >= deadline;
         if active.end.is_none() && is_late {
@@ -72,11 +96,34 @@ pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, St
         let is_retry_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
         if job.stop_request(active).is_none() && !is_late {
             // A retry was claimed before the request committed.
-            request_stop(client, &job).await?;
+            request_stop(client, job).await?;
         } else if active.end.is_some() && (is_late || is_retry_paused) {
             return Err(StopError::RetryPending);
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The workers of the attempts that had no live worker when they were last seen. They are
+/// remembered, because the leader overwrites an expired attempt when it drops the retry.
+#[derive(Default)]
+struct Unreached(BTreeMap<Version, String>);
+
+impl Unreached {
+    fn update(&mut self, status: &Status, slots: &[Slot]) {
+        let job = status.row();
+        for attempt in slots.iter().filter_map(|slot| job.execution(*slot)) {
+            let is_unreached = match attempt.end.as_ref().map(|end| &end.result) {
+                None => status.heartbeat_age_ms(attempt.slot) > LIVENESS_TIMEOUT_MS / 2,
+                Some(end) => matches!(end, ExecutionResult::Expired | ExecutionResult::Abandoned),
+            };
+            // A call ends with its worker.
+            if is_unreached && job.spec.program().is_some() {
+                self.0.insert(attempt.version, attempt.worker.clone());
+            } else {
+                self.0.remove(&attempt.version);
+            }
+        }
     }
 }
 

@@ -80,7 +80,7 @@ impl Watchdog {
         blockage: &mut Blockage,
         now_ms: u64,
     ) -> bool {
-        let Some((run, at_ms)) = blocked::blocking_run(job, schedule) else {
+        let Some((run, at_ms)) = blocked::blocking_run(job, schedule, now_ms) else {
             return self.check_capacity(job, schedule, blockage, now_ms);
         };
         if now_ms < at_ms {
@@ -94,7 +94,7 @@ impl Watchdog {
             let is_own = run.worker == self.notifier.client.identity;
             alert.is_handled = is_own || run.end.is_some();
             if is_own {
-                self.report(job, run.slot, &blocked::describe_run(run));
+                self.report(job, run.slot, &blocked::describe_run(job, run));
             }
         }
         true

@@ -24,7 +24,7 @@ use super::command::TERMINATION_TIMEOUT;
 use super::dispatcher::run_dispatcher;
 use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
-use super::notifier::{Notifier, abandoned_incidents};
+use super::notifier::{Notifier, incidents};
 use super::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use super::schedule::Schedule;
 use super::watchdog::{Blockage, Watchdog};
@@ -32,7 +32,7 @@ use super::{JobId, JobsError, Slot};
 use crate::engine::client::RequestError;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
-    ExecutionRow, JobRow, Marker, REPORT_INTERVAL_MS, SkipReason,
+    ExecutionRow, FailureKind, JobRow, Marker, REPORT_INTERVAL_MS, SkipReason,
 };
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
@@ -341,7 +341,7 @@ impl Worker {
         let tracked = self.tracked.get(&job.id);
         let base_version = tracked.map_or(Version::ZERO, |tracked| tracked.job.changed);
         let since_ms = self.time.now_ms().saturating_sub(REPORT_INTERVAL_MS);
-        for incident in abandoned_incidents(job, base_version, since_ms) {
+        for incident in incidents(job, FailureKind::Abandoned, base_version, since_ms) {
             let executor = self.executor(Arc::clone(job));
             self.notifications
                 .spawn(executor.notify_unless_queued(incident));

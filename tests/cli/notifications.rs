@@ -264,3 +264,51 @@ fn webhook_url_is_masked_everywhere_and_can_be_in_a_file() {
     fail(lab, "filed");
     assert_eq!(webhook.accepted(1)[0].path, "/services/s3cret");
 }
+
+#[apply(test_case!)]
+fn stop_does_not_mute_a_failure_that_follows_it() {
+    // The failure comes after the delivery of the stop's notification, or while that is queued.
+    for is_delivered in [true, false] {
+        let is_up = Arc::new(AtomicBool::new(is_delivered));
+        let webhook = Webhook::start({
+            let is_up = is_up.clone();
+            move |_| [UNAVAILABLE, OK][usize::from(is_up.load(Ordering::Relaxed))]
+        });
+        let node = Node::start(1, WORKER);
+        let lab = &node.lab;
+        let mut job = failing(webhook.url());
+        let script = "[ -e out ] && exit 3; echo x > out; exec sleep 150";
+        job["command"] = json!(["sh", "-c", script]);
+        apply(lab, "backup", &job);
+        lab.once("jobs run-now backup").expect(0);
+        lab.until_written("out");
+        lab.once("jobs stop backup").expect(0);
+        if is_delivered {
+            webhook.accepted(1);
+        }
+        fail(lab, "backup");
+        is_up.store(true, Ordering::Relaxed);
+        assert_eq!(webhook.accepted(2)[1].body["error"], "exit code 3");
+    }
+}
+
+#[apply(test_case!)]
+fn hung_run_is_reported_although_overlap_is_allowed() {
+    let webhook = Webhook::scripted(&[]);
+    let node = Node::start(1, WORKER);
+    let mut job = failing(webhook.url());
+    // Only the first run hangs, so no worker becomes full.
+    job["command"] = json!(["sh", "-c", "! mkdir first || exec sleep 150"]);
+    job["schedule"] = "@every 1s".into();
+    job["isRecurring"] = true.into();
+    apply(&node.lab, "hangs", &job);
+    let report = until("it is reported", || {
+        let mut bodies = webhook.received().into_iter().map(|it| it.body);
+        bodies.find(|body| body["status"] == "BLOCKED")
+    });
+    let tick = report["tick"].as_str().unwrap();
+    assert!(report["error"].as_str().unwrap().contains(tick), "{report}");
+    let listed = node.lab.once("jobs list --failed");
+    assert!(format!("{listed:?}").contains(tick), "{listed:?}");
+    node.lab.once("jobs delete hangs").expect(0);
+}

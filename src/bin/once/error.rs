@@ -187,6 +187,7 @@ impl ExitCode for StopError {
     fn exit_code(&self) -> u8 {
         match self {
             Self::Jobs(error) => error.exit_code(),
+            Self::Unreached { .. } => IN_DOUBT,
             _ => RUNNING,
         }
     }

@@ -362,8 +362,9 @@ fn tick_blocks_its_job_after_waiting_for_an_hour() {
     // A worker that was up would have recorded the first of two due ticks as missed.
     assert!(!starved_at(NOON_MS + DAY));
     fixture.claim(1, NOON_MS);
-    let blocked_at_ms =
-        |fixture: &Fixture| blocking_run(&fixture.job(), &fixture.schedule).map(|(_, at_ms)| at_ms);
+    let blocked_at_ms = |fixture: &Fixture| {
+        blocking_run(&fixture.job(), &fixture.schedule, 0).map(|(_, at_ms)| at_ms)
+    };
     assert_eq!(blocked_at_ms(&fixture), Some(NOON_MS + DAY + HOUR));
     assert!(fixture.apply(9, NOON_MS, JobStep::Pause));
     assert_eq!(blocked_at_ms(&fixture), None);

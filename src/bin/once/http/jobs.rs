@@ -419,8 +419,8 @@ pub(super) async fn run_now(job: NamedJob) -> ApiResult {
     responses(
         (status = 200, description = "The executions that have ended.", body = PastView),
         (status = 409, description =
-            "An execution is still running or waiting for a retry, or the job has too many \
-             concurrent changes.", body = ErrorView),
+            "An execution is still running or waiting for a retry, its worker is unresponsive, or \
+             the job has too many concurrent changes.", body = ErrorView),
         NoJob,
         CommonErrors,
         Offline,
