@@ -25,6 +25,11 @@ pub use crate::engine::storage::StorageError;
 pub use crate::task::client::{TaskService, TaskServiceError};
 pub use local::{ClaimLocks, LocalState, is_corruption};
 
+// The processes of a command.
+pub mod supervisor {
+    pub use crate::supervisor::{Entry, Process, Work, describe, has_proc};
+}
+
 // Jobs.
 pub use crate::job::command::{BEFORE_SPAWN, OUTER_CLUSTER};
 pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name};

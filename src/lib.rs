@@ -361,6 +361,9 @@ mod once;
 #[cfg(test)]
 mod simulation;
 mod subscription;
+#[cfg(all(feature = "jobs", unix))]
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+mod supervisor;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 mod sync;
 pub mod task;

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use url::Url;
 
-use super::command::command;
+use super::command::{TERMINATION_TIMEOUT, command};
 use super::delivery::DeliveryError;
 use super::failure_report::FailureReport;
 use super::outcome::AttemptResult;
@@ -59,6 +59,8 @@ pub(crate) struct ActionRunner {
     client: Result<Client, String>,
     notification_client: Result<Client, String>,
     rules: JobRules,
+    /// Identifies the cluster and namespace to which the commands belong.
+    pub(super) scope: u64,
     notification_permits: Arc<Semaphore>,
     targets: TargetFilter,
     /// The error from loading the system's trust roots. If set, HTTPS calls fail with it.
@@ -114,6 +116,7 @@ impl ActionRunner {
             client: build_client(None),
             notification_client: build_client(Some(NOTIFY_CONNECT_TIMEOUT)),
             rules: rules.clone(),
+            scope: 0,
             notification_permits: Arc::new(Semaphore::new(
                 rules.concurrency_max.unwrap_or(Semaphore::MAX_PERMITS),
             )),
@@ -162,7 +165,7 @@ impl ActionRunner {
                 let user = self.rules.user.as_deref();
                 let env = [("ONCE_ATTEMPT", &*attempt.to_string())];
                 let interrupt = first_of(interrupt, time_out(time_limit));
-                command(argv, key, &env, user, interrupt).await
+                command(argv, key, &env, user, self.scope, interrupt).await
             }
         }
     }
@@ -286,7 +289,10 @@ impl ActionRunner {
             ("ONCE_FAILURE", report.json.as_str()),
             ("ONCE_FAILURE_TEXT", report.text.as_str()),
         ];
-        let result = command(argv, &report.key, &env, user, time_out(NOTIFY_TIMEOUT)).await;
+        let interrupt = time_out(NOTIFY_TIMEOUT);
+        let running = command(argv, &report.key, &env, user, self.scope, interrupt);
+        // A process that cannot be killed must not hold up the destination's other notifications.
+        let result = first_of(running, time_out(NOTIFY_TIMEOUT + TERMINATION_TIMEOUT)).await;
         if result.outcome.is_success() {
             Ok(())
         } else {

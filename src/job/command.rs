@@ -1,23 +1,25 @@
-//! Runs a job's command in its own session. An interrupt sends its process group SIGTERM and, after
-//! a grace period, SIGKILL. Canceling it kills the group immediately.
+//! Runs a job's command in its own session, and captures its output.
+//!
+//! Invariant: unless the command exits by itself, all its descendants have ended before its result
+//! is returned.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::fchown;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
-use std::sync::OnceLock;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
-use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, User};
 use process_wrap::tokio::{CommandWrap, CommandWrapper, ProcessSession};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
 
 use super::outcome::{AttemptResult, OutputTail};
+use super::supervised::{GRACE_TIMEOUT, Record, Supervised};
+pub(super) use super::supervised::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::engine::state_machine::task::{Failure, Outcome};
+use crate::supervisor::MARKER_ENV;
 
 /// Prefix of the voter's environment variables. They include secrets, so commands do not inherit
 /// them.
@@ -41,24 +43,17 @@ const FIRST_NON_STDIO_FD: i32 = 3;
 const CHUNK_BYTES: usize = 4 * 1024;
 const DRAIN_CHUNKS_MAX: usize = 256;
 
-/// The grace period between SIGTERM and SIGKILL. With one heartbeat interval, it is below the
-/// liveness timeout, so the commands of a worker that shuts down end before another worker retries.
-pub(super) const TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How often a terminating process group is checked for members.
-const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Bounds the wait after SIGKILL, which does not end a process that is blocked on a hung disk.
-const KILL_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Runs a command with the additional variables `env`, as `user` if given, and captures the end of
 /// its output. If `interrupt` resolves first, terminates the command and returns that result,
-/// whatever the exit status. Dropping the future kills the command's process group.
+/// whatever the exit status. Dropping the future kills the command and its descendants.
+///
+/// If this process is killed, [`terminate_leftovers`] finds the command by its `scope`.
 pub(super) async fn command(
     argv: &[String],
     key: &str,
     env: &[(&str, &str)],
     user: Option<&str>,
+    scope: u64,
     interrupt: impl Future<Output = AttemptResult>,
 ) -> AttemptResult {
     let Some((program, arguments)) = argv.split_first() else {
@@ -69,6 +64,8 @@ pub(super) async fn command(
         Ok(user) => user,
         Err(reason) => return AttemptResult::failed(reason),
     };
+    let record = Record::create(scope);
+    command.env(MARKER_ENV, &record.marker);
     let spawned = io::pipe().and_then(|(output, input)| {
         // Scripts open `/dev/stderr`, which requires owning the pipe. If a container forbids the
         // change of owner, only those scripts fail.
@@ -86,7 +83,7 @@ pub(super) async fn command(
         Ok(spawned) => spawned,
         Err(error) => return AttemptResult::failed(format!("cannot start {program:?}: {error}")),
     };
-    let mut group = ProcessGroup::new(child);
+    let mut running = Running::new(child, record);
     let mut tail = OutputTail::default();
     // Reading continues during termination, or a command that logs its cleanup could block.
     let reading = async {
@@ -94,7 +91,7 @@ pub(super) async fn command(
         std::future::pending::<()>().await;
     };
     let result = tokio::select! {
-        result = group.wait_or_terminate(interrupt) => result,
+        result = running.wait_or_terminate(interrupt) => result,
         () = reading => unreachable!("the reader never completes"),
     };
     if let Err(error) = read_remaining(output, &mut tail) {
@@ -165,63 +162,45 @@ fn run_as(command: &mut Command, name: &str) -> Result<u32, String> {
     Ok(uid)
 }
 
-/// A command and the descendants in its process group. Dropping it while they are running or
-/// terminating kills them all.
-struct ProcessGroup {
+/// A command that has been spawned. Dropping it before it has ended kills it with its descendants.
+struct Running {
     command: Child,
-    /// Cleared as soon as the group may be empty, because its ID can then be reused.
-    id: Option<Pid>,
+    work: Option<Arc<Supervised>>,
 }
 
-impl ProcessGroup {
-    fn new(command: Child) -> Self {
-        let id = command.id().map(|id| Pid::from_raw(id as i32));
-        Self { command, id }
+impl Running {
+    fn new(command: Child, record: Record) -> Self {
+        let pid = command.id().map(|id| Pid::from_raw(id as i32));
+        let work = pid.map(|pid| Supervised::new(pid, record));
+        Self { command, work }
     }
 
     async fn wait_or_terminate(
         &mut self,
         interrupt: impl Future<Output = AttemptResult>,
     ) -> AttemptResult {
-        let result = tokio::select! {
+        let (result, is_cut_short) = tokio::select! {
             biased;
-            status = self.command.wait() => outcome_of(status).into(),
-            result = interrupt => {
-                self.terminate().await;
-                result
+            status = self.command.wait() => {
+                let outcome = outcome_of(status);
+                let is_killed = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
+                (outcome.into(), is_killed)
             }
+            result = interrupt => (result, true),
         };
-        self.id = None;
-        result
-    }
-
-    /// Waits for the whole group, because a shell exits on SIGTERM while its child still cleans up.
-    async fn terminate(&mut self) {
-        self.signal(Signal::SIGTERM);
-        // A stopped process handles SIGTERM only when it continues.
-        self.signal(Signal::SIGCONT);
-        let emptied = async {
-            let _ = self.command.wait().await;
-            while self.signal(None) {
-                sleep(GROUP_POLL_INTERVAL).await;
-            }
-        };
-        if timeout(TERMINATION_TIMEOUT, emptied).await.is_err() {
-            self.signal(Signal::SIGKILL);
-            self.id = None;
-            let _ = timeout(KILL_TIMEOUT, self.command.wait()).await;
+        if is_cut_short && let Some(work) = &self.work {
+            let _ = tokio::join!(work.terminate(GRACE_TIMEOUT), self.command.wait());
         }
-    }
-
-    /// Signals the group, and returns whether it has a member.
-    fn signal(&self, signal: impl Into<Option<Signal>>) -> bool {
-        self.id.is_some_and(|id| killpg(id, signal).is_ok())
+        self.work = None;
+        result
     }
 }
 
-impl Drop for ProcessGroup {
+impl Drop for Running {
     fn drop(&mut self) {
-        self.signal(Signal::SIGKILL);
+        if let Some(work) = &self.work {
+            work.kill();
+        }
     }
 }
 
@@ -261,6 +240,9 @@ async fn read_all(output: &Receiver, tail: &mut OutputTail) {
 mod tests {
     use std::future::pending;
     use std::io::Write as _;
+    use std::time::Duration;
+
+    use nix::sys::signal::Signal;
 
     use super::*;
 
@@ -293,8 +275,11 @@ mod tests {
     async fn cancelled_command_is_killed_with_its_children() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
-        let argv = script(&file, "wait");
-        let running = command(&argv, "k", &[], None, pending());
+        let mut argv = script(&file, "wait");
+        if cfg!(target_os = "linux") {
+            argv[2].insert_str(0, "setsid ");
+        }
+        let running = command(&argv, "k", &[], None, 0, pending());
         let child = tokio::select! {
             outcome = running => panic!("the command exited early: {outcome:?}"),
             child = wait_for_child_pid(&file) => child,
@@ -317,26 +302,23 @@ mod tests {
             wait_for_child_pid(&file).await;
             AttemptResult::failed("interrupted")
         };
-        let result = command(&argv, "k", &[], None, interrupt).await;
+        let result = command(&argv, "k", &[], None, 0, interrupt).await;
         assert_eq!(result.reason(), "interrupted: cleaned up");
     }
 
     #[tokio::test]
-    async fn group_that_ignores_sigterm_is_killed_after_the_grace_period() {
+    async fn work_that_ignores_sigterm_is_killed_after_the_grace_period() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
-        let mut argv = script(&file, "wait");
-        argv[2].insert_str(0, "trap '' TERM; ");
-        let mut interrupted = None;
-        let interrupt = async {
-            let child = wait_for_child_pid(&file).await;
-            tokio::time::pause();
-            interrupted = Some((child, tokio::time::Instant::now()));
-            AttemptResult::failed("interrupted")
-        };
-        command(&argv, "k", &[], None, interrupt).await;
-        let (child, at) = interrupted.unwrap();
-        assert!(at.elapsed() >= TERMINATION_TIMEOUT);
+        let script = format!("trap '' TERM; {}", script(&file, "wait")[2]);
+        let mut command = build_command("sh", &["-c".into(), script], "k", &[]);
+        isolate(&mut command).unwrap();
+        let mut running = Running::new(command.spawn().unwrap(), Record::create(0));
+        let child = wait_for_child_pid(&file).await;
+        let work = running.work.take().unwrap();
+        let grace = Duration::from_millis(20);
+        let (_, status) = tokio::join!(work.terminate(grace), running.command.wait());
+        assert_eq!(status.unwrap().signal(), Some(Signal::SIGKILL as i32));
         while is_alive(child) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -346,7 +328,7 @@ mod tests {
     async fn background_child_survives_normal_exit() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
-        let result = command(&script(&file, "exit 0"), "k", &[], None, pending()).await;
+        let result = command(&script(&file, "exit 0"), "k", &[], None, 0, pending()).await;
         assert_eq!(result.outcome, Outcome::SUCCESS);
         let child = wait_for_child_pid(&file).await;
         assert!(is_alive(child));
@@ -362,7 +344,7 @@ mod tests {
         let key = File::open("/dev/null").unwrap();
         rustix::io::fcntl_setfd(&key, rustix::io::FdFlags::empty()).unwrap();
         let argv = script(&file, &format!("[ ! -e /dev/fd/{} ]", key.as_raw_fd()));
-        let outcome = command(&argv, "k", &[], None, pending()).await.outcome;
+        let outcome = command(&argv, "k", &[], None, 0, pending()).await.outcome;
         let child = wait_for_child_pid(&file).await;
         // A controlling terminal belongs to a single session, so comparing sessions is enough.
         let session = nix::unistd::getsid(Some(child));
@@ -382,7 +364,7 @@ mod tests {
         }
         let script = "echo out > /dev/stdout && echo err > /dev/stderr";
         let argv = ["sh", "-c", script].map(String::from);
-        let outcome = command(&argv, "k", &[], Some("nobody"), pending())
+        let outcome = command(&argv, "k", &[], Some("nobody"), 0, pending())
             .await
             .outcome;
         assert_eq!(outcome, Outcome::SUCCESS);

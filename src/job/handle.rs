@@ -366,12 +366,13 @@ impl Jobs {
     /// [identity](Self::identity), and is not retried. The schedule continues unless the job is
     /// paused.
     ///
-    /// A call is aborted. A command gets SIGTERM, and SIGKILL after 10 s.
+    /// A call is aborted. A command and its descendants get SIGTERM, and SIGKILL after 10 s.
     ///
     /// # Errors
     ///
-    /// [`StopError::StillRunning`], [`StopError::RetryPending`], and those of
-    /// [`pause`](Self::pause). A repeated call also stops executions that have started since.
+    /// [`StopError::StillRunning`], [`StopError::RetryPending`], [`StopError::Unreached`], and
+    /// those of [`pause`](Self::pause). A repeated call also stops executions that have started
+    /// since.
     pub async fn stop(&self, id: JobId) -> Result<Vec<Execution>, StopError> {
         let slots = boxed_in_runtime(stop::stop(self.client(), id)).await?;
         let mut executions = self.executions(id, None, usize::MAX).await?;

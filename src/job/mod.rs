@@ -55,6 +55,8 @@ mod response;
 mod schedule;
 mod status;
 mod stop;
+#[cfg(unix)]
+mod supervised;
 mod targets;
 #[cfg(test)]
 mod tests;

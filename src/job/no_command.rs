@@ -6,11 +6,14 @@ use super::outcome::AttemptResult;
 
 pub(super) const TERMINATION_TIMEOUT: Duration = Duration::ZERO;
 
+pub(super) async fn terminate_leftovers(_: u64) {}
+
 pub(super) async fn command(
     _: &[String],
     _: &str,
     _: &[(&str, &str)],
     _: Option<&str>,
+    _: u64,
     _: impl Future<Output = AttemptResult>,
 ) -> AttemptResult {
     AttemptResult::failed("jobs can run commands only on Unix; use `api` instead of `command`")

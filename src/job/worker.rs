@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::call::ActionRunner;
 use super::changes::wait_for_changes;
 use super::client::JobsClient;
-use super::command::TERMINATION_TIMEOUT;
+use super::command::{TERMINATION_TIMEOUT, terminate_leftovers};
 use super::dispatcher::run_dispatcher;
 use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
@@ -121,14 +121,21 @@ struct CompletedStep {
 /// `started_at` are not treated as missed.
 pub(super) async fn run_worker(
     client: &JobsClient,
-    runner: ActionRunner,
+    mut runner: ActionRunner,
     started_at: Instant,
     stop: impl Future<Output = ()>,
 ) -> Result<(), JobsError> {
     tokio::pin!(stop);
+    let preparing = async {
+        // An observer knows the cluster's ID only once it is connected.
+        let time = LeaderTime::fetch(client).await;
+        runner.scope = command_scope(client);
+        terminate_leftovers(runner.scope).await;
+        time
+    };
     let first_heartbeat = async {
         tokio::select! {
-            time = LeaderTime::fetch(client) => Some(time),
+            time = preparing => Some(time),
             () = &mut stop => None,
         }
     };
@@ -611,6 +618,14 @@ async fn catch_step_panic(id: JobId, work: impl Future<Output = StepOutcome>) ->
         tracing::error!("a worker panicked while handling job {id}; retrying in a minute");
         StepOutcome::RetryAfter(Duration::from_millis(REFUSED_BACKOFF_MS))
     })
+}
+
+/// Returns the same number for every worker of this cluster and namespace, in every release.
+fn command_scope(client: &JobsClient) -> u64 {
+    let cluster = client.subscription.network().network_id();
+    let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+    let hash = blake3::hash(format!("{cluster}/{}", client.namespace).as_bytes());
+    u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// Returns this worker's deterministic claim jitter for a job.

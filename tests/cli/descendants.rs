@@ -10,7 +10,7 @@ use crate::support::wait::until;
 
 /// Runs until the file `go` exists, and adds its process ID to the file `workers`. With an argument,
 /// it first sets that trap for SIGTERM.
-const WORKER: &str = r#"#!/bin/sh
+pub(super) const WORKER: &str = r#"#!/bin/sh
 [ $# = 0 ] || trap "$1" TERM
 echo $$ >> workers
 i=0; while [ ! -e go ] && [ $i -lt 3000 ]; do sleep 0.05; i=$((i+1)); done
@@ -27,19 +27,18 @@ fn start(lab: &Lab, line: &str, count: usize) -> Child {
     once
 }
 
-fn running_workers(lab: &Lab) -> Vec<String> {
-    let is_running = |pid: &String| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
-        stat.is_ok_and(|stat| !stat.contains(") Z "))
-    };
-    lab.lines("workers")
-        .into_iter()
-        .filter(is_running)
-        .collect()
+pub(super) fn is_running(pid: &str) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+    stat.is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+pub(super) fn running_workers(lab: &Lab) -> Vec<String> {
+    let workers = lab.lines("workers").into_iter();
+    workers.filter(|pid| is_running(pid)).collect()
 }
 
 /// Waits for the exit of `once` alone, whereas `ended` also waits for all that hold its pipes.
-fn wait_for_exit(once: &mut Child) {
+pub(super) fn wait_for_exit(once: &mut Child) {
     until("once exits", || once.try_wait().unwrap());
 }
 
@@ -134,4 +133,36 @@ fn children_that_the_command_has_not_started_are_left_alone() {
     assert_eq!(running_workers(&lab), lab.lines("workers")[..1]);
     std::fs::write(lab.path("go"), "").unwrap();
     ended(once).expect(143);
+}
+
+#[apply(test_case!)]
+fn process_that_has_inherited_a_local_lock_is_named() {
+    let lab = Lab::new();
+    wait_for_exit(&mut start(&lab, "lock a -- (bin/worker &)", 1));
+    let pid = lab.lines("workers").remove(0);
+    let name = format!("worker (pid {pid})");
+    let refused = lab.once("lock a --no-wait -- true");
+    assert!(refused.err.contains(&name), "{refused:?}");
+    assert!(lab.once("locks").expect(0).contains(&name));
+    let heirs = lab.json("locks --json")[0]["inheritedBy"].clone();
+    assert!(heirs.as_array().unwrap().contains(&pid.parse().unwrap()));
+    std::fs::write(lab.path("go"), "").unwrap();
+}
+
+/// With `hidepid`, ssh-agent is hidden even from its parent, and so is an unreadable program.
+#[apply(test_case!)]
+#[requires(PID_NAMESPACES)]
+fn hidden_descendant_is_stopped() {
+    let lab = Lab::new();
+    let work = "#!/bin/sh
+        install -m 111 $(command -v sleep) . && ./sleep 150 &
+        until ! ls /proc/$! > /dev/null 2>&1; do sleep 0.01; done
+        kill $PPID; exec sleep 150";
+    lab.stub("work", work);
+    // Root sees hidden processes by its group or by its capabilities.
+    let script = "mount -t proc -o hidepid=2,gid=1 proc /proc &&
+        setpriv --clear-groups --bounding-set -all --inh-caps -all once lock a -- work; exit $?";
+    let stopped = lab.script(&format!("unshare -pfm --kill-child sh -c '{script}'"));
+    assert!(stopped.err.contains("a process (pid "), "{stopped:?}");
+    stopped.expect(143);
 }

@@ -36,6 +36,8 @@ mod http_semantics;
 mod http_shedding;
 mod http_voter;
 mod idempotency;
+#[cfg(target_os = "linux")]
+mod interruptions;
 mod job_failures;
 mod job_files;
 mod job_termination;
@@ -78,6 +80,8 @@ mod tickets;
 mod unused_options;
 mod voter;
 mod web;
+#[cfg(target_os = "linux")]
+mod whole_work;
 
 fn main() -> std::process::ExitCode {
     support::harness::run()

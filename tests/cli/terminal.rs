@@ -191,3 +191,66 @@ fn interrupt_stops_the_background_jobs_of_the_command() {
     let job = format!("/proc/{}", lab.lines("out")[0]);
     assert!(!std::path::Path::new(&job).exists());
 }
+
+/// The terminal stops neither another process group nor a process that ignores SIGTSTP.
+#[cfg(target_os = "linux")]
+#[apply(test_case!)]
+fn all_work_is_suspended_with_its_lock_and_resumes_only_if_that_is_still_held() {
+    use super::descendants::{WORKER, running_workers};
+    let voter = Voter::start(":", "");
+    let lab = &voter.lab;
+    lab.stub("worker", WORKER);
+    lab.stub(
+        "work",
+        "#!/bin/sh\ntimeout 1h worker &\ntrap '' TSTP\nworker\nwait\n",
+    );
+    // A shell that waits for a stopped `vfork` child shows as blocked, and is as good as stopped.
+    let count_stopped = || {
+        let stat = |pid: &String| std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        let is_stopped = |stat: &String| stat.contains(") T ") || stat.contains(") D ");
+        lab.lines("workers")
+            .iter()
+            .map(stat)
+            .filter(is_stopped)
+            .count()
+    };
+    let mut terminal = on_terminal(lab, "bash --norc --noprofile -i");
+    for (ttl, code) in [("1h", "0"), ("5s", "137")] {
+        for file in ["workers", "go", "code", "shell"] {
+            let _ = std::fs::remove_file(lab.path(file));
+        }
+        press(
+            &mut terminal,
+            &format!("once lock a --ttl {ttl} -- work 2> err\n"),
+        );
+        until("both run", || lab.lines("workers").len() == 2);
+        press(&mut terminal, "\x1a");
+        press(&mut terminal, "echo shell > shell\n");
+        lab.until_written("shell");
+        until("both are stopped", || count_stopped() == 2);
+        if code == "0" {
+            std::fs::write(lab.path("go"), "").unwrap();
+        } else {
+            lab.once("lock a -- true").expect(0);
+        }
+        press(&mut terminal, "fg; echo $? > code\n");
+        lab.until_written("code");
+        assert_eq!(lab.lines("code"), [code], "{:?}", lab.lines("err"));
+        assert_eq!(running_workers(lab), [""; 0]);
+    }
+    let err = lab.lines("err").join("\n");
+    assert!(err.contains("`once` was suspended"), "{err}");
+    press(&mut terminal, "exit 0\n");
+    ended(terminal).expect(0);
+}
+
+/// As under `ssh -t`, where no shell could continue `once`.
+#[apply(test_case!)]
+fn suspension_without_a_shell_is_ignored() {
+    let lab = Lab::new();
+    let line = "exec once run a -- sh -c 'echo ready > out; read x; sleep 0.3'";
+    let mut terminal = running_on_terminal(&lab, line);
+    press(&mut terminal, "\x1a");
+    press(&mut terminal, "go\n");
+    ended(terminal).expect(0);
+}

@@ -291,7 +291,7 @@ async fn missing_trust_store_fails_only_https() {
         Err("HTTPS calls are unavailable on this worker: there are no CA certificates".into())
     );
     let argv = ["true".to_string()];
-    let result = command(&argv, "k", &[], None, std::future::pending()).await;
+    let result = command(&argv, "k", &[], None, 0, std::future::pending()).await;
     assert_eq!(result.outcome, Outcome::SUCCESS);
 }
 

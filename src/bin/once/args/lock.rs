@@ -40,6 +40,10 @@ pub(crate) struct LockArgs {
     /// In a cluster, how long the lock outlives a dead holder: 1s to 1h.
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     pub(crate) ttl: Duration,
+    /// Fail if the command exits with 0 after SIGTERM, SIGINT, SIGHUP or SIGQUIT, because it may
+    /// have stopped halfway. Use this for migrations.
+    #[arg(long)]
+    pub(crate) fail_on_signal: bool,
     /// Pass the ticket and namespace to the command. Required for scripts that call `once`
     /// themselves.
     #[arg(long)]

@@ -144,7 +144,7 @@ impl SpecArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  once run db-init -- run-migrations
+  once run db-init --fail-on-signal -- run-migrations
   once run report --every week --timezone Europe/Berlin -- make-report
   once run import --at-least-once --retries 5 -- import-data
   once run db-init --wait 2m -- run-migrations      # 75 if another process takes longer
@@ -173,6 +173,10 @@ pub(crate) struct RunArgs {
     /// How long to retry recording the outcome if there is no quorum when the command ends.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pub(crate) record_within: Duration,
+    /// Fail if the command exits with 0 after SIGTERM, SIGINT, SIGHUP or SIGQUIT, because it may
+    /// have stopped halfway. Use this for migrations.
+    #[arg(long)]
+    pub(crate) fail_on_signal: bool,
     /// Pass the ticket and namespace to the command. Required for scripts that call `once`
     /// themselves.
     #[arg(long)]

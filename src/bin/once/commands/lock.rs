@@ -19,14 +19,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::args::CommonArgs;
 use crate::args::lock::LockArgs;
 use crate::error::{
-    CliError, ExitResult, NOT_EXECUTABLE, RUNNING, outcome_exit_code, signal_exit_code,
+    CliError, ExitResult, IN_DOUBT, NOT_EXECUTABLE, RUNNING, outcome_exit_code, signal_exit_code,
     signal_from_exit_code,
 };
+use crate::local::lock_heirs::Heirs;
 use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
 use crate::local::state_dir;
 use crate::nesting;
 use crate::output::console;
-use crate::process::child::{self, Signals};
+use crate::process::child::{self, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
 use crate::store::cluster::{Cluster, retry_while_offline};
@@ -141,40 +142,76 @@ async fn run_command(
         }
     };
     environment.extend(child::nested_once_env(store, common, args.pass_ticket));
-    let child = child::spawn(program, &environment, args.pass_ticket, lock).map_err(|error| {
+    let child = child::spawn(program, &environment, args.pass_ticket, lock, signals);
+    let child = child.map_err(|error| {
         let message = format!("{} could not be started: {error}", program.command_line());
         CliError::new(NOT_EXECUTABLE, message)
     })?;
+    let lease = match held {
+        HeldLock::Local(_) => None,
+        HeldLock::Cluster(lease) => Some(lease),
+    };
+    let (name, json) = (&args.name, common.json);
     let stop = child.stopper();
     let lost = async {
-        match held {
-            HeldLock::Local(_) => std::future::pending().await,
-            HeldLock::Cluster(lease) => lease.lost().await,
-        }
+        let Some(lease) = lease else {
+            return std::future::pending().await;
+        };
+        let cause = wait_for_loss(lease, args.ttl).await;
         // Another process may acquire the lock after a fifth of the TTL, so the grace period is a
         // tenth.
         stop(args.ttl / 10);
-        let name = &args.name;
-        let text = format!(
-            "{name}: the lock is lost, because no majority of the voters answers; stopping the \
-             command"
-        );
+        let text = format!("{name}: the lock is lost, because {cause}; stopping the command");
         // Print from another thread, so that a suspended terminal cannot block this task from
         // seeing the command exit.
-        let json = common.json;
         let _ = std::thread::Builder::new().spawn(move || console::note(json, &text));
         std::future::pending::<Infallible>().await
     };
-    let (outcome, _) = tokio::select! {
-        exit = child.wait(signals, common.json) => exit,
-        never = lost => match never {},
+    let is_guarded = || lease.is_none_or(Lease::is_held);
+    let rules = Supervision {
+        fails_on_signal: args.fail_on_signal,
+        is_guarded: &is_guarded,
+        note: &|text| console::note(json, &format!("{name}: {text}")),
     };
+    let (outcome, received) = tokio::select! {
+        biased;
+        never = lost => match never {},
+        exit = child.wait(signals, rules) => exit,
+    };
+    let is_lost = !is_guarded();
+    if is_lost && outcome.is_success() {
+        let message = format!(
+            "{name}: the command exited with 0, but the lock was lost, so its work may be \
+             incomplete or have overlapped with another holder's: check it before you continue"
+        );
+        return Err(CliError::new(IN_DOUBT, message));
+    }
     let code = outcome_exit_code(&outcome);
-    let is_signaled = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
+    // Ending by the SIGTERM that a lost lock has caused would look like a clean stop to systemd.
+    let is_signaled =
+        matches!(outcome, Outcome::Failed(Failure::Signal(_))) && (!is_lost || received.is_some());
     Ok(CommandExit {
         code,
         signal: signal_from_exit_code(code).filter(|_| is_signaled),
     })
+}
+
+/// Waits until the lease is lost, and returns the cause. A timer that fires late reveals any
+/// suspension, including SIGSTOP and a frozen container, which no handler sees.
+async fn wait_for_loss(lease: &Lease, ttl: Duration) -> &'static str {
+    let mut continued_at = None;
+    loop {
+        let began = Instant::now();
+        let is_lost = timeout(ttl / 10, lease.lost()).await.is_ok();
+        if began.elapsed() > ttl / 3 {
+            continued_at = Some(Instant::now());
+        }
+        match continued_at {
+            _ if !is_lost => {}
+            Some(at) if at.elapsed() < ttl => return "`once` was suspended and could not renew it",
+            _ => return "no majority of the voters answers",
+        }
+    }
 }
 
 /// A wait for a contended lock: its current holder and the deadline.
@@ -301,15 +338,15 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
     if let Some(lock) = files.try_lock()? {
         return Ok(lock);
     }
-    let holder = files.holder();
-    let id = holder.as_ref().map(LockUser::id);
-    let wait = LockWait::begin(args, common, holder.map(|holder| holder.who), id)?;
+    let id = files.holder().as_ref().map(LockUser::id);
+    let mut wait = LockWait::begin(args, common, files.describe_holder(), id)?;
+    let waiting = files.clone();
     let (queued_tx, queued_rx) = oneshot::channel();
     let (locked_tx, locked_rx) = oneshot::channel();
     // A wait for a file lock cannot be canceled, so it runs on a detached thread that exits with
     // the process.
     std::thread::Builder::new().spawn(move || {
-        let lock = files.lock_blocking(|| {
+        let lock = waiting.lock_blocking(|| {
             let _ = queued_tx.send(());
         });
         let _ = locked_tx.send(lock);
@@ -321,17 +358,22 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
         locked_rx.await
     };
     let thread_gone = |_| CliError::usage("the thread that waits for the lock has exited");
-    wait.until_deadline(locked).await?.map_err(thread_gone)?
+    let Ok(locked) = wait.until_deadline(locked).await else {
+        // The holder may have exited meanwhile and left the lock to another process.
+        wait.holder = files.describe_holder().unwrap_or(wait.holder);
+        return Err(wait.contended_error());
+    };
+    locked.map_err(thread_gone)?
 }
 
 /// Lists the holders and waiters of the namespace's locks.
 pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult {
     let namespace = common.namespace();
-    let users: Vec<(String, IsWaiting, String)> = match store {
+    let users: Vec<(String, IsWaiting, String, Option<Heirs>)> = match store {
         TaskStore::Local(_) => {
             let users = lock_users(&state_dir()?, namespace)?.into_iter();
             users
-                .map(|(user, is_waiting)| (user.name, is_waiting, user.who))
+                .map(|(user, is_waiting, heirs)| (user.name, is_waiting, user.who, heirs))
                 .collect()
         }
         TaskStore::Cluster(cluster) => {
@@ -348,8 +390,8 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
                     let name = holder.lease.clone();
                     let waiting = waiting
                         .into_iter()
-                        .map(move |who| (name.clone(), true, who));
-                    [(holder.lease, false, holder.who)]
+                        .map(move |who| (name.clone(), true, who, None));
+                    [(holder.lease, false, holder.who, None)]
                         .into_iter()
                         .chain(waiting)
                 },
@@ -359,18 +401,24 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
     };
     let state_label = |is_waiting| if is_waiting { "waiting" } else { "held" };
     if common.json {
-        let entries = users.iter().map(|(name, is_waiting, who)| {
+        let entries = users.iter().map(|(name, is_waiting, who, heirs)| {
             let mut user = json!({ "name": name, "state": state_label(*is_waiting), "who": who });
             if let Some((host, pid, since)) = console::parse_process_label(who) {
                 user["host"] = host.into();
                 user["pid"] = pid.into();
                 user["since"] = since.into();
             }
+            if let Some(heirs) = heirs {
+                user["inheritedBy"] = heirs.pids().into();
+            }
             user
         });
         return console::print_json(&entries.collect::<Vec<_>>());
     }
     let rows = users.into_iter();
-    let rows = rows.map(|(name, is_waiting, who)| [name, state_label(is_waiting).into(), who]);
+    let rows = rows.map(|(name, is_waiting, who, heirs)| {
+        let who = heirs.map(|heirs| heirs.describe(&who)).unwrap_or(who);
+        [name, state_label(is_waiting).into(), who]
+    });
     console::print(&console::escaped_table(["NAME", "STATE", "WHO"], rows))
 }

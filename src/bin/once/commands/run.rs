@@ -29,7 +29,7 @@ use crate::error::{
 use crate::local::{ClaimHolder, write_process};
 use crate::nesting;
 use crate::output::console;
-use crate::process::child::{self, Signals};
+use crate::process::child::{self, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
 use crate::store::{HeldClaim, TaskStore};
@@ -319,7 +319,7 @@ impl Runner<'_> {
     }
 
     /// Runs the command while sending heartbeats. Returns its outcome and the termination signal
-    /// that it received, if any. An error means that it was not started.
+    /// that arrived, if any. An error means that it was not started.
     async fn execute(&mut self, held: &HeldClaim) -> io::Result<(Outcome, Option<Signal>)> {
         let mut environment = vec![
             ("ONCE_KEY", self.name.clone()),
@@ -338,7 +338,13 @@ impl Runner<'_> {
             passes_ticket,
         ));
         let lock = held.lock.as_ref();
-        let child = child::spawn(&self.program, &environment, passes_ticket, lock)?;
+        let child = child::spawn(
+            &self.program,
+            &environment,
+            passes_ticket,
+            lock,
+            &self.signals,
+        )?;
         let pid = child.pid();
         let mut command = self.program.command_line();
         command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
@@ -362,8 +368,13 @@ impl Runner<'_> {
             );
             std::future::pending::<Infallible>().await
         };
+        let rules = Supervision {
+            fails_on_signal: self.args.fail_on_signal,
+            is_guarded: &|| true,
+            note: &|text| console::note(json, &format!("{name}: {text}")),
+        };
         tokio::select! {
-            exit = child.wait(&mut self.signals, json) => Ok(exit),
+            exit = child.wait(&mut self.signals, rules) => Ok(exit),
             never = superseded => match never {},
         }
     }
@@ -438,6 +449,7 @@ impl Runner<'_> {
         let should_retry = status.state == State::Pending
             && matches!(self.spec.policy, Policy::AtLeastOnce { .. })
             && termination.is_none()
+            && !child::is_terminated(&outcome)
             && !is_terminating;
         if should_retry {
             let number = held.attempt.number;

@@ -15,6 +15,7 @@ mod claim_locks;
 mod database;
 mod error;
 mod file_system;
+pub(super) mod lock_heirs;
 pub(super) mod name_lock;
 pub(super) mod own_voter;
 mod state_dir;

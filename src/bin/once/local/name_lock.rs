@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use raft_once::GroupId;
 use serde::{Deserialize, Serialize};
 
+use super::lock_heirs::Heirs;
 use super::state_dir::StateDir;
 use crate::error::CliError;
 use crate::nesting;
@@ -147,6 +148,13 @@ impl LockFiles {
         LockUser::read(&self.path)
     }
 
+    /// Describes the lock's holder for a message.
+    pub(crate) fn describe_holder(&self) -> Option<String> {
+        let who = self.holder()?.who;
+        let heirs = heirs(&self.path, &who);
+        Some(heirs.map(|heirs| heirs.describe(&who)).unwrap_or(who))
+    }
+
     fn lock_error(&self, error: &io::Error) -> CliError {
         CliError::io("cannot lock", &self.path, error)
     }
@@ -250,11 +258,11 @@ impl NameLock {
 pub(crate) fn lock_users(
     state_dir: &Path,
     namespace: &str,
-) -> Result<Vec<(LockUser, IsWaiting)>, CliError> {
+) -> Result<Vec<(LockUser, IsWaiting, Option<Heirs>)>, CliError> {
     let Some(dir) = StateDir::find(state_dir)? else {
         return Ok(Vec::new());
     };
-    let _owner = dir.act_as_owner()?;
+    let owner = dir.act_as_owner()?;
     let locks_dir = dir.path().join(LOCKS_DIR);
     let files = match read_dir(&locks_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -263,16 +271,25 @@ pub(crate) fn lock_users(
     let users = files.flatten().filter_map(|entry| {
         let path = entry.path();
         let user = LockUser::read(&path).filter(|user| user.namespace == namespace)?;
-        is_held(&path).then(|| (user, queue_position(&path)))
+        is_held(&path).then(|| (user, queue_position(&path), path))
     });
     let mut users: Vec<_> = users.collect();
-    users.sort_unstable_by(|(a, a_position), (b, b_position)| {
+    // Acting as the owner would keep root from inspecting processes.
+    drop(owner);
+    users.sort_unstable_by(|(a, a_position, _), (b, b_position, _)| {
         (&a.name, a_position).cmp(&(&b.name, b_position))
     });
-    let users = users.into_iter();
-    Ok(users
-        .map(|(user, position)| (user, position.is_some()))
-        .collect())
+    let users = users.into_iter().map(|(user, position, path)| {
+        let heirs = position.is_none().then(|| heirs(&path, &user.who));
+        (user, position.is_some(), heirs.flatten())
+    });
+    Ok(users.collect())
+}
+
+/// Returns the processes that hold the lock in place of `who`, unless it has just been released.
+fn heirs(path: &Path, who: &str) -> Option<Heirs> {
+    let is_unchanged = || LockUser::read(path).is_some_and(|user| user.who == who);
+    Heirs::find(path, who).filter(|_| is_held(path) && is_unchanged())
 }
 
 /// Returns the sequence number of a queue entry, or `None` for a lock file.
@@ -355,7 +372,7 @@ mod tests {
                 }
             }
             let users = lock_users(state_dir.path(), "default").unwrap();
-            let waiting = users.iter().map(|(_, is_waiting)| *is_waiting);
+            let waiting = users.iter().map(|(_, is_waiting, _)| *is_waiting);
             assert_eq!(
                 waiting.collect::<Vec<_>>(),
                 [[false].as_slice(), &[true; 9]].concat()

@@ -3,8 +3,9 @@
 //! The command stays in the process group of `once`, so the terminal and the shell's job control
 //! treat both as one job, as with `env` or `flock`.
 //!
-//! Invariant: unless the command exits by itself and undisturbed, its descendants have ended before
-//! its outcome is returned, because the lock or the task guards their work too.
+//! Invariants: unless the command finishes by itself, its descendants have ended before its outcome
+//! is returned, because the lock or the task guards their work too. If one of them had to be ended,
+//! the outcome is no success.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,30 +13,34 @@ use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{
-    SigHandler, SigSet, SigmaskHow, Signal, kill, raise, signal as set_handler,
+    SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, kill, raise, sigaction,
+    signal as set_handler,
 };
 use nix::unistd::{Pid, getpgid, getpgrp};
-use raft_once::internal::OUTER_CLUSTER;
+use raft_once::internal::supervisor::describe;
+use raft_once::internal::{self, OUTER_CLUSTER};
 use raft_once::task::{Failure, Outcome};
 use rustix::io::Errno;
 use rustix::process::{WaitOptions, wait};
+use signal_hook::flag::register_usize;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::origin::WithOrigin;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::descendants::Descendants;
+use super::interruption::Interruption;
 use super::program::Program;
 use super::signal_origin::is_from_terminal;
+use super::suspension::{SUSPENDING_SIGNALS, Suspension};
 use crate::args::CommonArgs;
-use crate::output::console;
 use crate::store::TaskStore;
 
 /// Environment variables that hold credentials. They are removed by default, because a command acts
@@ -81,13 +86,6 @@ const TERMINATION_SIGNALS: [Signal; 4] = [
     Signal::SIGQUIT,
 ];
 
-/// How long the descendants of an interrupted command get between SIGTERM and SIGKILL. It leaves
-/// time to record the outcome within the 10 s that `docker stop` allows.
-const DESCENDANTS_GRACE_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// How long killed processes may take to exit before the wait for them is reported.
-const KILL_NOTICE_DELAY: Duration = Duration::from_secs(2);
-
 /// The capacity of the signal queue. Further signals are dropped as redundant.
 const SIGNALS_MAX: usize = 64;
 
@@ -119,33 +117,45 @@ pub(crate) struct Signals {
     rx: mpsc::Receiver<ReceivedSignal>,
     /// Signals that arrived before there was a command to forward them to.
     deferred: VecDeque<ReceivedSignal>,
-    /// Set by the handler of a termination signal itself. Ctrl-C reaches the command too, which may
-    /// exit before the signal is in the queue.
-    is_terminating: Arc<AtomicBool>,
+    /// The number of a termination signal that has not been forwarded, or 0. Its handler sets it,
+    /// because Ctrl-C reaches the command too, which may exit before the signal is in the queue.
+    unforwarded: Arc<AtomicUsize>,
+    suspension: Arc<Suspension>,
 }
 
 impl Signals {
     pub(super) fn catch() -> io::Result<Self> {
         // A signal that is already ignored, as under `nohup`, stays ignored here and in the
         // command.
-        let caught = FORWARDED_SIGNALS
-            .iter()
-            .filter(|signal| !is_ignored(**signal));
-        let caught: Vec<Signal> = caught.copied().collect();
-        let numbers = caught.iter().map(|signal| *signal as i32);
-        let is_terminating = Arc::<AtomicBool>::default();
+        let catchable = |signals: &[Signal]| -> Vec<Signal> {
+            signals
+                .iter()
+                .copied()
+                .filter(|signal| !is_ignored(*signal))
+                .collect()
+        };
+        let suspending = catchable(&SUSPENDING_SIGNALS);
+        let caught = [catchable(FORWARDED_SIGNALS), suspending.clone()].concat();
+        let unforwarded = Arc::<AtomicUsize>::default();
+        let suspension = Arc::<Suspension>::default();
         let mut signals = install_handlers(&caught, || {
-            let signals = SignalsInfo::<WithOrigin>::new(numbers)?;
+            // Handlers run in this order, so the flags are set before the thread below wakes.
             for signal in caught.iter().filter(|signal| is_termination(**signal)) {
-                signal_hook::flag::register(*signal as i32, is_terminating.clone())?;
+                register_usize(*signal as i32, unforwarded.clone(), *signal as usize)?;
             }
-            Ok(signals)
+            suspension.register(&suspending)?;
+            SignalsInfo::<WithOrigin>::new(caught.iter().map(|signal| *signal as i32))
         })?;
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
+        let suspender = suspension.clone();
         // The thread is detached and exits with the process.
         std::thread::Builder::new().spawn(move || {
             for origin in signals.forever() {
                 if let Ok(signal) = Signal::try_from(origin.signal) {
+                    if suspending.contains(&signal) {
+                        suspender.suspend_blocking(with_default_action);
+                        continue;
+                    }
                     // The terminal also sends these two to the command, which is not guaranteed for
                     // SIGHUP.
                     let is_for_group = matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
@@ -160,7 +170,8 @@ impl Signals {
         Ok(Self {
             rx,
             deferred: VecDeque::new(),
-            is_terminating,
+            unforwarded,
+            suspension,
         })
     }
 
@@ -288,6 +299,7 @@ pub(crate) fn spawn(
     environment: &[(&str, String)],
     passes_ticket: bool,
     lock: Option<&File>,
+    signals: &Signals,
 ) -> io::Result<Child> {
     let mut command = Command::new(&program.path);
     command
@@ -307,19 +319,21 @@ pub(crate) fn spawn(
     // Spawn the reaper thread first. If that failed afterwards, the command would already have run.
     let (pid_tx, pid_rx) = std::sync::mpsc::sync_channel(1);
     let (exit_tx, exit_rx) = oneshot::channel();
-    let descendants = Arc::new(Descendants::track());
-    let tracked = descendants.clone();
+    let descendants = Descendants::track();
+    let work = descendants.work.clone();
     std::thread::Builder::new().spawn(move || {
         if let Ok(pid) = pid_rx.recv() {
             let exit_status = wait_for_exit_blocking(pid);
-            tracked.set_command(None);
+            work.set_command(None);
             // The receiver is gone if this process is exiting.
             let _ = exit_tx.send(exit_status);
         }
     })?;
+    let mut suspendable = internal::lock(&signals.suspension.work);
     let child = command.spawn()?;
     let pid = Pid::from_raw(child.id() as i32);
-    descendants.set_command(Some(pid));
+    descendants.work.set_command(Some(pid));
+    *suspendable = Some(descendants.work.clone());
     // This cannot fail, because the reaper thread is waiting for it.
     let _ = pid_tx.send(rustix::process::Pid::from_child(&child));
     Ok(Child {
@@ -332,7 +346,15 @@ pub(crate) fn spawn(
 pub(crate) struct Child {
     pid: Pid,
     exit_rx: oneshot::Receiver<io::Result<ExitStatus>>,
-    descendants: Arc<Descendants>,
+    descendants: Descendants,
+}
+
+/// How [`Child::wait`] treats the command.
+pub(crate) struct Supervision<'a> {
+    pub(crate) fails_on_signal: bool,
+    /// Returns `false` once the lock is lost.
+    pub(crate) is_guarded: &'a dyn Fn() -> bool,
+    pub(crate) note: &'a dyn Fn(&str),
 }
 
 impl Child {
@@ -340,40 +362,58 @@ impl Child {
         self.pid.as_raw() as u32
     }
 
-    /// Returns a function that sends SIGTERM to the command and its descendants, and SIGKILL after
-    /// a grace period. [`wait`](Self::wait) then returns only when all of them have ended.
+    /// Returns a function to call when the lock is lost. It sends SIGTERM to the command and its
+    /// descendants, and SIGKILL after a grace period.
     pub(crate) fn stopper(&self) -> impl FnOnce(Duration) + use<> {
         let descendants = self.descendants.clone();
         move |grace| {
             let deadline = Instant::now() + grace;
-            descendants.terminate();
-            // On a thread, because the deadline must hold even if this task is delayed.
-            let doomed = descendants.clone();
-            let killer =
-                std::thread::Builder::new().spawn(move || doomed.kill_at_blocking(deadline));
-            if killer.is_err() {
-                descendants.signal(Signal::SIGKILL);
-            }
+            descendants.stop(false);
+            descendants.kill_at(deadline);
         }
     }
 
-    /// Forwards signals until the command exits. Returns its outcome, and the termination signal
-    /// that it received, if any.
-    ///
-    /// A signal goes to the command alone, which may want to stop its children in order. Those that
-    /// outlive an interrupted command are stopped here.
+    /// Supervises the command until its work has ended. Returns its outcome, and the termination
+    /// signal that this process received meanwhile, if any.
     pub(crate) async fn wait(
         mut self,
         signals: &mut Signals,
-        json: bool,
+        rules: Supervision<'_>,
     ) -> (Outcome, Option<Signal>) {
-        let mut termination = None;
+        let suspension = signals.suspension.clone();
+        let resuming = async {
+            loop {
+                suspension.continued.notified().await;
+                suspension.resume_if(rules.is_guarded);
+            }
+        };
+        let supervising = async {
+            let (outcome, interruption) = self.forward_signals(signals).await;
+            let outcome = self.conclude(outcome, interruption, &rules).await;
+            (outcome, interruption.map(|it| it.signal))
+        };
+        let exit = tokio::select! {
+            exit = supervising => exit,
+            () = resuming => unreachable!("the loop never completes"),
+        };
+        // A daemon that the command has left may still be suspended.
+        if let Some(work) = internal::lock(&suspension.work).take() {
+            work.resume();
+        }
+        exit
+    }
+
+    /// Forwards signals until the command exits. They go to the command alone, which may want to
+    /// stop its children in order.
+    async fn forward_signals(&mut self, signals: &mut Signals) -> (Outcome, Option<Interruption>) {
+        let mut interruption = None;
         let exit_status = loop {
             tokio::select! {
                 exit_status = &mut self.exit_rx => break exit_status,
                 received = signals.recv() => {
                     if is_termination(received.signal) {
-                        termination = termination.or(Some(received.signal));
+                        signals.unforwarded.store(0, Ordering::SeqCst);
+                        interruption = Some(Interruption::now(received.signal, interruption));
                     }
                     // A signal from the terminal has already reached the command, unless the
                     // command has its own process group, as `timeout` does.
@@ -384,44 +424,77 @@ impl Child {
                 }
             }
         };
-        let reaper_gone = || {
-            Err(io::Error::other(
-                "the thread that waits for the command has exited",
-            ))
-        };
-        let command_outcome = to_outcome(exit_status.unwrap_or_else(|_| reaper_gone()));
-        let is_killed = matches!(command_outcome, Outcome::Failed(Failure::Signal(_)));
-        let is_signaled = termination.is_some() || signals.is_terminating.load(Ordering::SeqCst);
-        if is_killed || is_signaled || self.descendants.is_stopping() {
-            stop_descendants(self.descendants, json).await;
+        if let Ok(signal) = Signal::try_from(signals.unforwarded.load(Ordering::SeqCst) as i32) {
+            interruption = Some(Interruption::now(signal, interruption));
         }
-        let fatal_signal = match command_outcome {
-            Outcome::Failed(Failure::Signal(number)) => Signal::try_from(number).ok(),
-            _ => None,
-        };
+        let reaper_gone = |_| Err(io::Error::other("the thread that waits for it has exited"));
         (
-            command_outcome,
-            termination.or(fatal_signal.filter(|signal| is_termination(*signal))),
+            to_outcome(exit_status.unwrap_or_else(reaper_gone)),
+            interruption,
         )
+    }
+
+    /// Ends what an interrupted command has left running, and returns the work's outcome.
+    async fn conclude(
+        &self,
+        outcome: Outcome,
+        interruption: Option<Interruption>,
+        rules: &Supervision<'_>,
+    ) -> Outcome {
+        let work = &self.descendants.work;
+        let is_cut_short = match (&outcome, interruption) {
+            (Outcome::Failed(Failure::Signal(_)), _) => true,
+            (_, None) => false,
+            (Outcome::Succeeded { .. }, Some(interruption)) if !rules.fails_on_signal => {
+                interruption.has_cut_short(work).await
+            }
+            (_, Some(_)) => true,
+        };
+        let is_guarded = (rules.is_guarded)();
+        if is_cut_short || !is_guarded {
+            self.descendants.stop(is_guarded);
+            self.descendants.wait(rules.note).await;
+        }
+        let ended = work.stopped().unwrap_or_default();
+        if !ended.is_empty() {
+            (rules.note)(&format!(
+                "ended the unfinished work of the command: {}",
+                describe(ended)
+            ));
+        }
+        let Some(Interruption { signal, .. }) = interruption else {
+            return outcome;
+        };
+        let interrupted = Outcome::Failed(Failure::Signal(signal as i32));
+        match outcome {
+            Outcome::Succeeded { .. } if is_cut_short || !is_guarded => {
+                (rules.note)(&format!(
+                    "interrupted by {signal}, although the command exited with 0"
+                ));
+                interrupted
+            }
+            Outcome::Succeeded { .. } => {
+                (rules.note)(&format!(
+                    "the command exited with 0 after {signal}, which counts as a success. If it \
+                     can stop halfway, check its work and add --fail-on-signal"
+                ));
+                outcome
+            }
+            // A shell reports the signal in this way, which systemd would take for an unclean stop.
+            Outcome::Failed(Failure::Exit(code))
+                if code == 128 + signal as i32 && !ended.is_empty() =>
+            {
+                interrupted
+            }
+            Outcome::Failed(_) => outcome,
+        }
     }
 }
 
-/// Stops what the reaped command has left running, and waits for it. The wait has no bound, because
-/// passing the lock on beside a process that cannot be killed would break the guarantee.
-async fn stop_descendants(descendants: Arc<Descendants>, json: bool) {
-    let deadline = Instant::now() + DESCENDANTS_GRACE_TIMEOUT;
-    descendants.terminate();
-    let mut reaping = tokio::task::spawn_blocking(move || descendants.reap_blocking(deadline));
-    let notice_delay = DESCENDANTS_GRACE_TIMEOUT + KILL_NOTICE_DELAY;
-    if tokio::time::timeout(notice_delay, &mut reaping)
-        .await
-        .is_err()
-    {
-        let text = "waiting for processes of the command that cannot be killed: they run as \
-                    another user, or hang in the kernel";
-        console::note(json, text);
-        let _ = reaping.await;
-    }
+/// Returns whether a termination signal has killed the command.
+pub(crate) fn is_terminated(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Failed(Failure::Signal(number))
+        if Signal::try_from(*number).is_ok_and(is_termination))
 }
 
 /// Blocks until the command exits. As a subreaper or as PID 1 of a container, this process also
@@ -471,4 +544,16 @@ pub(crate) fn reraise(signal: Signal) {
 pub(crate) fn reset_signal_handler(signal: Signal) {
     // SAFETY: the default handler runs no code of this process.
     let _ = unsafe { set_handler(signal, SigHandler::SigDfl) };
+}
+
+/// Runs `action` while a caught signal has its default action.
+#[allow(unsafe_code)]
+fn with_default_action(signal: Signal, action: &dyn Fn()) {
+    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // SAFETY: the default action runs no code of this process.
+    if let Ok(caught) = unsafe { sigaction(signal, &default) } {
+        action();
+        // SAFETY: this is the action that signal-hook installed, unchanged.
+        let _ = unsafe { sigaction(signal, &caught) };
+    }
 }

@@ -1,0 +1,73 @@
+//! Finds the processes that have inherited a local lock from a `once` that has exited.
+//!
+//! `/proc/locks` keeps naming the process that took the lock, so this searches open files instead.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+use raft_once::internal::supervisor::{Entry, describe};
+
+use crate::output::console;
+
+pub(crate) struct Heirs {
+    /// Empty if this user may not inspect them.
+    processes: Vec<(u32, Entry)>,
+    path: PathBuf,
+}
+
+impl Heirs {
+    /// Returns `None` if the lock at `path` may still be held by `who`, which took it.
+    pub(super) fn find(path: &Path, who: &str) -> Option<Self> {
+        let (_, pid, _) = console::parse_process_label(who)?;
+        let path = path.canonicalize().ok()?;
+        let exists = || kill(Pid::from_raw(pid as i32), None) != Err(Errno::ESRCH);
+        if holds_lock(pid, &path).unwrap_or_else(exists) {
+            return None;
+        }
+        let dirs = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = dirs.filter_map(|dir| dir.file_name().to_str()?.parse().ok());
+        let pids = pids.filter(|pid| holds_lock(*pid, &path) == Some(true));
+        let processes = pids
+            .filter_map(|pid| Some((pid, Entry::read(pid)?)))
+            .collect();
+        Some(Self { processes, path })
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(|(pid, _)| *pid).collect()
+    }
+
+    pub(crate) fn describe(&self, who: &str) -> String {
+        let processes: Vec<Entry> = self.processes.iter().map(|(_, it)| it.clone()).collect();
+        if processes.is_empty() {
+            return format!(
+                "a process that cannot be identified, because {who} has exited or is in another \
+                 container (as root, run `lsof` on {})",
+                self.path.display()
+            );
+        }
+        format!("{}, left behind by {who}", describe(&processes))
+    }
+}
+
+/// Returns `None` if the process is gone or may not be inspected.
+fn holds_lock(pid: u32, path: &Path) -> Option<bool> {
+    for file in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
+        let target = match fs::read_link(file.path()) {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return None,
+            target => target,
+        };
+        // A waiter has the file open too, but without a lock.
+        let info =
+            || fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", file.file_name().display()));
+        if target.is_ok_and(|target| target == path)
+            && info().is_ok_and(|info| info.contains("FLOCK"))
+        {
+            return Some(true);
+        }
+    }
+    Some(false)
+}

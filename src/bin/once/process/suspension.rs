@@ -1,0 +1,71 @@
+//! Suspends the command's work before Ctrl-Z suspends `once`, which then cannot renew its lock. The
+//! terminal itself stops only the processes of its foreground group that do not ignore the signal.
+
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, raise};
+use raft_once::internal::lock;
+use raft_once::internal::supervisor::Work;
+use signal_hook::flag::register_usize;
+use tokio::sync::Notify;
+
+/// The signals of job control that stop a process and can be caught.
+pub(super) const SUSPENDING_SIGNALS: [Signal; 3] =
+    [Signal::SIGTSTP, Signal::SIGTTIN, Signal::SIGTTOU];
+
+/// How long an editor or a password prompt gets to restore the terminal and suspend itself.
+const HANDLER_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Suspension {
+    /// The number of the signal that has yet to take effect, or 0. Signal handlers set it, because
+    /// only they see the order of a stop and a SIGCONT.
+    requested: Arc<AtomicUsize>,
+    /// The work of the running command. It is locked during a suspension, and while the command is
+    /// spawned.
+    pub(super) work: Mutex<Option<Arc<Work>>>,
+    /// Signaled when this process has continued. The work has not, because its lock may be lost.
+    pub(super) continued: Notify,
+}
+
+impl Suspension {
+    pub(super) fn register(&self, signals: &[Signal]) -> io::Result<()> {
+        for signal in signals {
+            register_usize(*signal as i32, self.requested.clone(), *signal as usize)?;
+        }
+        register_usize(Signal::SIGCONT as i32, self.requested.clone(), 0).map(drop)
+    }
+
+    /// Suspends the work, and then this process. `with_default_action` runs a function while a
+    /// signal is not caught.
+    pub(super) fn suspend_blocking(&self, with_default_action: impl FnOnce(Signal, &dyn Fn())) {
+        let work = lock(&self.work);
+        let Ok(signal) = Signal::try_from(self.requested.load(Ordering::SeqCst) as i32) else {
+            return;
+        };
+        if let Some(work) = &*work {
+            std::thread::sleep(HANDLER_DELAY);
+            work.suspend();
+        }
+        // SIGSTOP would not do, because the kernel must be able to discard the signal if there is no
+        // shell to continue this process.
+        with_default_action(signal, &|| {
+            if self.requested.swap(0, Ordering::SeqCst) != 0 {
+                let _ = raise(signal);
+            }
+        });
+        self.continued.notify_one();
+    }
+
+    /// Continues the work, unless its lock was lost.
+    pub(super) fn resume_if(&self, is_guarded: impl FnOnce() -> bool) {
+        if let Some(work) = &*lock(&self.work)
+            && is_guarded()
+        {
+            work.resume();
+        }
+    }
+}

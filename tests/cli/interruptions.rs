@@ -1,0 +1,80 @@
+//! What an exit code of 0 means after a signal or a lost lock.
+
+use std::process::Child;
+
+use nix::sys::signal::Signal;
+
+use super::descendants::{WORKER, running_workers, wait_for_exit};
+use crate::support::once::{Cluster, Lab, ended, signal};
+
+fn start(lab: &Lab, line: &str) -> Child {
+    lab.stub("worker", WORKER);
+    let once = lab.start_line(line);
+    lab.until_written("out");
+    once
+}
+
+#[apply(test_case!)]
+fn graceful_exit_is_a_success_with_a_note_unless_the_option_says_otherwise() {
+    for subcommand in ["run", "lock"] {
+        for (option, code, note) in [
+            ("", 0, "add --fail-on-signal"),
+            ("--fail-on-signal", 143, "interrupted by SIGTERM"),
+        ] {
+            let lab = Lab::new();
+            let script = "trap 'exit 0' TERM; echo x > out; until_go";
+            let once = start(&lab, &format!("{subcommand} a {option} -- {script}"));
+            signal(&once, Signal::SIGTERM);
+            let stopped = ended(once);
+            assert!(stopped.err.contains(note), "{stopped:?}");
+            stopped.expect(code);
+            if subcommand == "run" {
+                lab.once("run a -- true").expect(code);
+            }
+        }
+    }
+}
+
+#[apply(test_case!)]
+fn own_failure_keeps_its_exit_code() {
+    let lab = Lab::new();
+    let once = start(
+        &lab,
+        "run a -- trap 'exit 3' TERM; sleep 150 & echo x > out; wait",
+    );
+    signal(&once, Signal::SIGTERM);
+    ended(once).expect(3);
+}
+
+#[apply(test_case!)]
+#[requires(DEFAULT_SIGNALS)]
+fn command_that_carries_on_after_a_signal_keeps_its_daemon() {
+    const DAEMON: &str = "setsid -f bin/worker; until [ -s workers ]; do sleep 0.01; done";
+    const WAIT: &str = "echo x > out; until [ $got ]; do sleep 0.01; done";
+    for (sent, script) in [
+        (Signal::SIGHUP, format!("{DAEMON}; {WAIT}; sleep 1")),
+        (Signal::SIGINT, format!("{WAIT}; {DAEMON}")),
+        (Signal::SIGTERM, format!("{WAIT}; {DAEMON}")),
+    ] {
+        let lab = Lab::new();
+        let mut once = start(&lab, &format!("run a -- trap got=1 HUP INT TERM; {script}"));
+        signal(&once, sent);
+        wait_for_exit(&mut once);
+        assert_eq!(running_workers(&lab).len(), 1, "{sent}");
+        std::fs::write(lab.path("go"), "").unwrap();
+        ended(once).expect(0);
+    }
+}
+
+#[apply(test_case!)]
+fn command_that_exits_with_0_after_a_lost_lock_is_no_success() {
+    let mut cluster = Cluster::start();
+    let line = "lock a --ttl 5s -- trap 'exit 0' TERM; sleep 150 & echo x > out; wait";
+    let once = start(&cluster.lab, line);
+    cluster.kill(0);
+    cluster.kill(1);
+    let stopped = ended(once);
+    assert!(stopped.err.contains("sleep (pid "), "{stopped:?}");
+    // On a slow machine, SIGKILL may come before the trap.
+    assert!(matches!(stopped.code, Some(79 | 137)), "{stopped:?}");
+}
