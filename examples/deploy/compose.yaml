@@ -12,7 +12,7 @@ x-once: &once
 services:
   migrate:
     <<: *once
-    entrypoint: ["once", "run", "migrate-v42", "--"]
+    entrypoint: ["once", "run", "migrate-v42", "--fail-on-signal", "--"]
     command: ["run-migrations"]
   app:
     image: my-app:latest

@@ -130,7 +130,7 @@ spec:
       initContainers:
       - name: init-db
         image: my-app:latest # with COPY --from=once /once /usr/local/bin/once
-        command: ["once", "run", "migrate-v42", "--"]
+        command: ["once", "run", "migrate-v42", "--fail-on-signal", "--"]
         args: ["run-migrations"]
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         env:

@@ -143,8 +143,8 @@ fn repeatable_migration_runs_again_when_it_was_killed() {
     let engine = Engine::with_image();
     let project = one_host(&engine, "host");
     let (once, repeatable) = (
-        r#""migrate-v42", "--""#,
-        r#""migrate-v42", "--at-least-once", "--""#,
+        r#""--fail-on-signal", "--""#,
+        r#""--fail-on-signal", "--at-least-once", "--""#,
     );
     let file = replaced(&example("compose.yaml"), once, repeatable);
     engine.write("host/compose.yaml", &file);
