@@ -1,7 +1,7 @@
 //! Runs a job's command in its own session, and captures its output.
 //!
-//! Invariant: unless the command exits by itself, all its descendants have ended before its result
-//! is returned.
+//! Invariant: unless the command succeeds by itself, all its descendants have ended before its
+//! result is returned.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -183,8 +183,9 @@ impl Running {
             biased;
             status = self.command.wait() => {
                 let outcome = outcome_of(status);
-                let is_killed = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
-                (outcome.into(), is_killed)
+                // What a failed command has left would run beside the retry or the next tick.
+                let has_failed = !outcome.is_success();
+                (outcome.into(), has_failed)
             }
             result = interrupt => (result, true),
         };

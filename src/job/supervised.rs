@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -45,7 +45,17 @@ impl Record {
         let worker = WORKER.map(format_process).unwrap_or_default();
         let marker = format!("{}{worker}.{:x}", prefix(scope), rand::random::<u64>());
         let path = std::env::temp_dir().join(&marker);
-        let file = WORKER.and_then(|_| File::create_new(&path).ok());
+        let warn = |error: &std::io::Error| {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "cannot write {}: {error}; if this worker is killed, its restart will not end \
+                     its commands, so set TMPDIR to a writable directory",
+                    path.display()
+                );
+            });
+        };
+        let file = WORKER.and_then(|_| File::create_new(&path).inspect_err(warn).ok());
         let path = file.is_some().then_some(path);
         Self { marker, path, file }
     }

@@ -241,7 +241,9 @@ impl Work {
         for _ in 0..SUSPEND_SCANS_MAX {
             let mut new = self.running();
             // What is stopped already is continued by the one that stopped it.
-            new.retain(|entry| !entry.is_stopped && seen.insert(entry.process));
+            // `sudo` relays a suspension between its two processes, and repeats it after `fg` if
+            // they are stopped in the middle of that.
+            new.retain(|it| !it.is_stopped && it.name != "sudo" && seen.insert(it.process));
             if new.is_empty() {
                 break;
             }

@@ -53,7 +53,7 @@ pub struct Entry {
     pub(super) session: Pid,
     pub(super) is_stopped: bool,
     has_exited: bool,
-    name: String,
+    pub(super) name: String,
     marker: OnceLock<Option<Vec<u8>>>,
 }
 

@@ -137,6 +137,20 @@ fn killed_command_of_a_job_or_notification_takes_its_work_with_it() {
 }
 
 #[apply(test_case!)]
+fn failed_command_leaves_no_work_beside_its_retry() {
+    let voter = start_voter();
+    let lab = &voter.lab;
+    let fail = "timeout 1h bin/worker & until [ -s workers ]; do sleep 0.05; done; exit 1";
+    lab.stub("fail", &format!("#!/bin/sh\n{fail}\n"));
+    run_job(lab, "job", json!({"command": ["bin/fail"]}));
+    wait_for_status(lab, "job", "FAILED");
+    assert_all_ended(lab, "job");
+    lab.once("run task --at-least-once --retries 0 -- bin/fail")
+        .expect(1);
+    assert_all_ended(lab, "run");
+}
+
+#[apply(test_case!)]
 fn restarted_worker_first_ends_unfinished_work_but_no_daemon() {
     let mut voter = start_voter();
     let lab = voter.lab.clone();

@@ -11,7 +11,7 @@ use crate::engine::transport::Closed;
 pub(crate) enum Retirement {
     /// Another voter remembers a later log record of this disk.
     #[error(
-        "this voter's disk was rolled back and is an old copy; stop the voter, empty its data \
+        "the refused voter's disk was rolled back and is an old copy; stop that voter, empty its data \
          directory, start it, and run `once members replace`"
     )]
     OldCopy,

@@ -170,6 +170,7 @@ async fn run_command(
     let is_guarded = || lease.is_none_or(Lease::is_held);
     let rules = Supervision {
         fails_on_signal: args.fail_on_signal,
+        is_retried: false,
         is_guarded: &is_guarded,
         note: &|text| console::note(json, &format!("{name}: {text}")),
     };

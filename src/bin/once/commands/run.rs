@@ -370,6 +370,7 @@ impl Runner<'_> {
         };
         let rules = Supervision {
             fails_on_signal: self.args.fail_on_signal,
+            is_retried: matches!(self.spec.policy, Policy::AtLeastOnce { .. }),
             is_guarded: &|| true,
             note: &|text| console::note(json, &format!("{name}: {text}")),
         };

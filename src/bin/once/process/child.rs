@@ -352,6 +352,8 @@ pub(crate) struct Child {
 /// How [`Child::wait`] treats the command.
 pub(crate) struct Supervision<'a> {
     pub(crate) fails_on_signal: bool,
+    /// Whether a failure leads to another attempt, which must not find this one's work running.
+    pub(crate) is_retried: bool,
     /// Returns `false` once the lock is lost.
     pub(crate) is_guarded: &'a dyn Fn() -> bool,
     pub(crate) note: &'a dyn Fn(&str),
@@ -444,7 +446,7 @@ impl Child {
         let work = &self.descendants.work;
         let is_cut_short = match (&outcome, interruption) {
             (Outcome::Failed(Failure::Signal(_)), _) => true,
-            (_, None) => false,
+            (_, None) => rules.is_retried && !outcome.is_success(),
             (Outcome::Succeeded { .. }, Some(interruption)) if !rules.fails_on_signal => {
                 interruption.has_cut_short(work).await
             }

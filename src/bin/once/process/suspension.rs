@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, raise};
+use nix::sys::signal::{SigSet, Signal, raise};
 use raft_once::internal::lock;
 use raft_once::internal::supervisor::Work;
 use signal_hook::flag::register_usize;
@@ -52,10 +52,16 @@ impl Suspension {
         }
         // SIGSTOP would not do, because the kernel must be able to discard the signal if there is no
         // shell to continue this process.
+        //
+        // The signal stays pending until its action is the default. If another thread's write to the
+        // terminal stops this process first, SIGCONT then discards it instead of stopping it again.
+        let mask = SigSet::from(signal);
+        let _ = mask.thread_block();
+        if self.requested.swap(0, Ordering::SeqCst) != 0 {
+            let _ = raise(signal);
+        }
         with_default_action(signal, &|| {
-            if self.requested.swap(0, Ordering::SeqCst) != 0 {
-                let _ = raise(signal);
-            }
+            let _ = mask.thread_unblock();
         });
         self.continued.notify_one();
     }
