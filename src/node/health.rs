@@ -211,6 +211,9 @@ impl HealthMonitor {
             let response = timeout(request_timeout, self.links.call(voter, frame)).await;
             response.ok()?.ok()
         };
+        // The wait of a new link is no part of its round trip.
+        let vetted = timeout(request_timeout, self.links.wait_until_vetted(voter));
+        vetted.await.ok()?;
         let sent_at = Instant::now();
         let response = call(FullHealthRequest(request).encode()).await?;
         let elapsed = sent_at.elapsed();

@@ -11,8 +11,8 @@ use crate::engine::transport::Closed;
 pub(crate) enum Retirement {
     /// Another voter remembers a later log record of this disk.
     #[error(
-        "the refused voter's disk was rolled back and is an old copy; stop that voter, empty its data \
-         directory, start it, and run `once members replace`"
+        "the refused voter's disk was rolled back and is an old copy; stop that voter, empty its \
+         data directory, start it, and run `once members replace`"
     )]
     OldCopy,
     /// The voter's history differs from the leader's, after a rollback that was not detected.

@@ -178,5 +178,17 @@ async fn dead_voter_delays_a_restart_by_one_short_wait() {
         timeout(Duration::from_millis(260), respond).await.unwrap();
         cluster.write('b', "after", 1).await;
         assert!(started_at.elapsed() < Duration::from_secs(2), "{seed}");
+        let round_trip = *node
+            .node
+            .server
+            .as_ref()
+            .unwrap()
+            .round_trip
+            .lock()
+            .unwrap();
+        assert!(
+            round_trip < Some(Duration::from_millis(100)),
+            "{round_trip:?}"
+        );
     }
 }

@@ -65,7 +65,10 @@ pub(super) async fn authenticate(
         }
         Ok(response) => response,
         Err(TicketRefused::NotAVoter) => {
-            let message = "this voter is stopping and cannot verify tickets; use another one";
+            let message = match api.network.status().waiting_for.as_str() {
+                "" => "this voter is stopping and cannot verify tickets; use another one".into(),
+                reason => format!("this voter cannot verify tickets; use another one: {reason}"),
+            };
             ApiError::offline(message).into_response()
         }
         Err(reason) => {

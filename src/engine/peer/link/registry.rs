@@ -395,6 +395,13 @@ impl Links {
         }
     }
 
+    /// Waits until a request to the given voter would be sent or fail without delay.
+    pub(crate) async fn wait_until_vetted(&self, voter: NodeId) {
+        if let Some(link) = self.link(voter) {
+            let _ = link.wait_until_vetted().await;
+        }
+    }
+
     /// Sends a request to the given voter and returns the reply, without a timeout. The future may
     /// run on any runtime, and dropping it cancels only this request.
     pub(crate) fn call(
