@@ -240,8 +240,10 @@ impl DestinationSender {
         if is_delivered_stop {
             // Settling a delivery starts the quiet period, unless the notification is gone.
             let attempts = row.attempts.saturating_add(1);
-            let id = self.notifier.client.new_claim_id();
-            let _ = self.commit(row, id, NotifyStep::Discard { attempts }).await;
+            let discard_id = self.notifier.client.new_claim_id();
+            let _ = self
+                .commit(row, discard_id, NotifyStep::Discard { attempts })
+                .await;
         }
         let cooldown_ms = busy_for.as_millis() as u64;
         let settle = NotifyStep::Settle {
@@ -261,7 +263,7 @@ impl DestinationSender {
         let client = &self.notifier.client;
         let lookup = || async { Ok(client.lookup(JobsQuery::Get { job: stop.job }).await?) };
         let observed = retry_while_offline(lookup).await.ok();
-        let Some(observed) = observed.and_then(|lookup| lookup.observed) else {
+        let Some(observed) = observed.and_then(|found| found.observed) else {
             return;
         };
         let later = incidents(&observed.job, stop.kind, stop.queued_version, 0);

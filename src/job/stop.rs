@@ -66,16 +66,21 @@ debug_is_display!(StopError);
 
 /// Stops the job's active executions, and returns their slots once they have ended.
 pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, StopError> {
-    let status = lookup(client, id).await?;
-    let job = status.row();
-    let slots: Vec<Slot> = job.active_executions().map(|active| active.slot).collect();
+    let initial = lookup(client, id).await?;
+    let before = initial.row();
+    let slots: Vec<Slot> = before
+        .active_executions()
+        .map(|active| active.slot)
+        .collect();
     // The last run may have been abandoned before this call. Only the first stop reports that.
-    let last_run = job.last_run().filter(|run| job.stop_request(run).is_none());
+    let last_run = before
+        .last_run()
+        .filter(|run| before.stop_request(run).is_none());
     let watched: Vec<Slot> = (slots.iter().copied().chain(last_run.map(|run| run.slot))).collect();
     let mut unreached = Unreached::default();
-    unreached.update(&status, &watched);
+    unreached.update(&initial, &watched);
     // Commit the request even if nothing is active, because an abandoned execution may be alive.
-    request_stop(client, job).await?;
+    request_stop(client, before).await?;
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         let status = lookup(client, id).await?;

@@ -185,20 +185,24 @@ impl Node {
         if let Some(dir) = data_dir {
             links.spawn(voter_store::run_data_dir_check(dir));
         }
-        if let Some(voter_store) = &node.store {
-            links.spawn(voter_store.log.run_warnings());
-            links.spawn(node.health.clone().run_polls(node.metrics.clone()));
-            links.spawn(voter_store.log.run_idle_flush());
-            let members = raft::stored_members(&voter_store.log, &voter_store.state);
-            if links.retirement().is_some() {
-                // Close it before the program can read from it.
-                voter_store.state.close();
-            }
-            links.spawn(run_voter(Arc::downgrade(&node), members, config.timing));
-        } else {
-            links.spawn(run_observer(Arc::downgrade(&node), links.clone()));
+        match &node.store {
+            Some(voter_store) => node.spawn_voter(voter_store, config.timing),
+            None => links.spawn(run_observer(Arc::downgrade(&node), links.clone())),
         }
         Ok(node)
+    }
+
+    fn spawn_voter(self: &Arc<Self>, store: &Store, timing: Timing) {
+        let links = &self.links;
+        links.spawn(store.log.run_warnings());
+        links.spawn(self.health.clone().run_polls(self.metrics.clone()));
+        links.spawn(store.log.run_idle_flush());
+        let members = raft::stored_members(&store.log, &store.state);
+        if links.retirement().is_some() {
+            // Close it before the program can read from it.
+            store.state.close();
+        }
+        links.spawn(run_voter(Arc::downgrade(self), members, timing));
     }
 
     /// Returns this node's ticket, updated with the current voters.

@@ -90,21 +90,11 @@ async fn simulate(plan: &Plan) -> Report {
     let outcome = run_scenario(&mut world).await;
     expiring_check::check_history(&mut world);
     let verdict = lock_state(&world.state).history.check();
-    // A workload panics at a result that no history explains. Nothing excuses the library's panics.
-    let is_workload = |panic: &String| panic.contains("panicked at src/simulation");
-    let (mut violations, panics): (Vec<_>, Vec<_>) =
-        PANICS.take().into_iter().partition(is_workload);
-    violations.extend(verdict.as_ref().err().map(ToString::to_string));
-    violations.append(&mut lock_state(&world.state).violations);
-    violations.append(&mut world.violations);
-    violations.extend(outcome.err());
-    if world.is_excused && !violations.is_empty() {
-        tracing::info!(target: "simulation", ?violations, "excused");
-        world.count("history excused");
-        violations = Vec::from_iter(world.check_agreement().await.err());
-        PANICS.with_borrow_mut(|panics| panics.retain(|panic| !is_workload(panic)));
-    }
-    violations.extend(panics.into_iter().chain(PANICS.take()));
+    let errors = [
+        verdict.as_ref().err().map(ToString::to_string),
+        outcome.err(),
+    ];
+    let violations = collect_violations(&mut world, errors).await;
     let history = std::mem::take(&mut lock_state(&world.state).history);
     for violation in &violations {
         tracing::error!(target: "simulation", violation);
@@ -168,6 +158,25 @@ async fn simulate(plan: &Plan) -> Report {
     };
     world.shutdown().await;
     report
+}
+
+/// Returns the violations of a run, except those that an undetectable rollback excuses.
+async fn collect_violations(world: &mut World, errors: [Option<String>; 2]) -> Vec<String> {
+    // A workload panics at a result that no history explains. Nothing excuses the library's panics.
+    let is_workload = |panic: &String| panic.contains("panicked at src/simulation");
+    let (mut violations, panics): (Vec<_>, Vec<_>) =
+        PANICS.take().into_iter().partition(is_workload);
+    violations.extend(errors.into_iter().flatten());
+    violations.append(&mut lock_state(&world.state).violations);
+    violations.append(&mut world.violations);
+    if world.is_excused && !violations.is_empty() {
+        tracing::info!(target: "simulation", ?violations, "excused");
+        world.count("history excused");
+        violations = Vec::from_iter(world.check_agreement().await.err());
+        PANICS.with_borrow_mut(|panics| panics.retain(|panic| !is_workload(panic)));
+    }
+    violations.extend(panics.into_iter().chain(PANICS.take()));
+    violations
 }
 
 fn history_counts(checked: &Checked) -> [(&'static str, u64); 7] {

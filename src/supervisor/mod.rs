@@ -94,9 +94,9 @@ impl Work {
         let (marker, started_at) = (marker.into(), command.map_or(0, |it| it.started_at));
         let work = Self::new(Orphans::Marked { marker, started_at }, None);
         // The session's ID may have been reused, unless a part of the work is still in it.
-        let is_in_use = |command: &Process| {
-            let is_in_session = |entry: &Entry| entry.session == command.pid;
-            Process::of(command.pid) == Some(*command) || work.find(since).iter().any(is_in_session)
+        let is_in_use = |leader: &Process| {
+            let is_in_session = |entry: &Entry| entry.session == leader.pid;
+            Process::of(leader.pid) == Some(*leader) || work.find(since).iter().any(is_in_session)
         };
         work.set_command(command.filter(is_in_use).map(|command| command.pid));
         let is_other = |entry: &Entry| entry.process.pid != getpid();
@@ -206,8 +206,8 @@ impl Work {
         loop {
             let mut running = self.still_running();
             let session = lock(&self.command).filter(|pid| self.target(*pid) != *pid);
-            let is_vacant = |running: &[Entry]| {
-                session.is_some_and(|id| running.iter().all(|entry| entry.session != id))
+            let is_vacant = |entries: &[Entry]| {
+                session.is_some_and(|id| entries.iter().all(|entry| entry.session != id))
             };
             let is_late = Instant::now() >= deadline;
             if running.is_empty() || is_vacant(&running) || is_late {

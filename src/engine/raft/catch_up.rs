@@ -159,8 +159,8 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
         RaftRequest::NextPage => {
             let _guard = transfer_lock.lock().await;
             let needs_all_rows = raft.incoming_pages.needs_all_rows.load(Ordering::Relaxed);
-            let request = move || state.first_page_request(needs_all_rows);
-            let page_request = raft.blocking.run_on_writer(request).await;
+            let read = move || state.first_page_request(needs_all_rows);
+            let page_request = raft.blocking.run_on_writer(read).await;
             page_request.ok().and_then(Result::ok)
         }
         RaftRequest::Page(bytes) => {

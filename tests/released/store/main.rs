@@ -229,24 +229,22 @@ fn store_jobs(lab: &Lab, once: &Path, executions: usize) {
     run("jobs delete often");
 }
 
-fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Value> {
-    let count = lab.voters.len();
+/// Starts the voters, uses one ticket and revokes another.
+fn start_with_tickets(lab: &mut Lab, once: &Path) {
     lab.make_secret(once);
-    lab.make_ticket(
-        once,
-        "shop.ticket",
-        "--may run --namespace shop --name web --expires 20000d",
-    );
-    (0..count).for_each(|at| lab.serve(at, once, SERVE));
+    let scope = "--may run --namespace shop --name web --expires 20000d";
+    lab.make_ticket(once, "shop.ticket", scope);
+    (0..lab.voters.len()).for_each(|at| lab.serve(at, once, SERVE));
     lab.answers(once);
-    lab.once(
-        once,
-        "--ticket-file shop.ticket -n shop run of-shop -- true",
-    )
-    .expect(0);
+    let run = "--ticket-file shop.ticket -n shop run of-shop -- true";
+    lab.once(once, run).expect(0);
     lab.make_ticket(once, "old.ticket", "--may read --name old");
     lab.once(once, "tickets revoke old").expect(0);
+}
 
+fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Value> {
+    let count = lab.voters.len();
+    start_with_tickets(&mut lab, once);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let ticket = lab.lines("ticket")[0].parse::<Ticket>().expect("a ticket");
     let network = runtime.block_on(Network::join(ticket.clone()));

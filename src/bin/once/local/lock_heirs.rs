@@ -21,10 +21,10 @@ pub(crate) struct Heirs {
 impl Heirs {
     /// Returns `None` if the lock at `path` may still be held by `who`, which took it.
     pub(super) fn find(path: &Path, who: &str) -> Option<Self> {
-        let (_, pid, _) = console::parse_process_label(who)?;
+        let (_, taker, _) = console::parse_process_label(who)?;
         let path = path.canonicalize().ok()?;
-        let exists = || kill(Pid::from_raw(pid as i32), None) != Err(Errno::ESRCH);
-        if holds_lock(pid, &path).unwrap_or_else(exists) {
+        let exists = || kill(Pid::from_raw(taker as i32), None) != Err(Errno::ESRCH);
+        if holds_lock(taker, &path).unwrap_or_else(exists) {
             return None;
         }
         let dirs = fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -28,9 +28,9 @@ pub(super) struct Interruption {
 impl Interruption {
     /// Records a signal that is about to be forwarded. No later signal takes back a SIGTERM.
     pub(super) fn now(signal: Signal, earlier: Option<Self>) -> Self {
-        let sigterm = earlier.filter(|earlier| earlier.signal == Signal::SIGTERM);
+        let sigterm = earlier.filter(|it| it.signal == Signal::SIGTERM);
         Self {
-            signal: sigterm.map_or(signal, |earlier| earlier.signal),
+            signal: sigterm.map_or(signal, |_| Signal::SIGTERM),
             at: Instant::now(),
             boundary: Process::now(),
         }
