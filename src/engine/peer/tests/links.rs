@@ -255,6 +255,25 @@ async fn rolled_back_disk_is_refused() {
     assert_eq!(copy.with(|data| data.peers.clone()), recorded);
 }
 
+#[tokio::test(start_paused = true)]
+async fn voter_keeps_its_link_if_another_knows_a_newer_number_than_its_last_frame() {
+    let net = SimNet::new(1);
+    let (nodes, disks) = start_three_voters(&net).await;
+    disks[1].with(|data| data.synced = 4);
+    tokio::time::sleep(Duration::from_millis(10_100)).await;
+    let link = nodes[2].link(id(2)).unwrap();
+    disks[1].with(|data| data.synced = 9);
+    disks[0].record_peer_synced(id(2), 9);
+    net.cut(addr_of("a"), addr_of("b"));
+    net.set_latency(addr_of("b"), addr_of("c"), Duration::from_millis(100));
+    nodes[0].close("").await;
+    let _restarted = start_voter(&net, "a", &disks[0], "abc");
+    assert_eq!(disks[2].peer_synced(id(2)), 4);
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(disks[2].peer_synced(id(2)), 9);
+    assert!(Arc::ptr_eq(&link, &nodes[2].link(id(2)).unwrap()));
+}
+
 /// A VM snapshot resumes the same process with an older disk.
 #[tokio::test(start_paused = true)]
 async fn voter_restored_from_vm_snapshot_is_refused() {
