@@ -105,8 +105,9 @@ pub(super) fn check_history(world: &mut World) {
             .map_or(u64::MAX, |at| (at - world.started_at).as_millis() as u64),
         slack_ms: SLACK_MS,
     };
-    let records = std::mem::take(&mut lock_state(&world.state).expiring);
-    world.counts.extend(records.counts);
+    // The history stays in place, because the clients of an excused run continue.
+    let records = &lock_state(&world.state).expiring;
+    world.counts.extend(records.counts.clone());
     match records.history.check(assumptions) {
         Ok(coverage) => world.counts.extend([
             ("expiring entries", coverage.entries),
