@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::client::JobsClient;
 use super::{JobId, JobsError, Slot, Status};
-use crate::engine::protocol::JobsQuery;
+use crate::engine::client::MembersResponse;
+use crate::engine::protocol::{JobsQuery, MembersRequest, RequestBody};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{ExecutionResult, ExecutionRow, JobRow, JobStep, Marker};
 use crate::engine::state_machine::task::{HistoryAction, HistoryRow};
@@ -49,15 +50,17 @@ pub enum StopError {
          otherwise upgrade all voters to release 0.1.3 or later"
     )]
     RetryPending,
-    /// An execution ended only because its worker stopped sending heartbeats, so its command may
-    /// still be running. The execution is not retried.
+    /// A command may still be running on a worker that has stopped sending heartbeats. That worker
+    /// ran the execution, or is a voter that is down and may have run an earlier attempt of it. The
+    /// execution is not retried.
     #[error(
-        "worker {worker} stopped sending heartbeats, so its command may still be running unless \
-         that worker has restarted since: restart it, or end the command on its machine"
+        "worker {worker} stopped sending heartbeats, so a command of this job may still be running \
+         there unless that worker has restarted since: restart it, or end the command on its \
+         machine"
     )]
     #[non_exhaustive]
     Unreached {
-        /// The worker that ran it.
+        /// The unresponsive worker.
         worker: String,
     },
 }
@@ -72,7 +75,8 @@ pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, St
         .active_executions()
         .map(|active| active.slot)
         .collect();
-    // The last run may have been abandoned before this call. Only the first stop reports that.
+    // The last run may have been abandoned before this call. The first stop always reports that,
+    // and later ones do while its worker is known to be down.
     let last_run = before
         .last_run()
         .filter(|run| before.stop_request(run).is_none());
@@ -88,7 +92,11 @@ pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, St
         let job = status.row();
         let is_target = |active: &&ExecutionRow| slots.contains(&active.slot);
         let Some(active) = job.active_executions().find(is_target) else {
-            return match unreached.0.into_values().next() {
+            let worker = match unreached.0.into_values().next() {
+                Some(worker) => Some(worker),
+                None => find_dead_worker(client, job, &slots).await?,
+            };
+            return match worker {
                 Some(worker) => Err(StopError::Unreached { worker }),
                 None => Ok(slots),
             };
@@ -120,7 +128,7 @@ impl Unreached {
         for attempt in slots.iter().filter_map(|slot| job.execution(*slot)) {
             let is_unreached = match attempt.end.as_ref().map(|end| &end.result) {
                 None => status.heartbeat_age_ms(attempt.slot) > LIVENESS_TIMEOUT_MS / 2,
-                Some(end) => matches!(end, ExecutionResult::Expired | ExecutionResult::Abandoned),
+                Some(end) => is_expiry(end),
             };
             // A call ends with its worker.
             if is_unreached && job.spec.program().is_some() {
@@ -130,6 +138,43 @@ impl Unreached {
             }
         }
     }
+}
+
+/// Returns a voter that is down and may have left a command of the stopped executions or of the
+/// last run. A row keeps only its latest attempt, so after a retry any such voter is a suspect.
+async fn find_dead_worker(
+    client: &JobsClient,
+    job: &JobRow,
+    stopped: &[Slot],
+) -> Result<Option<String>, JobsError> {
+    let stopped = stopped.iter().filter_map(|slot| job.execution(*slot));
+    let executions: Vec<&ExecutionRow> = stopped.chain(job.last_run()).collect();
+    let has_expired = |it: &ExecutionRow| it.end.as_ref().is_some_and(|end| is_expiry(&end.result));
+    let has_suspect = executions
+        .iter()
+        .any(|it| it.attempt > 1 || has_expired(it));
+    if !has_suspect || job.spec.program().is_none() {
+        return Ok(None);
+    }
+    let request = RequestBody::Members(MembersRequest::List);
+    let MembersResponse(members) = client.subscription.request(request).await?;
+    let mut down = members
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|it| it.error.is_some());
+    let may_have_run = |name: &str| {
+        executions
+            .iter()
+            .any(|it| it.attempt > 1 || it.worker == name)
+    };
+    Ok(down.find(|it| may_have_run(&it.name)).map(|it| it.name))
+}
+
+fn is_expiry(result: &ExecutionResult) -> bool {
+    matches!(
+        result,
+        ExecutionResult::Expired | ExecutionResult::Abandoned
+    )
 }
 
 async fn request_stop(client: &JobsClient, job: &JobRow) -> Result<(), JobsError> {

@@ -193,3 +193,32 @@ fn stop_fails_for_work_that_it_cannot_reach() {
     cluster.serve(worker);
     until("the restart ends it", || running_workers(&lab).is_empty());
 }
+
+#[apply(test_case!)]
+fn stop_fails_while_a_dead_worker_may_run_an_earlier_attempt() {
+    let mut cluster = Cluster::start();
+    let lab = cluster.lab.clone();
+    prepare(&lab);
+    run_job(&lab, "job", json!({"type": "AT_LEAST_ONCE"}));
+    wait_until_all_run(&lab);
+    let last = lab.json("jobs get job")["last"].clone();
+    let name = last["worker"].as_str().unwrap();
+    cluster.kill(Cluster::at(name));
+    until("the retry runs", || {
+        lab.lines("workers").len() == 2 * SCRIPTS.len()
+    });
+    for _ in 0..2 {
+        let stopping = lab.once("jobs stop job");
+        assert!(
+            stopping.err.contains(&format!("worker {name} ")),
+            "{stopping:?}"
+        );
+        stopping.expect(79);
+        assert_eq!(running_workers(&lab).len(), SCRIPTS.len());
+    }
+    cluster.serve(Cluster::at(name));
+    until("the restart ends it", || running_workers(&lab).is_empty());
+    until("the voter is back", || {
+        lab.once("jobs stop job").code == Some(0)
+    });
+}
