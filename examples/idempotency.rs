@@ -123,9 +123,14 @@ async fn pay<F: Future<Output = Result<Response, BoxError>>>(
     let stored = match reserved.map_err(unavailable)?.ok_or(StatusCode::CONFLICT)? {
         Reserve::Decided(stored) => stored,
         Reserve::Granted(reservation) => {
-            // An error drops the reservation, so that a retry can charge.
-            let charged = charge(key, order).await;
-            let (status, body) = charged.map_err(|error| fail(StatusCode::BAD_GATEWAY, error))?;
+            let (status, body) = match charge(key, order).await {
+                Ok(response) => response,
+                Err(error) => {
+                    // Otherwise an immediate retry at another replica could get 409.
+                    let _ = reservation.release().await;
+                    return Err(fail(StatusCode::BAD_GATEWAY, error));
+                }
+            };
             let stored = Stored {
                 fingerprint,
                 status: status.as_u16(),

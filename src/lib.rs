@@ -30,7 +30,7 @@
 //! | [`get_or_init_exclusive`](Once::get_or_init_exclusive) | you want tokio's `get_or_init` across machines | one caller at a time, while the others wait |
 //! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need your own error type, a bounded wait, an "in progress" response or a fencing token | one caller at a time |
 //! | [`get_or_init`](Once::get_or_init) | the value is cheap and has no side effects | possibly one caller on every node |
-//! | [`claim`](Once::claim) | you have the value, and need to know whether it was first | every caller |
+//! | [`claim`](Once::claim), [`claim_pending`](Once::claim_pending) | you have the value, and need to know whether it was first | every caller |
 //!
 //! # Getting started
 //!
@@ -229,16 +229,15 @@
 //!
 //! ## Retry a claim that timed out
 //!
-//! A claim that times out may still win. The error contains a [`Pending`]; claim with it again to
+//! A claim that times out or is canceled may still win. Claim again with the same [`Pending`] to
 //! learn the result.
 //!
-//! The loop below needs no backoff, because a claim waits before it returns `Offline`. The voters
-//! may also have refused this node permanently, for example after its ticket was revoked. The log
-//! and [`Network::status`] then name the cause, so bound the loop if your program should give up.
+//! The loop below needs no backoff, because a claim waits before it returns a retryable error. It
+//! ends if the voters refuse this node permanently, for example after its ticket was revoked.
 //!
 //! ```
 //! # use raft_once::{Network, Once};
-//! use raft_once::{ClaimError, Pending};
+//! use raft_once::Pending;
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -246,8 +245,8 @@
 //! let slot = Once::<String>::writer(&network, "leader");
 //! let mut pending = Pending::from("host-a".to_string());
 //! let claim = loop {
-//!     match slot.claim(pending).await {
-//!         Err(ClaimError::Offline(same)) => pending = same,
+//!     match slot.claim_pending(&mut pending).await {
+//!         Err(error) if error.is_retryable() => continue,
 //!         result => break result?,
 //!     }
 //! };
@@ -300,8 +299,9 @@
 //!
 //! Events go to the [`tracing`](https://docs.rs/tracing) subscriber that is active when the node
 //! starts. `RUST_LOG=raft_once=debug` also shows connections, rejections, and the progress of each
-//! proposal by its ID: `proposed`, `asked to commit`, `applied`, `committed`. Values and secrets
-//! are never logged.
+//! proposal by its ID: `proposed`, `asked to commit`, `applied`, `committed`. The calling node
+//! logs these inside the caller's span, with the store ID. Keys, values and secrets are never
+//! logged.
 //!
 //! [`Network::status`] returns a node's state and its [`Metrics`]. The same metrics go to the
 //! [`metrics`](https://docs.rs/metrics) facade; install your recorder before the node starts.
@@ -386,6 +386,6 @@ pub use node::{
 };
 pub use once::{
     Claim, ClaimError, CommitError, DecidedCell, DecidedCells, Decision, Error, ExclusiveError,
-    InitError, Observed, Once, OnceConfig, OnceReader, OnceWriter, Pending, READER, ReadError,
-    Reservation, Reserve, ReserveError, WRITER, When,
+    InitError, Observed, Once, OnceConfig, OnceError, OnceReader, OnceWriter, Pending, READER,
+    ReadError, Reservation, Reserve, ReserveError, WRITER, When,
 };

@@ -14,8 +14,9 @@ pub enum LeaseError {
     /// No leader responded within the write timeout. If the lease was acquired nonetheless, it is
     /// released in the background.
     #[error(
-        "no majority of the voters is reachable, so you hold no lease: find the cause with `once \
-         status` or Network::status, then try again"
+        "no majority of the voters is reachable, so do not rely on the lease, which may stay held \
+         until its release commits or its TTL ends: find the cause with `once status` or \
+         Network::status, then try again"
     )]
     Offline,
     /// The namespace has reached its limit of held leases, or 100,000 calls wait for admission on
@@ -34,6 +35,17 @@ pub enum LeaseError {
 }
 
 debug_is_display!(LeaseError);
+
+impl LeaseError {
+    /// Returns whether the same call may succeed later. Back off before you retry after `Full`.
+    ///
+    /// `Offline` does not show whether the voters reject this node permanently, as they do after
+    /// its ticket is revoked, so bound the retries. [`Network::status`](crate::Network::status) has
+    /// the cause.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Offline | Self::Full)
+    }
+}
 
 impl_from_request_error!(LeaseError, Full);
 

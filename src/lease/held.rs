@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::LeaseError;
 use super::session::Session;
+use crate::engine::client::RequestError;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep};
 use crate::engine::state_machine::task::ClaimId;
@@ -49,8 +50,10 @@ impl Lease {
     /// Stop the work that the lease protects, then drop the lease. Another process can acquire it
     /// once it is dropped or the rest of the TTL has elapsed.
     ///
-    /// This also resolves when the node shuts down. That frees the lease immediately, so stop the
-    /// protected work before calling [`shutdown`](crate::Network::shutdown).
+    /// This also resolves during a [`shutdown`](crate::Network::shutdown), once running
+    /// initializers, actions and reservations have finished or their grace period has ended. The
+    /// lease is then freed without a margin, so stop any other work that it protects before you
+    /// shut down.
     ///
     /// # Cancel safety
     ///
@@ -66,6 +69,7 @@ impl Lease {
             tokio::select! {
                 () = state.wait_for_end() => {}
                 () = state.wait_for_expiry() => {}
+                () = state.subscription.network().drain().grace_ended().cancelled() => {}
             }
         }
     }
@@ -80,7 +84,11 @@ impl Lease {
     /// # Cancel safety
     ///
     /// If the future is dropped, the lease is released in the background.
-    pub async fn release(mut self) -> Result<(), LeaseError> {
+    pub async fn release(self) -> Result<(), LeaseError> {
+        Ok(self.propose_release().await?)
+    }
+
+    pub(crate) async fn propose_release(mut self) -> Result<(), RequestError> {
         let command = LeaseCommand {
             session: self.session.state.id,
             step: self.release_step(),
@@ -103,6 +111,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let state = &self.session.state;
+        state.forget(self.claim);
         // Ending a session frees its acquired leases, but not an acquisition that is still in
         // flight.
         let is_free = self.is_released || (self.token > Version::ZERO && state.has_ended());
@@ -112,11 +121,10 @@ impl Drop for Lease {
         let state = state.clone();
         let step = self.release_step();
         let network = state.subscription.network().clone();
-        // Such a lease may be dropped only when the drain has timed out, and nothing else frees it.
-        let handover = state.outlasts_drain.then(|| network.delay_stop());
-        network.spawn_graceful(async move {
+        let pending = (state.subscription.view().contention).begin_release(&self.name);
+        network.spawn_cleanup(async move {
             state.propose_with_retry(step).await;
-            drop(handover);
+            drop(pending);
         });
     }
 }

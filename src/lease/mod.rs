@@ -121,8 +121,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::engine::client::{LeasePageResponse, Priority, RequestError};
-use crate::engine::protocol::{AsOf, StateQuery};
+use crate::engine::client::{LeasePageResponse, RequestError};
+use crate::engine::protocol::{AsOf, ClaimHint, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::id::{GroupId, Version};
@@ -171,10 +171,10 @@ struct SharedLeases {
 
 #[derive(Clone)]
 struct LeaseOptions {
+    namespace: Arc<str>,
     identity: String,
     ttl: Duration,
     is_fifo: bool,
-    outlasts_drain: bool,
     /// How long after their use the leases may stay held, if they belong to a [`pool`].
     release_delay: Option<Duration>,
     session_acquisitions_max: usize,
@@ -190,10 +190,10 @@ impl Leases {
         let group = GroupId::of_leases(namespace.as_ref());
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         let options = LeaseOptions {
+            namespace: namespace.as_ref().into(),
             identity,
             ttl: DEFAULT_TTL,
             is_fifo: false,
-            outlasts_drain: false,
             release_delay: None,
             session_acquisitions_max: SESSION_ACQUISITIONS_MAX,
         };
@@ -246,7 +246,9 @@ impl Leases {
     /// Acquires a lease, waiting while it is held or no quorum is reachable.
     ///
     /// Leases are not reentrant: this also waits for a lease that the same handle already holds.
-    /// Waiters are unordered unless they use [`in_order`](Self::in_order).
+    ///
+    /// The nodes that wait take turns, as do the waiters of one node, so that none starves. Only
+    /// [`in_order`](Self::in_order) guarantees an order.
     ///
     /// # Errors
     ///
@@ -263,7 +265,7 @@ impl Leases {
             let identity = || self.shared.options.identity.clone();
             return LeaseQueue::new(self, &name).acquire(identity).await;
         }
-        self.acquire_unchecked(&name).await
+        acquire::acquire(self, &name).await
     }
 
     /// Acquires a lease if it is free, and returns `None` if it is held.
@@ -281,7 +283,9 @@ impl Leases {
         if self.shared.options.is_fifo {
             return LeaseQueue::new(self, &name).try_acquire().await;
         }
-        Ok(acquire::try_acquire(self, &name).await?.break_value())
+        Ok(acquire::try_acquire(self, &name, ClaimHint::None)
+            .await?
+            .break_value())
     }
 
     /// Acquires the lease and runs `work`. If the lease is lost, stops the work, and restarts it
@@ -295,6 +299,27 @@ impl Leases {
     /// stop work that blocks its thread, nor threads and tasks that it has spawned. Give those a
     /// clone of the lease and have them check [`is_held`](Lease::is_held). The lease is released
     /// when the last clone is dropped.
+    ///
+    /// `work` may be called again, so its future must own a copy of what it captures. An
+    /// `async move` closure does not compile if it captures a `String`, for example. Clone inside a
+    /// plain closure instead:
+    ///
+    /// ```
+    /// # use raft_once::{Network, lease::Leases};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// # let leases = Leases::new(&network, "shop");
+    /// let region = String::from("eu-west");
+    /// let work = move |lease: std::sync::Arc<raft_once::lease::Lease>| {
+    ///     let region = region.clone();
+    ///     async move { println!("leading {region} with fencing token {}", lease.token()) }
+    /// };
+    /// leases.lead("leader", work).await?;
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// If the work borrows mutably or consumes a value, use [`lead_once`](Self::lead_once).
     ///
@@ -465,11 +490,6 @@ impl Leases {
 
     fn subscription(&self) -> &Arc<Subscription> {
         &self.shared.subscription
-    }
-
-    /// Acquires a lease without validating its name, so that internal names are allowed.
-    async fn acquire_unchecked(&self, name: &str) -> Result<Lease, LeaseError> {
-        acquire::acquire(self, name, Priority::of_waiting_call(), || {}).await
     }
 
     /// Returns the session for one acquisition, starting a new one if the current one takes no more.

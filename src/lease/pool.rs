@@ -11,12 +11,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::acquire::Acquisition;
 use super::session::Session;
-use super::{Lease, LeaseError, Leases, acquire};
-use crate::engine::client::Priority;
+use super::{Lease, LeaseError, Leases};
+use crate::engine::client::Call;
+use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::lease::LeaseStep;
 use crate::executor::timeout;
+use crate::id::GroupId;
 use crate::node::Network;
+use crate::node::drain::Origin;
 use crate::sync::lock;
 
 /// Keeps `End` cheap to apply, and limits the finished leases that one node holds.
@@ -28,18 +34,27 @@ const LINGER: Duration = Duration::from_millis(500);
 /// How long it then waits for its other leases.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same while requests wait for admission. The stragglers are then probably among them, and
+/// single releases would take a third of the capacity.
+const STRAGGLER_TIMEOUT_UNDER_LOAD: Duration = Duration::from_secs(10);
+
 /// Finished leases are free after this time, unless the cluster is slow.
 pub(crate) const RELEASE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct LeasePool(Leases);
 
+/// The slot that a lease of the pool protects.
+pub(crate) struct Target {
+    pub(crate) lease_name: String,
+    pub(crate) group: GroupId,
+    /// Stands for the slot in the log, because its key may be a secret.
+    pub(crate) store_id: Arc<str>,
+}
+
 impl LeasePool {
-    /// Returns this node's pool. Its leases outlast a graceful shutdown: each stays valid until it
-    /// is dropped or the node has stopped, and in the latter case expires after its TTL.
     pub(crate) fn of(network: &Network, namespace: &str) -> Self {
         let shared = network.initializer_leases(|| {
             let leases = Leases::new(network, namespace).derive(|options| {
-                options.outlasts_drain = true;
                 options.release_delay = Some(RELEASE_DELAY);
                 options.session_acquisitions_max = SESSION_ACQUISITIONS_MAX;
             });
@@ -48,19 +63,24 @@ impl LeasePool {
         Self(Leases { shared })
     }
 
-    /// Waits until the lease is acquired. Calls `on_wait` before it waits for a holder or a quorum.
+    /// Waits until the lease is acquired. Calls `on_wait` before it waits for anything.
     pub(crate) async fn acquire(
         &self,
-        name: &str,
-        priority: Priority,
+        target: &Target,
         on_wait: impl Fn(),
     ) -> Result<Lease, LeaseError> {
-        acquire::acquire(&self.0, name, priority, on_wait).await
+        self.acquisition(target)?.acquire(on_wait).await
     }
 
     /// Acquires the lease if it is free.
-    pub(crate) async fn try_acquire(&self, name: &str) -> Result<Option<Lease>, LeaseError> {
-        Ok(acquire::try_acquire(&self.0, name).await?.break_value())
+    pub(crate) async fn try_acquire(&self, target: &Target) -> Result<Option<Lease>, LeaseError> {
+        Ok(self.acquisition(target)?.try_acquire().await?.break_value())
+    }
+
+    fn acquisition(&self, target: &Target) -> Result<Acquisition, LeaseError> {
+        let hint = ClaimHint::of_reservation(target.group, Call::depth());
+        let label = Some(target.store_id.clone());
+        Acquisition::new(&self.0, &target.lease_name, label, hint, Origin::New)
     }
 
     /// Releases a lease within [`RELEASE_DELAY`].
@@ -76,7 +96,7 @@ impl LeasePool {
         lease.is_released = true;
         if is_first {
             let network = self.0.subscription().network().clone();
-            network.spawn_graceful(self.end_session(lease.session.clone()));
+            network.spawn_cleanup(self.end_session(lease.session.clone()));
         }
     }
 
@@ -85,12 +105,19 @@ impl LeasePool {
     async fn end_session(self, session: Arc<Session>) {
         let network = self.0.subscription().network();
         let retired = session.retired.cancelled();
-        let _ = timeout(LINGER, network.draining().run_until_cancelled(retired)).await;
+        let _ = timeout(LINGER, network.drain().begun().run_until_cancelled(retired)).await;
         session.retired.cancel();
         let (state, unused) = (session.state.clone(), session.unused.clone());
         drop(session);
-        if timeout(STRAGGLER_TIMEOUT, unused.cancelled()).await.is_ok() {
-            return state.propose_with_retry(LeaseStep::End).await;
+        let deadline = Instant::now() + STRAGGLER_TIMEOUT_UNDER_LOAD;
+        loop {
+            let had_backlog = network.client().has_backlog();
+            if timeout(STRAGGLER_TIMEOUT, unused.cancelled()).await.is_ok() {
+                return state.propose_with_retry(LeaseStep::End).await;
+            }
+            if !(had_backlog || network.client().has_backlog()) || Instant::now() >= deadline {
+                break;
+            }
         }
         let steps = lock(&state.finished).take().unwrap_or_default();
         let releases = steps.into_iter().map(|step| state.propose_with_retry(step));

@@ -13,8 +13,8 @@ use std::ops::ControlFlow;
 
 use super::{Holder, Lease, LeaseError, Leases, RECHECK_INTERVAL, acquire, watch};
 use crate::backoff::Backoff;
-use crate::engine::client::{Priority, RequestError};
-use crate::engine::protocol::AsOf;
+use crate::engine::client::{Call, RequestError};
+use crate::engine::protocol::{AsOf, ClaimHint};
 use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
 use crate::id::Version;
 use crate::subscription::NameWatcher;
@@ -86,9 +86,11 @@ impl<'a> LeaseQueue<'a> {
     pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
         let (_, queue) = self.read(AsOf::Now).await?;
         if queue.is_empty() {
-            Ok(acquire::try_acquire(self.leases, self.name)
-                .await?
-                .break_value())
+            Ok(
+                acquire::try_acquire(self.leases, self.name, ClaimHint::None)
+                    .await?
+                    .break_value(),
+            )
         } else {
             Ok(None)
         }
@@ -107,7 +109,7 @@ impl<'a> LeaseQueue<'a> {
         let network = self.leases.subscription().network();
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            match Priority::of_waiting_call().scope(self.try_enqueue()).await {
+            match Call::waiting(self.try_enqueue()).await {
                 Err(LeaseError::Offline) => network.back_off(&mut backoff).await,
                 entry => return entry,
             }
@@ -142,7 +144,9 @@ impl<'a> LeaseQueue<'a> {
             if taken.contains(&name) {
                 continue;
             }
-            if let ControlFlow::Break(entry) = acquire::try_acquire(self.leases, &name).await? {
+            if let ControlFlow::Break(entry) =
+                acquire::try_acquire(self.leases, &name, ClaimHint::None).await?
+            {
                 return Ok(entry);
             }
             // A concurrent waiter took the name. Retry immediately, because later waiters overtake
@@ -163,7 +167,7 @@ impl<'a> LeaseQueue<'a> {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
             let attempt = self.try_acquire_at_head(token, &identity);
-            match Priority::Begun.scope(attempt).await {
+            match Call::begun(attempt).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
                 Ok(ControlFlow::Continue((blocker, version))) => {
                     (watcher.wait_for_change(&blocker, version, RECHECK_INTERVAL)).await?;
@@ -188,8 +192,8 @@ impl<'a> LeaseQueue<'a> {
         let (version, mut entries) = self.read_monotonic().await?;
         match entries.iter().position(|(_, row)| row.changed == token) {
             Some(0) => {
-                let attempt =
-                    acquire::try_acquire(&self.leases.identity(identity()), self.name).await?;
+                let leases = self.leases.identity(identity());
+                let attempt = acquire::try_acquire(&leases, self.name, ClaimHint::Waits).await?;
                 Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
             }
             Some(position) => {

@@ -17,13 +17,12 @@ use tokio::time::Instant;
 use super::error::invalid;
 use super::{Holder, LeaseError, Leases};
 use crate::engine::client::RenewResponse;
-use crate::engine::protocol::{AsOf, LeasesQuery, LeasesResponse, RequestBody};
+use crate::engine::protocol::{AsOf, ClaimHint, LeasesQuery, LeasesResponse, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
     Acquire, HeldLease, LeaseCommand, LeaseState, LeaseStep, SessionId, check_holder,
     check_lease_name, check_ttl,
 };
-use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
 use crate::id::{NodeId, Version};
 
@@ -65,6 +64,7 @@ pub struct RemoteHolder {
     leases: Leases,
     node: NodeId,
     boot: [u8; 16],
+    pub(crate) hint: ClaimHint,
 }
 
 /// The state of a lease from the perspective of a [`RemoteHolder`].
@@ -93,6 +93,7 @@ impl RemoteHolder {
             leases: leases.clone(),
             node: NodeId::of_key(&key),
             boot: *boot,
+            hint: ClaimHint::None,
         }
     }
 
@@ -230,7 +231,7 @@ impl RemoteHolder {
 
     /// Returns the session in which this client holds the lease, in a state that is no older than
     /// `version`. This needs no quorum.
-    #[cfg(all(feature = "cli", unix))]
+    #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) async fn session_as_of(
         &self,
         name: &str,
@@ -243,7 +244,7 @@ impl RemoteHolder {
 
     /// Waits until the lease may no longer have the fencing token `token`. Changes of other leases
     /// do not end the wait.
-    #[cfg(all(feature = "cli", unix))]
+    #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) async fn wait_for_change(&self, name: &str, token: Version) {
         let mut watcher = crate::subscription::NameWatcher::new(self.leases.subscription());
         // The caller's next request reports an error.
@@ -311,7 +312,7 @@ impl RemoteHolder {
         };
         let step = LeaseStep::Acquire(Acquire {
             name: name.into(),
-            claim: ClaimId(subscription.network().random_id()),
+            claim: self.hint.claim_id(subscription.network().random_id()),
             holder: self.leases.shared.options.identity.clone(),
             ttl_ms: ttl_ms(&self.leases),
             read_version,

@@ -10,12 +10,13 @@
 //! clock from before it sent the heartbeat, and subtracts a safety margin that covers clock drift
 //! and the time that the program needs to stop.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -25,7 +26,10 @@ use crate::engine::client::{RenewResponse, RequestError};
 use crate::engine::protocol::{LeasesQuery, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
+use crate::engine::state_machine::task::ClaimId;
 use crate::executor::{sleep, sleep_until};
+use crate::metrics::{Counter, Gauge};
+use crate::node::drain::Activity;
 use crate::subscription::Subscription;
 use crate::sync::lock;
 
@@ -33,6 +37,9 @@ use crate::sync::lock;
 const MARGIN_DIVISOR: u32 = 5;
 
 const RENEWALS_PER_TTL: u32 = 3;
+
+/// The most leases that the loss of one session names in the log.
+const LOGGED_LOSSES_MAX: usize = 16;
 
 /// The owning side of a session. Each lease has a reference, and the session ends when the last is
 /// dropped.
@@ -51,7 +58,10 @@ pub(super) struct SessionState {
     pub(super) id: SessionId,
     pub(super) subscription: Arc<Subscription>,
     pub(super) ttl: Duration,
-    pub(super) outlasts_drain: bool,
+    /// The namespace for the log, or `None` if the leases are those of reservations.
+    namespace: Option<Arc<str>>,
+    /// The labels of the leases that the program holds, until they are reported as lost.
+    held: Mutex<BTreeMap<ClaimId, Arc<str>>>,
     /// When the session's leases stop being valid. `None` until it has acquired one.
     deadline: Mutex<Option<Instant>>,
     /// How many acquisitions the leader has confirmed.
@@ -74,7 +84,8 @@ impl Session {
                 id,
                 subscription,
                 ttl: options.ttl,
-                outlasts_drain: options.outlasts_drain,
+                namespace: (options.release_delay.is_none()).then(|| options.namespace.clone()),
+                held: Mutex::default(),
                 deadline: Mutex::default(),
                 confirmed: AtomicUsize::new(0),
                 finished: Mutex::new(Some(Vec::new())),
@@ -101,12 +112,23 @@ impl Session {
 
     /// Records an acquisition whose request was sent at `sent_at`, and starts the keepalive task on
     /// the first. Returns `false` if the session has already expired.
-    pub(super) fn record_acquisition(&self, sent_at: Instant) -> bool {
+    pub(super) fn record_acquisition(
+        &self,
+        sent_at: Instant,
+        claim: ClaimId,
+        label: Option<Arc<str>>,
+    ) -> bool {
         self.state.confirmed.fetch_add(1, Ordering::Relaxed);
         let is_alive = self.state.extend(sent_at);
+        if let Some(label) = label.filter(|_| is_alive) {
+            self.state.metrics().0.add(1);
+            lock(&self.state.held).insert(claim, label);
+        }
         if is_alive && !self.is_keepalive_spawned.swap(true, Ordering::Relaxed) {
+            let network = self.state.subscription.network();
+            let guard = network.drain().track(Activity::Session);
             let keepalive = run_keepalive(self.state.clone(), self.unused.clone(), sent_at);
-            self.state.subscription.network().spawn_graceful(keepalive);
+            network.spawn(keepalive.map(|()| drop(guard)));
         }
         is_alive
     }
@@ -126,12 +148,59 @@ impl SessionState {
         lock(&self.deadline)
     }
 
-    /// Returns whether the session's leases are valid right now.
+    /// Returns whether the program may rely on the session's leases right now. After the grace
+    /// period of a shutdown it may not, but the renewals continue for the values in flight.
     pub(super) fn is_alive(&self) -> bool {
-        let is_before_deadline = self
-            .deadline()
-            .is_some_and(|deadline| Instant::now() < deadline);
-        is_before_deadline && !self.has_ended()
+        let drain = self.subscription.network().drain();
+        self.is_before_deadline() && !self.has_ended() && !drain.grace_ended().is_cancelled()
+    }
+
+    fn is_before_deadline(&self) -> bool {
+        (self.deadline()).is_some_and(|deadline| Instant::now() < deadline)
+    }
+
+    /// Returns the metrics of the held and of the lost leases.
+    fn metrics(&self) -> (&Gauge, &Counter) {
+        let metrics = &self.subscription.network().client().metrics;
+        match self.namespace {
+            Some(_) => (&metrics.leases_held, &metrics.leases_lost),
+            None => (&metrics.reservations_held, &metrics.reservations_lost),
+        }
+    }
+
+    /// Records that the program has dropped the lease of this claim.
+    pub(super) fn forget(&self, claim: ClaimId) {
+        // After a pause, the program may notice the loss before the keepalive task does.
+        self.report_loss();
+        if lock(&self.held).remove(&claim).is_some() {
+            self.metrics().0.sub(1);
+        }
+    }
+
+    /// Logs and counts the held leases once, if the session has expired. A shutdown is no loss.
+    fn report_loss(&self) {
+        let drain = self.subscription.network().drain();
+        if self.is_alive() || drain.grace_ended().is_cancelled() || self.subscription.is_down() {
+            return;
+        }
+        let lost = std::mem::take(&mut *lock(&self.held));
+        let (held_metric, lost_metric) = self.metrics();
+        held_metric.sub(lost.len());
+        lost_metric.add(lost.len() as u64);
+        let reason = if self.is_before_deadline() {
+            "the Raft leader has refused to renew it"
+        } else {
+            "it was not renewed in time: this node was paused, overloaded or without a quorum"
+        };
+        let total = lost.len();
+        for label in lost.values().take(LOGGED_LOSSES_MAX) {
+            match self.namespace.as_deref() {
+                Some(namespace) => {
+                    tracing::warn!(namespace, lease = &**label, total, reason, "lost a lease");
+                }
+                None => tracing::warn!(store_id = &**label, total, reason, "lost a reservation"),
+            }
+        }
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -199,7 +268,7 @@ impl SessionState {
                     Ok(false) | Err(RequestError::Denied(_) | RequestError::NetworkDown) => {
                         return None;
                     }
-                    Err(RequestError::Offline | RequestError::Overloaded) => {
+                    Err(_) => {
                         next_attempt_at = next_attempt_at.min(Instant::now() + self.retry_backoff());
                     }
                 },
@@ -265,24 +334,20 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
     // End the session even if this task is dropped at shutdown.
     let _ended = state.ended.clone().drop_guard();
     let network = state.subscription.network().clone();
-    let never = CancellationToken::new();
-    let shutting_down = if state.outlasts_drain {
-        &never
-    } else {
-        network.draining()
-    };
+    let freeing = network.drain().freeing();
     tokio::select! {
         biased;
         () = unused.cancelled() => return,
         () = state.wait_for_end() => {}
         () = state.wait_for_expiry() => {}
         () = state.run_renewals(sent_at) => {}
-        () = shutting_down.cancelled() => {}
+        () = freeing.cancelled() => {}
     }
     state.end();
+    state.report_loss();
     tokio::select! {
         () = unused.cancelled() => {}
-        () = shutting_down.cancelled() => {}
+        () = freeing.cancelled() => {}
         // The leader has expired the session by now.
         () = sleep(state.ttl) => return,
     }

@@ -25,6 +25,7 @@ use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
 use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
 use crate::engine::client::RequestError;
+use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
 use crate::id::Version;
@@ -86,7 +87,7 @@ impl Share {
         }
         let member_id = ClaimId(leases.subscription().network().random_id()).to_string();
         let name = member_name(&slots, &member_id);
-        let member = leases.acquire_unchecked(&name).await?;
+        let member = acquire::acquire(&leases, &name).await?;
         let shared = Arc::<SharedSlots>::default();
         let stop = CancellationToken::new();
         let share = Self {
@@ -224,7 +225,7 @@ impl Rebalancer {
             self.shared.lose_all(false);
             drop(member);
             member = loop {
-                match leases.acquire_unchecked(name).await {
+                match acquire::acquire(leases, name).await {
                     Err(LeaseError::Full) => wait_for_capacity(leases).await?,
                     acquired => break acquired?,
                 }
@@ -263,7 +264,7 @@ impl Rebalancer {
             });
         }
         let acquire = |slot: u32| async move {
-            let result = acquire::try_acquire(leases, &slot.to_string()).await;
+            let result = acquire::try_acquire(leases, &slot.to_string(), ClaimHint::None).await;
             (slot, result)
         };
         let mut acquired = iter(moves.acquire)

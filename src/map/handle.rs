@@ -12,15 +12,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::DecodeError;
-use crate::engine::client::CountResponse;
-use crate::engine::client::Priority;
+use crate::engine::client::{Call, CountResponse};
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
+use crate::node::drain::Activity;
 use crate::once::{
-    BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, Pending, READER,
-    ReadError, Reserve, ReserveError, SlotMap, SlotWriter, WRITER, When, exclusive, init, reserve,
+    BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, OnceError, Pending,
+    READER, ReadError, Reserve, ReserveError, SlotMap, SlotWriter, WRITER, When, exclusive, init,
+    reserve,
 };
 use crate::subscription::Subscription;
 
@@ -466,15 +467,37 @@ where
         key: K,
         value: impl Into<Pending<V>>,
     ) -> Result<Claim<V>, ClaimError<V>> {
-        let pending = value.into();
-        match encode_key(&key) {
+        let mut pending = value.into();
+        let outcome = match encode_key(&key) {
             Ok(slot) => {
                 self.slot_writer(self.subscription(), slot)
-                    .claim(pending, decode)
+                    .claim(&mut pending)
                     .await
             }
-            Err(error) => Err(ClaimError::Encoding(pending.into_value(), error)),
+            Err(error) => Err(error.into()),
+        };
+        match outcome {
+            Ok(outcome) => {
+                (outcome.into_claim(decode, || pending.into_value())).map_err(ClaimError::Decode)
+            }
+            Err(error) => Err(error.into_claim_error(pending)),
         }
+    }
+
+    /// Works like [`claim`](Self::claim), but can be canceled and repeated: see
+    /// [`Once::claim_pending`](crate::Once::claim_pending). In an [expiring](Self::expiring) map,
+    /// the result stays the same until the entry expires.
+    pub async fn claim_pending(
+        &self,
+        key: K,
+        pending: &mut Pending<V>,
+    ) -> Result<Claim<V>, OnceError>
+    where
+        V: Clone,
+    {
+        let writer = self.slot_writer(self.subscription(), encode_key(&key)?);
+        let outcome = writer.claim_unless_refused(pending).await?;
+        Ok(outcome.into_claim(decode, || pending.value().clone())?)
     }
 
     /// Proposes a value for a slot, like [`Once::write`](crate::Once::write).
@@ -517,9 +540,18 @@ where
     {
         let invalid_key = |error| InitError::Claim(ClaimError::Decode(DecodeError::of_key(&error)));
         let slot = encode_key(&key).map_err(invalid_key)?;
+        Call::waiting(self.init_slot(slot, init)).await
+    }
+
+    async fn init_slot<E, F, Fut>(&self, slot: SlotKey, init: F) -> Result<V, InitError<V, E>>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<V, E>>,
+    {
         // A decided slot needs neither the lock nor a quorum.
-        let first_read = (self.shared.map).first_read(slot.clone(), Priority::of_waiting_call());
-        let (stored, priority) = first_read.await;
+        let stored = (self.shared.map)
+            .read(slot.clone(), self.shared.map.monotonic())
+            .await;
         if let Some(record) = stored.map_err(|error| InitError::from_read_error(error.into()))? {
             return read_value(&record).map_err(InitError::from_read_error);
         }
@@ -531,8 +563,7 @@ where
             }
         }
         let subscription = self.shared.map.subscribe(slot.clone());
-        let record =
-            init::get_or_init(self.slot_writer(&subscription, slot), priority, init).await?;
+        let record = init::get_or_init(self.slot_writer(&subscription, slot), init).await?;
         // The winner also returns the decoded value, because serde may skip fields.
         let value = self.observe_and_decode(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error)))
@@ -581,7 +612,8 @@ where
     /// A voter finds a decided slot on its own disk. An observer needs a voter, but no quorum.
     pub async fn reserve(&self, key: K) -> Result<Reserve<V>, ReserveError> {
         let slot = encode_key(&key).map_err(ReserveError::Key)?;
-        Reserve::decode(reserve::reserve(self.slot_writer(self.subscription(), slot)).await?)
+        let writer = self.slot_writer(self.subscription(), slot);
+        Reserve::decode(reserve::reserve(writer, Activity::Reservation).await?)
     }
 
     /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the key,

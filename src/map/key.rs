@@ -69,7 +69,7 @@ pub(super) fn encode_range<K: MapKey>(range: impl RangeBounds<K>) -> Range {
 }
 
 /// Encodes a key, and rejects an encoding that is empty or too long.
-pub(super) fn encode_key<K: MapKey>(key: &K) -> Result<SlotKey, EncodeError> {
+pub(crate) fn encode_key<K: MapKey>(key: &K) -> Result<SlotKey, EncodeError> {
     let mut slot = SlotKey::new();
     key.encode(&mut slot);
     match slot.len() {

@@ -20,6 +20,8 @@ pub use changes::{Change, Changes};
 pub use entries::Entries;
 pub use handle::OnceMap;
 pub use key::MapKey;
+#[cfg(test)]
+pub(crate) use key::encode_key;
 
 /// A read-write handle to a map.
 pub type OnceMapWriter<K, V> = OnceMap<K, V, WRITER>;

@@ -115,8 +115,8 @@ macro_rules! label {
 }
 
 define_metrics! {
-    /// Writes, claims and touches that this node's application proposed, excluding the library's
-    /// retries.
+    /// Commands that this node proposed for its Rust and HTTP callers: values, and the steps of
+    /// leases, tasks and jobs. Retries within the write timeout are not counted.
     proposals: Counter, "raft_once_proposals_total";
     /// Proposals that were committed, even if another value had won.
     proposals_committed: Counter, "raft_once_proposals_committed_total";
@@ -124,13 +124,22 @@ define_metrics! {
     proposals_unconfirmed: Counter, "raft_once_proposals_unconfirmed_total";
     /// Proposals that other nodes sent to this voter, retries included.
     proposals_of_others: Counter, "raft_once_proposals_of_others_total";
-    /// Claims by this node's application that won.
+    /// Claims by this node's Rust and HTTP callers that won.
     claims_won: Counter, "raft_once_claims_total" ["outcome" = "won"];
-    /// Claims by this node's application that lost.
+    /// Claims by this node's Rust and HTTP callers that lost.
     claims_lost: Counter, "raft_once_claims_total" ["outcome" = "lost"];
-    /// Claims by this node's application that timed out before a quorum confirmed them. They may
-    /// still win.
+    /// Claims by this node's Rust and HTTP callers that timed out before a quorum confirmed them.
+    /// They may still win.
     claims_offline: Counter, "raft_once_claims_total" ["outcome" = "offline"];
+    /// Leases that this node holds and renews. Those of HTTP clients are not counted.
+    leases_held: Gauge, "raft_once_leases_held";
+    /// Leases that expired while this node held them.
+    leases_lost: Counter, "raft_once_leases_lost_total";
+    /// Reservations and exclusive initializers that this node holds and renews. Those of HTTP
+    /// clients are not counted.
+    reservations_held: Gauge, "raft_once_reservations_held";
+    /// Reservations and exclusive initializers whose lease expired while this node held it.
+    reservations_lost: Counter, "raft_once_reservations_lost_total";
     /// Job executions on this node that succeeded.
     job_executions_succeeded: Counter, "raft_once_job_executions_total" ["outcome" = "succeeded"];
     /// Job executions on this node that failed. Each attempt counts.

@@ -9,6 +9,7 @@
 
 mod addresses;
 mod builder;
+pub(crate) mod drain;
 mod error;
 mod health;
 pub(crate) mod join;
@@ -35,7 +36,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::backoff::Backoff;
 use crate::clock::Clock;
@@ -63,6 +63,7 @@ pub use upgrade::{UpgradeError, UpgradeStatus};
 pub use crate::engine::protocol::{MemberRole, MemberStatus};
 pub use crate::engine::raft::MembersRefused;
 
+use drain::{Activity, Drain};
 use start::Node;
 
 /// A handle to a running node, on which cells, tasks and leases are opened.
@@ -413,15 +414,28 @@ impl Network {
         upgrade::finalize(self).await
     }
 
-    /// Shuts this node down gracefully: transfers leadership, then closes its connections and
-    /// files. When this returns, none of the node's tasks, sockets or files remain. Handles can
-    /// still read the values they have, and all their other operations fail with `NetworkDown`. A
-    /// running initializer gets one second to finish, and a running task to record its outcome: see
-    /// [Cancellation and shutdown](crate::task#cancellation-and-shutdown).
+    /// Shuts this node down gracefully, in this order:
+    ///
+    /// 1. New locks, reservations, initializers and actions fail with `NetworkDown`.
+    /// 2. Running initializers, actions and [`Reservation`](crate::Reservation)s get the
+    ///    [grace period](NetworkBuilder::shutdown_grace), one second by default, to finish. They
+    ///    keep their locks, and calls inside an initializer or an action still work. So do all
+    ///    locks and `get_or_init` while a reservation is held.
+    /// 3. Every lease and reservation reports that it is lost, and exclusive initializers are
+    ///    dropped. Work that remains gets one more second.
+    /// 4. Computed values, outcomes and releases are committed while the cluster makes progress,
+    ///    for up to 20 seconds. Without a quorum, steps 3 and 4 take one second.
+    /// 5. Leases and reservations that the program still holds are freed. If an initializer or an
+    ///    action is still running and may rely on them, they expire after their TTL instead.
+    /// 6. A voter transfers its leadership, and the node closes its connections and files.
+    ///
+    /// This takes at most 27 seconds longer than the grace period. When it returns, none of the
+    /// node's tasks, sockets or files remain. Handles can still read the values they have, and all
+    /// their other operations fail with `NetworkDown`.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, call this again to complete the shutdown.
+    /// If the future is dropped, the shutdown continues. Call this again to wait for its end.
     pub async fn shutdown(&self) {
         boxed_in_runtime(self.node.shut_down()).await;
     }
@@ -464,35 +478,20 @@ impl Network {
         self.node.links.spawn(task);
     }
 
-    /// Spawns a task that a graceful shutdown briefly waits for. A task that does not end by itself
-    /// must watch `draining`.
-    pub(crate) fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(self.node.cleanup_tasks.track_future(task));
+    /// Spawns a task that finishes or undoes work, and that a graceful shutdown therefore waits
+    /// for.
+    pub(crate) fn spawn_cleanup(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let guard = self.drain().track(Activity::Cleanup);
+        self.spawn(task.map(|()| drop(guard)));
     }
 
-    /// Returns a guard that a graceful shutdown briefly waits for until it is dropped, or `None` if
-    /// a shutdown has begun.
-    pub(crate) fn delay_shutdown(&self) -> Option<TaskTrackerToken> {
-        // Take the token before the check: a shutdown cancels first, then counts the tokens.
-        let token = self.node.cleanup_tasks.token();
-        (!self.draining().is_cancelled()).then_some(token)
+    pub(crate) fn drain(&self) -> &Drain {
+        &self.node.drain
     }
 
-    /// Returns a guard for which a graceful shutdown waits once more, after
-    /// [`drain_timed_out`](Self::drain_timed_out).
-    pub(crate) fn delay_stop(&self) -> TaskTrackerToken {
-        self.node.handovers.token()
-    }
-
-    /// Returns the token that is canceled when a graceful shutdown stops waiting for running work.
-    pub(crate) fn drain_timed_out(&self) -> &CancellationToken {
-        &self.node.drain_timed_out
-    }
-
-    /// Returns the token that is canceled when a graceful shutdown begins, while the node is still
-    /// connected.
-    pub(crate) fn draining(&self) -> &CancellationToken {
-        &self.node.draining
+    /// Returns why most voters reject this node permanently, if they do.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        waiting::refusal(&self.node)
     }
 
     /// Makes this node log why it cannot write, until the returned guard is dropped.

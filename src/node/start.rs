@@ -9,10 +9,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio::time::{Instant, Timeout, timeout_at};
 
+use super::drain::Drain;
 use super::health::HealthMonitor;
 use super::thread::NodeThread;
 use super::voter_store::{DataLocation, Store, VoterName};
@@ -34,8 +33,9 @@ use crate::limits::{JobRules, Limits};
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
-/// How long a shutdown waits for cleanup, such as releasing leases and recording task outcomes.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bounds a shutdown, beyond its grace period. By default the sum is below a container's usual 30
+/// s.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(27);
 
 /// How long a shutdown waits for the disk. A write that hangs in the kernel cannot be canceled.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +53,7 @@ pub(super) struct NodeConfig {
     pub(super) ticket: Ticket,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) write_timeout: Duration,
+    pub(super) shutdown_grace: Duration,
     pub(super) timing: Timing,
     pub(super) log_config: LogConfig,
     pub(super) limits: Limits,
@@ -80,15 +81,8 @@ pub(crate) struct Node {
     pub(super) boot_id: [u8; 16],
     /// What keeps this voter from joining or leading its cluster.
     pub(super) wait_tx: watch::Sender<WaitReason>,
-    /// Canceled when a graceful shutdown begins.
-    pub(super) draining: CancellationToken,
-    /// The cleanup that a graceful shutdown waits for.
-    pub(super) cleanup_tasks: TaskTracker,
-    /// Canceled when that wait has timed out.
-    pub(super) drain_timed_out: CancellationToken,
-    /// The exclusive initializers, which then get more time to pass on their value or their lease.
-    pub(super) handovers: TaskTracker,
-    /// Their leases, whose type belongs to a higher layer.
+    pub(super) drain: Drain,
+    /// The leases of the reservations, whose type belongs to a higher layer.
     pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     pub(super) waiters: Waiters,
     ticket: Ticket,
@@ -169,10 +163,7 @@ impl Node {
             #[cfg(feature = "jobs")]
             job_rules: config.job_rules,
             wait_tx: watch::Sender::new(WaitReason::Nothing),
-            draining: CancellationToken::new(),
-            cleanup_tasks: TaskTracker::new(),
-            drain_timed_out: CancellationToken::new(),
-            handovers: TaskTracker::new(),
+            drain: Drain::new(config.shutdown_grace),
             initializer_leases: Mutex::default(),
             waiters: Waiters::default(),
             ticket: config.ticket,
@@ -287,37 +278,32 @@ impl Node {
     }
 
     pub(super) async fn shut_down(self: &Arc<Self>) {
+        let deadline = Instant::now() + self.drain.grace + SHUTDOWN_TIMEOUT;
         let node = self.clone();
-        // `None` means that an earlier call has already ended the thread.
-        let _ = self.thread.run(async move { node.stop().await }).await;
+        (self.thread)
+            .run_to_end(async move { node.stop(deadline).await })
+            .await;
         // A hung disk can keep the thread from exiting.
-        let _ = timeout(DISK_TIMEOUT, self.thread.close()).await;
+        let _ = wait_for_disk(deadline, self.thread.close()).await;
     }
 
-    /// Stops the components in order: leases and tasks, leadership, Raft, connections, socket,
-    /// disk.
-    async fn stop(&self) {
+    /// Stops the components in order: the program's work (see `drain`), leadership, Raft,
+    /// connections, socket, disk.
+    async fn stop(&self, deadline: Instant) {
         let mut has_stopped = self.has_stopped.lock().await;
         if *has_stopped {
             return;
         }
-        self.draining.cancel();
-        self.cleanup_tasks.close();
-        if !self.cleanup_tasks.is_empty() && !self.links.shutdown_token().is_cancelled() {
-            // Bounded, because the cleanup cannot commit without a quorum.
-            let _ = timeout(DRAIN_TIMEOUT, self.cleanup_tasks.wait()).await;
-            self.drain_timed_out.cancel();
-            self.handovers.close();
-            let _ = timeout(DRAIN_TIMEOUT, self.handovers.wait()).await;
-        }
+        let drain = self.drain.run(&self.client);
+        self.links.shutdown_token().run_until_cancelled(drain).await;
         if let Some(raft) = self.server.as_ref().and_then(|server| server.raft()) {
-            let _ = timeout(DISK_TIMEOUT, raft.stop()).await;
+            let _ = wait_for_disk(deadline, raft.stop()).await;
         }
         // Load every view before the disk closes, so that handles stay readable after shutdown.
         self.client.for_each_view(View::load_blocking);
         self.links.close("the node shuts down").await;
         if let Some(store) = &self.store
-            && timeout(DISK_TIMEOUT, store.close()).await.is_err()
+            && wait_for_disk(deadline, store.close()).await.is_err()
         {
             tracing::error!(
                 "the disk of this voter hangs: its data directory stays in use until the process \
@@ -326,6 +312,10 @@ impl Node {
         }
         *has_stopped = true;
     }
+}
+
+fn wait_for_disk<F: Future>(deadline: Instant, step: F) -> Timeout<F> {
+    timeout_at(deadline.min(Instant::now() + DISK_TIMEOUT), step)
 }
 
 fn open_store(

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -162,6 +163,14 @@ impl NodeThread {
             Some(_) => self.runtime.spawn(future).await.ok(),
             None => Some(future.await),
         }
+    }
+
+    /// Works like [`run`](Self::run), but also continues on the caller's runtime. That may be idle,
+    /// so this call polls the future too.
+    pub(super) async fn run_to_end(&self, future: impl Future<Output = ()> + Send + 'static) {
+        let shared = future.shared();
+        self.runtime.spawn(shared.clone());
+        self.run(shared).await;
     }
 
     /// Runs `future` as the thread's last work. Called when the last handle to a node is dropped,

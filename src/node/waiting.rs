@@ -107,10 +107,14 @@ fn poll(node: &Node) -> Option<String> {
             tracing::warn!(reason, "this node cannot write yet");
         }
     }
+    refusal(node)
+}
+
+pub(super) fn refusal(node: &Node) -> Option<String> {
     let refusal = node.wait_for_admission().now_or_never().flatten()?;
     // `refusal` assumes a ticket, whereas the status also covers a wrong secret.
     Some(if node.client.has_secret() {
-        reason
+        status::snapshot_without_cells(node).reason()
     } else {
         refusal
     })

@@ -44,27 +44,28 @@ impl<T> Claim<T> {
 /// A value to [`claim`](crate::Once::claim) with, and the proposal ID that makes retries
 /// idempotent.
 ///
-/// `claim(value)` creates a `Pending` implicitly, and returns it in
-/// [`ClaimError::Offline`](crate::ClaimError::Offline) if the claim times out. Claiming the same
-/// cell with that `Pending` retries **the same proposal**: if it has won, the result is
-/// [`Claim::Won`] with the original version. In contrast, claiming with the result of
+/// Each claim of the same cell with one `Pending` retries **the same proposal**: if that has won,
+/// the result is [`Claim::Won`] with the original version. In contrast, claiming with the result of
 /// [`into_value`](Self::into_value) makes a new proposal, which loses to the old one.
+///
+/// [`claim_pending`](crate::Once::claim_pending) borrows a `Pending`, which therefore survives a
+/// cancellation. `claim(value)` creates one implicitly, and returns it in
+/// [`ClaimError::Offline`](crate::ClaimError::Offline) if the claim times out.
 ///
 /// A `Pending` is bound to one cell or one slot of a map. On any other, it makes a new proposal.
 ///
 /// A `Pending` cannot be cloned or serialized, so it does not outlive its process.
 ///
 /// ```no_run
-/// use raft_once::{Claim, ClaimError, Once, Pending};
+/// use raft_once::{Claim, Once, OnceError, Pending};
 ///
 /// /// Retries until the claim has a result.
-/// async fn claim(cell: &Once<String>, name: String) -> Option<Claim<String>> {
+/// async fn claim(cell: &Once<String>, name: String) -> Result<Claim<String>, OnceError> {
 ///     let mut pending = Pending::from(name);
 ///     loop {
-///         match cell.claim(pending).await {
-///             Ok(claim) => return Some(claim),
-///             Err(ClaimError::Offline(same)) => pending = same,
-///             Err(_) => return None,
+///         match cell.claim_pending(&mut pending).await {
+///             Err(error) if error.is_retryable() => continue,
+///             result => break result,
 ///         }
 ///     }
 /// }
@@ -72,6 +73,25 @@ impl<T> Claim<T> {
 pub struct Pending<T> {
     value: T,
     bound: Option<Arc<BoundProposal>>,
+    /// Why the claim that returned this has failed.
+    pub(super) cause: OfflineCause,
+}
+
+/// What [`ClaimError::Offline`](crate::ClaimError::Offline) stands for.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OfflineCause {
+    #[error(
+        "no majority of the voters confirmed the claim in time; it may still win: call claim() \
+         again with the returned Pending (Network::status shows an outage or an overload)"
+    )]
+    NoQuorum,
+    #[error(
+        "this node is overloaded; the claim may still win: call claim() again with the returned \
+         Pending"
+    )]
+    Overloaded,
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
 }
 
 /// A proposal bound to one slot. It keeps the encoded value so that all retries send identical
@@ -108,6 +128,11 @@ impl<T> Pending<T> {
         self.value
     }
 
+    /// Returns the random part of the proposal's ID.
+    pub(super) fn nonce(&self) -> Option<[u8; 16]> {
+        Some(self.bound.as_ref()?.id().random)
+    }
+
     /// Returns the existing proposal if it is bound to `key`. Otherwise creates one with
     /// `new_proposal` and binds it.
     pub(crate) fn bind_to<E>(
@@ -132,7 +157,11 @@ impl<T> Pending<T> {
 /// Wraps a value that has not been proposed yet.
 impl<T> From<T> for Pending<T> {
     fn from(value: T) -> Self {
-        Self { value, bound: None }
+        Self {
+            value,
+            bound: None,
+            cause: OfflineCause::NoQuorum,
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::codec::{DecodeError, EncodeError};
 
-use super::claim::Pending;
+use super::claim::{OfflineCause, Pending};
 use crate::engine::client::impl_from_request_error;
 use crate::engine::peer::Denied;
 use crate::lease::LeaseError;
@@ -13,6 +13,10 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) const NETWORK_DOWN: &str =
     "the network was shut down; start a new one and open the cell there";
+
+pub(super) const INTERRUPTED: &str = "the initializer was stopped because its lease could not be \
+    renewed: this node was paused, overloaded or without a quorum for at least 7 seconds; check \
+    what it has done, then call again";
 
 /// Error returned by [`write`](crate::Once::write).
 ///
@@ -45,10 +49,7 @@ pub enum Error<T> {
 pub enum ClaimError<T> {
     /// No quorum confirmed the claim within the write timeout. The claim **may still win**: call
     /// [`claim`](crate::Once::claim) with this [`Pending`] to learn the result.
-    #[error(
-        "no majority of the voters confirmed the claim in time; it may still win: call claim() \
-         again with the returned Pending (Network::status shows an outage or an overload)"
-    )]
+    #[error("{}", .0.cause)]
     Offline(Pending<T>),
     /// No quorum confirmed in time that the cell is empty, so the initializer did not run. Returned
     /// only by [`get_or_init`](crate::Once::get_or_init) and
@@ -106,11 +107,7 @@ pub enum ExclusiveError<T> {
     /// The initializer was dropped unfinished, because its lease could not be renewed in time. That
     /// takes a pause or an outage of 7 to 12 seconds, depending on when the last renewal was. It
     /// may have had effects, and another caller may be running its own.
-    #[error(
-        "the initializer was stopped because its lease could not be renewed: this node was paused, \
-         overloaded or without a quorum for at least 7 seconds; check what it has done, then call \
-         again"
-    )]
+    #[error("{}", INTERRUPTED)]
     Interrupted,
     /// The initializer succeeded, but its value, which is returned, cannot be stored.
     #[error("{1}")]
@@ -128,16 +125,12 @@ pub enum ExclusiveError<T> {
     /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
-    /// The cluster has 20,000 exclusive initializers and reservations, or 100,000 calls wait for admission on
-    /// this node: see [`NetworkStatus::overload`](crate::NetworkStatus::overload). The initializer
-    /// did not run.
-    #[error(
-        "20,000 exclusive initializers are running in the cluster, or this node is overloaded; try \
-         again later"
-    )]
+    /// 100,000 calls wait for admission on this node: see
+    /// [`NetworkStatus::overload`](crate::NetworkStatus::overload). The initializer did not run.
+    #[error("this node is overloaded, so the initializer did not run; try again later")]
     Full,
-    /// The node was shut down. An initializer that had not finished a second later was dropped; if
-    /// it had succeeded, its value may still win.
+    /// The node was shut down. An initializer that outlasted the grace period was dropped; if it
+    /// had succeeded, its value may still win.
     #[error("{}", NETWORK_DOWN)]
     NetworkDown,
 }
@@ -146,13 +139,17 @@ pub enum ExclusiveError<T> {
 impl<T> fmt::Debug for ExclusiveError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")?;
-        let Self::Init(error) = self else {
-            return Ok(());
-        };
-        write!(f, ": {error}")?;
-        let mut causes = std::iter::successors(error.source(), |cause| cause.source());
-        causes.try_for_each(|cause| write!(f, ": {cause}"))
+        match self {
+            Self::Init(error) => write_causes(f, error),
+            _ => Ok(()),
+        }
     }
+}
+
+pub(super) fn write_causes(f: &mut fmt::Formatter<'_>, error: &BoxError) -> fmt::Result {
+    write!(f, ": {error}")?;
+    let mut causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.try_for_each(|cause| write!(f, ": {cause}"))
 }
 
 /// Error returned by [`reserve`](crate::Once::reserve) and
@@ -179,9 +176,12 @@ pub enum ReserveError {
     /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
-    /// The cluster has 20,000 reservations, or 100,000 calls wait for admission on this node: see
-    /// [`NetworkStatus::overload`](crate::NetworkStatus::overload).
-    #[error("the cluster has 20,000 reservations, or this node is overloaded; try again later")]
+    /// 100,000 calls wait for admission on this node: see
+    /// [`NetworkStatus::overload`](crate::NetworkStatus::overload). From `try_reserve` also: the
+    /// cluster has 18,000 reservations, and this map has used up its share of the rest.
+    #[error(
+        "the cluster is at its limit of reservations, or this node is overloaded; try again later"
+    )]
     Full,
     /// The node was shut down.
     #[error("{}", NETWORK_DOWN)]
@@ -193,6 +193,11 @@ debug_is_display!(ReserveError);
 impl_from_request_error!(ReserveError, Full);
 
 impl ReserveError {
+    /// Returns whether the same call may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Offline | Self::Full)
+    }
+
     pub(super) fn of_lease(error: LeaseError) -> Self {
         match error {
             LeaseError::Offline => Self::Offline,
@@ -228,7 +233,53 @@ pub enum ReadError {
 
 debug_is_display!(ReadError);
 
+impl<T> ClaimError<T> {
+    /// Returns whether the same call may succeed later. That is `false` for an `Offline` whose
+    /// cause is a permanent refusal, such as a revoked ticket: convert the error into
+    /// [`OnceError`](crate::OnceError) to get the reason.
+    ///
+    /// `Unreached` does not record its cause, so bound the retries of `get_or_init`.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Offline(pending) => !matches!(pending.cause, OfflineCause::Refused(_)),
+            Self::Unreached => true,
+            _ => false,
+        }
+    }
+}
+
+impl<T> Error<T> {
+    /// Returns whether the same call may succeed later. `Offline` does not show whether the voters
+    /// reject this node permanently, so bound the retries, or use
+    /// [`claim_pending`](crate::Once::claim_pending).
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Offline(_))
+    }
+}
+
+impl ReadError {
+    /// Returns whether the same call may succeed later. `Offline` does not show whether the voters
+    /// reject this node permanently, so bound the retries.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Offline)
+    }
+}
+
+impl<T> ExclusiveError<T> {
+    /// Returns whether the same call may succeed later. That is `false` once the initializer has
+    /// started, because only you know whether it may run again.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Full)
+    }
+}
+
 impl<T, E> InitError<T, E> {
+    /// Works like [`ClaimError::is_retryable`], and returns `false` for the initializer's own
+    /// error.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Claim(error) if error.is_retryable())
+    }
+
     /// Converts either case into your own error type, so that the initializer's error keeps its
     /// type and its causes: `.map_err(InitError::flatten::<anyhow::Error>)?`.
     pub fn flatten<F: From<E> + From<ClaimError<T>>>(self) -> F {

@@ -11,8 +11,9 @@ use super::error::{BoxError, ExclusiveError, ReserveError};
 use super::grant::Uncommitted;
 use super::reserve::reserve;
 use super::slot::SlotWriter;
-use crate::engine::client::Priority;
+use crate::engine::client::Call;
 use crate::engine::state_machine::Record;
+use crate::node::drain::Activity;
 
 /// Returns the slot's decision, running `init` and committing its result if there is none.
 pub(crate) async fn get_or_init<T, E, F, Fut>(
@@ -25,28 +26,37 @@ where
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
-    let subscription = writer.subscription;
-    let grant = match reserve(writer).await.map_err(from_reserve_error)? {
+    let (subscription, map, slot) = (writer.subscription, writer.map, writer.slot.clone());
+    let grant = match (reserve(writer, Activity::Closure).await).map_err(from_reserve_error)? {
         Break(record) => return Ok(record),
         Continue(grant) => grant,
     };
+    let network = subscription.network();
     let result = tokio::select! {
         biased;
-        () = grant.lost() => {
-            let has_drained = subscription.network().drain_timed_out().is_cancelled();
-            Err(if has_drained || subscription.is_down() {
+        () = grant.locks.lease.lost() => {
+            let grace_ended = network.drain().grace_ended();
+            let error = if grace_ended.is_cancelled() || subscription.is_down() {
                 ExclusiveError::NetworkDown
             } else {
                 ExclusiveError::Interrupted
-            })
+            };
+            return grant.slot.cached_decision().ok_or(error);
         }
-        result = Priority::Begun.scope(async { init().await }) => {
-            result.map_err(|error| ExclusiveError::Init(error.into()))
-        }
+        result = Call::user_code(async { init().await }) => result.map_err(Into::<BoxError>::into),
     };
     let value = match result {
         Ok(value) => value,
-        Err(error) => return grant.slot.cached_decision().ok_or(error),
+        // `init` may have failed because a call that needs no reservation was faster.
+        Err(cause) => {
+            let mut decision = grant.slot.cached_decision();
+            drop(grant);
+            // A cell's handle is subscribed, whereas the holder of a key is not.
+            if let Some(map) = map.filter(|map| map.expiring.is_none() && network.can_write()) {
+                decision = decision.or(map.read(slot, map.monotonic()).await.unwrap_or(None));
+            }
+            return decision.ok_or(ExclusiveError::Init(cause));
+        }
     };
     let proposal = grant.slot.writer().new_proposal(&value);
     let proposal = proposal.map_err(|error| ExclusiveError::Encoding(value, error))?;

@@ -70,7 +70,7 @@ impl ExpiringSlots {
     ) -> Result<Reply, RequestError> {
         let deadline = self.map.deadline();
         if !self.is_supported(deadline).await? {
-            return Err(RequestError::Offline);
+            return Err(RequestError::Refused);
         }
         self.map.view().load().await;
         loop {
@@ -110,6 +110,17 @@ impl ExpiringSlots {
             entry = self.read_entry(&key, AsOf::AtLeast(version)).await?;
         }
         Ok(entry.map(|(record, _)| record))
+    }
+
+    /// Reads an entry from this voter's own state, and treats an overdue one as absent.
+    #[cfg(any(test, all(feature = "cli", unix)))]
+    pub(super) async fn read_local(
+        &self,
+        key: &WatchKey,
+    ) -> Result<Option<Arc<Record>>, RequestError> {
+        let entry = self.read_entry(key, AsOf::AtLeast(Version::ZERO)).await?;
+        let now_ms = self.map.network().clock().now_ms();
+        Ok(entry.and_then(|(record, deadline_ms)| (now_ms < deadline_ms).then_some(record)))
     }
 
     async fn read_entry(

@@ -1,19 +1,16 @@
 //! What the holder of a reservation owns, and the commit that ends it.
 //!
 //! Invariant: the lease is released only after the value is committed, so the next holder finds it.
-//!
-//! A graceful shutdown does not end this lease, because the end could overtake the value. The
-//! holder gets the same second as a task's action; one more is left to commit its value, or to
-//! release the lease. If even that fails, the lease expires.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::Instrument;
 
 use super::slot::{self, OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
-use crate::engine::client::{Priority, RequestError};
+use crate::engine::client::{Call, RequestError};
 use crate::engine::state_machine::{Op, Proposal, Record};
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, RELEASE_DELAY};
@@ -27,7 +24,8 @@ pub(super) struct Locks {
 pub(crate) struct Grant {
     // Field order matters: the lease's release must have begun before a shutdown may proceed.
     pub(super) locks: Locks,
-    pub(super) handover: TaskTrackerToken,
+    /// Makes a shutdown wait for the holder, until that commits.
+    pub(super) work: Option<TaskTrackerToken>,
     pub(super) pool: LeasePool,
     pub(super) slot: OwnedSlot,
 }
@@ -39,25 +37,17 @@ pub(super) enum Uncommitted {
 }
 
 impl Grant {
-    /// Waits until the lease is lost, or a graceful shutdown stops waiting for the holder.
-    pub(super) async fn lost(&self) {
-        tokio::select! {
-            biased;
-            () = self.locks.lease.lost() => {}
-            () = self.slot.subscription.network().drain_timed_out().cancelled() => {}
-        }
-    }
-
     /// Starts to commit `proposal`, and returns a future of the slot's decision. The holder's work
     /// has had its effects, so dropping the future does not stop the commit.
     pub(super) fn commit(
-        self,
+        mut self,
         proposal: Proposal,
     ) -> impl Future<Output = Result<Arc<Record>, Uncommitted>> + Send + use<> {
         let (tx, rx) = oneshot::channel();
         let subscription = self.slot.subscription.clone();
         let network = subscription.network();
-        network.spawn_graceful(self.commit_and_release(proposal, tx));
+        let (span, _work) = (self.slot.writer().span(), self.work.take());
+        network.spawn_cleanup(self.commit_and_release(proposal, tx).instrument(span));
         async move {
             let committed = rx.await.unwrap_or(Err(Uncommitted::NetworkDown));
             committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
@@ -70,7 +60,7 @@ impl Grant {
         tx: oneshot::Sender<Result<Arc<Record>, Uncommitted>>,
     ) {
         let writer = self.slot.writer();
-        let committed = Priority::Begun.scope(commit(&writer, proposal)).await;
+        let committed = Call::begun(commit(&writer, proposal)).await;
         if let Ok(record) = &committed {
             self.slot.observe(record);
             writer.after_decision(Some(record), record.version);
@@ -87,7 +77,6 @@ impl Grant {
         }
         drop(local);
         let _ = tx.send(committed);
-        drop(self.handover);
     }
 }
 
@@ -108,13 +97,11 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
             let cached = subscription.view().record().cloned();
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
-                (None, Ok(None) | Err(RequestError::Offline | RequestError::Overloaded)) => {
-                    network.back_off(&mut backoff).await;
-                }
                 (None, Err(RequestError::Denied(denied))) => {
                     return Err(Uncommitted::Refused(denied.to_string()));
                 }
                 (None, Err(RequestError::NetworkDown)) => return Err(Uncommitted::NetworkDown),
+                (None, Ok(None) | Err(_)) => network.back_off(&mut backoff).await,
             }
         }
     };

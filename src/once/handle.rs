@@ -8,9 +8,12 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::engine::client::Priority;
+use crate::codec::DecodeError;
+use crate::engine::client::Call;
+use crate::engine::state_machine::Record;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
+use crate::node::drain::Activity;
 
 use super::cell::Cell;
 use super::claim::{Claim, Pending};
@@ -19,6 +22,7 @@ use super::decision::Decision;
 use super::error::{
     BoxError, ClaimError, Error, ExclusiveError, InitError, ReadError, ReserveError,
 };
+use super::once_error::OnceError;
 use super::reservation::Reserve;
 use super::when::When;
 use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
@@ -68,7 +72,7 @@ use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
 /// [`type_name`](OnceConfig::type_name) or before the type changed. It is still decided, and
 /// [`is_some`](Self::is_some) is true. [`wait`](Self::wait),
 /// [`read_linearizable`](Self::read_linearizable), [`claim`](Self::claim) and
-/// [`get_or_init`](Self::get_or_init) return a [`DecodeError`](crate::DecodeError).
+/// [`get_or_init`](Self::get_or_init) return a [`DecodeError`].
 /// [`read`](Self::read), [`get`](Self::get) and [`get_ref`](Self::get_ref) return `None`, and one
 /// warning is logged.
 pub struct Once<T, const IS_WRITER: bool = WRITER> {
@@ -355,14 +359,73 @@ where
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the claim may still win, and no caller then receives `Won`. No
-    /// other state is affected.
+    /// If the future is dropped, the claim may still win, and no caller then receives `Won`. Under
+    /// a timeout or in `select!`, use [`claim_pending`](Self::claim_pending) instead.
     pub async fn claim(&self, value: impl Into<Pending<T>>) -> Result<Claim<T>, ClaimError<T>>
     where
         T: Clone,
     {
-        let decode = |record: &_| self.cell.decode_once(record).cloned().map_err(Clone::clone);
-        self.cell.writer().claim(value.into(), decode).await
+        let mut pending = value.into();
+        match self.cell.writer().claim(&mut pending).await {
+            Ok(outcome) => outcome
+                .into_claim(|record| self.decode_winner(record), || pending.into_value())
+                .map_err(ClaimError::Decode),
+            Err(error) => Err(error.into_claim_error(pending)),
+        }
+    }
+
+    /// Works like [`claim`](Self::claim), but borrows the proposal, so that the call can be
+    /// canceled and repeated. Every call with the same [`Pending`] gets the same result.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use raft_once::{Network, Once, Pending};
+    /// use tokio::time::timeout;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let slot = Once::<String>::writer(&network, "slot/7");
+    /// let mut pending = Pending::from("web-1".to_string());
+    /// let claim = loop {
+    ///     match timeout(Duration::from_secs(1), slot.claim_pending(&mut pending)).await {
+    ///         Err(_) => println!("still undecided"),
+    ///         Ok(Err(error)) if error.is_retryable() => println!("{error}"),
+    ///         Ok(result) => break result?,
+    ///     }
+    /// };
+    /// assert!(claim.is_won());
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// After [`OnceError::NoQuorum`] and [`OnceError::Overloaded`], the claim may still win, so
+    /// call again. The others are not [retryable](OnceError::is_retryable): `Refused`, `Denied`,
+    /// `Encoding`, `Decode` and `NetworkDown`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The claim may still win after the future is dropped, and the
+    /// next call with the same `Pending` reports that.
+    pub async fn claim_pending(&self, pending: &mut Pending<T>) -> Result<Claim<T>, OnceError>
+    where
+        T: Clone,
+    {
+        let outcome = self.cell.writer().claim_unless_refused(pending).await?;
+        Ok(outcome.into_claim(
+            |record| self.decode_winner(record),
+            || pending.value().clone(),
+        )?)
+    }
+
+    fn decode_winner(&self, record: &Record) -> Result<T, DecodeError>
+    where
+        T: Clone,
+    {
+        self.cell.decode_once(record).cloned().map_err(Clone::clone)
     }
 
     /// Returns the cell's value, running `init` and proposing the result if the cell is empty.
@@ -433,8 +496,7 @@ where
         if let Some(value) = self.cell.cached() {
             return Ok(value);
         }
-        let record =
-            init::get_or_init(self.cell.writer(), Priority::of_waiting_call(), init).await?;
+        let record = Call::waiting(init::get_or_init(self.cell.writer(), init)).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
     }
@@ -475,7 +537,7 @@ where
     ///
     /// * A node can die, or stay partitioned until its lease expires, after its initializer has had
     ///   effects and before the value is committed.
-    /// * [`Network::shutdown`] drops an initializer that has not finished within a second.
+    /// * [`Network::shutdown`] drops an initializer that outlasts its grace period.
     /// * A process that is paused for longer, or an initializer that blocks its thread, continues
     ///   up to its next `.await` while another one runs. If it finishes there, it proposes its
     ///   value.
@@ -566,7 +628,7 @@ where
     ///
     /// This method is cancel safe, so a timeout around it leaves nothing held.
     pub async fn reserve(&self) -> Result<Reserve<T>, ReserveError> {
-        Reserve::decode(reserve::reserve(self.cell.writer()).await?)
+        Reserve::decode(reserve::reserve(self.cell.writer(), Activity::Reservation).await?)
     }
 
     /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the

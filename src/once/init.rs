@@ -10,17 +10,17 @@ use serde::de::DeserializeOwned;
 use super::claim::Pending;
 use super::error::{ClaimError, InitError};
 use super::slot::SlotWriter;
-use crate::engine::client::{Priority, RequestError};
+use crate::engine::client::{Call, RequestError};
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::Record;
+use crate::node::drain::{Activity, Origin};
 
 /// Returns the slot's decision, running `init` and proposing its result if there is none.
 ///
-/// `writer` must subscribe to the slot itself rather than to its map. `priority` is that of the
-/// first request.
+/// `writer` must subscribe to the slot itself rather than to its map. Run this as a
+/// [waiting call](Call::waiting).
 pub(crate) async fn get_or_init<T, E, F, Fut>(
     writer: SlotWriter<'_>,
-    priority: Priority,
     init: F,
 ) -> Result<Arc<Record>, InitError<T, E>>
 where
@@ -31,15 +31,14 @@ where
     let subscription = writer.subscription;
     let view = subscription.view();
     let read_failed = |error: RequestError| InitError::from_read_error(error.into());
-    let read =
-        |priority_of_read| Priority::scope(priority_of_read, writer.read_decision(AsOf::Now));
+    let read = || writer.read_decision(AsOf::Now);
     // Try the lock before the first await, so that the first caller initializes first, as with
     // tokio.
     let uncontended = view.initializing.try_lock();
     view.load().await;
     // Read before waiting for the lock, so that during an outage callers time out concurrently
     // instead of one after another.
-    if let Some(record) = read(priority).await.map_err(read_failed)? {
+    if let Some(record) = read().await.map_err(read_failed)? {
         return Ok(record);
     }
     let _guard = match uncontended {
@@ -53,7 +52,7 @@ where
                 }
             };
             // The previous holder of the lock may have decided the slot.
-            if let Some(record) = read(Priority::Begun).await.map_err(read_failed)? {
+            if let Some(record) = read().await.map_err(read_failed)? {
                 return Ok(record);
             }
             guard
@@ -62,18 +61,22 @@ where
     let network = subscription.network();
     let is_allowed = network.client().authorize_write(subscription.group());
     is_allowed.map_err(|denied| InitError::Claim(ClaimError::Denied(None, denied)))?;
-    // A graceful shutdown waits briefly for the value, so that no other node has to compute it.
-    let _shutdown_delay = network.delay_shutdown();
+    // A graceful shutdown waits for the value, so that no other node has to compute it.
+    let running = (network.drain()).admit(Activity::Closure, Origin::Unknown.unless_nested());
+    let running = running.ok_or(InitError::Claim(ClaimError::NetworkDown))?;
     // `init` may fail because another node was faster, for example with "already exists". Subscribe
     // now, so that the view receives that decision. Querying after the failure would hold `E`
     // across an await, which would require `E: Send`.
     view.mark_awaited();
-    let value = match Priority::Begun.scope(async { init().await }).await {
+    let value = match Call::user_code(async { init().await }).await {
         Ok(value) => value,
         Err(error) => return view.record().cloned().ok_or(InitError::Init(error)),
     };
-    let outcome = Priority::Begun
-        .scope(writer.submit(Pending::from(value)))
-        .await;
-    Ok(outcome.map_err(InitError::Claim)?.record)
+    let _committing = network.drain().track(Activity::Cleanup);
+    drop(running);
+    let mut pending = Pending::from(value);
+    match Call::begun(writer.submit(&mut pending)).await {
+        Ok(outcome) => Ok(outcome.record),
+        Err(error) => Err(InitError::Claim(error.into_claim_error(pending))),
+    }
 }

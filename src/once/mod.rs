@@ -20,10 +20,13 @@ pub(crate) mod expiring;
 mod grant;
 mod handle;
 pub(crate) mod init;
-#[cfg(all(feature = "cli", unix))]
+mod once_error;
+#[cfg(any(test, all(feature = "cli", unix)))]
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 #[allow(missing_docs)]
 pub(crate) mod raw;
-#[cfg(all(feature = "cli", unix))]
+#[cfg(any(test, all(feature = "cli", unix)))]
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 #[allow(missing_docs)]
 pub(crate) mod remote;
 mod reservation;
@@ -41,6 +44,7 @@ pub use decided::{DecidedCell, DecidedCells};
 pub use decision::Decision;
 pub use error::{ClaimError, Error, ExclusiveError, InitError, ReadError, ReserveError};
 pub use handle::Once;
+pub use once_error::OnceError;
 pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 

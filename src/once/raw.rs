@@ -1,8 +1,8 @@
 //! A slot for clients that run no node: its values are already encoded, and a client may choose the
 //! ID of its proposal.
 //!
-//! A handle lives for one request. Unlike a typed handle, it therefore sends the requests for a
-//! permanent slot directly, and subscribes to the slot only to wait for it.
+//! A handle lives for one request. Unlike a typed handle, it therefore subscribes to a permanent
+//! slot only to wait for it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::expiring::ExpiringSlots;
 use super::{OnceConfig, Pending, SlotMap, SlotWriter};
-use crate::engine::client::{CommitResponse, FromResponse, RequestError};
+use crate::engine::client::{FromResponse, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
-use crate::engine::state_machine::{CellName, Op, Proposal, Record, SlotKey, WatchKey};
+use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::node::Network;
 use crate::subscription::Subscription;
@@ -122,10 +122,13 @@ impl RawSlot {
         self.read_as_of(AsOf::Now).await
     }
 
-    /// Reads this voter's copy, which needs no quorum unless an entry is overdue. Only the value of
-    /// a permanent slot is final; any other result may be stale.
+    /// Reads this voter's copy, which never needs a quorum. Only the value of a permanent slot is
+    /// final; any other result may be stale, and an overdue entry counts as absent.
     pub async fn read_stale(&self) -> Result<Option<RawValue>, RequestError> {
-        self.read_as_of(AsOf::AtLeast(Version::ZERO)).await
+        match self.expiring() {
+            Some(expiring) => Ok(expiring.read_local(&self.key).await?.map(RawValue)),
+            None => self.read_as_of(AsOf::AtLeast(Version::ZERO)).await,
+        }
     }
 
     pub(super) async fn read_as_of(&self, as_of: AsOf) -> Result<Option<RawValue>, RequestError> {
@@ -160,63 +163,27 @@ impl RawSlot {
         encoded: &[u8],
         client_id: Option<&str>,
     ) -> Result<RawValue, RequestError> {
-        let nonce = client_id.map(nonce_of);
-        match &self.kind {
-            Kind::Permanent(name) => self.claim_permanent(name, encoded, nonce).await,
-            // Boxed, so that the claim of a permanent slot does not carry the larger future.
-            Kind::Expiring(map) => Box::pin(self.claim_expiring(map, encoded, nonce)).await,
-        }
-    }
-
-    async fn claim_permanent(
-        &self,
-        name: &Option<CellName>,
-        encoded: &[u8],
-        nonce: Option<[u8; 16]>,
-    ) -> Result<RawValue, RequestError> {
-        if let Some(value) = self.read_stale().await? {
-            return Ok(value);
-        }
-        let network = &self.network;
-        let id = match nonce {
-            Some(nonce) => ProposalId::new(nonce, network.node_id(), [0; 16], encoded),
-            None => network.proposal_id(encoded),
+        let (subscription, map) = match &self.kind {
+            Kind::Permanent(name) => {
+                let slot = Subscription::local(&self.network, self.key.clone(), name.clone());
+                (Arc::new(slot), None)
+            }
+            Kind::Expiring(map) => (map.subscription.clone(), Some(map)),
         };
-        let op = Op::Set {
-            slot: self.key.slot.clone(),
-            proposal: Proposal {
-                id,
-                value: encoded.into(),
-                proposed_at_ms: network.clock().now_ms(),
-            },
-            name: name.clone().map(Box::new),
-        };
-        let proposed = network
-            .client()
-            .propose(self.key.group, op, self.deadline());
-        let CommitResponse { reply, .. } = CommitResponse::from_response(proposed.await?)?;
-        reply.record.map(RawValue).ok_or(RequestError::Offline)
-    }
-
-    async fn claim_expiring(
-        &self,
-        map: &Arc<SlotMap>,
-        encoded: &[u8],
-        nonce: Option<[u8; 16]>,
-    ) -> Result<RawValue, RequestError> {
-        let mut proposal = map.subscription.proposal(encoded.into());
-        proposal.id.random = nonce.unwrap_or(proposal.id.random);
+        let mut proposal = subscription.proposal(encoded.into());
+        if let Some(nonce) = client_id.map(nonce_of) {
+            proposal.id = ProposalId::new(nonce, self.network.node_id(), [0; 16], encoded);
+        }
         // A bound `Pending` sends its proposal instead of encoding its value.
         let mut pending = Pending::from(());
         let Ok(_) = pending.bind_to(&self.key, |()| Ok::<_, Infallible>(proposal));
-        let config = OnceConfig::new();
         let writer = SlotWriter {
-            subscription: &map.subscription,
+            subscription: &subscription,
             slot: self.key.slot.clone(),
-            config: &config,
-            map: Some(map),
+            config: &OnceConfig::new(),
+            map,
         };
-        let outcome = writer.submit(pending).await;
+        let outcome = writer.claim(&mut pending).await;
         Ok(RawValue(outcome.map_err(|_| RequestError::Offline)?.record))
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::raw::{RawSlot, RawValue};
 use super::reserve::{NAMESPACE, lease_name};
-use crate::engine::protocol::AsOf;
+use crate::engine::protocol::{AsOf, ClaimHint};
 use crate::engine::state_machine::lease::{TTL_MS_MAX, TTL_MS_MIN};
 use crate::id::Version;
 use crate::lease::{LeaseError, Leases, RemoteHolder};
@@ -56,7 +56,8 @@ impl<'a> RemoteReservation<'a> {
     ///
     /// If this fails or is canceled, the client may hold the slot until `hold` has passed.
     pub async fn try_reserve(&self, hold: Duration) -> Result<RemoteReserve, LeaseError> {
-        let holder = RemoteHolder::new(&self.leases.ttl(hold), self.id);
+        let mut holder = RemoteHolder::new(&self.leases.ttl(hold), self.id);
+        holder.hint = ClaimHint::of_reservation(self.slot.key.group, 0);
         let lease = holder.hold(&lease_name(&self.slot.key)).await?;
         let token = lease.holder.map_or(Version::ZERO, |current| current.token);
         if !lease.is_mine {
@@ -92,7 +93,7 @@ impl<'a> RemoteReservation<'a> {
     /// for that, so it is tried once in the background; if it fails, the reservation expires.
     pub fn finish(&self, version: Version) {
         let (holder, name) = (self.holder(), lease_name(&self.slot.key));
-        self.slot.network.spawn_graceful(async move {
+        self.slot.network.spawn_cleanup(async move {
             if let Ok(Some(session)) = holder.session_as_of(&name, version).await {
                 let _ = holder.end_session(session).await;
             }

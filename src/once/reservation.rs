@@ -6,9 +6,11 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tracing::Instrument;
 
 use super::error::{NETWORK_DOWN, ReserveError};
 use super::grant::{Grant, Uncommitted};
+use super::once_error::OnceError;
 use super::reserve::DecidedOr;
 use crate::codec::{DecodeError, EncodeError, decode_value};
 use crate::id::Version;
@@ -41,7 +43,8 @@ impl<T: DeserializeOwned> Reserve<T> {
 }
 
 /// The exclusive right to compute the value of an empty cell or key. End it with
-/// [`commit`](Self::commit), or drop it to release the key in the background.
+/// [`commit`](Self::commit) or [`release`](Self::release). Dropping it releases the key in the
+/// background, and this node's next call for the key waits for that.
 ///
 /// It is `Send + 'static`, so it can move into a spawned task, and it keeps its node running.
 ///
@@ -68,9 +71,41 @@ impl<T> Reservation<T> {
         self.grant.locks.lease.token()
     }
 
+    /// Returns `true` if this caller may still rely on the reservation. This is a local check. Once
+    /// it has returned `false`, it always does.
+    pub fn is_held(&self) -> bool {
+        self.grant.locks.lease.is_held()
+    }
+
+    /// Gives up the reservation without a value. When this returns, callers on every node can
+    /// reserve the key, so await it before you tell a client to retry.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OnceError::NoQuorum`] or [`OnceError::Overloaded`] if the release is not confirmed
+    /// within the write timeout, in which case it continues in the background. Otherwise
+    /// [`OnceError::Refused`] or [`OnceError::NetworkDown`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the key is released in the background.
+    pub fn release(self) -> impl Future<Output = Result<(), OnceError>> + Send + use<T> {
+        let grant = *self.grant;
+        async move {
+            let (span, network) = (
+                grant.slot.writer().span(),
+                grant.slot.subscription.network(),
+            );
+            let released = grant.locks.lease.propose_release().instrument(span).await;
+            drop((grant.locks.local, grant.work));
+            released.map_err(|error| OnceError::of_request(error, network))
+        }
+    }
+
     /// Waits until this caller may no longer rely on the reservation: its node has had no quorum
-    /// for 7 to 12 seconds, or [`Network::shutdown`](crate::Network::shutdown) has waited a second
-    /// for it. After an outage, another node's caller can be granted the key three seconds later.
+    /// for 7 to 12 seconds, or the grace period of a [`shutdown`](crate::Network::shutdown) has
+    /// ended. Another node's caller can be granted the key three seconds later after an outage, and
+    /// one second later after a shutdown.
     ///
     /// Nothing stops the work for you. Either stop it and drop the reservation, or finish and
     /// [`commit`](Self::commit), because the value may still win. Other callers on this node wait
@@ -80,7 +115,7 @@ impl<T> Reservation<T> {
     ///
     /// This method is cancel safe.
     pub async fn lost(&self) {
-        self.grant.lost().await;
+        self.grant.locks.lease.lost().await;
     }
 }
 
@@ -138,6 +173,7 @@ impl<T> fmt::Debug for Reservation<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reservation")
             .field("token", &self.token())
+            .field("is_held", &self.is_held())
             .finish_non_exhaustive()
     }
 }
@@ -165,3 +201,22 @@ pub enum CommitError<T> {
 }
 
 debug_is_display!(CommitError<T>);
+
+impl<T> CommitError<T> {
+    /// Returns `false`, because a commit itself retries whatever may succeed later.
+    pub fn is_retryable(&self) -> bool {
+        false
+    }
+}
+
+impl<T> From<CommitError<T>> for OnceError {
+    /// Drops the reservation of an [`Encoding`](CommitError::Encoding) error.
+    fn from(error: CommitError<T>) -> Self {
+        match error {
+            CommitError::Encoding(_, _, cause) => Self::Encoding(cause),
+            CommitError::Decode(cause) => Self::Decode(cause),
+            CommitError::Refused(reason) => Self::Refused(reason),
+            CommitError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}

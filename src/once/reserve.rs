@@ -9,27 +9,32 @@
 //!
 //! It then reads the slot again (`read_under`), because the previous holder may have committed a
 //! value and released the lease since the first read. Only if the slot is still empty does it get a
-//! [`Grant`]. A waiting caller also watches the slot, and returns as soon as that is decided.
+//! [`Grant`]. A waiting caller also subscribes to the slot, and returns as soon as that is decided.
+//! A holder does not, so a reservation costs the voters nothing but its lease.
 //!
 //! The slot's guarantees do not depend on the lease: if it expires early, a second caller is
 //! granted the slot, but still only one value wins. Every lock is a guard, so a call that is
 //! canceled at any point leaves nothing held.
 
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+use tracing::Instrument;
 
 use super::error::ReserveError;
 use super::expiring::{ExpiringSlots, NEEDS_UPGRADE};
 use super::grant::{Grant, Locks};
 use super::slot::{OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
-use crate::engine::client::{Priority, RequestError};
+use crate::engine::client::{Call, RequestError};
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, WatchKey};
 use crate::executor::timeout;
 use crate::lease::Lease;
-use crate::lease::pool::LeasePool;
+use crate::lease::pool::{LeasePool, Target};
 use crate::node::Network;
+use crate::node::drain::{Activity, Origin};
+use crate::subscription::Subscription;
 
 /// The namespace of the leases. All releases must agree on it, and on [`lease_name`].
 pub(super) const NAMESPACE: &str = "raft-once.init";
@@ -43,69 +48,88 @@ pub(super) fn lease_name(key: &WatchKey) -> String {
 /// The slot's decision, or what a call has obtained while there is none.
 pub(crate) type DecidedOr<T> = ControlFlow<Arc<Record>, T>;
 
-/// Waits until the slot is decided or this caller holds it, also through outages.
-pub(crate) async fn reserve(writer: SlotWriter<'_>) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
-    let (slot, priority) = match read_stale(writer, Priority::of_waiting_call()).await {
-        Break(record) => return Ok(Break(record)),
-        Continue(undecided) => undecided,
+/// Waits until the slot is decided or this caller holds it, also through outages. A shutdown waits
+/// for the holder as this `activity`.
+pub(crate) async fn reserve(
+    writer: SlotWriter<'_>,
+    activity: Activity,
+) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
+    let span = writer.span();
+    let call = async {
+        let slot = match read_stale(writer).await {
+            Break(record) => return Ok(Break(record)),
+            Continue(undecided) => undecided,
+        };
+        let (network, view) = (slot.subscription.network(), slot.subscription.view());
+        let pool = LeasePool::of(network, NAMESPACE);
+        // Most calls never wait for another, so this subscribes to the slot only once the call
+        // does.
+        let subscription = OnceLock::new();
+        let on_wait = || {
+            subscription.get_or_init(|| Subscription::new(network, view.key.clone()));
+            view.mark_awaited();
+        };
+        let decision = async {
+            view.wait_for_any_version().await;
+            on_wait();
+            slot.writer().wait_for_decision().await
+        };
+        let locked = tokio::select! {
+            biased;
+            record = decision => Ok(Break(record)),
+            locked = lock(&slot, &pool, &on_wait) => locked,
+            reason = network.wait_for_refusal() => Err(ReserveError::Refused(reason)),
+        };
+        grant(slot, pool, locked, activity)
     };
-    let network = slot.subscription.network();
-    let pool = LeasePool::of(network, NAMESPACE);
-    // Most calls never wait for another, so this subscribes to the slot only once the call does.
-    let decision = async {
-        slot.subscription.view().wait_for_any_version().await;
-        slot.writer().wait_for_decision().await
-    };
-    let locked = tokio::select! {
-        biased;
-        record = decision => Ok(Break(record)),
-        locked = lock(&slot, &pool, priority) => locked,
-        reason = network.wait_for_refusal() => Err(ReserveError::Refused(reason)),
-    };
-    grant(slot, pool, locked)
+    Call::waiting(call.instrument(span)).await
 }
 
 /// Returns `None` if another caller holds the slot. Ends within the write timeout.
 pub(crate) async fn try_reserve(
     writer: SlotWriter<'_>,
 ) -> Result<Option<DecidedOr<Box<Grant>>>, ReserveError> {
-    let network = writer.subscription.network();
-    let attempt = async {
-        let (slot, priority) = match read_stale(writer, Priority::of_request()).await {
+    let (network, span) = (writer.subscription.network(), writer.span());
+    let call = async {
+        let slot = match read_stale(writer).await {
             Break(record) => return Ok(Some(Break(record))),
             Continue(undecided) => undecided,
         };
         let pool = LeasePool::of(network, NAMESPACE);
         let locked = tokio::select! {
             biased;
-            locked = priority.scope(try_lock(&slot, &pool)) => locked.transpose(),
+            locked = try_lock(&slot, &pool) => locked.transpose(),
             reason = network.wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
         };
-        locked.map(|result| grant(slot, pool, result)).transpose()
+        (locked.map(|result| grant(slot, pool, result, Activity::Reservation))).transpose()
     };
-    let result = timeout(network.write_timeout(), attempt).await;
-    result.unwrap_or(Err(ReserveError::Offline))
+    let result = timeout(
+        network.write_timeout(),
+        Call::bounded(call.instrument(span)),
+    )
+    .await;
+    match result.unwrap_or(Err(ReserveError::Offline)) {
+        // The first read may have taken all the time.
+        Err(ReserveError::Offline) if !network.can_write() => {
+            Err((network.refusal()).map_or(ReserveError::Offline, ReserveError::Refused))
+        }
+        other => other,
+    }
 }
 
-/// Reads the slot without a quorum. If it is undecided, subscribes to it, and returns the
-/// priority of the next request.
-async fn read_stale(
-    writer: SlotWriter<'_>,
-    mut priority: Priority,
-) -> DecidedOr<(OwnedSlot, Priority)> {
-    // One read is cheaper than a subscription. If it fails, the next step reports the error.
-    if let Some(map) = writer.map {
-        let stored;
-        (stored, priority) = map.first_read(writer.slot.clone(), priority).await;
-        if let Ok(Some(record)) = stored {
-            return Break(record);
-        }
+/// Reads the slot without a quorum, and opens its view if it is undecided.
+async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
+    // If this fails, the next step reports the error.
+    if let Some(map) = writer.map
+        && let Ok(Some(record)) = map.read(writer.slot.clone(), map.monotonic()).await
+    {
+        return Break(record);
     }
-    let slot = OwnedSlot::subscribe(writer);
+    let slot = OwnedSlot::open(writer);
     slot.subscription.view().load().await;
     match slot.cached_decision() {
         Some(record) => Break(record),
-        None => Continue((slot, priority)),
+        None => Continue(slot),
     }
 }
 
@@ -115,18 +139,16 @@ fn grant(
     slot: OwnedSlot,
     pool: LeasePool,
     locked: Result<DecidedOr<Locks>, ReserveError>,
+    activity: Activity,
 ) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
-    let network = slot.subscription.network();
-    // A shutdown cancels `draining` and then waits for these tokens. Taking the token before the
-    // check means that either this call sees the shutdown, or the shutdown waits for the grant.
-    let handover = network.delay_stop();
+    let work = (slot.subscription.network().drain()).admit(activity, Origin::New.unless_nested());
     let error = match locked {
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
-        Ok(Continue(_)) if network.draining().is_cancelled() => ReserveError::NetworkDown,
+        Ok(Continue(_)) if work.is_none() => ReserveError::NetworkDown,
         Ok(Continue(locks)) => {
             return Ok(Continue(Box::new(Grant {
                 locks,
-                handover,
+                work,
                 pool,
                 slot,
             })));
@@ -136,31 +158,39 @@ fn grant(
     slot.cached_decision().map(Break).ok_or(error)
 }
 
-/// Waits until this caller alone holds the slot, or breaks with the slot's decision.
+fn target(slot: &OwnedSlot) -> Target {
+    let key = &slot.subscription.view().key;
+    Target {
+        lease_name: lease_name(key),
+        group: key.group,
+        store_id: slot.writer().store_id().into(),
+    }
+}
+
+/// Waits until this caller alone holds the slot, or breaks with the slot's decision. Calls
+/// `on_wait` before it waits for another caller or a quorum.
 async fn lock(
     slot: &OwnedSlot,
     pool: &LeasePool,
-    mut priority: Priority,
+    on_wait: &impl Fn(),
 ) -> Result<DecidedOr<Locks>, ReserveError> {
     // Before waiting for the lock, so that callers are refused concurrently.
     check_supported(slot).await?;
     let subscription = &slot.subscription;
     let (network, view) = (subscription.network(), subscription.view());
-    let on_wait = || view.mark_awaited();
     let contending = view.contending.clone().try_lock_owned().ok();
     if contending.is_none() || !network.can_write() {
         on_wait();
-        priority = Priority::of_waiting_call();
+        Call::restart();
     }
     let contending = match contending {
         Some(guard) => guard,
         None => (subscription.unless_down(view.contending.clone().lock_owned())).await?,
     };
-    let name = lease_name(&view.key);
+    let target = target(slot);
     loop {
         wait_until_ready(network).await?;
-        let acquired = pool.acquire(&name, priority, on_wait).await;
-        let lease = acquired.map_err(ReserveError::of_lease)?;
+        let lease = (pool.acquire(&target, on_wait).await).map_err(ReserveError::of_lease)?;
         // Locked after the lease, so that plain `get_or_init` never waits for another node's lease.
         let initializing = view.initializing.clone().lock_owned();
         let initializing = subscription.unless_down(initializing).await?;
@@ -170,7 +200,7 @@ async fn lock(
                 let local = [initializing, contending];
                 return Ok(Continue(Locks { lease, local }));
             }
-            Err(RequestError::Offline) => priority = Priority::of_waiting_call(),
+            Err(RequestError::Offline) => Call::restart(),
             Err(error) => return Err(error.into()),
         }
     }
@@ -191,11 +221,11 @@ async fn try_lock(
             return Ok(Some(Break(record)));
         }
     }
-    let name = lease_name(&view.key);
+    let target = target(slot);
     // During an outage this sends nothing, so it leaves no acquisition to be released.
     wait_until_ready(network).await?;
     if let Ok(contending) = view.contending.clone().try_lock_owned()
-        && let Some(lease) = (pool.try_acquire(&name).await).map_err(ReserveError::of_lease)?
+        && let Some(lease) = (pool.try_acquire(&target).await).map_err(ReserveError::of_lease)?
         && let Ok(initializing) = view.initializing.clone().try_lock_owned()
     {
         let local = [initializing, contending];
@@ -222,7 +252,7 @@ async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record
     let writer = slot.writer();
     let version = writer.expiring().map(ExpiringSlots::version);
     let as_of = AsOf::AtLeast(lease.token().max(version.unwrap_or_default()));
-    match Priority::Begun.scope(writer.read_decision(as_of)).await? {
+    match writer.read_decision(as_of).await? {
         None if !lease.is_held() => Err(RequestError::Offline),
         record => Ok(record),
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tracing::{Instrument, Span};
 
 use crate::codec::{DecodeError, EncodeError};
 use crate::engine::client::{RequestError, TypeCheck};
@@ -17,8 +18,9 @@ use crate::id::Version;
 use super::claim::{Claim, Pending};
 use super::commit::commit_until;
 use super::config::OnceConfig;
-use super::error::{ClaimError, Error};
+use super::error::Error;
 use super::expiring::ExpiringSlots;
+use super::once_error::OnceError;
 use super::slot_map::SlotMap;
 use crate::subscription::Subscription;
 
@@ -33,19 +35,18 @@ pub(crate) struct SlotWriter<'a> {
 
 /// What a [`SlotWriter`] borrows, for work that outlives the call on a handle.
 pub(super) struct OwnedSlot {
-    /// The subscription to the slot itself rather than to its map.
+    /// The view of the slot itself rather than of its map. It gets no updates from the voters.
     pub(super) subscription: Arc<Subscription>,
     config: OnceConfig,
     map: Option<Arc<SlotMap>>,
 }
 
 impl OwnedSlot {
-    pub(super) fn subscribe(writer: SlotWriter<'_>) -> Self {
+    pub(super) fn open(writer: SlotWriter<'_>) -> Self {
+        let (network, view) = (writer.subscription.network(), writer.subscription.view());
+        let key = WatchKey::new(view.key.group, writer.slot);
         Self {
-            subscription: match writer.map {
-                Some(map) => map.subscribe(writer.slot),
-                None => writer.subscription.clone(),
-            },
+            subscription: Arc::new(Subscription::local(network, key, view.name.clone())),
             config: writer.config.clone(),
             map: writer.map.cloned(),
         }
@@ -79,12 +80,31 @@ impl OwnedSlot {
 }
 
 /// The outcome of a proposal.
-pub(crate) struct ProposalOutcome<T> {
+pub(crate) struct ProposalOutcome {
     /// The record that decided the slot.
     pub(crate) record: Arc<Record>,
     /// Whether this proposal decided the slot.
-    pub(crate) is_won: bool,
-    pub(crate) value: T,
+    is_won: bool,
+}
+
+impl ProposalOutcome {
+    /// Describes the outcome to a claimant. If it has lost, this decodes the winning value and then
+    /// calls `offered`.
+    pub(crate) fn into_claim<T>(
+        self,
+        decode: impl FnOnce(&Record) -> Result<T, DecodeError>,
+        offered: impl FnOnce() -> T,
+    ) -> Result<Claim<T>, DecodeError> {
+        let version = self.record.version;
+        if self.is_won {
+            return Ok(Claim::Won(version));
+        }
+        Ok(Claim::Lost {
+            winner: decode(&self.record)?,
+            version,
+            offered: offered(),
+        })
+    }
 }
 
 impl SlotWriter<'_> {
@@ -116,55 +136,64 @@ impl SlotWriter<'_> {
             (Ok(reply), _) => Ok(reply.version),
             // The response was lost, but the record shows that this write won.
             (Err(_), Some(record)) if record.proposal.id == id => Ok(record.version),
-            (Err(RequestError::Offline | RequestError::Overloaded), _) => {
-                Err(Error::Offline(value))
-            }
             (Err(RequestError::Denied(denied)), _) => Err(Error::Denied(value, denied)),
             (Err(RequestError::NetworkDown), _) => Err(Error::NetworkDown),
+            (Err(_), _) => Err(Error::Offline(value)),
         }
     }
 
-    /// Proposes a value and reports whether it won. If it lost, `decode` decodes the winning value.
+    /// Submits a proposal whose caller wants to know whether it won, and counts the result. Every
+    /// claim, from Rust or over HTTP, takes this path.
     pub(crate) async fn claim<T: Serialize + DeserializeOwned>(
-        self,
-        pending: Pending<T>,
-        decode: impl FnOnce(&Record) -> Result<T, DecodeError>,
-    ) -> Result<Claim<T>, ClaimError<T>> {
+        &self,
+        pending: &mut Pending<T>,
+    ) -> Result<ProposalOutcome, OnceError> {
         let metrics = &self.subscription.network().client().metrics;
         let outcome = self.submit(pending).await;
         match &outcome {
-            Ok(outcome) if outcome.is_won => metrics.claims_won.increment(),
+            // An HTTP client may retry at another voter, which changes the rest of the ID.
+            Ok(it) if pending.nonce() == Some(it.record.proposal.id.random) => {
+                metrics.claims_won.increment();
+            }
             Ok(_) => metrics.claims_lost.increment(),
-            Err(ClaimError::Offline(_)) => metrics.claims_offline.increment(),
+            Err(OnceError::NoQuorum | OnceError::Overloaded) => metrics.claims_offline.increment(),
             Err(_) => {}
         }
-        let outcome = outcome?;
-        let version = outcome.record.version;
-        if outcome.is_won {
-            return Ok(Claim::Won(version));
+        outcome
+    }
+
+    /// Works like [`claim`](Self::claim), but fails as soon as the voters are known to reject this
+    /// node. A caller whose own timeout is shorter than the write timeout would never learn that.
+    pub(crate) async fn claim_unless_refused<T: Serialize + DeserializeOwned>(
+        &self,
+        pending: &mut Pending<T>,
+    ) -> Result<ProposalOutcome, OnceError> {
+        let network = self.subscription.network();
+        let has_quorum = *network.client().can_write().borrow();
+        if !has_quorum
+            && let Some(reason) = network.refusal()
+            && !self.subscription.is_down()
+            && self.cached_record().is_none()
+        {
+            return Err(OnceError::Refused(reason));
         }
-        Ok(Claim::Lost {
-            winner: decode(&outcome.record).map_err(ClaimError::Decode)?,
-            version,
-            offered: outcome.value,
-        })
+        self.claim(pending).await
     }
 
     /// Submits a proposal and returns the slot's decision. The proposal has won exactly if the
     /// record carries its ID, so the outcome is the same for a retry and for a record that arrived
     /// through the subscription.
+    ///
+    /// `pending` is bound before the first await, so this can be canceled and repeated.
     pub(crate) async fn submit<T: Serialize + DeserializeOwned>(
-        self,
-        mut pending: Pending<T>,
-    ) -> Result<ProposalOutcome<T>, ClaimError<T>> {
+        &self,
+        pending: &mut Pending<T>,
+    ) -> Result<ProposalOutcome, OnceError> {
         if self.subscription.is_down() {
-            return Err(ClaimError::NetworkDown);
+            return Err(OnceError::NetworkDown);
         }
         let key = WatchKey::new(self.subscription.group(), self.slot.clone());
-        let bound = match pending.bind_to(&key, |value| self.new_proposal(value)) {
-            Ok(bound) => bound,
-            Err(error) => return Err(ClaimError::Encoding(pending.into_value(), error)),
-        };
+        let bound = pending.bind_to(&key, |value| self.new_proposal(value))?;
         self.load_view().await;
         let result = match self.cached_record() {
             Some(record) => Ok(Some(record.clone())),
@@ -173,22 +202,31 @@ impl SlotWriter<'_> {
                 self.commit(op).await.map(|reply| reply.record)
             }
         };
-        match (self.cached_record().cloned(), result) {
-            (Some(record), _) | (None, Ok(Some(record))) => Ok(ProposalOutcome {
-                is_won: record.proposal.id == bound.id(),
-                record,
-                value: pending.into_value(),
-            }),
-            (None, Err(RequestError::NetworkDown)) => Err(ClaimError::NetworkDown),
-            (None, Err(RequestError::Denied(denied))) => {
-                Err(ClaimError::Denied(Some(pending.into_value()), denied))
+        let error = match (self.cached_record().cloned(), result) {
+            (Some(record), _) | (None, Ok(Some(record))) => {
+                let is_won = record.proposal.id == bound.id();
+                return Ok(ProposalOutcome { record, is_won });
             }
             // The state machine always replies with a record, so treat its absence as an unknown
             // outcome.
-            (None, Ok(None) | Err(RequestError::Offline | RequestError::Overloaded)) => {
-                Err(ClaimError::Offline(pending))
-            }
+            (None, Ok(None)) => RequestError::Offline,
+            (None, Err(error)) => error,
+        };
+        Err(OnceError::of_request(error, self.subscription.network()))
+    }
+
+    /// Returns the store ID of the cell or map, for the log.
+    pub(super) fn store_id(&self) -> String {
+        match (self.map, &self.subscription.view().name) {
+            (Some(map), _) => map.store_id.to_string(),
+            (None, Some(name)) => name.store().into(),
+            (None, None) => self.subscription.group().to_string(),
         }
+    }
+
+    /// Returns the span of a call's requests. It omits the key, which may be a secret.
+    pub(super) fn span(&self) -> Span {
+        tracing::debug_span!("once", store_id = self.store_id())
     }
 
     /// Encodes `value` into a proposal with a fresh ID.
@@ -201,7 +239,9 @@ impl SlotWriter<'_> {
 
     /// Commits an operation. Later reads on this node observe its effect.
     async fn commit(&self, op: Op) -> Result<Reply, RequestError> {
-        let reply = commit(self.subscription, self.expiring(), op).await?;
+        let reply = commit(self.subscription, self.expiring(), op)
+            .instrument(self.span())
+            .await?;
         self.after_decision(reply.record.as_deref(), reply.version);
         Ok(reply)
     }

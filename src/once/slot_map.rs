@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::expiring::ExpiringSlots;
-use crate::engine::client::{Priority, RequestError};
+use crate::engine::client::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
@@ -68,24 +68,6 @@ impl SlotMap {
         };
         self.check_kind_if_unused();
         Ok(record)
-    }
-
-    /// Runs the stale read that precedes an initialization. Also returns the priority of the call's
-    /// next request, because a call waits for admission as new work only once.
-    pub(crate) async fn first_read(
-        &self,
-        slot: SlotKey,
-        priority: Priority,
-    ) -> (Result<Option<Arc<Record>>, RequestError>, Priority) {
-        let read = self.read(slot, self.monotonic());
-        // A voter's read needs no admission, so it returns a decided slot under any load.
-        if self.subscription.network().client().is_voter() {
-            return (read.await, priority);
-        }
-        match priority.scope(read).await {
-            Ok(record) => (Ok(record), Priority::Begun),
-            Err(error) => (Err(error), priority),
-        }
     }
 
     /// Warns if this map has never been written because its ID belongs to the other kind of map.

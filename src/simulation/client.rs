@@ -13,7 +13,7 @@ use super::handle::{Handle, is_slot, open};
 use super::records::{ExpiringRecords, HeldLeases, Reservations, StartedTask, StreamProgress};
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};
-use crate::{Claim, ClaimError, Error, Network, Pending, ReadError};
+use crate::{Claim, ClaimError, Error, Network, OnceError, Pending, ReadError};
 
 /// The maximum number of attempts for a claim whose outcome is indeterminate.
 const CLAIMS_MAX: u32 = 4;
@@ -201,16 +201,12 @@ async fn execute(handle: &Handle, call: Call, claims: u32) -> Outcome {
             Err(Error::Offline(_) | Error::NetworkDown) => Outcome::Unclear,
             Err(error) => panic!("a write: {error}"),
         },
+        Call::Claim(value) if value % 2 == 0 => claim_impatiently(handle, value, claims).await,
         Call::Claim(value) => {
             let mut pending = Pending::from(value);
             for _ in 0..claims {
                 match handle.claim(pending).await {
-                    Ok(Claim::Won(version)) => {
-                        return Outcome::Won {
-                            version: version.as_u64(),
-                        };
-                    }
-                    Ok(Claim::Lost { winner, .. }) => return Outcome::Lost { winner },
+                    Ok(claim) => return claim_outcome(claim),
                     Err(ClaimError::Offline(retry)) => pending = retry,
                     Err(ClaimError::NetworkDown) => return Outcome::Unclear,
                     Err(error) => panic!("a claim: {error}"),
@@ -232,6 +228,30 @@ async fn execute(handle: &Handle, call: Call, claims: u32) -> Outcome {
             Ok(Err(ReadError::NetworkDown)) | Err(_) => Outcome::Unclear,
             Ok(Err(error)) => panic!("a wait: {error}"),
         },
+    }
+}
+
+/// Cancels and repeats a claim. Its timeout starts below a round trip, and grows past any other.
+async fn claim_impatiently(handle: &Handle, value: u64, claims: u32) -> Outcome {
+    let mut pending = Pending::from(value);
+    for attempt in 0..=claims {
+        let patience = Duration::from_millis((1 + value % 7) << (3 * attempt));
+        match timeout(patience, handle.claim_pending(&mut pending)).await {
+            Ok(Ok(claim)) => return claim_outcome(claim),
+            Ok(Err(OnceError::NetworkDown | OnceError::Refused(_))) => break,
+            Ok(Err(error)) => assert!(error.is_retryable(), "a claim: {error}"),
+            Err(_) => {}
+        }
+    }
+    Outcome::Unclear
+}
+
+fn claim_outcome(claim: Claim<u64>) -> Outcome {
+    match claim {
+        Claim::Won(version) => Outcome::Won {
+            version: version.as_u64(),
+        },
+        Claim::Lost { winner, .. } => Outcome::Lost { winner },
     }
 }
 

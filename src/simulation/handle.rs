@@ -1,7 +1,9 @@
 //! A uniform handle on either a cell or one slot of a map. The history treats both as cells.
 
 use crate::testing::Outcome;
-use crate::{Claim, ClaimError, Error, Network, Once, OnceConfig, OnceMap, Pending, ReadError};
+use crate::{
+    Claim, ClaimError, Error, Network, Once, OnceConfig, OnceError, OnceMap, Pending, ReadError,
+};
 
 /// One in this many cells is a map slot.
 const SLOT_STRIDE: u32 = 3;
@@ -84,6 +86,16 @@ impl Handle {
         match self {
             Self::Cell(cell) => cell.claim(pending).await,
             Self::Slot(map, slot) => map.claim(*slot, pending).await,
+        }
+    }
+
+    pub(super) async fn claim_pending(
+        &self,
+        pending: &mut Pending<u64>,
+    ) -> Result<Claim<u64>, OnceError> {
+        match self {
+            Self::Cell(cell) => cell.claim_pending(pending).await,
+            Self::Slot(map, slot) => map.claim_pending(*slot, pending).await,
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::engine::client::{
-    CommitResponse, FromResponse, Permit, Priority, RequestError, TypeCheck, TypeChecks, View,
+    CommitResponse, FromResponse, Interest, Permit, RequestError, TypeCheck, TypeChecks, View,
     ViewGuard,
 };
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
@@ -38,8 +38,17 @@ impl Subscription {
 
     /// Subscribes to `key`. `name` is set for cells.
     pub(crate) fn named(network: &Network, key: WatchKey, name: Option<CellName>) -> Self {
+        Self::open(network, key, name, Interest::Updates)
+    }
+
+    /// Shares the view of `key` with this node's other callers, without subscribing at a voter.
+    pub(crate) fn local(network: &Network, key: WatchKey, name: Option<CellName>) -> Self {
+        Self::open(network, key, name, Interest::Local)
+    }
+
+    fn open(network: &Network, key: WatchKey, name: Option<CellName>, interest: Interest) -> Self {
         Self {
-            guard: network.client().subscribe(key, name),
+            guard: network.client().open_view(key, name, interest),
             network: network.clone(),
         }
     }
@@ -69,9 +78,9 @@ impl Subscription {
 
     /// Queues a background check for a second type name, unless this map has had that check.
     pub(crate) fn push_type_check(&self, is_write: bool, check: impl FnOnce() -> TypeCheck) {
-        let (client, draining) = (self.network.client(), self.network.draining());
+        let (client, draining) = (self.network.client(), self.network.drain().begun());
         if let Some(worker) = TypeChecks::push(client, self.group(), is_write, draining, check) {
-            self.network.spawn_graceful(worker);
+            self.network.spawn_cleanup(worker);
         }
     }
 
@@ -115,7 +124,6 @@ impl Subscription {
     /// Runs `send` once a command is admitted: see `Client::admit_command`.
     pub(crate) async fn admit_command<T, F>(
         &self,
-        priority: Priority,
         send: impl FnOnce(Permit) -> F + Send + 'static,
     ) -> Result<T, RequestError>
     where
@@ -123,7 +131,7 @@ impl Subscription {
         F: Future<Output = T> + Send + 'static,
     {
         let client = self.network.client();
-        let admitted = client.admit_command(priority, self.deadline(), send);
+        let admitted = client.admit_command(self.deadline(), send);
         self.run_request(pin!(admitted)).await
     }
 

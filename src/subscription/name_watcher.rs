@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Subscription;
-use crate::engine::client::{NAME_UNWATCHABLE, RequestError};
+use crate::engine::client::{Call, NAME_UNWATCHABLE, RequestError};
 use crate::engine::state_machine::WatchKey;
 use crate::executor::timeout;
 use crate::id::Version;
@@ -44,6 +44,7 @@ impl<'a> NameWatcher<'a> {
                 changed => namespace.observe_version(changed, None),
             }
         };
+        Call::restart();
         let changed = timeout(poll_interval, changed);
         namespace.unless_down(changed).await.map(drop)
     }

@@ -16,6 +16,7 @@ use crate::engine::state_machine::level;
 use crate::engine::state_machine::task::{TaskReply, TaskStep};
 use crate::executor::sleep;
 use crate::id::Version;
+use crate::node::drain::{Activity, Origin};
 use crate::node::{Network, UpgradeError};
 
 /// The failure that a cluster at feature level 1 records, because it cannot release a claim.
@@ -32,13 +33,16 @@ pub(super) struct ClaimGuard<'a> {
     client: &'a TaskClient,
     id: ClaimId,
     sent: Option<SentClaim>,
+    /// Makes a shutdown wait for the action, once the claim has committed.
+    work: Option<TaskTrackerToken>,
 }
 
 /// A claim that has committed or may still commit.
 struct SentClaim {
     /// The version that the most recent proposal of the claim is conditional on.
     read_version: Version,
-    shutdown_delay: TaskTrackerToken,
+    /// Makes a shutdown wait until the claim is handed over or its release has begun.
+    _cleanup: TaskTrackerToken,
 }
 
 impl<'a> ClaimGuard<'a> {
@@ -47,28 +51,31 @@ impl<'a> ClaimGuard<'a> {
             client,
             id: client.backend.new_claim_id(),
             sent: None,
+            work: None,
         }
     }
 
     /// Claims the task. After an error, the next call retries the same claim.
     pub(super) async fn claim(&mut self) -> Result<Claimed, TaskError> {
-        let network = self.client.backend.subscription().network();
+        let drain = self.client.backend.subscription().network().drain();
+        let origin = Origin::New.unless_nested();
         let before_send = |read_version| {
-            let shutdown_delay = network.delay_shutdown().ok_or(TaskError::NetworkDown)?;
+            let _cleanup =
+                (drain.admit(Activity::Cleanup, origin)).ok_or(TaskError::NetworkDown)?;
             self.sent = Some(SentClaim {
                 read_version,
-                shutdown_delay,
+                _cleanup,
             });
             Ok(())
         };
         let result = self.client.claim_as(self.id, before_send).await;
         match &result {
-            // An action that starts now would probably outlive the node that records its outcome.
-            Ok(Claimed::Here(_)) if network.draining().is_cancelled() => {
-                return Err(TaskError::NetworkDown);
+            Ok(Claimed::Here(_)) => {
+                // An action that starts during a shutdown would probably outlive the node.
+                let work = drain.admit(Activity::Closure, origin);
+                self.work = Some(work.ok_or(TaskError::NetworkDown)?);
             }
-            Ok(Claimed::Here(_))
-            | Err(TaskError::Offline | TaskError::InDoubt(_) | TaskError::NetworkDown) => {}
+            Err(TaskError::Offline | TaskError::InDoubt(_) | TaskError::NetworkDown) => {}
             Ok(_) | Err(_) => self.sent = None,
         }
         result
@@ -78,7 +85,8 @@ impl<'a> ClaimGuard<'a> {
     /// waits for the returned token.
     pub(super) fn hand_over(&mut self) -> Option<TaskTrackerToken> {
         self.id = self.client.backend.new_claim_id();
-        self.sent.take().map(|sent| sent.shutdown_delay)
+        self.sent = None;
+        self.work.take()
     }
 
     /// Hands the claim to the caller if `error` reveals its ID, because the caller may then retry
@@ -97,7 +105,7 @@ impl Drop for ClaimGuard<'_> {
         let client = self.client.clone();
         let claim = self.id;
         let read_version = sent.read_version;
-        self.client.backend.subscription().network().spawn_graceful(async move {
+        self.client.backend.subscription().network().spawn_cleanup(async move {
             let result = client.retry_while_offline(|| release(&client, claim, read_version)).await;
             if let Err(error) = result {
                 tracing::warn!(task = client.name, %claim, %error, "cannot release an unused claim");

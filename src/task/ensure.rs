@@ -18,7 +18,7 @@ use super::run::{RunOptions, run};
 use super::status::{State, Status};
 use super::{Outcome, TaskError};
 use crate::backoff::Backoff;
-use crate::engine::client::{Priority, RequestError};
+use crate::engine::client::RequestError;
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery, TasksQuery, TasksResponse};
 use crate::executor::timeout;
 
@@ -54,6 +54,16 @@ pub enum EnsureError<E> {
 }
 
 impl<E> EnsureError<E> {
+    /// Returns whether the same call may succeed later without an operator: the task is still
+    /// running elsewhere, or the error of the cluster [is retryable](TaskError::is_retryable).
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Failed(_) => false,
+            Self::Elsewhere(status) => matches!(status.state, State::Pending | State::Running),
+            Self::Task(error) => error.is_retryable(),
+        }
+    }
+
     /// Converts every case into your own error type, so that the action's error keeps its type and
     /// its causes: `.map_err(EnsureError::flatten::<anyhow::Error>)?`.
     pub fn flatten<F: From<E> + From<EnsureError<Infallible>>>(self) -> F {
@@ -115,16 +125,16 @@ where
     let (mut backoff, mut waiter, mut stale_read_at) = (Backoff::AFTER_TIMEOUT, None, None);
     client.check()?;
     let result = loop {
-        let priority = match has_succeeded(client).await {
+        match has_succeeded(client).await {
             Ok(true) => return Ok(()),
-            Ok(false) => Priority::Begun,
+            Ok(false) => {}
             Err(RequestError::Overloaded) => return Err(TaskError::Busy.into()),
             Err(_) if has_succeeded_stale(client, &mut stale_read_at).await => return Ok(()),
-            Err(_) => Priority::of_waiting_call(),
-        };
+            Err(_) => {}
+        }
         let remaining = time_left();
         options.timeout = remaining;
-        let result = run(client, &mut options, priority, &mut guard, &mut action).await;
+        let result = run(client, &mut options, &mut guard, &mut action).await;
         match &result {
             // No action was started, so retry. The voters of a new service may still be starting.
             Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
@@ -165,9 +175,7 @@ async fn has_succeeded(client: &TaskClient) -> Result<bool, RequestError> {
     let query = TasksQuery::Get { task };
     let body = RequestBody::Tasks { group, query };
     let request = subscription.request_until(body, Instant::now() + STATUS_TIMEOUT);
-    let TasksResponse::Task { version, observed } =
-        Priority::of_waiting_call().scope(request).await?
-    else {
+    let TasksResponse::Task { version, observed } = request.await? else {
         return Err(RequestError::Offline);
     };
     subscription.observe_version(version, None);

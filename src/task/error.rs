@@ -74,6 +74,18 @@ pub enum TaskError {
 
 debug_is_display!(TaskError);
 
+impl TaskError {
+    /// Returns whether the same call may succeed later. That is `false` for `InDoubt`, after which
+    /// only [`claim_as`](super::Task::claim_as) with its ID may.
+    ///
+    /// `Offline` does not show whether the voters reject this node permanently, as they do after
+    /// its ticket is revoked, so bound the retries. [`Network::status`](crate::Network::status) has
+    /// the cause.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Offline | Self::Busy)
+    }
+}
+
 impl_from_request_error!(TaskError, Busy);
 
 /// Converts a validation failure into `TaskError::Invalid`.

@@ -11,7 +11,7 @@ use super::ensure::{EnsureError, ensure};
 use super::run::{PendingReset, RunOptions, run, single_attempt};
 use super::status::Status;
 use super::{ClaimId, Outcome, Policy, TaskError, Tasks};
-use crate::engine::client::Priority;
+use crate::engine::client::Call;
 use crate::engine::state_machine::task::{TaskMetadata, TaskSpec};
 
 /// A handle to a named task.
@@ -134,8 +134,8 @@ impl Task {
         E: fmt::Display,
     {
         let mut guard = ClaimGuard::new(&self.client);
-        let (mut options, priority) = (self.options, Priority::of_waiting_call());
-        let result = run(&self.client, &mut options, priority, &mut guard, action).await;
+        let mut options = self.options;
+        let result = Call::waiting(run(&self.client, &mut options, &mut guard, action)).await;
         result.map_err(|error| guard.hand_over_if_in_doubt(error))
     }
 
@@ -196,7 +196,7 @@ impl Task {
         Fut: Future<Output = Result<T, E>>,
         E: fmt::Display,
     {
-        ensure(&self.client, self.options, action).await
+        Call::waiting(ensure(&self.client, self.options, action)).await
     }
 
     /// Works like [`ensure`](Self::ensure) with an action that is called at most once, and can

@@ -61,9 +61,10 @@
 //! | is running | it stops, and the attempt fails | it continues, but its outcome may be lost |
 //! | has returned | its outcome is recorded | its outcome is recorded |
 //!
-//! [`Network::shutdown`] waits up to one second for running actions and for these records. If that
-//! is not enough, other replicas treat the process as dead, and `ensure` returns
-//! [`TaskError::NetworkDown`] even if the action succeeds.
+//! [`Network::shutdown`] gives running actions its
+//! [grace period](crate::NetworkBuilder::shutdown_grace), one second by default, and then commits
+//! their outcomes. If an action takes much longer, other replicas treat the process as dead, and
+//! `ensure` returns [`TaskError::NetworkDown`] even if the action succeeds.
 //!
 //! To finish an action in either case, spawn the call, and wait for it before you shut down:
 //!

@@ -10,13 +10,14 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::attempt::{Attempt, Claimed, Here, Ran};
 use super::claim_guard::ClaimGuard;
 use super::client::TaskClient;
 use super::status::{State, Status};
 use super::{ClaimId, Outcome, Policy, TaskError};
-use crate::engine::client::Priority;
+use crate::engine::client::Call;
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::engine::state_machine::task::TaskStep;
 use crate::executor::timeout;
@@ -81,12 +82,11 @@ pub(super) fn single_attempt<Fut>(
 }
 
 /// Claims the task and runs `action`, or waits for the process that does. On return, `guard` owns
-/// any claim that may have committed although no action was started for it. `priority` is that of
-/// the first request.
+/// any claim that may have committed although no action was started for it. Run this as a
+/// [waiting call](Call::waiting).
 pub(super) async fn run<T, E, F, Fut>(
     client: &TaskClient,
     options: &mut RunOptions,
-    mut priority: Priority,
     guard: &mut ClaimGuard<'_>,
     mut action: F,
 ) -> Result<Ran<T, E>, TaskError>
@@ -96,8 +96,7 @@ where
     E: fmt::Display,
 {
     client.check()?;
-    let reset = apply_pending_reset(client, &mut options.reset);
-    priority.scope(reset).await?;
+    apply_pending_reset(client, &mut options.reset).await?;
     // A deadline that overflows `Instant` counts as no deadline.
     let new_deadline = || {
         options
@@ -110,8 +109,7 @@ where
     let mut watcher = NameWatcher::new(client.backend.subscription());
     loop {
         let known = client.known_version();
-        let claim = std::mem::replace(&mut priority, Priority::Begun).scope(guard.claim());
-        let claimed = match claim.await {
+        let claimed = match guard.claim().await {
             // The claim committed, but its response was lost and the attempt has since expired.
             Err(TaskError::Superseded) => {
                 guard.hand_over();
@@ -125,8 +123,8 @@ where
             Claimed::Here(attempt) => {
                 // No await may separate this from the call of the action: a cancellation there
                 // would neither release the claim nor start the action.
-                let _shutdown_delay = guard.hand_over();
-                let (result, will_retry) = run_attempt(client, attempt, &mut action).await;
+                let work = guard.hand_over();
+                let (result, will_retry) = run_attempt(client, attempt, work, &mut action).await;
                 if !will_retry || options.is_single_attempt {
                     return result;
                 }
@@ -134,7 +132,7 @@ where
                 deadline = new_deadline();
                 continue;
             }
-            Claimed::RetryAfter(delay) => match priority.scope(client.status()).await {
+            Claimed::RetryAfter(delay) => match client.status().await {
                 Ok(status) => (delay, status.map(Box::new)),
                 Err(error) => return last_result.unwrap_or(Err(error)),
             },
@@ -156,7 +154,6 @@ where
             }
             delay = delay.min(remaining);
         }
-        priority = Priority::of_waiting_call();
         let changed = watcher.wait_for_change(&client.name, status.version.max(known), delay);
         // Whether the wait times out or not, the next iteration reads the task again.
         if let Err(error) = changed.await {
@@ -169,6 +166,7 @@ where
 async fn run_attempt<T, E, F, Fut>(
     client: &TaskClient,
     attempt: Attempt,
+    work: Option<TaskTrackerToken>,
     action: &mut F,
 ) -> (Result<Ran<T, E>, TaskError>, bool)
 where
@@ -182,8 +180,9 @@ where
         client,
         claim: attempt.claim(),
         heartbeats: Some(attempt.spawn_heartbeats()),
+        work,
     };
-    let (action_result, outcome) = Priority::Begun.scope(attempt.run(action)).await;
+    let (action_result, outcome) = Call::user_code(attempt.run(action)).await;
     let status_rx = running.finish(outcome);
     let status = match timeout(RECORD_TIMEOUT, status_rx).await {
         Ok(Ok(status)) => status,
@@ -214,19 +213,21 @@ struct RunningAttempt<'a> {
     claim: ClaimId,
     /// Keeps the heartbeats going. `None` once the attempt has an outcome.
     heartbeats: Option<DropGuard>,
+    /// Makes a shutdown wait for the action.
+    work: Option<TaskTrackerToken>,
 }
 
 impl RunningAttempt<'_> {
     /// Records the outcome in a background task, which outlives a canceled caller.
     fn finish(&mut self, outcome: Outcome) -> oneshot::Receiver<Option<Status>> {
         let recording = record_outcome(self.client.clone(), self.claim, outcome);
-        let heartbeats = self.heartbeats.take();
+        let (heartbeats, _work) = (self.heartbeats.take(), self.work.take());
         let (tx, rx) = oneshot::channel();
         self.client
             .backend
             .subscription()
             .network()
-            .spawn_graceful(async move {
+            .spawn_cleanup(async move {
                 // The caller may be gone.
                 let _ = tx.send(recording.await);
                 drop(heartbeats);

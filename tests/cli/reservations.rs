@@ -1,11 +1,13 @@
 //! Reservations of cells and map keys over HTTP.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use raft_once::{Network, Once, OnceMap, Reserve, Ticket};
 
+use super::http_voter::{Connection, HttpVoter};
 use super::web::{Node, Response, TOKEN, addr_of, request};
 use crate::support::once::Cluster;
 use crate::support::wait::{finish, until};
@@ -249,4 +251,51 @@ fn reservation_survives_its_voter_and_a_lone_voter_replays_values() {
     for kind in KINDS {
         client(2, kind, "k").reserve("id=c").expect_text("first");
     }
+}
+
+#[apply(test_case!)]
+fn reservations_of_overdue_entries_do_not_block_local_reads_without_a_quorum() {
+    let mut cluster = Cluster::start_with("--http 127.0.0.1:0");
+    let ticket = cluster.lab.lines("ticket").concat();
+    let addr = addr_of(&cluster.lab, "c.log");
+    let [cell, entry] = [KINDS[0], KINDS[2]].map(|kind| Client::new(addr, &ticket, kind, "k"));
+    with_quorum(|| cell.put("a", "known")).expect_text("known");
+    let path = format!("{}?id=a&ttl=3s", entry.path);
+    with_quorum(|| entry.send("PUT", &path, Some("old"))).expect_text("old");
+    cell.send("GET", &cell.path, None).expect_text("known");
+    cluster.kill(0);
+    cluster.kill(1);
+    until("the entry is overdue", || {
+        entry.reserve("id=b").status == 503
+    });
+
+    // These are more than the permits for local reads, and each takes the write timeout.
+    let mut reserving: Vec<_> = (0..100).map(|_| Connection::open(addr)).collect();
+    for connection in &mut reserving {
+        let line = format!("POST {}/reserve?id=b", entry.path);
+        connection.send(&line, ticket.trim(), 0, "").unwrap();
+    }
+    let ended = AtomicBool::new(false);
+    let reads = thread::scope(|scope| {
+        scope.spawn(|| ended.store(reserving[0].receive().status == 503, Ordering::Relaxed));
+        let mut reads = 0;
+        while reads < 20 && !ended.load(Ordering::Relaxed) {
+            cell.send("GET", &cell.path, None).expect_text("known");
+            reads += 1;
+        }
+        reads
+    });
+    assert_eq!(reads, 20);
+}
+
+#[apply(test_case!)]
+fn claims_are_counted_for_every_kind_of_slot() {
+    let voter = HttpVoter::start(":", "");
+    let counts = || ["won", "lost"].map(|it| voter.metric("raft_once_claims_total", it));
+    for kind in KINDS {
+        let client = Client::new(voter.api, TOKEN, kind, "k");
+        with_quorum(|| client.put("a", "first")).expect_text("first");
+        client.put("b", "second").expect_text("first");
+    }
+    assert_eq!(counts(), [3, 3]);
 }

@@ -10,10 +10,22 @@ pub enum RequestError {
     /// Too many calls wait for admission on this node. Nothing was sent. Only calls that would retry
     /// `Offline` indefinitely get this error; the others get `Offline`.
     Overloaded,
+    /// A voter has refused the proposal of a value, and will do so again. Other requests get
+    /// `Offline` instead.
+    Refused,
     /// This node's ticket does not permit the request. Nothing was sent.
     Denied(Denied),
     /// This node has been shut down. The client's callers detect this, not the client itself.
     NetworkDown,
+}
+
+impl RequestError {
+    pub(super) fn without_refusal(self) -> Self {
+        match self {
+            Self::Refused => Self::Offline,
+            other => other,
+        }
+    }
 }
 
 /// Implements `From<RequestError>` for a public error type that has variants of the same names.
@@ -27,7 +39,8 @@ macro_rules! impl_from_request_error {
         impl From<$crate::engine::client::RequestError> for $error {
             fn from(error: $crate::engine::client::RequestError) -> Self {
                 match error {
-                    $crate::engine::client::RequestError::Offline => Self::Offline,
+                    $crate::engine::client::RequestError::Offline
+                    | $crate::engine::client::RequestError::Refused => Self::Offline,
                     $crate::engine::client::RequestError::Overloaded => Self::$overloaded,
                     $crate::engine::client::RequestError::Denied(denied) => Self::Denied(denied),
                     $crate::engine::client::RequestError::NetworkDown => Self::NetworkDown,

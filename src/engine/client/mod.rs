@@ -12,6 +12,7 @@
 
 mod admission;
 mod cluster_level;
+mod contention;
 mod error;
 mod hedge;
 mod own_writes;
@@ -34,8 +35,9 @@ use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-pub(crate) use admission::{Permit, Priority};
+pub(crate) use admission::{Call, Permit};
 pub(crate) use cluster_level::{has_level, known_level};
+pub(crate) use contention::PendingRelease;
 pub use error::RequestError;
 pub(crate) use error::impl_from_request_error;
 #[cfg(feature = "jobs")]
@@ -46,9 +48,9 @@ pub(crate) use response::{
 };
 pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
-pub(crate) use views::{NAME_UNWATCHABLE, ViewGuard};
+pub(crate) use views::{Interest, NAME_UNWATCHABLE, ViewGuard};
 
-use admission::{Admission, Lane};
+use admission::{Admission, Lane, Rank};
 use cluster_level::ClusterLevel;
 use hedge::Hedging;
 use subscriber::Subscriber;
@@ -146,14 +148,19 @@ impl Client {
         })
     }
 
-    /// Subscribes to `key` until the returned guard is dropped. `name` is set for cells.
-    pub(crate) fn subscribe(&self, key: WatchKey, name: Option<CellName>) -> ViewGuard {
+    /// Opens the view of `key` until the returned guard is dropped. `name` is set for cells.
+    pub(crate) fn open_view(
+        &self,
+        key: WatchKey,
+        name: Option<CellName>,
+        interest: Interest,
+    ) -> ViewGuard {
         let scope = self.links.access().scope();
         let denied = scope.and_then(|scope| authorize_key(&key, scope).err());
-        if let Some(denied) = denied {
+        if let Some(denied) = denied.filter(|_| interest == Interest::Updates) {
             tracing::warn!(group = ?key.group, "this node may not watch a group: {denied}");
         }
-        self.views.open(key, name, denied)
+        self.views.open(key, name, denied, interest)
     }
 
     pub(crate) fn for_each_view(&self, visit: impl FnMut(&View)) {
@@ -172,16 +179,28 @@ impl Client {
         op: Op,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
-        let (priority, client) = (Priority::of_op(&op), self.clone());
+        let (rank, client) = (Rank::of_op(&op), self.clone());
         let send = move |permit| async move { client.propose_admitted(group, op, permit).await };
-        self.admit_command(priority, deadline, send).await?
+        self.admit_ranked(rank, deadline, send).await?
     }
 
     /// Runs `send` once a command is admitted, for a caller that cannot build its command earlier.
-    /// An error means that `send` was not called, unless the node has shut down.
-    pub(crate) async fn admit_command<T, F>(
+    /// An error means that `send` was not called, unless the node's runtime has stopped.
+    pub(crate) fn admit_command<T, F>(
         &self,
-        priority: Priority,
+        deadline: Instant,
+        send: impl FnOnce(Permit) -> F + Send + 'static,
+    ) -> impl Future<Output = Result<T, RequestError>>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        self.admit_ranked(Rank::of_call(), deadline, send)
+    }
+
+    async fn admit_ranked<T, F>(
+        &self,
+        rank: Rank,
         deadline: Instant,
         send: impl FnOnce(Permit) -> F + Send + 'static,
     ) -> Result<T, RequestError>
@@ -189,8 +208,14 @@ impl Client {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let admitted = self.admission.run(Lane::Commit, priority, deadline, send);
-        in_runtime(pin!(admitted)).await
+        // The caller may write again, so the next frame is held until it has its output.
+        let requests = self.requests.clone();
+        let send = move |permit| send(permit).map(move |output| (output, requests.hold()));
+        let admitted = self.admission.run(Lane::Commit, rank, deadline, send);
+        let (output, _hold) = in_runtime(pin!(admitted)).await?;
+        // Even a command that has timed out must be repeated or undone.
+        Call::set_begun(true);
+        Ok(output)
     }
 
     /// Commits a command that has been admitted.
@@ -213,6 +238,7 @@ impl Client {
         } else {
             String::new()
         };
+        let is_slot_write = command.op.proposal().is_some();
         let response = write::write(self, command, &permit).await;
         permit.record(&response);
         match &response {
@@ -223,10 +249,15 @@ impl Client {
                     tracing::debug!(?group, %version, command = %description, %leader, "committed");
                 }
             }
-            Err(_) if permit.is_abandoned() => {}
-            Err(_) => self.metrics.proposals_unconfirmed.increment(),
+            Err(RequestError::Offline) if !permit.is_abandoned() => {
+                self.metrics.proposals_unconfirmed.increment();
+            }
+            Err(_) => {}
         }
-        response
+        if is_slot_write {
+            return response;
+        }
+        response.map_err(RequestError::without_refusal)
     }
 
     /// Returns the lowest feature level among the connected voters.
@@ -262,16 +293,25 @@ impl Client {
         let scope = self.links.access().scope();
         let command = scope.and_then(|_| body.validate().ok()?);
         self.authorize(&body, command.as_ref())?;
+        if let Some(response) = self.server.as_ref().and_then(|it| it.read_in_memory(&body)) {
+            return Ok(response);
+        }
+        let client = self.clone();
         let Some(lane) = self.lane_of(&body) else {
-            return self.send_until(&body, None, deadline, || false).await;
+            let send = async move { client.send_until(&body, None, deadline, || false).await };
+            let response = boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
+            return response.map_err(RequestError::without_refusal);
         };
-        let (priority, client) = (Priority::of_query(&body), self.clone());
+        let rank = Rank::of_query(&body);
         let send = move |mut permit: Permit| async move {
             let response = client.send(&body, None, &permit).await;
             permit.record(&response);
-            response
+            response.map_err(RequestError::without_refusal)
         };
-        in_runtime(pin!(self.admission.run(lane, priority, deadline, send))).await?
+        let admitted = self.admission.run(lane, rank, deadline, send);
+        let response = in_runtime(pin!(admitted)).await.flatten();
+        Call::set_begun(response.is_ok());
+        response
     }
 
     /// Returns the lane in which a request needs admission, if it does.
@@ -282,11 +322,12 @@ impl Client {
             RequestBody::Members(MembersRequest::Levels) => Some(Lane::Remote),
             // Probes and operators must get through, and make few requests.
             RequestBody::ReadIndex | RequestBody::Clock | RequestBody::Members(_) => None,
+            RequestBody::Read { as_of, .. } if *as_of != AsOf::Now => {
+                (!self.is_voter()).then_some(Lane::Stale)
+            }
             // A read of this voter's own state costs no other node anything. It waits only as a
             // step of a call that goes on to commit.
-            RequestBody::Read { .. } if self.is_voter() && Priority::scoped().is_none() => None,
-            RequestBody::Read { as_of, .. } if *as_of != AsOf::Now => Some(Lane::Stale),
-            RequestBody::Read { .. } if self.is_voter() => Some(Lane::Local),
+            RequestBody::Read { .. } if self.is_voter() => Call::is_active().then_some(Lane::Local),
             _ if self.server.as_ref().is_some_and(is_leader) => Some(Lane::Local),
             _ => Some(Lane::Remote),
         }
@@ -299,6 +340,16 @@ impl Client {
     /// Describes this node's overload, if calls wait long for admission or are refused.
     pub(crate) fn overload(&self) -> Option<String> {
         self.admission.overload()
+    }
+
+    /// Returns whether any request waits for admission.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.admission.has_backlog()
+    }
+
+    /// Returns when a command of this node last got a response.
+    pub(crate) fn last_commit_at(&self) -> Option<Instant> {
+        self.admission.last_commit_at()
     }
 
     #[cfg(test)]
@@ -337,13 +388,9 @@ impl Client {
         deadline: Instant,
         is_abandoned: impl Fn() -> bool + Send,
     ) -> Result<Response, RequestError> {
-        let response = async {
-            let retrying = self.request_with_retry(body, first, deadline, is_abandoned);
-            timeout_at(deadline, retrying).await
-        };
-        boxed_in_runtime(response)
-            .await
-            .unwrap_or(Err(RequestError::Offline))
+        let retrying = self.request_with_retry(body, first, deadline, is_abandoned);
+        let response = timeout_at(deadline, retrying.boxed()).await;
+        response.unwrap_or(Err(RequestError::Offline))
     }
 
     /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
@@ -434,7 +481,7 @@ impl Client {
                 }
                 Response::Refused { reason } => {
                     self.back_off_after_refusal(body, reason).await;
-                    return Err(RequestError::Offline);
+                    return Err(RequestError::Refused);
                 }
                 response => {
                     if let RequestBody::Commit(_) = body {
@@ -459,7 +506,7 @@ impl Client {
         self.hedging.record_commit(voter);
     }
 
-    /// Reports a refusal, then waits. The public errors can only express it as `Offline`, which
+    /// Reports a refusal, then waits. Most public errors can only express it as `Offline`, which
     /// callers retry without a backoff of their own because it normally takes the write timeout.
     async fn back_off_after_refusal(&self, body: &RequestBody, reason: String) {
         // A leader of an older release refuses newer requests, and their senders have a fallback.

@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::admission::Admission;
+use super::contention::Contention;
 use super::pending_loads::{LoadFlag, PendingLoads};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::KeyState;
@@ -59,6 +60,8 @@ pub struct View {
     pub(crate) initializing: LazyLock<Arc<Mutex<()>>>,
     /// Held by the one caller on this node that competes for the lease of a reservation.
     pub(crate) contending: LazyLock<Arc<Mutex<()>>>,
+    /// The callers on this node that want a lease, if the key is a namespace of leases.
+    pub(crate) contention: LazyLock<Box<Contention>>,
 }
 
 impl View {
@@ -83,6 +86,7 @@ impl View {
             denied,
             initializing: LazyLock::default(),
             contending: LazyLock::default(),
+            contention: LazyLock::default(),
         })
     }
 
@@ -170,6 +174,12 @@ impl View {
             lock(&self.context.newly_awaited).insert(self.key.clone());
             self.context.wake_subscriber.notify_one();
         }
+    }
+
+    /// Forgets an earlier subscription, which has ended although the view has not.
+    pub(super) fn reset_subscription(&self) {
+        self.is_awaited.store(false, Ordering::Relaxed);
+        self.set_online(false);
     }
 
     pub(super) fn is_awaited(&self) -> bool {

@@ -53,14 +53,16 @@ type Opening = (Instant, u64);
 struct ViewEntry {
     view: Arc<View>,
     ref_count: usize,
+    /// How many of those guards want updates.
+    subscribers: usize,
     opening: Opening,
     is_subscribed: bool,
 }
 
 impl ViewTable {
-    /// Marks a key as subscribed. Returns `false` if it already was, or has no handle.
+    /// Marks a key as subscribed. Returns `false` if it already was, or has no subscriber.
     fn mark_subscribed(&mut self, key: &WatchKey) -> bool {
-        let Some(entry) = self.views.get_mut(key) else {
+        let Some(entry) = self.views.get_mut(key).filter(|it| it.subscribers > 0) else {
             return false;
         };
         self.delayed.remove(&entry.opening);
@@ -73,8 +75,18 @@ impl ViewTable {
     }
 }
 
-/// Keeps a view alive and its key subscribed until it is dropped.
+/// What the owner of a [`ViewGuard`] needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interest {
+    /// Updates from the voters, which cost them a subscription.
+    Updates,
+    /// Only what this node's callers share: the view's locks, and the results of their requests.
+    Local,
+}
+
+/// Keeps a view alive, and its key subscribed if that is wanted, until it is dropped.
 pub(crate) struct ViewGuard {
+    interest: Interest,
     views: Weak<Views>,
     view: Arc<View>,
 }
@@ -88,7 +100,7 @@ impl ViewGuard {
 impl Drop for ViewGuard {
     fn drop(&mut self) {
         if let Some(views) = self.views.upgrade() {
-            views.release(&self.view.key);
+            views.release(&self.view.key, self.interest);
         }
     }
 }
@@ -114,6 +126,7 @@ impl Views {
         key: WatchKey,
         name: Option<CellName>,
         denied: Option<Denied>,
+        interest: Interest,
     ) -> ViewGuard {
         let mut table = self.table();
         let ViewTable {
@@ -128,27 +141,34 @@ impl Views {
             if let Some(written) = own_writes.get(&view.key) {
                 view.observe(written);
             }
-            *openings += 1;
-            let opening = (Instant::now(), *openings);
-            if !view.is_subscribed_on_demand() {
-                delayed.insert(opening, view.key.clone());
-            }
             ViewEntry {
                 view,
                 ref_count: 0,
-                opening,
+                subscribers: 0,
+                opening: (Instant::now(), 0),
                 is_subscribed: false,
             }
         });
         entry.ref_count += 1;
         let view = entry.view.clone();
+        let wants_updates = interest == Interest::Updates;
+        if wants_updates && entry.subscribers == 0 {
+            *openings += 1;
+            entry.opening = (Instant::now(), *openings);
+            view.reset_subscription();
+            if !view.is_subscribed_on_demand() {
+                delayed.insert(entry.opening, view.key.clone());
+            }
+        }
+        entry.subscribers += usize::from(wants_updates);
         // Otherwise the subscriber wakes up soon enough on its own.
-        let must_wake = table.wake_at.is_none();
+        let must_wake = wants_updates && table.wake_at.is_none();
         drop(table);
         if must_wake {
             self.context.wake_subscriber.notify_one();
         }
         ViewGuard {
+            interest,
             views: Arc::downgrade(self),
             view,
         }
@@ -163,24 +183,28 @@ impl Views {
         view.inspect(|view| view.observe(&state));
     }
 
-    fn release(&self, key: &WatchKey) {
+    fn release(&self, key: &WatchKey, interest: Interest) {
         let mut table = self.table();
-        if let Some(entry) = table.views.get_mut(key) {
-            entry.ref_count -= 1;
-            if entry.ref_count > 0 {
-                return;
-            }
-            let (opening, is_subscribed) = (entry.opening, entry.is_subscribed);
-            if entry.view.is_awaited() {
-                lock(&self.context.newly_awaited).remove(key);
-            }
+        let Some(entry) = table.views.get_mut(key) else {
+            return;
+        };
+        entry.ref_count -= 1;
+        entry.subscribers -= usize::from(interest == Interest::Updates);
+        if entry.subscribers > 0 {
+            return;
+        }
+        let (opening, was_subscribed) = (entry.opening, std::mem::take(&mut entry.is_subscribed));
+        if entry.view.is_awaited() {
+            lock(&self.context.newly_awaited).remove(key);
+        }
+        if entry.ref_count == 0 {
             table.views.remove(key);
-            table.delayed.remove(&opening);
-            if is_subscribed {
-                table.removed.insert(key.clone());
-                drop(table);
-                self.context.wake_subscriber.notify_one();
-            }
+        }
+        table.delayed.remove(&opening);
+        if was_subscribed {
+            table.removed.insert(key.clone());
+            drop(table);
+            self.context.wake_subscriber.notify_one();
         }
     }
 
@@ -239,7 +263,8 @@ impl Views {
         table.delayed.clear();
         table.removed.clear();
         let wanted = table.views.iter_mut().filter_map(|(key, entry)| {
-            entry.is_subscribed |= entry.view.is_awaited() || !entry.view.is_subscribed_on_demand();
+            let is_due = entry.view.is_awaited() || !entry.view.is_subscribed_on_demand();
+            entry.is_subscribed |= is_due && entry.subscribers > 0;
             entry.is_subscribed.then(|| key.clone())
         });
         wanted.collect()
@@ -310,9 +335,9 @@ mod tests {
     async fn key_is_subscribed_once_awaited_or_old_enough() {
         let views = Views::new(ViewContext::default());
         let started_at = Instant::now();
-        drop(views.open(key(1), None, None));
-        let _old = views.open(key(2), None, None);
-        let awaited = views.open(key(3), None, None);
+        drop(views.open(key(1), None, None, Interest::Updates));
+        let _old = views.open(key(2), None, None, Interest::Updates);
+        let awaited = views.open(key(3), None, None, Interest::Updates);
         awaited.view().mark_awaited();
 
         views.wait_for_changes(started_at).await;
@@ -332,7 +357,7 @@ mod tests {
     async fn key_awaited_later_wakes_the_subscriber() {
         let views = Views::new(ViewContext::default());
         let started_at = Instant::now();
-        let guard = views.open(key(1), None, None);
+        let guard = views.open(key(1), None, None, Interest::Updates);
         let await_later = async {
             tokio::time::sleep(SUBSCRIBE_DELAY / 2).await;
             guard.view().mark_awaited();

@@ -2,7 +2,8 @@
 
 use crate::codec::{Decode, Encode};
 use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseState, SessionId};
-use crate::id::Version;
+use crate::engine::state_machine::task::ClaimId;
+use crate::id::{GroupId, Version};
 
 /// A query to the leader about the leases of a namespace. Lease commands are sent as commits
 /// instead.
@@ -30,4 +31,57 @@ pub enum LeasesResponse {
         /// The start of the next page, if there may be one.
         next: Option<LeaseName>,
     },
+}
+
+/// What the ID of a lease's claim tells the leader, in its first bytes. The state machine and
+/// earlier releases only compare IDs, so a hint needs no feature level. A random ID that happens to
+/// look like one is at worst delayed, or refused near the limit of reservations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimHint {
+    None,
+    /// If the lease is held, the sender comes back when it is released.
+    Waits,
+    Reserves(Reserver),
+}
+
+/// The reservations that share an allowance near their limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reserver {
+    /// Inside how many initializers and actions they are made.
+    pub(crate) depth: u8,
+    /// The start of their map's group ID, or zeros for all cells.
+    map: [u8; 4],
+}
+
+impl ClaimHint {
+    pub(crate) fn of_reservation(group: GroupId, depth: u8) -> Self {
+        let map = group.as_bytes().first_chunk().filter(|_| !group.is_cell());
+        let map = map.copied().unwrap_or_default();
+        Self::Reserves(Reserver { depth, map })
+    }
+
+    pub(crate) fn of(claim: ClaimId) -> Self {
+        match claim.0 {
+            [b'w', b'a', b'i', b't', ..] => Self::Waits,
+            [b'r', b's', b'v', depth, a, b, c, d, ..] => {
+                let map = [a, b, c, d];
+                Self::Reserves(Reserver { depth, map })
+            }
+            _ => Self::None,
+        }
+    }
+
+    /// Returns an ID with this hint. At least 64 random bits remain, and an ID must differ only
+    /// from the others of its lease.
+    pub(crate) fn claim_id(self, mut random: [u8; 16]) -> ClaimId {
+        match self {
+            Self::None => {}
+            Self::Waits => random[..4].copy_from_slice(b"wait"),
+            Self::Reserves(Reserver { depth, map }) => {
+                random[..4].copy_from_slice(&[b'r', b's', b'v', depth]);
+                random[4..8].copy_from_slice(&map);
+            }
+        }
+        ClaimId(random)
+    }
 }

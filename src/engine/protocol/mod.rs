@@ -13,7 +13,7 @@ pub use members::{MemberRole, MemberStatus};
 pub(crate) use jobs::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob,
 };
-pub(crate) use leases::{LeasesQuery, LeasesResponse};
+pub(crate) use leases::{ClaimHint, LeasesQuery, LeasesResponse, Reserver};
 pub(crate) use members::{Levels, MembersRequest};
 pub use messages::{AsOf, RequestBody, Response, StateQuery};
 pub(crate) use messages::{

@@ -41,6 +41,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -196,6 +197,8 @@ impl Server {
             links: self.links.clone(),
             state: self.state.clone(),
             liveness: Default::default(),
+            lease_turns: Default::default(),
+            reservation_quota: Default::default(),
             clock: ClusterClock::new(self.clock.clone()),
             job_rules: self.job_rules.clone(),
         };
@@ -268,6 +271,20 @@ impl Server {
         }
     }
 
+    /// Serves a stale read of this node's own client if that needs no wait.
+    pub(crate) fn read_in_memory(&self, body: &RequestBody) -> Option<Response> {
+        let RequestBody::Read {
+            as_of: AsOf::AtLeast(version),
+            query,
+        } = body
+        else {
+            return None;
+        };
+        body.validate().ok()?;
+        self.wait_until_applied(version.as_u64()).now_or_never()??;
+        reads::execute(&RowsInMemory(&self.state.read().ok()?), query.clone()).ok()
+    }
+
     /// Works like [`handle`](Self::handle) for a command that the caller has just encoded as `body`.
     /// The caller enforces `deadline`.
     pub(crate) async fn handle_command(
@@ -302,7 +319,7 @@ impl Server {
             let expiry = sleep_until(validated.deadline);
             return Route::new(self, voter).serve(validated, expiry).await;
         };
-        // A voter's own reads run on their caller's thread.
+        // A voter's own reads mostly run on their caller's thread.
         #[cfg(test)]
         if validated.from.is_some() {
             self.rate.serve().await;

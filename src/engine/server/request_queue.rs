@@ -6,7 +6,7 @@
 //! first few requests would get its own packet, so the next frame is held until all have run.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
@@ -24,8 +24,10 @@ use crate::sync::lock;
 /// The largest request that is batched. A larger one would cause head-of-line blocking.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
-/// A batch is closed once it reaches this size.
-const FRAME_BYTES: usize = 64 * 1024;
+/// A batch is closed once it reaches this size, which is about one packet. A voter starts no
+/// command of a frame until it has all of it, so on a slow link a large frame would leave
+/// replication idle while it is sent, and the link idle while it is replicated.
+const FRAME_BYTES: usize = 1_200;
 
 /// The longest that a frame is held, because a caller's future may not be polled for a long time.
 const HOLD_MAX: Duration = Duration::from_millis(1);
@@ -39,6 +41,7 @@ pub(crate) struct RequestQueue {
     links: Arc<Links>,
     /// The queue of each voter to which a stream is open.
     voters: Mutex<BTreeMap<NodeId, Arc<VoterQueue>>>,
+    last_hold: Mutex<Weak<Hold>>,
 }
 
 #[derive(Default)]
@@ -63,7 +66,7 @@ struct QueuedRequests {
 }
 
 /// Holds back the next frame until it is dropped. The responses of a frame share one.
-struct Hold {
+pub(crate) struct Hold {
     queue: Arc<VoterQueue>,
     number: u64,
 }
@@ -82,7 +85,13 @@ impl RequestQueue {
         Arc::new(Self {
             links,
             voters: Mutex::default(),
+            last_hold: Mutex::default(),
         })
+    }
+
+    /// Returns the hold of the frame whose responses are being delivered, to prolong it.
+    pub(crate) fn hold(&self) -> Option<Arc<Hold>> {
+        lock(&self.last_hold).upgrade()
     }
 
     /// Sends a request to one voter and waits for the response. There is no timeout; drop the
@@ -166,7 +175,7 @@ impl RequestStream {
         // deadlock.
         tokio::select! {
             () = self.queue.send_batches(tx) => {}
-            () = self.queue.receive_responses(rx) => {}
+            () = self.queue.receive_responses(rx, &self.requests.last_hold) => {}
         }
     }
 }
@@ -213,13 +222,18 @@ impl VoterQueue {
         }
     }
 
-    async fn receive_responses(self: &Arc<Self>, mut rx: FrameReceiver) {
+    async fn receive_responses(
+        self: &Arc<Self>,
+        mut rx: FrameReceiver,
+        last_hold: &Mutex<Weak<Hold>>,
+    ) {
         while let Ok(Some(frame)) = rx.recv().await {
             let Ok(NumberedFrames(responses)) = NumberedFrames::decode(&frame) else {
                 return;
             };
             // This outlives the lock below, which its `Drop` takes.
             let hold = (responses.len() >= HOLD_RESPONSES_MIN).then(|| self.start_hold());
+            *lock(last_hold) = hold.as_ref().map_or_else(Weak::new, Arc::downgrade);
             let mut requests = lock(&self.requests);
             for (id, response) in responses.into_vec() {
                 if let Some(response_tx) = requests.in_flight.remove(&id) {

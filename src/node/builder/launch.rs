@@ -180,6 +180,7 @@ async fn spawn_node(
             ticket,
             transport: transport.clone(),
             write_timeout: builder.write_timeout,
+            shutdown_grace: builder.shutdown_grace,
             timing: builder.timing,
             log_config: builder.log_config,
             limits: builder.limits,

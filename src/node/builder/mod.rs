@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::drain::DEFAULT_GRACE;
 use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
@@ -49,6 +50,7 @@ pub struct NetworkBuilder {
     bind: Option<SocketAddr>,
     pub(super) relay: Option<Result<RelayUrl, String>>,
     write_timeout: Duration,
+    shutdown_grace: Duration,
     timing: Timing,
     log_config: LogConfig,
     limits: Limits,
@@ -72,6 +74,7 @@ impl NetworkBuilder {
             bind: None,
             relay: None,
             write_timeout: Duration::from_millis(5_000),
+            shutdown_grace: DEFAULT_GRACE,
             timing: Timing::default(),
             log_config: LogConfig::default(),
             limits: Limits::default(),
@@ -212,6 +215,17 @@ impl NetworkBuilder {
     /// includes their wait for admission, but not that of an initializer, a lock or a task.
     pub fn write_timeout_ms(mut self, ms: u64) -> Self {
         self.write_timeout = Duration::from_millis(ms);
+        self
+    }
+
+    /// Sets how long [`Network::shutdown`] waits for running initializers, actions and
+    /// reservations. The default is one second, and the wait ends as soon as they have finished.
+    ///
+    /// The rest of a shutdown takes at most 27 seconds, and usually well under one. Allow for both
+    /// in your container's termination grace period.
+    pub fn shutdown_grace(mut self, grace: Duration) -> Self {
+        // A year is as good as any longer time, and cannot overflow a deadline.
+        self.shutdown_grace = grace.min(Duration::from_secs(365 * 24 * 3_600));
         self
     }
 

@@ -17,8 +17,8 @@ use crate::{ClaimError, ExclusiveError, Network, Once};
 const QUEUED_MAX: usize = 20;
 const CALLS: usize = 200;
 
-/// The initial window, and the requests that the queue may always run.
-const IN_FLIGHT: usize = 128 + 8;
+/// The initial window.
+const IN_FLIGHT: usize = 128;
 
 /// Makes one call of the given kind. Returns `false` if it was refused as documented.
 async fn call(node: &Network, kind: &str, number: usize) -> bool {

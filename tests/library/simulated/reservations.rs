@@ -139,6 +139,44 @@ async fn dropped_reservation_passes_to_a_waiter_with_a_greater_token() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn key_is_free_for_its_node_when_dropped_and_for_all_when_released() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let nodes = [cluster.voter(0).clone(), cluster.observer().await.unwrap()];
+    cluster.net().set_delay(ms(1), ms(20));
+    for (kind, first) in KINDS.into_iter().flat_map(|kind| [(kind, 0), (kind, 1)]) {
+        for after in (0..100).step_by(10) {
+            drop(timeout(ms(after), kind.try_reserve(&nodes[first], 0)).await);
+            drop(granted(kind.try_reserve(&nodes[first], 0).await));
+        }
+        for node in [&nodes[first], &nodes[1 - first]] {
+            let reservation = granted(kind.try_reserve(node, 0).await);
+            assert!(reservation.is_held());
+            reservation.release().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_has_waited_uses_no_subscription() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let node = cluster.observer().await.unwrap();
+    for kind in [Kind::Cell, Kind::Map, Kind::ExpiringMap] {
+        let first = granted(kind.reserve(cluster.voter(0), 0).await);
+        let waiter = kind.waiting(&node, 0).await;
+        drop(first);
+        let _second = granted(waiter.await.unwrap());
+        sleep(ms(1_000)).await;
+        // A reservation keeps its map open.
+        let maps = u64::from(kind.map(&node).is_some());
+        assert_eq!(
+            cluster.voter(0).status().metrics.subscriptions,
+            maps,
+            "{kind:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancellation_at_any_point_leaves_nothing_held() {
     let cluster = Cluster::start(3).await.unwrap();
     let node = cluster.observer().await.unwrap();
@@ -197,7 +235,7 @@ async fn partitioned_holder_learns_of_its_loss_first_and_then_gets_the_winning_v
         assert!(first.lost().now_or_never().is_none());
         cluster.partition(&[0]);
         timeout(TTL, first.lost()).await.unwrap();
-        assert!(!waiter.is_finished());
+        assert!(!first.is_held() && !waiter.is_finished());
         let second = granted(waiter.await.unwrap());
         second.commit("second".into()).await.unwrap();
         cluster.heal();

@@ -48,7 +48,6 @@ async fn reserve(
     uri: &Uri,
 ) -> ApiResult {
     permissions.check_slot(Permission::Run, slot)?;
-    check_supported(slot).await?;
     let params = Parameters::parse_unique(uri, &["id", "wait", "hold"])?;
     let reservation = open(slot, &params)?;
     let deadline = Instant::now() + params.wait()?.unwrap_or_default();
@@ -65,7 +64,9 @@ async fn reserve(
     } else {
         Class::Write
     };
+    // Nothing above may wait for a quorum, because local reads share their permits.
     permit.requeue(class).await?;
+    check_supported(slot).await?;
     loop {
         // This is outside the long poll, whose timeout could otherwise interrupt an acquisition and
         // report a conflict to the client that holds the key.
@@ -110,7 +111,7 @@ fn to_error(error: LeaseError) -> ApiError {
     if error != LeaseError::Full {
         return error.into();
     }
-    let message = "the cluster has 20,000 reservations: retry when some have ended";
+    let message = "the cluster is at its limit of reservations: retry when some have ended";
     ApiError::new(StatusCode::INSUFFICIENT_STORAGE, message)
 }
 

@@ -2,10 +2,10 @@
 //! others wait here, where waiting costs the voters nothing.
 //!
 //! ```text
-//! caller -> room in its lane? -- yes --> the caller's future sends the request
-//!                 | no
-//!                 v
-//!           bounded queue -> scheduler -> a task of the node sends the request
+//! caller -> room in its lane? -- yes ------> a task of the node sends the request
+//!                 | no                          ^
+//!                 v                             |
+//!           bounded queue -> scheduler ---------+
 //! ```
 //!
 //! Invariants:
@@ -15,30 +15,32 @@
 //! - Attempt timers start after admission, so waiting causes no retry.
 //! - A canceled request keeps its slot until its response arrives or it would be retried, because
 //!   the leader still works on it.
-//! - A queued request starts and finishes without its caller being polled. A program may leave
-//!   thousands of futures in a `buffered` stream while it awaits another call.
+//! - A request starts, finishes and frees its slot without its caller being polled. A program may
+//!   block a runtime, or leave thousands of futures in a `buffered` stream.
 
-mod priority;
+mod call;
 mod queue;
 mod scheduler;
+mod spawner;
 mod window;
 
-use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tracing::{Instrument, Span};
 
-pub(crate) use priority::Priority;
+pub(crate) use call::Call;
+pub(super) use call::Rank;
 pub(super) use scheduler::Lane;
 
 use queue::Position;
-use scheduler::{Driver, Scheduler};
+use scheduler::{Priority, Scheduler};
+use spawner::Spawner;
 
 use super::error::RequestError;
 use crate::engine::peer::Links;
@@ -52,6 +54,10 @@ const QUEUED_MAX: usize = 100_000;
 /// would otherwise never yield.
 const REFUSAL_DELAY_MS: u64 = 10;
 
+/// How long past its deadline a caller waits for the node's task, which normally enforces that
+/// deadline but cannot if the node's runtime is stuck.
+const TASK_MARGIN: Duration = Duration::from_secs(1);
+
 /// A longer wait for admission shows in the status.
 const OVERLOAD_WAIT: Duration = Duration::from_secs(1);
 
@@ -60,6 +66,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Admission {
     state: Mutex<State>,
+    spawner: Spawner,
     links: Arc<Links>,
     metrics: Arc<NodeMetrics>,
 }
@@ -84,7 +91,8 @@ struct QueuedRequest {
 pub(crate) struct Permit {
     admission: Arc<Admission>,
     lane: Lane,
-    driver: Driver,
+    priority: Priority,
+    queued_at: Instant,
     admitted_at: Instant,
     pub(super) deadline: Instant,
     caller_has_left: Arc<AtomicBool>,
@@ -107,7 +115,19 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = lock(&self.admission.state);
         let (admitted_at, now) = (self.admitted_at, Instant::now());
-        (state.scheduler).release(self.lane, self.driver, admitted_at, self.has_response, now);
+        // The queue has taken all of the request's time, or much of it.
+        let has_waited =
+            self.deadline <= admitted_at || admitted_at - self.queued_at >= OVERLOAD_WAIT;
+        if has_waited && !self.has_response && now >= self.deadline {
+            (self.admission).record_expiry(&mut state, self.lane, self.queued_at);
+        }
+        (state.scheduler).release(
+            self.lane,
+            self.priority,
+            admitted_at,
+            self.has_response,
+            now,
+        );
         self.admission.dispatch(state);
     }
 }
@@ -125,19 +145,21 @@ impl Admission {
         };
         Arc::new(Self {
             state: Mutex::new(state),
+            spawner: Spawner::new(links.clone()),
             links,
             metrics,
         })
     }
 
-    /// Runs `send` once it is admitted. It must be polled in a runtime context.
+    /// Runs `send` in a task of the node once it is admitted. It must be polled in a runtime
+    /// context.
     ///
-    /// An error means that `send` was not called, unless the node has shut down. If this future is
-    /// dropped after `send` was called, that continues in the background.
+    /// An error means that `send` was not called, or that the node's runtime has stopped. If this
+    /// future is dropped after `send` was called, that continues and its output is dropped.
     pub(super) async fn run<T, F>(
         self: &Arc<Self>,
         lane: Lane,
-        priority: Priority,
+        rank: Rank,
         deadline: Instant,
         send: impl FnOnce(Permit) -> F + Send + 'static,
     ) -> Result<T, RequestError>
@@ -145,26 +167,67 @@ impl Admission {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let now = Instant::now();
-        let caller_has_left = Arc::<AtomicBool>::default();
-        if lock(&self.state).scheduler.try_admit(lane, priority, now) {
-            let permit = self.permit(lane, Driver::Caller, deadline, caller_has_left.clone());
-            let mut request = InlineRequest {
-                future: Some(send(permit).boxed()),
-                runtime: Handle::current(),
-                links: &self.links,
-                caller_has_left,
-            };
-            return Ok(request.finish().await);
-        }
+        let (now, priority, span) = (Instant::now(), rank.priority, Span::current());
         let (tx, rx) = oneshot::channel();
-        let request = QueuedRequest {
-            timeout: deadline - now,
-            caller_has_left,
-            // If the caller has left, this drops the output.
-            start: Box::new(|permit| send(permit).map(|output| _ = tx.send(output)).boxed()),
+        let start = move |permit| {
+            let sending = send(permit).map(|output| _ = tx.send(output));
+            sending.instrument(span).boxed()
         };
-        Box::pin(self.run_queued(lane, priority, request, rx)).await
+        let mut caller = Caller {
+            admission: self,
+            has_left: Arc::default(),
+            waiting_since: Some(Call::started_at().unwrap_or(now)),
+        };
+        let caller_has_left = caller.has_left.clone();
+        let output = if lock(&self.state).scheduler.try_admit(lane, priority, now) {
+            let permit = self.permit(lane, priority, deadline, caller_has_left);
+            self.spawner.spawn(start(permit));
+            self.receive(rx, deadline).await
+        } else {
+            let request = QueuedRequest {
+                timeout: deadline - now,
+                caller_has_left,
+                start: Box::new(start),
+            };
+            Box::pin(self.run_queued(lane, priority, request, rx)).await
+        };
+        caller.waiting_since = None;
+        output
+    }
+
+    /// Runs a request that needs no admission in a task of the node, until this future is dropped.
+    /// It may hold one of a link's streams or of the disk's threads, which other callers need.
+    pub(super) async fn run_exempt<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        request: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let (mut tx, rx) = oneshot::channel();
+        let task = async move {
+            let output = tokio::select! {
+                biased;
+                () = tx.closed() => return,
+                output = request => output,
+            };
+            let _ = tx.send(output);
+        };
+        self.spawner.spawn(task.in_current_span().boxed());
+        self.receive(rx, deadline).await
+    }
+
+    /// Waits for the output of a request that has started.
+    async fn receive<T>(
+        &self,
+        output: oneshot::Receiver<T>,
+        deadline: Instant,
+    ) -> Result<T, RequestError> {
+        if let Ok(Ok(output)) = timeout_at(deadline + TASK_MARGIN, output).await {
+            return Ok(output);
+        }
+        // A runtime that is gone drops each task immediately, and callers retry without a backoff.
+        let shutdown = self.links.shutdown_token();
+        Box::pin(shutdown.run_until_cancelled(sleep_until(deadline))).await;
+        Err(RequestError::Offline)
     }
 
     /// Queues a request and waits for its output.
@@ -204,8 +267,12 @@ impl Admission {
                 return Err(RequestError::Offline);
             }
         }
-        // The request has started, and has a deadline of its own.
-        output.await.map_err(|_| RequestError::Offline)
+        // The request has started, with a deadline that is at most this far away.
+        let output = timeout_at(Instant::now() + timeout + TASK_MARGIN, output).await;
+        output
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(RequestError::Offline)
     }
 
     /// Returns `None` if the queue is full.
@@ -221,7 +288,6 @@ impl Admission {
             drop(state);
             return None;
         }
-        let caller_has_left = request.caller_has_left.clone();
         let position = (state.scheduler).push(lane, priority, request, Instant::now());
         self.dispatch(state);
         Some(QueueEntry {
@@ -229,7 +295,6 @@ impl Admission {
             lane,
             priority,
             position,
-            caller_has_left,
         })
     }
 
@@ -251,13 +316,11 @@ impl Admission {
             let request = next.entry;
             let timer_start = state.timer_start(next.lane, next.priority, next.queued_at);
             let deadline = timer_start + request.timeout;
-            if deadline <= now {
-                self.record_expiry(&mut state, next.lane, next.queued_at);
-            }
             state.is_dispatching = true;
             drop(state);
             let caller_has_left = request.caller_has_left;
-            let permit = self.permit(next.lane, Driver::Background, deadline, caller_has_left);
+            let mut permit = self.permit(next.lane, next.priority, deadline, caller_has_left);
+            permit.queued_at = next.queued_at;
             if deadline > now {
                 self.links.spawn((request.start)(permit));
             } else {
@@ -272,15 +335,17 @@ impl Admission {
     fn permit(
         self: &Arc<Self>,
         lane: Lane,
-        driver: Driver,
+        priority: Priority,
         deadline: Instant,
         caller_has_left: Arc<AtomicBool>,
     ) -> Permit {
+        let now = Instant::now();
         Permit {
             admission: self.clone(),
             lane,
-            driver,
-            admitted_at: Instant::now(),
+            priority,
+            queued_at: now,
+            admitted_at: now,
             deadline,
             caller_has_left,
             has_response: false,
@@ -324,6 +389,11 @@ impl Admission {
         lock(&self.state).scheduler.queued() > 0
     }
 
+    /// Returns when a command last got a response.
+    pub(super) fn last_commit_at(&self) -> Option<Instant> {
+        lock(&self.state).scheduler.last_response_at(Lane::Commit)
+    }
+
     /// Describes the overload, if there is one.
     pub(super) fn overload(&self) -> Option<String> {
         let state = lock(&self.state);
@@ -365,12 +435,10 @@ struct QueueEntry<'a> {
     lane: Lane,
     priority: Priority,
     position: Position,
-    caller_has_left: Arc<AtomicBool>,
 }
 
 impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
-        self.caller_has_left.store(true, Ordering::Relaxed);
         let mut state = lock(&self.admission.state);
         let now = Instant::now();
         let request = (state.scheduler).remove(self.lane, self.priority, self.position, now);
@@ -380,33 +448,20 @@ impl Drop for QueueEntry<'_> {
     }
 }
 
-/// A request that its caller polls. If the caller leaves, a task finishes it.
-struct InlineRequest<'a, T: 'static> {
-    future: Option<BoxFuture<'static, T>>,
-    /// The runtime of the future's timers, which panic if they outlive it.
-    runtime: Handle,
-    links: &'a Links,
-    caller_has_left: Arc<AtomicBool>,
+/// Tells a request, and the queues, that its caller has left.
+struct Caller<'a> {
+    admission: &'a Admission,
+    has_left: Arc<AtomicBool>,
+    /// When the call began, until the request has ended.
+    waiting_since: Option<Instant>,
 }
 
-impl<T> InlineRequest<'_, T> {
-    fn finish(&mut self) -> impl Future<Output = T> {
-        poll_fn(|cx| {
-            // Taken out, so that a future that has finished or panicked is not polled again.
-            let mut future = self.future.take().expect("polled after completion");
-            let poll = future.as_mut().poll(cx);
-            self.future = poll.is_pending().then_some(future);
-            poll
-        })
-    }
-}
-
-impl<T> Drop for InlineRequest<'_, T> {
+impl Drop for Caller<'_> {
     fn drop(&mut self) {
-        if let Some(future) = self.future.take() {
-            self.caller_has_left.store(true, Ordering::Relaxed);
-            let shutdown = self.links.shutdown_token().clone();
-            (self.runtime).spawn(shutdown.run_until_cancelled_owned(future.map(drop)));
+        self.has_left.store(true, Ordering::Relaxed);
+        if let Some(since) = self.waiting_since {
+            let now = Instant::now();
+            (lock(&self.admission.state).scheduler).record_departure(now - since, now);
         }
     }
 }

@@ -6,9 +6,9 @@
 //! but starves callers that FIFO would have served in time.
 //!
 //! A caller's timeout is often a wrapper around its future, which this queue cannot see, so it
-//! infers the timeout from the callers that leave near its head. If one leaves after 3 s, then for
-//! the next second the queue prefers requests that have waited at most 0.6 s. Older ones stay
-//! queued, and are served when no younger one is left.
+//! infers the timeout from the callers that leave near its head, or soon after passing it. If one
+//! leaves after 3 s, then for the next second the queue prefers requests that have waited at most
+//! 0.6 s. Older ones stay queued, and are served when no younger one is left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -68,14 +68,19 @@ impl<T> Queue<T> {
 
     /// Removes an entry whose caller has given up.
     pub(super) fn remove(&mut self, position: Position, now: Instant) -> Option<T> {
+        if self.contains(position) {
+            self.record_departure(now - position.0, now);
+        }
+        self.entries.remove(&position)
+    }
+
+    /// Records that a caller has given up `waited` after its call began, in this queue or later.
+    pub(super) fn record_departure(&mut self, waited: Duration, now: Instant) {
+        // Only a timeout that is close to the wait at the head is evidence about the others.
         let longest_wait = self.longest_wait(now);
-        let entry = self.entries.remove(&position)?;
-        // A short timeout of one caller far from the head is no evidence about the others.
-        let waited = now - position.0;
-        if waited >= longest_wait / 2 {
+        if !self.is_empty() && (longest_wait / 2..=2 * longest_wait).contains(&waited) {
             self.inferred_timeout = Some((now, waited));
         }
-        Some(entry)
     }
 
     pub(super) fn pop_oldest(&mut self) -> Option<(Position, T)> {

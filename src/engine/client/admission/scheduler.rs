@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::priority::Priority;
 use super::queue::{Position, Queue};
 use super::window::Window;
 use crate::engine::peer::{HEARTBEAT_STREAMS, client_requests_max};
@@ -20,9 +19,26 @@ const PASSED_OVER_MAX: u32 = 16;
 /// without a quorum.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// So many requests of a lane's queues may run even if the lane is full. Its other slots belong to
-/// callers' futures, which may not be polled until a queued request finishes.
-const BACKGROUND_MIN: usize = 8;
+/// Highest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    /// Keeps a lease or an attempt alive.
+    Heartbeat,
+    /// Continues or cleans up work that was admitted earlier.
+    Begun,
+    /// A call whose write timeout includes its wait for admission.
+    Single,
+    /// The first request of a call that waits as long as necessary, such as `acquire`.
+    Waiting,
+}
+
+impl Priority {
+    const ALL: [Self; 4] = [Self::Heartbeat, Self::Begun, Self::Single, Self::Waiting];
+
+    fn is_new_work(self) -> bool {
+        self > Self::Begun
+    }
+}
 
 /// Requests that share a limit on how many may be in flight. The window limits each lane, because
 /// queries lead to commands and need the same CPU.
@@ -40,13 +56,6 @@ pub(in crate::engine::client) enum Lane {
 
 const LANES: [Lane; 4] = [Lane::Commit, Lane::Remote, Lane::Local, Lane::Stale];
 
-/// Who polls an admitted request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Driver {
-    Caller,
-    Background,
-}
-
 pub(super) struct Scheduler<T> {
     lanes: [LaneState<T>; LANES.len()],
     window: Window,
@@ -56,7 +65,8 @@ pub(super) struct Scheduler<T> {
 
 struct LaneState<T> {
     in_flight: usize,
-    in_background: usize,
+    /// How many of those are heartbeats.
+    heartbeats: usize,
     last_response_at: Option<Instant>,
     /// By priority, as is `passed_over`.
     queues: [Queue<T>; Priority::ALL.len()],
@@ -76,7 +86,7 @@ impl<T> Scheduler<T> {
         Self {
             lanes: LANES.map(|_| LaneState {
                 in_flight: 0,
-                in_background: 0,
+                heartbeats: 0,
                 last_response_at: None,
                 queues: Default::default(),
                 passed_over: Default::default(),
@@ -113,10 +123,9 @@ impl<T> Scheduler<T> {
 
     /// Admits a request without queueing it, if no other waits and its lane has room.
     pub(super) fn try_admit(&mut self, lane: Lane, priority: Priority, now: Instant) -> bool {
-        let has_room = self.lanes[lane as usize].in_flight < self.limit(lane, priority);
-        let is_admitted = has_room && self.queued == 0;
+        let is_admitted = self.queued == 0 && self.has_room(lane, priority);
         if is_admitted {
-            self.occupy(lane, Driver::Caller, now);
+            self.occupy(lane, priority, now);
         }
         is_admitted
     }
@@ -145,6 +154,13 @@ impl<T> Scheduler<T> {
         Some(entry)
     }
 
+    /// Records that a caller has given up `waited` after its call began. It may be in a later
+    /// request than the one whose queue used up its time.
+    pub(super) fn record_departure(&mut self, waited: Duration, now: Instant) {
+        let queues = self.lanes.iter_mut().flat_map(|lane| &mut lane.queues);
+        queues.for_each(|queue| queue.record_departure(waited, now));
+    }
+
     /// Admits the next waiting request, if one may start.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Admitted<T>> {
         if self.queued == 0 {
@@ -159,7 +175,7 @@ impl<T> Scheduler<T> {
             queue.pop_oldest()?
         };
         self.queued -= 1;
-        self.occupy(lane, Driver::Background, now);
+        self.occupy(lane, priority, now);
         self.count_turn(lane, priority);
         Some(Admitted {
             lane,
@@ -173,7 +189,7 @@ impl<T> Scheduler<T> {
     pub(super) fn release(
         &mut self,
         lane: Lane,
-        driver: Driver,
+        priority: Priority,
         admitted_at: Instant,
         has_response: bool,
         now: Instant,
@@ -184,7 +200,7 @@ impl<T> Scheduler<T> {
         // a quarter of the window counts as use.
         let is_limiting = self.queued > 0 && 4 * state.in_flight >= self.window.size();
         state.in_flight -= 1;
-        state.in_background -= usize::from(driver == Driver::Background);
+        state.heartbeats -= usize::from(priority == Priority::Heartbeat);
         if has_response {
             state.last_response_at = Some(now);
         }
@@ -195,22 +211,26 @@ impl<T> Scheduler<T> {
         }
     }
 
-    fn limit(&self, lane: Lane, priority: Priority) -> usize {
+    fn limit(&self, lane: Lane) -> usize {
         let needs_stream = lane == Lane::Remote || (lane == Lane::Stale && !self.is_voter);
-        let mut limit = self.window.size();
         if needs_stream {
-            limit = limit.min(client_requests_max(self.is_voter));
+            return self.window.size().min(client_requests_max(self.is_voter));
         }
-        match priority {
-            Priority::Heartbeat => limit + HEARTBEAT_STREAMS,
-            _ => limit,
-        }
+        self.window.size()
     }
 
-    fn occupy(&mut self, lane: Lane, driver: Driver, now: Instant) {
+    /// Heartbeats have a reserve of their own, because a lane stays far above its limit while the
+    /// window shrinks under requests that have stalled.
+    fn has_room(&self, lane: Lane, priority: Priority) -> bool {
+        let state = &self.lanes[lane as usize];
+        let has_reserve = priority == Priority::Heartbeat && state.heartbeats < HEARTBEAT_STREAMS;
+        has_reserve || state.in_flight < self.limit(lane)
+    }
+
+    fn occupy(&mut self, lane: Lane, priority: Priority, now: Instant) {
         let state = &mut self.lanes[lane as usize];
         state.in_flight += 1;
-        state.in_background += usize::from(driver == Driver::Background);
+        state.heartbeats += usize::from(priority == Priority::Heartbeat);
         let in_flight = self.lanes.iter().map(|each| each.in_flight).sum();
         self.window.on_admitted(in_flight, now);
     }
@@ -226,8 +246,7 @@ impl<T> Scheduler<T> {
         let state = &self.lanes[lane as usize];
         let mut waiting = Priority::ALL.into_iter().filter(|it| state.has_queued(*it));
         let highest = waiting.clone().next()?;
-        let is_full = state.in_flight >= self.limit(lane, highest);
-        if is_full && state.in_background >= BACKGROUND_MIN {
+        if !self.has_room(lane, highest) {
             return None;
         }
         if highest == Priority::Heartbeat {
@@ -279,7 +298,7 @@ mod tests {
     /// Returns a scheduler whose `lane` is full of requests from its queue.
     fn with_full(lane: Lane, now: Instant) -> Scheduler<()> {
         let mut scheduler = Scheduler::new(false);
-        for _ in 0..scheduler.limit(lane, Priority::Single) {
+        for _ in 0..scheduler.limit(lane) {
             scheduler.push(lane, Priority::Single, (), now);
             scheduler.pop(now).unwrap();
         }
@@ -288,7 +307,7 @@ mod tests {
 
     /// Finishes one request of `lane`, and returns the priority of the next that starts.
     fn step(scheduler: &mut Scheduler<()>, lane: Lane, now: Instant) -> Priority {
-        scheduler.release(lane, Driver::Background, now, true, now);
+        scheduler.release(lane, Priority::Single, now, true, now);
         scheduler.pop(now).unwrap().priority
     }
 
@@ -315,6 +334,21 @@ mod tests {
         assert!(scheduler.pop(now).is_none());
         scheduler.push(Lane::Remote, Priority::Heartbeat, (), now);
         assert_eq!(scheduler.pop(now).unwrap().priority, Priority::Heartbeat);
+    }
+
+    #[test]
+    fn heartbeats_keep_their_reserve_when_the_window_shrinks_under_a_stalled_lane() {
+        let now = Instant::now();
+        let mut scheduler = Scheduler::<()>::new(true);
+        while scheduler.try_admit(Lane::Local, Priority::Single, now) {}
+        (0..200).for_each(|_| scheduler.window.on_failure(Duration::from_secs(5)));
+        (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Begun, (), now));
+        (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Heartbeat, (), now));
+        let started = std::iter::from_fn(|| scheduler.pop(now)).map(|next| next.priority);
+        assert_eq!(
+            Vec::from_iter(started),
+            [Priority::Heartbeat; HEARTBEAT_STREAMS]
+        );
     }
 
     #[test]

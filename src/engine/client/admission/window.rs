@@ -31,6 +31,11 @@ const LATENCY_TARGET: Duration = Duration::from_millis(250);
 /// A write can take twice the baseline without any overload, by just missing an fsync.
 const BASELINE_FACTOR: f32 = 2.5;
 
+/// The window grows only while the latency is below this share of the limit. Commands are committed
+/// in batches, so a whole window's responses can be barely on time, and doubling it would
+/// overshoot.
+const GROWTH_SHARE: f32 = 0.75;
+
 /// So many requests in flight are a light load. The smallest window permits them, in three lanes.
 const LIGHT_LOAD_MAX: usize = 3 * MIN as usize;
 
@@ -109,7 +114,7 @@ impl Window {
         let limit = self.latency_limit();
         if latency > limit {
             self.shrink();
-        } else if is_limiting {
+        } else if is_limiting && latency <= limit.mul_f32(GROWTH_SHARE) {
             let is_fast = self.is_starting && latency <= limit / 2;
             self.size = (self.size + if is_fast { 3.0 } else { 1.0 }).min(MAX);
         }

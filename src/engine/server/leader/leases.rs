@@ -7,7 +7,7 @@
 use tokio::time::timeout;
 
 use super::{Leader, LeaderError};
-use crate::engine::protocol::{LeasesQuery, LeasesResponse, Response};
+use crate::engine::protocol::{ClaimHint, LeasesQuery, LeasesResponse, Response};
 use crate::engine::raft::Payload;
 use crate::engine::server::QUORUM_TIMEOUT;
 use crate::engine::state_machine::lease::{self, Acquire, LeaseState, LeaseStep, SessionId};
@@ -53,23 +53,53 @@ impl LeaseLeader<'_> {
                 return Ok(LeasesResponse::Renewed(false));
             }
         }
+        let (turns, key) = (&self.0.lease_turns, (group, request.name.clone()));
         let mut response = self.evaluate(group, session, &request)?;
-        if has_state(&response, LeaseState::Changed) {
-            // The client retries with the version in this response.
-            return Ok(response);
+        let mut turn = None;
+        if has_state(&response, LeaseState::Free) {
+            turn = turns.wait_for_turn(&key, session.node).await;
         }
-        if !has_state(&response, LeaseState::Free) {
+        if turn.is_some() {
+            response = self.evaluate(group, session, &request)?;
+        }
+        // After `Changed`, the client retries with the version in the response.
+        if !has_state(&response, LeaseState::Free) && !has_state(&response, LeaseState::Changed) {
             // This voter may have been deposed, or may not have applied everything that its
             // predecessor acknowledged.
             self.0.confirm_leadership().await?;
             response = self.evaluate(group, session, &request)?;
         }
         if has_state(&response, LeaseState::Free) {
-            let op = Op::Lease(command);
-            self.0.write(Command { group, op }).await?;
+            self.propose_acquisition(group, &request, command).await?;
             response = self.evaluate(group, session, &request)?;
         }
+        if let Some(mut ended) = turn {
+            ended.has_acquired = is_acquired(&response);
+        }
+        if !is_acquired(&response) && ClaimHint::of(request.claim) == ClaimHint::Waits {
+            turns.record_waiter(key.clone(), session.node);
+        }
         Ok(response)
+    }
+
+    /// Logs an acquisition unless it is a reservation for which there is no room. The lease then
+    /// stays free, as it does in a full namespace.
+    async fn propose_acquisition(
+        &self,
+        group: GroupId,
+        request: &Acquire,
+        command: lease::LeaseCommand,
+    ) -> Result<(), LeaderError> {
+        let mut _writing = None;
+        if let ClaimHint::Reserves(reserver) = ClaimHint::of(request.claim) {
+            let quota = &self.0.reservation_quota;
+            _writing = quota.admit(&self.0.rows()?, group, &request.name, reserver)?;
+            if _writing.is_none() {
+                return Ok(());
+            }
+        }
+        let op = Op::Lease(command);
+        self.0.write(Command { group, op }).await.map(drop)
     }
 
     fn evaluate(
@@ -141,6 +171,16 @@ impl LeaseLeader<'_> {
         self.0.liveness.forget_unchecked_sessions(term);
         Ok(expired)
     }
+}
+
+fn is_acquired(response: &LeasesResponse) -> bool {
+    matches!(
+        response,
+        LeasesResponse::Acquire {
+            state: LeaseState::Acquired(_),
+            ..
+        }
+    )
 }
 
 fn has_state(response: &LeasesResponse, expected: LeaseState) -> bool {

@@ -5,10 +5,12 @@ mod claims;
 pub(crate) mod cluster_clock;
 pub(crate) mod expiry;
 pub(crate) mod jobs;
+mod lease_turns;
 pub(crate) mod leases;
 pub(crate) mod liveness;
 pub(crate) mod liveness_monitor;
 pub(crate) mod members;
+mod reservation_quota;
 pub(crate) mod tasks;
 mod time_bounds;
 
@@ -23,7 +25,9 @@ use crate::engine::storage::{StateReader, StorageError, VoterState};
 use crate::id::{NodeId, Version};
 use crate::limits::JobRules;
 use cluster_clock::{ClusterClock, SKEW_MS_MAX};
+use lease_turns::LeaseTurns;
 use liveness::LivenessTracker;
+use reservation_quota::ReservationQuota;
 
 /// A voter acting as the leader. It may have been deposed without knowing; `confirm_leadership`
 /// checks.
@@ -33,6 +37,8 @@ pub(crate) struct Leader {
     pub(super) links: Arc<Links>,
     pub(super) state: VoterState,
     pub(super) liveness: LivenessTracker,
+    pub(super) lease_turns: LeaseTurns,
+    pub(super) reservation_quota: ReservationQuota,
     pub(super) clock: ClusterClock,
     pub(super) job_rules: JobRules,
 }

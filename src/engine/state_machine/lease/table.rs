@@ -89,6 +89,10 @@ pub(crate) fn has_session<R: Rows>(
     Ok(rows.get(&session_key(group, session))?.is_some())
 }
 
+pub(crate) fn held_count<R: Rows>(rows: &R, group: GroupId) -> Result<u64, R::Error> {
+    Ok(totals(rows, group)?.held)
+}
+
 pub(super) fn totals<R: Rows>(rows: &R, group: GroupId) -> Result<LeaseTotals, R::Error> {
     Ok(rows::find(rows, &rows::key(LEASE_TOTALS, group, &[]))?.unwrap_or_default())
 }

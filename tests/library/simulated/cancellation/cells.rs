@@ -1,7 +1,7 @@
 //! A dropped write may still win, but never blocks the cell or splits its value.
 
 use super::*;
-use raft_once::{Once, OnceMap};
+use raft_once::{Once, OnceMap, Pending};
 
 const CALLS: [&str; 3] = ["write", "claim", "get_or_init"];
 
@@ -60,6 +60,36 @@ async fn map_key_gets_one_value_wherever_a_call_is_dropped() {
                 let remote = OnceMap::<u32, u32>::reader(&fixture.witness, id.as_str());
                 assert_eq!(remote.get_linearizable(&7).await, Ok(Some(value)), "{id}");
                 completed
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn winner_learns_that_it_has_won_wherever_claim_pending_is_dropped() {
+    for caller in CALLERS {
+        let fixture = Fixture::start(3, caller).await;
+        for kind in ["cell", "map", "expiring map"] {
+            for_each_point(async |point| {
+                let id = format!("{caller:?} {kind} at {point}");
+                let cell = Once::<u32>::writer(&fixture.node, &*id);
+                let map = match kind {
+                    "map" => OnceMap::<u32, u32>::writer(&fixture.node, &*id),
+                    _ => OnceMap::expiring(&fixture.node, &*id, Duration::from_secs(3_600)),
+                };
+                let claim = async |pending: &mut Pending<u32>| match kind {
+                    "cell" => cell.claim_pending(pending).await.unwrap(),
+                    _ => map.claim_pending(7, pending).await.unwrap(),
+                };
+                let (mut mine, mut other) = (Pending::from(1), Pending::from(1));
+                let first = drop_at(point, claim(&mut mine)).await;
+                let second = within(&id, PROMPTLY, claim(&mut mine)).await;
+                assert!(second.is_won(), "{id}");
+                assert!(first.iter().all(|first| *first == second), "{id}");
+                let lost = claim(&mut other).await;
+                assert!(!lost.is_won() && lost.version() == second.version(), "{id}");
+                first.is_some()
             })
             .await;
         }

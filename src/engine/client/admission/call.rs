@@ -1,0 +1,174 @@
+//! Gives each request its priority, from the call that it is part of.
+//!
+//! A call of several requests waits for admission as new work only once. After that it has begun,
+//! and its other requests go first, until it fails or waits for another caller. The call is a
+//! task-local, which works on any executor and also reaches into a user's initializer or action.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use tokio::time::Instant;
+
+use super::scheduler::Priority;
+use crate::engine::protocol::RequestBody;
+use crate::engine::state_machine::Op;
+use crate::engine::state_machine::lease::LeaseStep;
+
+/// So many concurrent calls of one initializer or action count as work that has begun. Any more are
+/// a burst, which waits as it would at the top level.
+const NESTED_CALLS_MAX: usize = 8;
+
+tokio::task_local! {
+    static CURRENT: Call;
+}
+
+pub(crate) struct Call {
+    /// The priority of the first request, or `None` in a user's closure, between its calls.
+    first: Option<Priority>,
+    started_at: Instant,
+    has_begun: AtomicBool,
+    /// The innermost initializer or action around this call.
+    closure: Option<Arc<Closure>>,
+}
+
+struct Closure {
+    depth: u8,
+    /// The calls inside it whose first request has not ended.
+    starting: AtomicUsize,
+}
+
+impl Call {
+    /// Runs a call that waits as long as the cluster responds, such as `acquire`.
+    pub(crate) fn waiting<F: Future>(future: F) -> impl Future<Output = F::Output> {
+        Self::scope(Some(Priority::Waiting), Self::closure(), future)
+    }
+
+    /// Runs a call of several requests that ends within the write timeout.
+    pub(crate) fn bounded<F: Future>(future: F) -> impl Future<Output = F::Output> {
+        Self::scope(Some(Priority::Single), Self::closure(), future)
+    }
+
+    /// Runs requests that continue earlier work, even after one of them has failed.
+    pub(crate) fn begun<F: Future>(future: F) -> impl Future<Output = F::Output> {
+        Self::scope(Some(Priority::Begun), Self::closure(), future)
+    }
+
+    /// Runs a user's initializer or action, whose calls are then nested.
+    pub(crate) fn user_code<F: Future>(future: F) -> impl Future<Output = F::Output> {
+        let closure = Closure {
+            depth: Self::depth().saturating_add(1),
+            starting: AtomicUsize::new(0),
+        };
+        Self::scope(None, Some(Arc::new(closure)), future)
+    }
+
+    /// Returns inside how many initializers and actions the caller is.
+    pub(crate) fn depth() -> u8 {
+        Self::closure().map_or(0, |closure| closure.depth)
+    }
+
+    /// Makes the current call new work again, because it has waited for another caller.
+    pub(crate) fn restart() {
+        Self::set_begun(false);
+    }
+
+    pub(in crate::engine::client) fn set_begun(has_begun: bool) {
+        let _ = CURRENT.try_with(|call| {
+            (call.has_begun).store(has_begun && call.first.is_some(), Relaxed);
+        });
+    }
+
+    /// Returns whether the caller is in a call of several requests.
+    pub(in crate::engine::client) fn is_active() -> bool {
+        CURRENT.try_with(|call| call.first.is_some()) == Ok(true)
+    }
+
+    /// Returns when the current call of several requests began.
+    pub(super) fn started_at() -> Option<Instant> {
+        CURRENT
+            .try_with(|call| call.first.map(|_| call.started_at))
+            .ok()?
+    }
+
+    fn closure() -> Option<Arc<Closure>> {
+        CURRENT.try_with(|call| call.closure.clone()).ok()?
+    }
+
+    fn scope<F: Future>(
+        first: Option<Priority>,
+        closure: Option<Arc<Closure>>,
+        future: F,
+    ) -> impl Future<Output = F::Output> {
+        let call = Self {
+            first,
+            started_at: Instant::now(),
+            has_begun: AtomicBool::new(false),
+            closure,
+        };
+        CURRENT.scope(call, future)
+    }
+}
+
+/// The priority of one request. Keep it until the request has ended.
+pub(in crate::engine::client) struct Rank {
+    pub(super) priority: Priority,
+    /// The closure whose count of starting calls includes this request.
+    counted_in: Option<Arc<Closure>>,
+}
+
+impl Rank {
+    pub(in crate::engine::client) fn of_op(op: &Op) -> Self {
+        match op {
+            Op::Lease(command) if !matches!(command.step, LeaseStep::Acquire(_)) => {
+                Self::fixed(Priority::Begun)
+            }
+            // Every step of a task or a job follows a read or an action.
+            Op::Task(_) | Op::JobStep(_) => Self::fixed(Priority::Begun),
+            _ => Self::of_call(),
+        }
+    }
+
+    pub(in crate::engine::client) fn of_query(body: &RequestBody) -> Self {
+        if body.is_heartbeat() {
+            return Self::fixed(Priority::Heartbeat);
+        }
+        Self::of_call()
+    }
+
+    /// Ranks a request whose kind implies no priority.
+    pub(in crate::engine::client) fn of_call() -> Self {
+        let rank = CURRENT.try_with(|call| {
+            if call.has_begun.load(Relaxed) || call.first == Some(Priority::Begun) {
+                return Self::fixed(Priority::Begun);
+            }
+            let Some(closure) = &call.closure else {
+                return Self::fixed(call.first.unwrap_or(Priority::Single));
+            };
+            let is_burst = closure.starting.fetch_add(1, Relaxed) >= NESTED_CALLS_MAX;
+            Self {
+                priority: if is_burst {
+                    Priority::Waiting
+                } else {
+                    Priority::Begun
+                },
+                counted_in: Some(closure.clone()),
+            }
+        });
+        rank.unwrap_or(Self::fixed(Priority::Single))
+    }
+
+    fn fixed(priority: Priority) -> Self {
+        Self {
+            priority,
+            counted_in: None,
+        }
+    }
+}
+
+impl Drop for Rank {
+    fn drop(&mut self) {
+        if let Some(closure) = &self.counted_in {
+            closure.starting.fetch_sub(1, Relaxed);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Hands tasks to the node's thread in batches.
+//!
+//! tokio takes one task from another thread at a time, and then runs what that has woken. Each
+//! request would therefore be sent in its own packet. Here one task spawns all that have arrived,
+//! so that they run before the connection's driver does.
+
+use std::sync::{Arc, Mutex};
+
+use futures::future::BoxFuture;
+
+use crate::engine::peer::Links;
+use crate::sync::lock;
+
+type Arrived = Arc<Mutex<Vec<BoxFuture<'static, ()>>>>;
+
+pub(super) struct Spawner {
+    links: Arc<Links>,
+    arrived: Arrived,
+}
+
+/// Takes the tasks that have arrived. If the node stops first, it drops them.
+struct Batch(Option<Arrived>);
+
+impl Spawner {
+    pub(super) fn new(links: Arc<Links>) -> Self {
+        let arrived = Arc::default();
+        Self { links, arrived }
+    }
+
+    pub(super) fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let mut arrived = lock(&self.arrived);
+        arrived.push(task);
+        if arrived.len() > 1 {
+            return;
+        }
+        drop(arrived);
+        let (links, mut batch) = (self.links.clone(), Batch(Some(self.arrived.clone())));
+        (self.links).spawn(async move { batch.take().into_iter().for_each(|it| links.spawn(it)) });
+    }
+}
+
+impl Batch {
+    fn take(&mut self) -> Vec<BoxFuture<'static, ()>> {
+        let arrived = self.0.take();
+        arrived.map_or_else(Vec::new, |it| std::mem::take(&mut *lock(&it)))
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        self.take();
+    }
+}

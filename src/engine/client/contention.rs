@@ -1,0 +1,161 @@
+//! Coordinates the callers of one node that want the same thing of a lease namespace.
+//!
+//! Neither mechanism affects who holds a lease, which only the leader decides. A *line* lets few of
+//! many callers contend at a time. A *pending release* keeps a caller from mistaking this node's
+//! own abandoned claim for another holder.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::executor::sleep;
+use crate::sync::lock;
+
+/// How often the callers in a line probe whether those at its front are still polled. If a probe
+/// has had no response for as long, they leave those behind and form a new line.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct Contention {
+    lines: Mutex<WeakMap<Line>>,
+    releases: Mutex<WeakMap<DoneGuard>>,
+}
+
+struct Line {
+    front: Semaphore,
+    probe: Notify,
+    /// When the oldest probe without a response was made.
+    probed_at: Mutex<Option<Instant>>,
+}
+
+impl Line {
+    fn has_stalled(&self) -> bool {
+        lock(&self.probed_at).is_some_and(|at| at.elapsed() >= PROBE_INTERVAL)
+    }
+
+    async fn respond_to_probes<T>(&self) -> T {
+        loop {
+            let probed = self.probe.notified();
+            *lock(&self.probed_at) = None;
+            probed.await;
+        }
+    }
+
+    async fn wait_until_stalled(&self) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.has_stalled() {
+                return;
+            }
+            lock(&self.probed_at).get_or_insert_with(Instant::now);
+            self.probe.notify_waiters();
+        }
+    }
+}
+
+/// A claim that no caller owns any longer, and that may still hold its lease.
+pub(crate) struct PendingRelease {
+    _shared: Arc<DoneGuard>,
+}
+
+struct DoneGuard {
+    done: CancellationToken,
+    _cancel_on_drop: DropGuard,
+}
+
+impl Contention {
+    /// Runs `contend` once fewer than `width` earlier callers remain in the line called `name`.
+    pub(crate) async fn in_line<T>(
+        &self,
+        name: &str,
+        width: usize,
+        contend: impl Future<Output = T>,
+    ) -> T {
+        let new_line = || Line {
+            front: Semaphore::new(width),
+            probe: Notify::new(),
+            probed_at: Mutex::default(),
+        };
+        loop {
+            let line = lock(&self.lines).get_or_insert(name, |it| !it.has_stalled(), new_line);
+            let _front = tokio::select! {
+                biased;
+                permit = line.front.acquire() => permit,
+                () = line.wait_until_stalled() => continue,
+            };
+            return tokio::select! {
+                biased;
+                output = line.respond_to_probes() => output,
+                output = contend => output,
+            };
+        }
+    }
+
+    pub(crate) fn has_line(&self, name: &str) -> bool {
+        lock(&self.lines).get(name).is_some()
+    }
+
+    /// Records an abandoned claim of the lease `name`, until the result is dropped.
+    pub(crate) fn begin_release(&self, name: &str) -> PendingRelease {
+        let new_guard = || {
+            let done = CancellationToken::new();
+            let _cancel_on_drop = done.clone().drop_guard();
+            DoneGuard {
+                done,
+                _cancel_on_drop,
+            }
+        };
+        let _shared = lock(&self.releases).get_or_insert(name, |_| true, new_guard);
+        PendingRelease { _shared }
+    }
+
+    /// Returns a token that is canceled when the lease `name` has no abandoned claim, if it has
+    /// one.
+    pub(crate) fn pending_releases(&self, name: &str) -> Option<CancellationToken> {
+        Some(lock(&self.releases).get(name)?.done.clone())
+    }
+}
+
+/// A map whose entries last as long as they are used. Dead ones are removed when it has doubled.
+struct WeakMap<T> {
+    entries: HashMap<String, Weak<T>>,
+    purged_len: usize,
+}
+
+impl<T> Default for WeakMap<T> {
+    fn default() -> Self {
+        Self {
+            entries: HashMap::new(),
+            purged_len: 0,
+        }
+    }
+}
+
+impl<T> WeakMap<T> {
+    fn get(&self, name: &str) -> Option<Arc<T>> {
+        self.entries.get(name)?.upgrade()
+    }
+
+    fn get_or_insert(
+        &mut self,
+        name: &str,
+        is_usable: impl FnOnce(&T) -> bool,
+        new: impl FnOnce() -> T,
+    ) -> Arc<T> {
+        if let Some(entry) = self.get(name).filter(|entry| is_usable(entry)) {
+            return entry;
+        }
+        if self.entries.len() > 2 * self.purged_len {
+            self.entries.retain(|_, entry| entry.strong_count() > 0);
+            self.purged_len = self.entries.len();
+            self.entries.shrink_to(2 * self.purged_len + 8);
+        }
+        let entry = Arc::new(new());
+        self.entries.insert(name.into(), Arc::downgrade(&entry));
+        entry
+    }
+}

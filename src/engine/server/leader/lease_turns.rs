@@ -1,0 +1,160 @@
+//! Lets the nodes that wait for a lease take turns. Otherwise the one nearest to the leader would
+//! win every race, and each loser would log a command.
+//!
+//! The leader remembers which nodes it has turned away. When the lease is free, it delays every
+//! other node's request until those ahead have had time to come back. This is only ever a delay, so
+//! no guarantee depends on it, and a new leader simply starts new lines.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use crate::engine::state_machine::lease::LeaseName;
+use crate::id::{GroupId, NodeId};
+use crate::sync::lock;
+
+/// How long a node may take to notice a release and come back. It doubles each time that the node
+/// is late, up to the maximum, so that a distant node gets its turns too.
+const PATIENCE_MIN: Duration = Duration::from_millis(50);
+const PATIENCE_MAX: Duration = Duration::from_millis(1_600);
+
+/// A live waiter repeats its request sooner than this.
+const WAITER_TTL: Duration = Duration::from_secs(20);
+
+/// Beyond these bounds, nodes race.
+const LINES_MAX: usize = 4_096;
+const WAITERS_MAX: usize = 128;
+
+pub(super) type LeaseKey = (GroupId, LeaseName);
+
+#[derive(Default)]
+pub(crate) struct LeaseTurns(Mutex<BTreeMap<LeaseKey, Line>>);
+
+#[derive(Default)]
+struct Line {
+    waiters: Vec<Waiter>,
+    /// When a request first found the lease free.
+    free_since: Option<Instant>,
+    /// When a request was let through, unless it has ended.
+    granting_since: Option<Instant>,
+    granted: Arc<Notify>,
+}
+
+struct Waiter {
+    node: NodeId,
+    seen_at: Instant,
+    patience: Duration,
+    /// Whether it has missed a turn and not been seen since. It may have been canceled.
+    is_absent: bool,
+}
+
+impl Line {
+    /// Returns until when `node` must leave the free lease to others.
+    fn blocked_until(&mut self, node: NodeId, now: Instant) -> Instant {
+        let free_since = *self.free_since.get_or_insert(now);
+        let ahead = self.waiters.iter().take_while(|it| it.node != node);
+        let turns = (ahead.filter(|it| !it.is_absent)).map(|it| free_since + it.patience);
+        let grant = self.granting_since.map(|since| since + PATIENCE_MAX);
+        turns.chain(grant).max().unwrap_or(now)
+    }
+
+    fn has_live_waiter(&mut self) -> bool {
+        self.waiters.retain(|it| it.seen_at.elapsed() < WAITER_TTL);
+        !self.waiters.is_empty()
+    }
+}
+
+/// A request's passage through a line. Dropping it lets the others continue.
+pub(super) struct Turn<'a> {
+    turns: &'a LeaseTurns,
+    key: &'a LeaseKey,
+    node: NodeId,
+    /// Whether the others wait for this request, which is `false` if it has waited for another.
+    is_granting: bool,
+    pub(super) has_acquired: bool,
+}
+
+impl LeaseTurns {
+    /// Waits until `node` may take a lease that is free, or until another node's turn has ended.
+    /// Returns `None` immediately if the lease has no line.
+    pub(super) async fn wait_for_turn<'a>(
+        &'a self,
+        key: &'a LeaseKey,
+        node: NodeId,
+    ) -> Option<Turn<'a>> {
+        lock(&self.0).get(key)?;
+        let is_granting = loop {
+            let (until, granted) = {
+                let (mut lines, now) = (lock(&self.0), Instant::now());
+                let Some(line) = lines.get_mut(key) else {
+                    break false;
+                };
+                let until = line.blocked_until(node, now);
+                if until <= now {
+                    line.granting_since = Some(now);
+                    break true;
+                }
+                (until, line.granted.clone().notified_owned())
+            };
+            if timeout_at(until, granted).await.is_ok() {
+                break false;
+            }
+        };
+        Some(Turn {
+            turns: self,
+            key,
+            node,
+            is_granting,
+            has_acquired: false,
+        })
+    }
+
+    /// Records that `node` was turned away and will come back.
+    pub(super) fn record_waiter(&self, key: LeaseKey, node: NodeId) {
+        let mut lines = lock(&self.0);
+        if lines.len() >= LINES_MAX && !lines.contains_key(&key) {
+            lines.retain(|_, line| line.has_live_waiter());
+            if lines.len() >= LINES_MAX {
+                // Starting over keeps the scan above rare.
+                lines.clear();
+            }
+        }
+        let (waiters, seen_at) = (&mut lines.entry(key).or_default().waiters, Instant::now());
+        if let Some(waiter) = waiters.iter_mut().find(|it| it.node == node) {
+            (waiter.seen_at, waiter.is_absent) = (seen_at, false);
+        } else if waiters.len() < WAITERS_MAX {
+            waiters.push(Waiter {
+                node,
+                seen_at,
+                patience: PATIENCE_MIN,
+                is_absent: false,
+            });
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let (mut lines, node) = (lock(&self.turns.0), self.node);
+        let Some(line) =
+            (lines.get_mut(self.key)).filter(|_| self.is_granting || self.has_acquired)
+        else {
+            return;
+        };
+        (line.free_since, line.granting_since) = (None, None);
+        line.granted.notify_waiters();
+        if self.has_acquired {
+            let ahead = line.waiters.iter_mut().take_while(|it| it.node != node);
+            for late in ahead.filter(|it| !it.is_absent) {
+                (late.is_absent, late.patience) = (true, PATIENCE_MAX.min(2 * late.patience));
+            }
+            line.waiters.retain(|it| it.node != node);
+        }
+        if !line.has_live_waiter() {
+            lines.remove(self.key);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Keeps one map from taking all of the leases that the cluster's reservations share.
+//!
+//! ```text
+//! 0 ---- first come, first served ---- 18,000 -- 250 per map -- 19,000 -- nested only -- 20,000
+//! ```
+//!
+//! An initializer holds its lease while a call inside it waits for another. Each level of nesting
+//! therefore has allowances of its own, and may use half of the room that the previous level
+//! leaves. Some call at the deepest level can then always finish.
+//!
+//! Only the limit of the namespace is part of the state machine. The rest is the leader's policy,
+//! which it forgets when it restarts, and which claims of earlier releases bypass.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::engine::protocol::Reserver;
+use crate::engine::state_machine::Rows;
+use crate::engine::state_machine::lease::{self, HELD_MAX, LeaseName};
+use crate::id::GroupId;
+use crate::sync::lock;
+
+const UNRESTRICTED_MAX: u64 = 18_000;
+const NESTED_ROOM: u64 = 1_000;
+const ALLOWANCE: usize = 250;
+
+/// How often a used-up allowance is searched for free leases, however many requests ask.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
+
+const RESERVERS_MAX: usize = 1_024;
+
+/// Exists while an acquisition is being written, and so is not yet among the held leases.
+pub(super) struct Writing {
+    _in_total: Arc<()>,
+    _in_allowance: Option<Arc<()>>,
+}
+
+#[derive(Default)]
+struct Allowance {
+    /// The leases that were granted from it, each with its [`Writing`].
+    used: Vec<(LeaseName, Weak<()>)>,
+    searched_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(crate) struct ReservationQuota {
+    writing: Arc<()>,
+    allowances: Mutex<BTreeMap<Reserver, Allowance>>,
+}
+
+impl ReservationQuota {
+    /// Returns a guard if `reserver` may take the free lease `name`.
+    pub(super) fn admit<R: Rows>(
+        &self,
+        rows: &R,
+        group: GroupId,
+        name: &str,
+        reserver: Reserver,
+    ) -> Result<Option<Writing>, R::Error> {
+        let taken = lease::held_count(rows, group)? + Arc::strong_count(&self.writing) as u64 - 1;
+        let writing = |_in_allowance| Writing {
+            _in_total: self.writing.clone(),
+            _in_allowance,
+        };
+        let mut allowances = lock(&self.allowances);
+        if taken < UNRESTRICTED_MAX || allowances.len() > RESERVERS_MAX {
+            allowances.clear();
+        }
+        if taken < UNRESTRICTED_MAX {
+            return Ok(Some(writing(None)));
+        }
+        if taken >= HELD_MAX - NESTED_ROOM.unbounded_shr(reserver.depth.into()) {
+            return Ok(None);
+        }
+        let Allowance { used, searched_at } = allowances.entry(reserver).or_default();
+        if used.len() >= ALLOWANCE && searched_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {
+            *searched_at = Some(Instant::now());
+            for (other, write) in std::mem::take(used) {
+                if write.strong_count() > 0 || lease::get(rows, group, &other)?.held.is_some() {
+                    used.push((other, write));
+                }
+            }
+        }
+        Ok((used.len() < ALLOWANCE).then(|| {
+            let guard = Arc::new(());
+            used.push((name.into(), Arc::downgrade(&guard)));
+            writing(Some(guard))
+        }))
+    }
+}

@@ -1,0 +1,202 @@
+//! `OnceError`, which names the cause of a failure, and its conversions from the errors of the
+//! single calls. Most of those are exhaustive and released, so they cannot gain a variant for it.
+
+use std::fmt;
+
+use super::claim::{OfflineCause, Pending};
+use super::error::{
+    BoxError, ClaimError, Error, ExclusiveError, INTERRUPTED, InitError, NETWORK_DOWN, ReadError,
+    ReserveError, write_causes,
+};
+use crate::codec::{DecodeError, EncodeError};
+use crate::engine::client::RequestError;
+use crate::engine::peer::Denied;
+use crate::node::Network;
+
+/// Any error of a cell or a map, by its cause. Returned by
+/// [`claim_pending`](crate::Once::claim_pending) and [`release`](crate::Reservation::release).
+///
+/// The errors of all other calls convert into it, without the value that they may contain:
+///
+/// ```
+/// use raft_once::{Once, OnceError};
+///
+/// async fn seed(cell: &Once<u64>) -> Result<u64, OnceError> {
+///     if let Some(seed) = cell.read_linearizable().await? {
+///         return Ok(seed);
+///     }
+///     Ok(*cell.get_or_init_exclusive(async || 42).await?)
+/// }
+/// ```
+///
+/// [`Error::Offline`], [`ReadError::Offline`] and [`ClaimError::Unreached`] do not record their
+/// cause, and always become [`NoQuorum`](Self::NoQuorum).
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum OnceError {
+    /// No quorum responded within the write timeout. A value that was proposed may still win.
+    #[error(
+        "no quorum responded in time; a proposed value may still win: try again (Network::status \
+         shows the cause)"
+    )]
+    NoQuorum,
+    /// The cluster responds, but this node makes calls faster than it serves them: see
+    /// [`NetworkStatus::overload`](crate::NetworkStatus::overload). A value that was proposed may
+    /// still win.
+    #[error("this node is overloaded; a proposed value may still win: try again with fewer calls")]
+    Overloaded,
+    /// There is no room for another reservation, or 100,000 calls wait for admission on this node.
+    #[error("there are too many reservations or waiting calls; try again later")]
+    Full,
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket, or
+    /// their feature level is too low for an expiring map. Retrying does not help, but an earlier
+    /// attempt may have won.
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
+    /// This node's ticket does not permit the call.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The key or the value cannot be encoded, or is too large. Nothing was sent.
+    #[error(transparent)]
+    Encoding(#[from] EncodeError),
+    /// The slot is decided, but its value cannot be decoded.
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    /// The initializer failed with the error that is the [`source`](std::error::Error::source).
+    #[error("the initializer failed")]
+    Init(#[source] BoxError),
+    /// The initializer was dropped unfinished: see [`ExclusiveError::Interrupted`].
+    #[error("{}", INTERRUPTED)]
+    Interrupted,
+    /// The node was shut down. A value that was in flight may still win.
+    #[error("{}", NETWORK_DOWN)]
+    NetworkDown,
+}
+
+impl OnceError {
+    /// Returns whether the same call may succeed later, and may be repeated without further checks.
+    /// Such an error is returned only after a delay, so a loop needs no backoff.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::NoQuorum | Self::Overloaded | Self::Full)
+    }
+
+    /// Finds out why a request of this node has just failed.
+    pub(super) fn of_request(error: RequestError, network: &Network) -> Self {
+        let client = network.client();
+        match error {
+            RequestError::Denied(denied) => Self::Denied(denied),
+            RequestError::NetworkDown => Self::NetworkDown,
+            RequestError::Overloaded => Self::Overloaded,
+            RequestError::Refused => Self::Refused(client.last_refusal().unwrap_or_default()),
+            RequestError::Offline if !network.can_write() => {
+                network.refusal().map_or(Self::NoQuorum, Self::Refused)
+            }
+            RequestError::Offline if client.overload().is_some() => Self::Overloaded,
+            RequestError::Offline => Self::NoQuorum,
+        }
+    }
+
+    /// Converts the failure of a proposal, and returns that proposal or its value to the caller.
+    pub(crate) fn into_claim_error<T>(self, mut pending: Pending<T>) -> ClaimError<T> {
+        pending.cause = match self {
+            Self::Denied(denied) => return ClaimError::Denied(Some(pending.into_value()), denied),
+            Self::Encoding(cause) => return ClaimError::Encoding(pending.into_value(), cause),
+            Self::NetworkDown => return ClaimError::NetworkDown,
+            Self::Refused(reason) => OfflineCause::Refused(reason),
+            Self::Overloaded => OfflineCause::Overloaded,
+            _ => OfflineCause::NoQuorum,
+        };
+        ClaimError::Offline(pending)
+    }
+}
+
+/// Prints the message and its causes, because `main` and `unwrap` show this form.
+impl fmt::Debug for OnceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self}")?;
+        match self {
+            Self::Init(error) => write_causes(f, error),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<T> From<ClaimError<T>> for OnceError {
+    fn from(error: ClaimError<T>) -> Self {
+        match error {
+            ClaimError::Offline(pending) => match pending.cause {
+                OfflineCause::NoQuorum => Self::NoQuorum,
+                OfflineCause::Overloaded => Self::Overloaded,
+                OfflineCause::Refused(reason) => Self::Refused(reason),
+            },
+            ClaimError::Unreached => Self::NoQuorum,
+            ClaimError::Encoding(_, cause) => Self::Encoding(cause),
+            ClaimError::Denied(_, denied) => Self::Denied(denied),
+            ClaimError::Decode(cause) => Self::Decode(cause),
+            ClaimError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}
+
+impl<T> From<Error<T>> for OnceError {
+    fn from(error: Error<T>) -> Self {
+        match error {
+            Error::Offline(_) => Self::NoQuorum,
+            Error::Encoding(_, cause) => Self::Encoding(cause),
+            Error::Denied(_, denied) => Self::Denied(denied),
+            Error::NetworkDown => Self::NetworkDown,
+        }
+    }
+}
+
+impl<T, E: Into<BoxError>> From<InitError<T, E>> for OnceError {
+    fn from(error: InitError<T, E>) -> Self {
+        match error {
+            InitError::Init(cause) => Self::Init(cause.into()),
+            InitError::Claim(cause) => cause.into(),
+        }
+    }
+}
+
+impl<T> From<ExclusiveError<T>> for OnceError {
+    fn from(error: ExclusiveError<T>) -> Self {
+        match error {
+            ExclusiveError::Init(cause) => Self::Init(cause),
+            ExclusiveError::Interrupted => Self::Interrupted,
+            ExclusiveError::Encoding(_, cause) | ExclusiveError::Key(cause) => {
+                Self::Encoding(cause)
+            }
+            ExclusiveError::Decode(cause) => Self::Decode(cause),
+            ExclusiveError::Denied(denied) => Self::Denied(denied),
+            ExclusiveError::Refused(reason) => Self::Refused(reason),
+            ExclusiveError::Full => Self::Full,
+            ExclusiveError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}
+
+impl From<ReserveError> for OnceError {
+    fn from(error: ReserveError) -> Self {
+        match error {
+            ReserveError::Offline => Self::NoQuorum,
+            ReserveError::Key(cause) => Self::Encoding(cause),
+            ReserveError::Decode(cause) => Self::Decode(cause),
+            ReserveError::Denied(denied) => Self::Denied(denied),
+            ReserveError::Refused(reason) => Self::Refused(reason),
+            ReserveError::Full => Self::Full,
+            ReserveError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}
+
+impl From<ReadError> for OnceError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Offline => Self::NoQuorum,
+            ReadError::Decode(cause) => Self::Decode(cause),
+            ReadError::Key(cause) => Self::Encoding(cause),
+            ReadError::Denied(denied) => Self::Denied(denied),
+            ReadError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}

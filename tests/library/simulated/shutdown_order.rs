@@ -1,0 +1,199 @@
+//! A shutdown refuses new work, lets begun work finish with its locks, and commits what it leaves.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use futures::future::join_all;
+use raft_once::lease::{LeaseError, Leases};
+use raft_once::task::{TaskError, Tasks};
+use raft_once::testing::Cluster;
+use raft_once::{ClaimError, Network, NetworkBuilder, Once, OnceMap, Reserve, ReserveError};
+use tokio::sync::{Barrier, Notify};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::simulated::ms;
+
+async fn start() -> (Cluster, Network) {
+    let cluster = Cluster::start(3).await.unwrap();
+    let node = cluster.observer().await.unwrap();
+    cluster.net().set_delay(ms(5), ms(5));
+    assert!(node.ready().await);
+    (cluster, node)
+}
+
+fn locks(node: &Network) -> Leases {
+    Leases::new(node, "tests")
+}
+
+fn map(node: &Network) -> OnceMap<u32, u32> {
+    OnceMap::writer(node, "map")
+}
+
+#[tokio::test(start_paused = true)]
+async fn values_are_committed_for_as_long_as_the_cluster_makes_progress() {
+    let initializers: u32 =
+        std::env::var("RAFT_ONCE_INITIALIZERS").map_or(1_500, |it| it.parse().unwrap());
+    let (cluster, node) = start().await;
+    let (map, barrier) = (map(&node), Barrier::new(initializers as usize + 1));
+    let init = async || {
+        barrier.wait().await;
+        sleep(ms(300)).await;
+        7
+    };
+    let calls = join_all((0..initializers).map(|key| map.get_or_init_exclusive(key, init)));
+    let shutdown = async {
+        barrier.wait().await;
+        cluster.net().set_bytes_per_ms(50);
+        let began = Instant::now();
+        node.shutdown().await;
+        began.elapsed()
+    };
+    let (results, elapsed) = tokio::join!(calls, shutdown);
+    assert_eq!(results.iter().filter(|it| it.is_err()).count(), 0);
+    assert!(elapsed > ms(2_500), "the link is too fast: {elapsed:?}");
+    let reservations = Leases::new(cluster.voter(0), "raft-once.init");
+    assert_eq!(reservations.holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn begun_work_keeps_its_locks_and_makes_calls_while_new_work_is_refused() {
+    let (cluster, node) = start().await;
+    let started = Notify::new();
+    let migration = Tasks::new(&node, "tests").task("migration");
+    let migrate = migration.ensure(|_| async {
+        let earlier = locks(&node).acquire("earlier").await?;
+        started.notify_one();
+        sleep(ms(200)).await;
+        let later = locks(&node).acquire("later").await?;
+        map(&node).get_or_init_exclusive(0, async || 1).await?;
+        let inner = Tasks::new(&node, "tests").task("inner");
+        inner.ensure(async |_| Ok::<_, Infallible>(())).await?;
+        assert!(earlier.is_held() && later.is_held());
+        Ok::<_, Box<dyn std::error::Error>>(())
+    });
+    let others = async {
+        sleep(ms(100)).await;
+        let competitor = locks(cluster.voter(0)).try_acquire("earlier").await;
+        assert!(competitor.unwrap().is_none());
+        let lock = locks(&node).acquire("new").await;
+        assert_eq!(lock.unwrap_err(), LeaseError::NetworkDown);
+        let reserved = map(&node).try_reserve(1).await;
+        assert_eq!(reserved.unwrap_err(), ReserveError::NetworkDown);
+        let init = map(&node).get_or_init(2, async || unreachable!()).await;
+        assert!(matches!(init, Err(ClaimError::NetworkDown)));
+        let claim = Tasks::new(&node, "tests").task("new").claim().await;
+        assert_eq!(claim.unwrap_err(), TaskError::NetworkDown);
+    };
+    let shutdown = async {
+        started.notified().await;
+        tokio::join!(node.shutdown(), others);
+    };
+    tokio::join!(migrate, shutdown).0.unwrap();
+    assert_eq!(locks(cluster.voter(0)).holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_of_a_reservation_can_take_a_lock_and_commit() {
+    let (_cluster, node) = start().await;
+    let Reserve::Granted(reservation) = map(&node).reserve(0).await.unwrap() else {
+        panic!("the key is new");
+    };
+    let work = async {
+        sleep(ms(200)).await;
+        let _lock = locks(&node).acquire("stock").await.unwrap();
+        reservation.commit(7).await.unwrap()
+    };
+    assert_eq!(tokio::join!(node.shutdown(), work).1, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reservation_and_lock_that_are_never_dropped_are_freed() {
+    let (cluster, node) = start().await;
+    let _held = (
+        map(&node).reserve(0).await,
+        locks(&node).acquire("stock").await,
+    );
+    node.shutdown().await;
+    assert!(
+        map(cluster.voter(0))
+            .try_reserve(0)
+            .await
+            .unwrap()
+            .is_some()
+    );
+    assert_eq!(locks(cluster.voter(0)).holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_beside_an_action_that_outlasts_the_shutdown_stays_held_for_its_ttl() {
+    let (cluster, node) = start().await;
+    let lock = locks(&node).acquire("stock").await.unwrap();
+    let task = Tasks::new(&node, "tests").task("endless");
+    tokio::spawn(async move { task.run(|_| pending::<Result<(), Infallible>>()).await });
+    sleep(ms(500)).await;
+    node.shutdown().await;
+    assert!(!lock.is_held());
+    let other = locks(cluster.voter(0));
+    assert!(timeout(ms(10_000), other.acquire("stock")).await.is_err());
+    assert!(timeout(ms(10_000), other.acquire("stock")).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn longer_grace_period_lasts_as_long_as_the_work_needs() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let builder = NetworkBuilder::from_ticket(cluster.voter(0).ticket());
+    let builder = builder
+        .shutdown_grace(Duration::MAX)
+        .simulated(cluster.net());
+    let node = builder.start().await.unwrap();
+    let cell = Once::<u8>::writer(&node, "cell");
+    let init = cell.get_or_init_exclusive(async || {
+        sleep(ms(40_000)).await;
+        7
+    });
+    let shutdown = async {
+        sleep(ms(1_000)).await;
+        timeout(ms(40_000), node.shutdown()).await.unwrap();
+    };
+    assert_eq!(tokio::join!(init, shutdown).0.unwrap(), &7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_fits_thirty_seconds_even_if_commits_would_take_longer() {
+    let (cluster, node) = start().await;
+    let map = OnceMap::<u32, Vec<u8>>::writer(&node, "map");
+    let reserved = join_all((0..200).map(|key| map.reserve(key))).await;
+    cluster.net().set_bytes_per_ms(20);
+    for reserve in reserved {
+        let Reserve::Granted(reservation) = reserve.unwrap() else {
+            panic!("the key is new");
+        };
+        drop(reservation.commit(vec![0; 4_000]));
+    }
+    timeout(ms(28_000), node.shutdown()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_with_a_lock_and_no_quorum_takes_one_second() {
+    let (mut cluster, node) = start().await;
+    let _lock = locks(&node).acquire("stock").await.unwrap();
+    cluster.kill(0);
+    cluster.kill(1);
+    sleep(ms(3_000)).await;
+    timeout(ms(1_100), node.shutdown()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_continues_after_it_has_dropped_its_own_caller() {
+    let (cluster, node) = start().await;
+    let cell = Once::<u32>::writer(&node, "cell");
+    let init = async || {
+        node.shutdown().await;
+        7
+    };
+    assert!(cell.get_or_init_exclusive(init).await.is_err());
+    timeout(ms(2_000), node.stopped()).await.unwrap();
+    let reservations = Leases::new(cluster.voter(0), "raft-once.init");
+    assert_eq!(reservations.holders().await.unwrap(), []);
+}
