@@ -7,6 +7,7 @@
 //! - `faults`, `clocks`, `disks`, `copies`, `rollbacks`, `polls`, `slow`, `overload`: fault injection
 //! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `reservations`, `members`,
 //!   `burst`: workloads
+//! - `mixed`, `mixed_run`: a workload that combines calls with load, cancellation and shutdown
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.
@@ -25,6 +26,8 @@ mod jobs;
 mod lease_check;
 mod leases;
 mod members;
+mod mixed;
+mod mixed_run;
 mod overload;
 mod plan;
 mod polls;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::mixed::Mix;
+
 pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// The longest round trip and the longest fsync in a slow run, in milliseconds.
@@ -55,6 +57,10 @@ pub(super) struct Plan {
     pub(super) has_reservations: bool,
     /// Whether the run injects load instead of the other faults.
     pub(super) has_overload: bool,
+    /// Set if the mixed workload replaces the others.
+    pub(super) mix: Option<Mix>,
+    /// Whether the mixed workload runs without faults, and so may lose nothing.
+    pub(super) is_calm: bool,
 }
 
 /// Which voters' clocks may be wrong in a run with an expiring map. An observer's always may.
@@ -105,6 +111,8 @@ impl Plan {
             expiry: None,
             has_reservations: false,
             has_overload: false,
+            mix: None,
+            is_calm: false,
         };
         let mut rng = StdRng::seed_from_u64(seed ^ 0x510);
         if rng.random_bool(0.3) {
@@ -174,6 +182,19 @@ impl Plan {
             has_leases: false,
             slow: None,
             ..self
+        }
+    }
+
+    /// Replaces the workloads with the mixed one. Every third run also has faults.
+    pub(super) fn with_mix(self) -> Self {
+        Self {
+            mix: Some(Mix::from_seed(self.seed)),
+            is_calm: self.seed % 3 != 2,
+            has_overload: false,
+            has_rollbacks: false,
+            observers: 2,
+            cells: 1,
+            ..self.with_overload()
         }
     }
 }

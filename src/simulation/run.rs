@@ -12,7 +12,7 @@ use super::handle::{Handle, is_slot, open};
 use super::overload::{self, Overload};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
-use super::{expiring_check, lease_check, polls, slow, tasks};
+use super::{expiring_check, lease_check, mixed_run, polls, slow, tasks};
 use crate::Error;
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
@@ -89,6 +89,9 @@ async fn simulate(plan: &Plan) -> Report {
     STARTED_AT.set(Some(world.started_at));
     let outcome = run_scenario(&mut world).await;
     expiring_check::check_history(&mut world);
+    let (mixed_violations, mixed_counts) = world.ledger.take_results();
+    world.violations.extend(mixed_violations);
+    world.counts.extend(mixed_counts);
     let verdict = lock_state(&world.state).history.check();
     let errors = [
         verdict.as_ref().err().map(ToString::to_string),
@@ -210,6 +213,9 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
         world.is_bootstrapped = true;
         overload::check(world, Overload::from_seed(world.plan.seed)).await?;
     }
+    if let Some(mix) = world.plan.mix.clone() {
+        mixed_run::play_episodes(world, &mix).await?;
+    }
     while world.steps() < world.plan.steps && !has_panicked() && world.violations.is_empty() {
         let interval_ms = world.plan.fault_interval_ms >> world.rng.random_range(0..6);
         world.sleep_random(interval_ms).await;
@@ -301,6 +307,9 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
     }
     if world.plan.expiry.is_some() {
         expiring_check::check_recovery(world).await?;
+    }
+    if world.plan.mix.is_some() {
+        mixed_run::check_end(world).await;
     }
     Ok(())
 }

@@ -80,6 +80,16 @@ const MIN_RESERVATION_COVERAGE: [(&str, u64); 5] = [
     ("reservations overtaken", 2),
 ];
 
+/// The minimum counts per 16 seeds with the mixed workload.
+const MIN_MIX_COVERAGE: [(&str, u64); 6] = [
+    ("nested calls", 1_000),
+    ("mixed calls canceled", 300),
+    ("retries after a failure", 30),
+    ("runtimes stalled", 3),
+    ("shutdowns under load", 5),
+    ("values computed during a shutdown", 300),
+];
+
 fn from_env(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().expect("a number"))
@@ -201,6 +211,17 @@ fn no_overload_collapses_the_cluster() {
     // These runs are long, so only an unoptimized build's few seeds are not reduced further.
     let divisor = if cfg!(debug_assertions) { 2 } else { 10 };
     run_seeds(with_overload, divisor, &[]);
+}
+
+#[test]
+fn no_mix_of_calls_loses_work_or_leaves_anything_behind() {
+    // These runs are as long as those with overload.
+    let divisor = if cfg!(debug_assertions) { 3 } else { 10 };
+    run_seeds(
+        |seed| Plan::from_seed(seed).with_mix(),
+        divisor,
+        &MIN_MIX_COVERAGE,
+    );
 }
 
 /// Runs the configured number of seeds, divided by `divisor`, in parallel. `min_coverage` lists the

@@ -16,6 +16,7 @@ use super::client::{Client, SharedState, lock_state, run_watcher};
 use super::copies::{Backup, Rollback};
 use super::expiring::ExpiringClient;
 use super::leases;
+use super::mixed::{Caller, Ledger, Mix};
 use super::plan::{NAMES, Plan};
 use super::polls::ScheduledCrash;
 use super::reservations::ReservingClient;
@@ -47,6 +48,8 @@ pub(super) struct Incarnation {
     pub(super) clients: JoinSet<()>,
     /// Workloads that consume streams and never finish on their own.
     stream_tasks: JoinSet<()>,
+    /// Set if the process runs the mixed workload.
+    pub(super) caller: Option<Arc<Caller>>,
     /// The scheduled crash, which may already have happened.
     crash: Option<Arc<ScheduledCrash>>,
 }
@@ -117,6 +120,7 @@ pub(super) struct World {
     pub(super) net: SimNet,
     pub(super) rng: StdRng,
     pub(super) state: SharedState,
+    pub(super) ledger: Arc<Ledger>,
     pub(super) voters: Vec<Voter>,
     pub(super) observers: Vec<Incarnation>,
     /// Whether the initial voters have converged at least once.
@@ -165,6 +169,7 @@ impl World {
             net,
             rng: StdRng::seed_from_u64(plan.seed),
             state: SharedState::default(),
+            ledger: Ledger::new(plan.is_calm),
             voters: voters.collect(),
             observers: Vec::new(),
             is_bootstrapped: false,
@@ -210,6 +215,9 @@ impl World {
         }
         if self.plan.has_reservations {
             return self.spawn_reserving_clients(network);
+        }
+        if let Some(mix) = self.plan.mix.clone() {
+            return self.spawn_mixed_caller(network, mix);
         }
         let number = self.last_incarnation;
         let state = &self.state;
@@ -267,6 +275,7 @@ impl World {
             network,
             clients,
             stream_tasks,
+            caller: None,
             crash: None,
         }
     }
@@ -302,12 +311,23 @@ impl World {
         self.incarnation_of(network, clients)
     }
 
+    fn spawn_mixed_caller(&mut self, network: Network, mix: Mix) -> Incarnation {
+        let caller = Caller::new(&network, &self.ledger);
+        let mut incarnation = self.incarnation_of(network, JoinSet::new());
+        let rng = StdRng::from_seed(self.rng.random());
+        incarnation.clients.spawn(caller.clone().run(mix, rng));
+        incarnation.stream_tasks.spawn(caller.clone().hold_anchor());
+        incarnation.caller = Some(caller);
+        incarnation
+    }
+
     fn incarnation_of(&self, network: Network, clients: JoinSet<()>) -> Incarnation {
         Incarnation {
             number: self.last_incarnation,
             network,
             clients,
             stream_tasks: JoinSet::new(),
+            caller: None,
             crash: None,
         }
     }

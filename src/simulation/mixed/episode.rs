@@ -1,0 +1,217 @@
+//! Plays one episode on one node:
+//!
+//! 1. The burst starts, possibly inside an action. Its runtime may cancel it and stop polling.
+//! 2. Meanwhile, other calls of the node must be served.
+//! 3. The burst's calls finish their work together, possibly just after a shutdown has begun.
+//! 4. All of it must have cost a bounded number of log entries per call.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::caller::{Caller, Signal, Site};
+use super::ledger::{open_cell, subscriptions};
+use super::script::{BURST_CALLS, Call, Episode, Kind, Store, Work};
+use crate::Network;
+
+/// Several times what the slowest burst needs.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long the burst may take to reach its work. Calls that have a timeout may never do so.
+const GATHER_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The entries of earlier calls, of the episode's own calls, and of the leader's housekeeping.
+const OTHER_ENTRIES_MAX: u64 = 80;
+
+/// `nodes` are all running nodes. With `has_own_thread`, the burst gets a runtime of its own.
+pub(in crate::simulation) async fn play(
+    episode: Episode,
+    caller: Arc<Caller>,
+    nodes: Vec<Network>,
+    has_own_thread: bool,
+) {
+    let ledger = &caller.ledger;
+    let witness = nodes
+        .iter()
+        .find(|it| it.node_id() != caller.network.node_id());
+    let before = measure(&caller, witness).await;
+    let burst = Arc::new(Burst {
+        caller: caller.clone(),
+        episode: episode.clone(),
+        signal: Signal::default(),
+        resume: CancellationToken::new(),
+        has_own_thread,
+    });
+    let _resume = burst.resume.clone().drop_guard();
+    let mut running = burst.clone().spawn();
+    sleep(Duration::from_millis(100)).await;
+    probe(&burst).await;
+    burst.resume.cancel();
+    gather(&burst, &nodes).await;
+    if episode.ends_in_shutdown {
+        ledger.count("shutdowns under load");
+        let began_at = *caller.shutdown_began_at.get_or_init(Instant::now);
+        let finish = async {
+            sleep(Duration::from_millis(200)).await;
+            burst.signal.token.cancel();
+        };
+        tokio::join!(caller.network.shutdown(), finish);
+        if !has_own_thread && began_at.elapsed() >= Duration::from_secs(30) {
+            ledger.report("a shutdown is too slow", &episode);
+        }
+    }
+    burst.signal.token.cancel();
+    if timeout(STUCK_TIMEOUT, running.join_next()).await.is_err() && ledger.is_calm {
+        ledger.report("a burst is stuck", &episode);
+    }
+    if let (Some(before), Some(after)) = (before, measure(&caller, witness).await) {
+        let (entries, entries_max) = (after.0 - before.0, after.1 - before.1);
+        if entries > entries_max + OTHER_ENTRIES_MAX {
+            ledger.report(
+                "calls cost too many log entries",
+                (entries, entries_max, &episode),
+            );
+        }
+    }
+}
+
+/// Returns the length of the log and what the calls may have cost, unless faults add retries.
+async fn measure(caller: &Caller, witness: Option<&Network>) -> Option<(u64, u64)> {
+    let cell = open_cell(witness.filter(|_| caller.ledger.is_calm)?, "log length");
+    let version = cell.write(0).await.ok()?;
+    Some((version.as_u64(), caller.ledger.records().entries_max))
+}
+
+struct Burst {
+    caller: Arc<Caller>,
+    episode: Episode,
+    signal: Signal,
+    /// Lets a stalled runtime poll again.
+    resume: CancellationToken,
+    has_own_thread: bool,
+}
+
+impl Burst {
+    fn spawn(self: Arc<Self>) -> JoinSet<()> {
+        let mut running = JoinSet::new();
+        if self.has_own_thread {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            running.spawn_blocking(move || {
+                let runtime = builder.enable_time().build().expect("a runtime");
+                runtime.block_on(self.run());
+            });
+        } else {
+            running.spawn(async move { self.run().await });
+        }
+        running
+    }
+
+    async fn run(&self) {
+        let mut calls = Some(self.calls());
+        if let (Some(after), Some(polled)) = (self.episode.stalls_after, &mut calls) {
+            if timeout(after, polled).await.is_ok() {
+                return;
+            }
+            self.caller.ledger.count("runtimes stalled");
+            calls.take_if(|_| self.episode.is_canceled);
+            if self.has_own_thread {
+                futures::executor::block_on(tokio::task::unconstrained(self.resume.cancelled()));
+            }
+            self.resume.cancelled().await;
+        }
+        if let Some(calls) = calls {
+            let _ = timeout(2 * STUCK_TIMEOUT, calls).await;
+        }
+    }
+
+    fn calls(&self) -> BoxFuture<'_, ()> {
+        let (signal, is_nested) = (&self.signal, self.episode.is_inside_action);
+        let call = move |number| async move {
+            let call = self.episode.call.numbered(number);
+            self.caller.call(&call, Site { signal, is_nested }).await
+        };
+        let calls = move || join_all((0..BURST_CALLS).map(call));
+        Box::pin(async move {
+            if !is_nested {
+                return drop(calls().await);
+            }
+            let task = (self.caller.tasks).task(format!("around {}", self.episode.call.key));
+            let action = |_| async {
+                calls().await;
+                self.caller.record_work();
+                Ok::<_, String>(())
+            };
+            let _ = task.run(action).await;
+        })
+    }
+}
+
+/// Checks that the node serves other calls during the burst, and that a canceled burst has left its
+/// keys free although its runtime does not poll.
+async fn probe(burst: &Burst) {
+    let (caller, episode) = (&burst.caller, &burst.episode);
+    // A call that has a timeout competes with others of its kind, and with a busy machine.
+    let has_precedence = episode.is_inside_action || episode.call.kind.keeps_waiting();
+    let kind = if has_precedence && !burst.has_own_thread {
+        Kind::TryReserve
+    } else {
+        Kind::Reserve
+    };
+    for number in 0..4 {
+        let key = format!("probe {number} of {}", episode.call.key);
+        let mut calls = vec![Call::plain(kind, Store::Map, key)];
+        if episode.is_canceled {
+            let Call {
+                kind, store, key, ..
+            } = episode.call.numbered(number);
+            let kind = if kind.is_reservation() {
+                Kind::Reserve
+            } else {
+                Kind::Lock
+            };
+            calls.push(Call::plain(kind, store, key));
+        }
+        for call in calls {
+            let (signal, is_nested) = (&burst.signal, false);
+            let calling = caller.call(&call, Site { signal, is_nested });
+            let result = timeout(STUCK_TIMEOUT / 2, calling).await;
+            if result != Ok(Ok(())) {
+                if caller.ledger.is_calm {
+                    let example = (call.kind, result, episode);
+                    (caller.ledger).report("a burst or its runtime blocks other calls", example);
+                }
+                return;
+            }
+        }
+    }
+}
+
+/// Waits until the burst's calls are at their work, and checks what holding costs.
+async fn gather(burst: &Burst, nodes: &[Network]) {
+    let (ledger, call) = (&burst.caller.ledger, &burst.episode.call);
+    let does_no_work = matches!(call.kind, Kind::Claim | Kind::HttpClaim);
+    if call.is_shared || does_no_work || burst.episode.is_canceled {
+        return;
+    }
+    let deadline = Instant::now() + GATHER_TIMEOUT;
+    while burst.signal.waiters.load(Ordering::Relaxed) < BURST_CALLS {
+        if Instant::now() > deadline {
+            return;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    // The handle of a cell has its own subscription, which an initializer's caller keeps.
+    let has_handles = call.store == Store::Cell && call.kind == Kind::Exclusive;
+    if call.kind.is_reservation() && !has_handles && call.work == Work::UntilSignal {
+        sleep(Duration::from_secs(1)).await;
+        let subscriptions = subscriptions(nodes);
+        if subscriptions >= BURST_CALLS as u64 {
+            ledger.report("holders use subscriptions", (subscriptions, call));
+        }
+    }
+}
