@@ -174,12 +174,12 @@ impl Drain {
 async fn wait_for_stall(client: &Client, from: Instant) {
     loop {
         let has_quorum = *client.can_write().borrow();
-        let patience = if has_quorum {
+        let stall_timeout = if has_quorum {
             STALL_TIMEOUT
         } else {
             OUTAGE_TIMEOUT
         };
-        let until = client.last_commit_at().map_or(from, |at| at.max(from)) + patience;
+        let until = client.last_commit_at().map_or(from, |at| at.max(from)) + stall_timeout;
         if until <= Instant::now() {
             return;
         }

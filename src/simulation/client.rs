@@ -235,8 +235,8 @@ async fn execute(handle: &Handle, call: Call, claims: u32) -> Outcome {
 async fn claim_impatiently(handle: &Handle, value: u64, claims: u32) -> Outcome {
     let mut pending = Pending::from(value);
     for attempt in 0..=claims {
-        let patience = Duration::from_millis((1 + value % 7) << (3 * attempt));
-        match timeout(patience, handle.claim_pending(&mut pending)).await {
+        let call_timeout = Duration::from_millis((1 + value % 7) << (3 * attempt));
+        match timeout(call_timeout, handle.claim_pending(&mut pending)).await {
             Ok(Ok(claim)) => return claim_outcome(claim),
             Ok(Err(OnceError::NetworkDown | OnceError::Refused(_))) => break,
             Ok(Err(error)) => assert!(error.is_retryable(), "a claim: {error}"),

@@ -18,8 +18,8 @@ use crate::sync::lock;
 
 /// How long a node may take to notice a release and come back. It doubles each time that the node
 /// is late, up to the maximum, so that a distant node gets its turns too.
-const PATIENCE_MIN: Duration = Duration::from_millis(50);
-const PATIENCE_MAX: Duration = Duration::from_millis(1_600);
+const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+const TURN_TIMEOUT_MAX: Duration = Duration::from_millis(1_600);
 
 /// A live waiter repeats its request sooner than this.
 const WAITER_TTL: Duration = Duration::from_secs(20);
@@ -46,7 +46,7 @@ struct Line {
 struct Waiter {
     node: NodeId,
     seen_at: Instant,
-    patience: Duration,
+    turn_timeout: Duration,
     /// Whether it has missed a turn and not been seen since. It may have been canceled.
     is_absent: bool,
 }
@@ -56,8 +56,8 @@ impl Line {
     fn blocked_until(&mut self, node: NodeId, now: Instant) -> Instant {
         let free_since = *self.free_since.get_or_insert(now);
         let ahead = self.waiters.iter().take_while(|it| it.node != node);
-        let turns = (ahead.filter(|it| !it.is_absent)).map(|it| free_since + it.patience);
-        let grant = self.granting_since.map(|since| since + PATIENCE_MAX);
+        let turns = (ahead.filter(|it| !it.is_absent)).map(|it| free_since + it.turn_timeout);
+        let grant = self.granting_since.map(|since| since + TURN_TIMEOUT_MAX);
         turns.chain(grant).max().unwrap_or(now)
     }
 
@@ -129,7 +129,7 @@ impl LeaseTurns {
             waiters.push(Waiter {
                 node,
                 seen_at,
-                patience: PATIENCE_MIN,
+                turn_timeout: TURN_TIMEOUT_MIN,
                 is_absent: false,
             });
         }
@@ -149,7 +149,8 @@ impl Drop for Turn<'_> {
         if self.has_acquired {
             let ahead = line.waiters.iter_mut().take_while(|it| it.node != node);
             for late in ahead.filter(|it| !it.is_absent) {
-                (late.is_absent, late.patience) = (true, PATIENCE_MAX.min(2 * late.patience));
+                (late.is_absent, late.turn_timeout) =
+                    (true, TURN_TIMEOUT_MAX.min(2 * late.turn_timeout));
             }
             line.waiters.retain(|it| it.node != node);
         }
