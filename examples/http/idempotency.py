@@ -37,9 +37,10 @@ TICKET = Path(os.environ["ONCE_TICKET_FILE"]).read_text("utf-8-sig").strip()
 HOLD = int(os.environ.get("HOLD", "15"))  # seconds for which a dead replica keeps a key
 TTL = "24h"  # how long a response is replayed
 VOTER_TIMEOUT = 3  # seconds until a request moves on to the next voter
-COMMIT_TIMEOUT = 30  # seconds for which storing a response is retried
+COMMIT_TIMEOUT = 600  # seconds for which storing a response is retried
 DRAIN_TIMEOUT = 10  # seconds for which a shutdown waits for the requests in progress
 ORDER_BYTES_MAX = 1 << 20
+VALUE_BYTES_MAX = 1_048_571
 
 Response = tuple[int, str]  # a status and a body
 Charge = Callable[[str, bytes], Response]
@@ -91,6 +92,8 @@ class Attempt:
 
     def commit(self, value: str) -> Response:
         """Stores the value, ends the reservation, and returns the value that won."""
+        if len(value.encode()) > VALUE_BYTES_MAX:  # sending it could time out
+            return 413, ""
         deadline = time.monotonic() + COMMIT_TIMEOUT
         while True:
             response = send("PUT", f"{self.key}?id={self.id}&ttl={TTL}", value)

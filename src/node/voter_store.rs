@@ -184,12 +184,11 @@ impl Store {
         let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
         let no_data =
             || NetworkError::invalid_data(dir, &"there is no voter's data in it; check the path");
-        // Check first, because opening a missing directory would create it.
         let has_identity = dir.join(IDENTITY).try_exists();
         if !has_identity.map_err(|error| NetworkError::invalid_data(dir, &error))? {
             return Err(no_data());
         }
-        let disk = Overlay::over(Arc::new(DataDir::open(dir).map_err(open_error)?));
+        let disk = Overlay::over(Arc::new(DataDir::open_read_only(dir).map_err(open_error)?));
         let file = AtomicFile::new(disk.clone(), IDENTITY);
         let bytes = file.read().map_err(open_error)?.ok_or_else(no_data)?;
         let file = IdentityFile::decode(dir, file, &bytes)?;

@@ -4,6 +4,7 @@ use std::fs;
 
 use super::http_voter::HttpVoter;
 use super::web::TOKEN;
+use crate::support::once::{KillOnDrop, Lab};
 use crate::support::ports::free_addr;
 
 #[apply(test_case!)]
@@ -91,33 +92,38 @@ fn wrk_keeps_hundreds_of_connections_without_an_error() {
     assert_eq!(voter.metric("raft_once_http_refusals_total", ""), 0);
 }
 
-#[apply(test_case!)]
-#[requires(NGINX, CURL)]
-fn nginx_reuses_its_upstream_connection() {
-    let (voter, proxy) = (HttpVoter::start(":", ""), free_addr());
+/// Starts nginx with `config` as its `http` block.
+pub(super) fn start_nginx(lab: &Lab, config: &str) -> KillOnDrop {
     let temp_paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temp_paths = temp_paths.map(|name| format!("{name}_temp_path {name};"));
     let config = format!(
         "daemon off; master_process off; pid nginx.pid; events {{}}
-         http {{
-           access_log off; {}
-           upstream once {{ server {}; keepalive 32; }}
-           server {{
-             listen {proxy};
-             location / {{
-               proxy_pass http://once;
-               proxy_http_version 1.1;
-               proxy_set_header Connection '';
-             }}
+         http {{ access_log off; {} {config} }}",
+        temp_paths.concat(),
+    );
+    fs::write(lab.path("nginx.conf"), config).unwrap();
+    let mut nginx = lab.command("nginx");
+    nginx.args(["-p", ".", "-c", "nginx.conf", "-e", "stderr"]);
+    KillOnDrop(nginx.spawn().unwrap())
+}
+
+#[apply(test_case!)]
+#[requires(NGINX, CURL)]
+fn nginx_reuses_its_upstream_connection() {
+    let (voter, proxy) = (HttpVoter::start(":", ""), free_addr());
+    let config = format!(
+        "upstream once {{ server {}; keepalive 32; }}
+         server {{
+           listen {proxy};
+           location / {{
+             proxy_pass http://once;
+             proxy_http_version 1.1;
+             proxy_set_header Connection '';
            }}
          }}",
-        temp_paths.concat(),
         voter.api
     );
-    fs::write(voter.lab().path("nginx.conf"), config).unwrap();
-    let mut nginx = voter.lab().command("nginx");
-    let nginx = nginx.args(["-p", ".", "-c", "nginx.conf", "-e", "stderr"]);
-    let nginx = nginx.spawn().unwrap();
+    let _nginx = start_nginx(voter.lab(), &config);
     let values = voter.lab().script(&format!(
         "for n in 1 2 3 4 5; do
            curl -sf --noproxy '*' --retry 7 --retry-connrefused -X PUT -d $n \
@@ -125,6 +131,5 @@ fn nginx_reuses_its_upstream_connection() {
          done"
     ));
     let connections = voter.metric("raft_once_http_connections", "");
-    crate::support::once::kill(nginx);
     assert_eq!((values.expect(0).trim(), connections), ("12345", 1));
 }

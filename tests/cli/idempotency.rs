@@ -139,8 +139,23 @@ fn duplicates_charge_once_and_only_a_failed_charge_is_repeated() {
     assert_eq!(b.pay("failing", "fails at a"), charged_by("ab"));
     for replica in [a, b] {
         assert_eq!(replica.pay("large", "huge"), (201, String::new()));
+        assert_eq!(replica.pay("empty", "silent"), (201, String::new()));
     }
-    assert_eq!(service.ledger("large"), "a");
+    assert_eq!([service.ledger("large"), service.ledger("empty")], ["a"; 2]);
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON)]
+fn charge_is_stored_although_the_quorum_restarts_before_its_commit() {
+    let (mut service, [a, b, _c]) = Service::start(60);
+    let first = service.start_charge(&a, "k");
+    service.cluster.kill(1);
+    service.cluster.kill(2);
+    service.finish_charges();
+    assert_eq!(b.pay("new", "x").0, 503);
+    service.cluster.serve(1);
+    assert_eq!(first.join().unwrap(), charged_by("a"));
+    assert_eq!(b.pay_with_retries("k", SLOW), charged_by("a"));
 }
 
 #[apply(test_case!)]

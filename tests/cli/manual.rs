@@ -8,8 +8,12 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
+use nix::sys::signal::Signal;
+
+use super::http_clients::start_nginx;
 use super::voter::Voter;
-use crate::support::once::Lab;
+use super::web::addr_of;
+use crate::support::once::{Cluster, Lab, NAMES, kill, signal};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
@@ -221,18 +225,81 @@ fn http_recipes_decide_each_value_once() {
     assert_eq!(shell.run("once --ticket-file ticket cell seed"), first);
     assert_eq!(shell.run(&recipe("owners/report")), "web-1");
 
-    // The first delivery fails, its retry succeeds, and a duplicate gets the stored result.
+    // The first delivery fails, its retry succeeds, and a duplicate is not handled.
     let handler = "#!/bin/sh\necho handled >> ran\n[ $(wc -l < ran) -gt 1 ] && echo receipt\n";
     shell.lab.stub("handler", handler);
     symlink("bin/handler", shell.lab.path("handle-event")).unwrap();
     let delivery = recipe("handle-event");
     shell.lab.script(&shell.localize(&delivery)).expect(1);
     assert_eq!(shell.run(&delivery), "receipt\n");
-    assert_eq!(shell.run(&delivery), "receipt\n");
+    assert_eq!(shell.run(&delivery), "");
 
     symlink("bin/publish", shell.lab.path("deploy.sh")).unwrap();
     shell.run(&recipe("lock deploy"));
     assert_eq!(shell.lab.lines("ran"), ["handled", "handled", "publish"]);
+}
+
+#[apply(test_case!)]
+#[requires(CURL, OPENSSL)]
+fn webhook_recipe_records_a_silent_a_verbose_and_an_interrupted_delivery() {
+    let mut shell = Shell::new();
+    let start = block("docs/http.md", "once serve --http");
+    shell.serve_and_run(&start);
+    symlink("bin/handler", shell.lab.path("handle-event")).unwrap();
+    let recipe = shell.localize(&block("docs/http.md", "handle-event"));
+    let lab = shell.lab.clone();
+    for (event, work) in [
+        ("silent", ":"),
+        ("verbose", "seq 300000"),
+        ("interrupted", "while [ ! -e killed ]; do sleep 0.05; done"),
+    ] {
+        lab.stub("handler", &format!("#!/bin/sh\necho >> {event}\n{work}\n"));
+        let delivery = format!("exec 2>> errors\n{}", recipe.replace("event-7", event));
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| lab.script(&delivery));
+            if event == "interrupted" {
+                lab.until_written(event);
+                kill(shell.voters.pop().unwrap());
+                fs::write(lab.path("killed"), "").unwrap();
+                lab.until_written("errors");
+                shell.serve(start.lines().next().unwrap());
+            }
+            first.join().unwrap().expect(0);
+        });
+        lab.script(&delivery).expect(0);
+        assert_eq!(lab.lines(event).len(), 1, "{event}");
+    }
+}
+
+#[apply(test_case!)]
+#[requires(NGINX, CURL)]
+fn nginx_leaves_a_frozen_voter_and_lets_long_polls_wait() {
+    let (cluster, proxy) = (Cluster::start_with("--http 127.0.0.1:0"), free_addr());
+    let lab = &cluster.lab;
+    let mut config = block("docs/http.md", "upstream once");
+    config = config.replace("server {", &format!("server {{ listen {proxy};"));
+    for (host, name) in (1..).zip(NAMES) {
+        let addr = addr_of(lab, &format!("{name}.log")).to_string();
+        config = config.replace(&format!("10.0.0.{host}:7402"), &addr);
+    }
+    let _nginx = start_nginx(lab, &config);
+    let status = |timeout: u32, request: &str| {
+        lab.script(&format!(
+            "curl -s --noproxy '*' -o /dev/null -w '%{{http_code}}' --max-time {timeout} \
+             -H \"Authorization: Bearer $(cat ticket)\" http://{proxy}/api/cells/{request}"
+        ))
+        .out
+    };
+    until("nginx serves", || status(30, "known -X PUT -d x") == "200");
+    assert_eq!(status(30, "empty?wait=4s"), "404");
+
+    signal(cluster.nodes[2].as_ref().unwrap(), Signal::SIGSTOP);
+    cluster.wait_for_quorum();
+    // Less than nginx's default timeout. Of three requests, one goes to the frozen voter.
+    for number in 0..3 {
+        assert_eq!(status(30, &format!("{number}/reserve?id=a -X POST")), "202");
+    }
+    assert_eq!(status(30, "known"), "200");
 }
 
 #[apply(test_case!)]

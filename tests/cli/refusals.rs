@@ -187,7 +187,7 @@ fn backup_and_restore_leave_a_stopped_voter_unchanged() {
         "even a successful backup only reads"
     );
     let mut trees = corrupt_trees(&intact);
-    // Both commands need the lock to read the directory.
+    // A restore creates the lock before it reads the directory.
     trees.retain(|(name, _)| name != "lock missing");
     let backup_fails = || lab.once("backup copy --data-dir data").code != Some(0);
     assert!(check_refusals(&dir, &trees, backup_fails).len() > 15);
@@ -196,6 +196,18 @@ fn backup_and_restore_leave_a_stopped_voter_unchanged() {
         check_refusals(&dir, &trees, restore_fails).len(),
         trees.len()
     );
+}
+
+#[apply(test_case!)]
+#[requires(MOUNT_NAMESPACES)]
+fn backup_reads_a_read_only_file_system_and_changes_no_mode() {
+    let voter = stopped_voter();
+    let read_only = "unshare --map-root-user --mount sh -c \
+                     'mount --bind -o ro data data && once backup copy --data-dir data'";
+    voter.lab.script(read_only).expect(0);
+    let script = "rm data/lock; chmod -R g+rX data; ls -lR data > before; \
+                  once backup copy --data-dir data && ls -lR data | diff before -";
+    voter.lab.script(script).expect(0);
 }
 
 #[apply(test_case!)]

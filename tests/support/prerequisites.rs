@@ -57,6 +57,7 @@ prerequisites! {
     ROOT: "root, to act as other users", "[ $(id -u) = 0 ]";
     NETWORK_NAMESPACES: "root and `ip` (Debian: iproute2), to create network namespaces",
         "ip netns add raft-once-probe-$$ && ip netns del raft-once-probe-$$";
+    NFTABLES: "nft and conntrack (Debian: nftables, conntrack)", "nft -v && conntrack -V";
     TMPFS: "root, to mount small file systems", "unshare --mount mount -t tmpfs none /tmp";
     LOOP_DEVICES: "root and a free loop device, to mount disk images",
         "[ $(id -u) = 0 ] && [ -w \"$(losetup --find)\" ]";

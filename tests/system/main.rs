@@ -15,7 +15,11 @@ mod containers;
 #[cfg(target_os = "linux")]
 mod faults;
 #[cfg(target_os = "linux")]
+mod full_leader;
+#[cfg(target_os = "linux")]
 mod kubernetes;
+#[cfg(target_os = "linux")]
+mod nat;
 #[cfg(target_os = "linux")]
 mod partitions;
 #[cfg(target_os = "linux")]

@@ -1,6 +1,6 @@
 //! Configures logging to standard error.
 
-use std::io::{self, Write, stderr};
+use std::io::{self, Write};
 
 use raft_once::internal::{AUDIT_TARGET, LEADER_CHANGES_TARGET};
 use tracing::Level;
@@ -9,7 +9,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::CommonArgs;
-use crate::output::console;
+use crate::output::{console, stderr};
 
 /// The log filter, as in other Rust programs: `debug` or `raft_once=debug`.
 const LOG_FILTER_ENV: &str = "RUST_LOG";
@@ -26,8 +26,7 @@ impl Write for EscapingWriter {
             .lines()
             .map(|line| console::escape(line) + "\n")
             .collect();
-        // Ignore errors, such as a closed terminal, because the caller would panic on them.
-        let _ = stderr().write_all(lines.as_bytes());
+        stderr::write_lines(lines);
         Ok(bytes.len())
     }
 
@@ -76,6 +75,7 @@ pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
         2 => crate_filter(Level::DEBUG),
         _ => crate_filter(Level::TRACE),
     };
+    stderr::start_queue();
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| EscapingWriter)
         .with_ansi(false);

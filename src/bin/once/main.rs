@@ -71,13 +71,12 @@ fn main() -> ExitCode {
             }
         }
     };
-    match result {
-        Ok(code) => code.into(),
-        Err(error) => {
-            output::console::error(json, &error);
-            error.code.into()
-        }
-    }
+    let code = result.unwrap_or_else(|error| {
+        output::console::error(json, &error);
+        error.code
+    });
+    output::stderr::flush_before_exit();
+    code.into()
 }
 
 /// Parses the arguments and the environment. Empty environment variables count as unset, because

@@ -604,6 +604,14 @@ impl Client {
         }
     }
 
+    /// Waits until the node's thread has run a task, or has ended.
+    #[cfg(feature = "cli")]
+    pub async fn ping_node_thread(&self) {
+        let (tx, rx) = tokio::sync::oneshot::channel();
+        self.links.spawn(async move { _ = tx.send(()) });
+        let _ = rx.await;
+    }
+
     /// Returns how many commands this node may currently have in flight.
     #[cfg(feature = "cli")]
     pub fn window(&self) -> usize {

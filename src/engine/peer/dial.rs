@@ -140,6 +140,8 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         for contact in links.contacts.candidates(&name) {
             match admission::dial(&links, &contact).await {
                 Ok(()) => break,
+                // The voter has dialed this node meanwhile, perhaps the only way that works.
+                Err(LinkError::Unresponsive { .. }) if links.peer_named(&name).is_some() => break,
                 Err(error) => {
                     is_permanent = error.is_permanent();
                     links.record_outage(&name, error);

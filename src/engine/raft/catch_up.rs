@@ -12,6 +12,7 @@
 
 mod pipeline;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,6 +36,7 @@ use crate::engine::storage::{
     Comparison, Log, LogPosition, PageRequest, SpoolError, StatePage, Vote, VoterState,
 };
 use crate::id::NodeId;
+use crate::sync::lock;
 
 /// The timeout of each request, not of the whole transfer, so that a large state can take as long
 /// as it needs.
@@ -47,6 +49,32 @@ const REORDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// to free space.
 const DISK_FULL_BACKOFF: Duration = Duration::from_secs(60);
 
+/// The followers to which this leader cannot send a snapshot for lack of disk space, each with the
+/// MiB that were free.
+#[derive(Clone, Default)]
+pub(super) struct BlockedTransfers(Arc<std::sync::Mutex<BTreeMap<NodeId, u64>>>);
+
+impl BlockedTransfers {
+    pub(super) fn free_mib(&self, follower: NodeId) -> Option<u64> {
+        lock(&self.0).get(&follower).copied()
+    }
+
+    /// Reports the transfer as blocked until the backoff ends or is canceled.
+    async fn back_off(&self, to: NodeId, free_mib: u64) {
+        struct Unblock<'a>(&'a BlockedTransfers, NodeId);
+
+        impl Drop for Unblock<'_> {
+            fn drop(&mut self) {
+                lock(&self.0.0).remove(&self.1);
+            }
+        }
+
+        lock(&self.0).insert(to, free_mib);
+        let _unblock = Unblock(self, to);
+        sleep(DISK_FULL_BACKOFF).await;
+    }
+}
+
 /// Sends a snapshot to a follower, skipping what the follower already has. Returns the follower's
 /// vote.
 pub(super) async fn send_snapshot(
@@ -54,6 +82,7 @@ pub(super) async fn send_snapshot(
     to: NodeId,
     state: &VoterState,
     blocking: &BlockingPool,
+    blocked: &BlockedTransfers,
     vote: RaftVote,
     snapshot: Snapshot,
 ) -> Result<RaftVote, StreamingError<Types>> {
@@ -68,14 +97,16 @@ pub(super) async fn send_snapshot(
         return Err(to_error(&TransferError::Unresponsive));
     };
     state.retain_changes_since(position(&at));
-    let pages = SpooledPages::start(state, blocking, rows, page_request);
-    let pages = pages.map_err(|error| to_error(&error))?;
     let send = |send| exchange_page_request(links.clone(), to, send);
     let on_progress = || state.retain_changes_since(position(&at));
-    if let Err(error) = send_pages(pages, send, on_progress).await {
-        if let TransferError::Spool(SpoolError::Full { .. }) = error {
+    let sent = match SpooledPages::start(state, blocking, rows, page_request) {
+        Ok(pages) => send_pages(pages, send, on_progress).await,
+        Err(error) => Err(error.into()),
+    };
+    if let Err(error) = sent {
+        if let TransferError::Spool(SpoolError::Full { free_mib }) = error {
             tracing::error!(%to, %error, "cannot send a snapshot to a lagging voter");
-            sleep(DISK_FULL_BACKOFF).await;
+            blocked.back_off(to, free_mib).await;
         }
         return Err(to_error(&error));
     }

@@ -106,6 +106,7 @@ pub(crate) struct Raft {
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
     incoming_pages: Arc<catch_up::IncomingPages>,
+    blocked_transfers: catch_up::BlockedTransfers,
     history: divergence::HistoryCheck,
     last_verification: Mutex<Option<scrubber::Verification>>,
     /// Canceled when the core has stopped.
@@ -170,6 +171,7 @@ impl Raft {
         reconciled.map_err(|error| to_error(&error))?;
         let (state_store, applied) = StateStore::new(state.clone(), listener, blocking.clone());
         let gate = ReplicationGate::default();
+        let blocked_transfers = catch_up::BlockedTransfers::default();
         let peers = peers::RaftPeerFactory {
             links: links.clone(),
             timing,
@@ -177,6 +179,7 @@ impl Raft {
             log_ends: first_append::VoterLogEnds::default(),
             state: state.clone(),
             blocking: blocking.clone(),
+            blocked: blocked_transfers.clone(),
             gate: gate.clone(),
         };
         let log_filter = LogFilter::new();
@@ -208,6 +211,7 @@ impl Raft {
             runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
             incoming_pages: Arc::default(),
+            blocked_transfers,
             history: divergence::HistoryCheck::new(stored.at),
             last_verification: Mutex::default(),
             core_stopped: CancellationToken::new(),
@@ -425,6 +429,12 @@ impl Raft {
     /// Returns the members that lag far behind this leader, with their lag in entries.
     pub(crate) fn lagging_members(&self) -> BTreeMap<NodeId, Option<u64>> {
         members::lagging_members(&self.core)
+    }
+
+    /// Returns the free MiB of this leader's disk, if they do not suffice to send `member` the
+    /// snapshot that it needs.
+    pub(crate) fn lacks_space_for(&self, member: NodeId) -> Option<u64> {
+        self.blocked_transfers.free_mib(member)
     }
 
     /// Subscribes to this voter's view of the leader, the term and the membership.

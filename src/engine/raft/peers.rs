@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::append_stream::{AppendResult, AppendStream, IdleStream};
 use super::blocking::BlockingPool;
-use super::catch_up;
+use super::catch_up::{self, BlockedTransfers};
 use super::config::{RPC_TIMEOUT, Timing};
 use super::election::ElectionTimer;
 use super::first_append::VoterLogEnds;
@@ -44,6 +44,7 @@ pub(super) struct RaftPeerFactory {
     pub(super) log_ends: VoterLogEnds,
     pub(super) state: VoterState,
     pub(super) blocking: BlockingPool,
+    pub(super) blocked: BlockedTransfers,
     pub(super) gate: ReplicationGate,
 }
 
@@ -59,6 +60,7 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
             log_ends: self.log_ends.clone(),
             state: self.state.clone(),
             blocking: self.blocking.clone(),
+            blocked: self.blocked.clone(),
             gate: self.gate.clone(),
             idle: IdleStream::default(),
             is_for_heartbeats: false,
@@ -81,6 +83,7 @@ pub(super) struct RaftPeer {
     log_ends: VoterLogEnds,
     state: VoterState,
     blocking: BlockingPool,
+    blocked: BlockedTransfers,
     gate: ReplicationGate,
     idle: IdleStream,
     is_for_heartbeats: bool,
@@ -251,6 +254,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
             self.to,
             &self.state,
             &self.blocking,
+            &self.blocked,
             vote,
             snapshot,
         );

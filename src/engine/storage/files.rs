@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard};
 
 use super::disk::{Disk, DiskFile};
 use super::error::OpenError;
@@ -41,6 +41,8 @@ pub(crate) fn forbid_fsync_on_this_thread() {
 pub(crate) struct DataDir {
     dir: PathBuf,
     lock: Mutex<Option<File>>,
+    is_closed: AtomicBool,
+    is_read_only: bool,
     /// A missing `log` is created with the first segment, so that a refused start creates nothing.
     has_log_dir: AtomicBool,
 }
@@ -67,36 +69,62 @@ impl DataDir {
             create_dir(&dir.join(LOG_DIR)).map_err(unwritable)?;
         }
         let lock = open_file(&dir.join(LOCK)).map_err(unwritable)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                return Err(OpenError::InUse {
-                    dir: dir.to_owned(),
-                });
-            }
-            Err(TryLockError::Error(source)) => return Err(unwritable(source)),
+        check_locked(lock.try_lock(), dir, unwritable)?;
+        Ok(Self::new(dir, Some(lock), has_log_dir))
+    }
+
+    /// Opens `dir` without changing anything in it, not even a mode, so that it may be on a
+    /// read-only file system. No voter can start meanwhile.
+    pub(crate) fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
+        let unreadable = OpenError::io(format!("{} cannot be read", dir.display()));
+        let dir = &std::path::absolute(dir).map_err(&unreadable)?;
+        if dir.join(LEGACY_STATE_FILE).exists() {
+            return Err(OpenError::OlderBuild);
+        }
+        let has_log_dir = dir.join(LOG_DIR).try_exists().map_err(&unreadable)?;
+        let lock = match File::open(dir.join(LOCK)) {
+            // A copy may lack the file, but the directory of a running voter has it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened.map_err(&unreadable)?),
+        };
+        if let Some(lock) = &lock {
+            check_locked(lock.try_lock_shared(), dir, unreadable)?;
         }
         Ok(Self {
-            dir: dir.to_owned(),
-            lock: Mutex::new(Some(lock)),
-            has_log_dir: has_log_dir.into(),
+            is_read_only: true,
+            ..Self::new(dir, lock, has_log_dir)
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<File>> {
-        lock(&self.lock)
+    fn new(dir: &Path, lock: Option<File>, has_log_dir: bool) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            lock: Mutex::new(lock),
+            is_closed: AtomicBool::new(false),
+            is_read_only: false,
+            has_log_dir: has_log_dir.into(),
+        }
     }
 
     /// Returns the path of a file, or an error if the directory is closed.
     fn path(&self, name: &str) -> io::Result<PathBuf> {
-        match *self.lock() {
-            Some(_) => Ok(self.dir.join(name)),
-            None => Err(io::Error::new(
-                io::ErrorKind::BrokenPipe,
-                "the data directory is closed",
-            )),
+        if self.is_closed.load(SeqCst) {
+            let reason = "the data directory is closed";
+            return Err(io::Error::new(io::ErrorKind::BrokenPipe, reason));
         }
+        Ok(self.dir.join(name))
     }
+}
+
+fn check_locked(
+    result: Result<(), TryLockError>,
+    dir: &Path,
+    to_error: impl Fn(io::Error) -> OpenError,
+) -> Result<(), OpenError> {
+    result.map_err(|error| match error {
+        TryLockError::WouldBlock => OpenError::InUse { dir: dir.into() },
+        TryLockError::Error(source) => to_error(source),
+    })
 }
 
 impl Disk for DataDir {
@@ -121,6 +149,9 @@ impl Disk for DataDir {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let path = self.path(name)?;
+        if self.is_read_only {
+            return Ok(Box::new(OpenFile(File::open(path)?)));
+        }
         if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
             create_dir(&self.dir.join(LOG_DIR))?;
             self.has_log_dir.store(true, SeqCst);
@@ -154,7 +185,8 @@ impl Disk for DataDir {
     }
 
     fn close(&self) {
-        self.lock().take();
+        self.is_closed.store(true, SeqCst);
+        lock(&self.lock).take();
     }
 }
 

@@ -20,6 +20,7 @@ mod frame;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
 mod multi;
+mod probe;
 mod quic;
 mod quic_acceptor;
 mod quic_connection;
@@ -32,6 +33,7 @@ pub(crate) mod sim;
 #[cfg(any(test, feature = "testing"))]
 mod sim_wire;
 mod spans;
+mod spare_ports;
 mod stream;
 #[cfg(feature = "testing")]
 mod testing;

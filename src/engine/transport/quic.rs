@@ -4,12 +4,13 @@
 //! one. iroh's NAT traversal cannot be disabled, and may migrate a connection to any address that
 //! either side has bound.
 
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use iroh::endpoint::{
     ConnectError, ConnectOptions, ConnectWithOptsError, ConnectingError, ConnectionError, VarInt,
 };
@@ -17,9 +18,14 @@ use iroh::{EndpointAddr, PublicKey, TransportAddr};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::probe::packet_bytes;
 use super::quic_acceptor::{CLOSE_TIMEOUT_MS, OpenConnections, close_endpoint, run_acceptor};
-use super::quic_endpoint::{ALPN, CurrentEndpoint, EndpointConfig, EndpointState, quic_config};
+use super::quic_connection::QuicConnection;
+use super::quic_endpoint::{
+    ALPN, CurrentEndpoint, Endpoint, EndpointConfig, EndpointState, quic_config,
+};
 use super::relay::Relay;
+use super::spare_ports::SparePorts;
 use super::{
     Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue, Transport,
     TransportError, public_key,
@@ -31,7 +37,7 @@ const RELEASE_TIMEOUT_MS: u64 = 200;
 
 const RELEASE_POLL_INTERVAL_MS: u64 = 1;
 
-/// One endpoint and its connections. Without a relay, it has one UDP socket.
+/// One endpoint and its connections. Without a relay, it listens on one UDP socket.
 pub(crate) struct IrohTransport {
     current: Arc<CurrentEndpoint>,
     /// The task that runs inbound handshakes. `close` holds this lock throughout, so that a
@@ -44,6 +50,7 @@ pub(crate) struct IrohTransport {
     local_addrs: Vec<SocketAddr>,
     config: LinkConfig,
     relay: Option<Arc<Relay>>,
+    spare_ports: Option<SparePorts>,
     accepted_rx: AsyncMutex<mpsc::Receiver<Arc<dyn Connection>>>,
 }
 
@@ -94,6 +101,7 @@ impl IrohTransport {
             acceptor: AsyncMutex::new(Some(acceptor)),
             connections,
             local_key: public_key(&endpoint_config.seed),
+            spare_ports: SparePorts::beside(&endpoint_config),
             local_addr,
             local_addrs: endpoint_config.addrs,
             config: endpoint_config.link,
@@ -107,7 +115,6 @@ impl IrohTransport {
         peer: PeerKey,
         addr: SocketAddr,
     ) -> Result<Arc<dyn Connection>, TransportError> {
-        let handshake_error = |reason: String| TransportError::Handshake { peer, addr, reason };
         let is_same_family = |local: &SocketAddr| local.is_ipv4() == addr.is_ipv4();
         let tries_udp = addr != NO_ADDRESS && self.local_addrs.iter().any(is_same_family);
         // Fail fast, because iroh would wait for a response to packets that it cannot send.
@@ -115,8 +122,10 @@ impl IrohTransport {
             let reason = format!("this node is bound to {} only", self.local_addr);
             return Err(unreachable(addr, reason));
         }
-        let id =
-            PublicKey::from_bytes(&peer.0).map_err(|err| handshake_error(format!("{err:#}")))?;
+        let id = PublicKey::from_bytes(&peer.0).map_err(|err| {
+            let reason = format!("{err:#}");
+            TransportError::Handshake { peer, addr, reason }
+        })?;
         let direct = tries_udp.then_some(TransportAddr::Ip(addr));
         let relayed = self.relay.as_deref().map(Relay::addr);
         let remote = EndpointAddr::from_parts(id, direct.into_iter().chain(relayed));
@@ -133,27 +142,93 @@ impl IrohTransport {
                 )
             }
         })?;
+        let handshake_timeout = Duration::from_millis(self.config.handshake_timeout_ms);
+        let is_port_open = AtomicBool::new(false);
+        let from_own_port = async {
+            let result = self.handshake(&endpoint, &remote, addr).await;
+            // Leave the remaining time to a spare port that has had a response.
+            if matches!(result, Err(TransportError::TimedOut)) && is_port_open.load(Relaxed) {
+                pending::<()>().await;
+            }
+            result
+        };
+        tokio::select! {
+            biased;
+            connection = from_own_port => match connection {
+                Err(TransportError::TimedOut) => {}
+                result => return Ok(self.connections.add(result?, tries_udp.then_some(addr))),
+            },
+            Some(result) = self.connect_from_spare_port(&remote, addr, &is_port_open) => {
+                return result;
+            }
+            () = tokio::time::sleep(handshake_timeout) => {}
+        }
+        Err(match &self.relay {
+            Some(relay) => relay.dial_error(&endpoint, tries_udp),
+            None if is_port_open.load(Relaxed) => {
+                let reason = format!(
+                    "its port is open, but the handshake gets no response: the node is overloaded, \
+                     or the path back from it drops packets of {} bytes",
+                    packet_bytes(addr)
+                );
+                unreachable(addr, reason)
+            }
+            None => TransportError::TimedOut,
+        })
+    }
+
+    /// Returns `None` if this attempt says nothing about the remote.
+    async fn connect_from_spare_port(
+        &self,
+        remote: &EndpointAddr,
+        addr: SocketAddr,
+        is_port_open: &AtomicBool,
+    ) -> Option<Result<Arc<dyn Connection>, TransportError>> {
+        let spare_ports = self.spare_ports.as_ref()?;
+        let probe = spare_ports.wait_for_response(addr).await?;
+        is_port_open.store(true, Relaxed);
+        let (endpoint, guard) = spare_ports.bind().await?;
+        tokio::select! {
+            biased;
+            Ok(connection) = self.handshake(&endpoint, remote, addr) => {
+                let connection = QuicConnection::new(connection, Some(addr), Some(guard));
+                tracing::debug!(%addr, "connected from a spare port");
+                Some(Ok(Arc::new(connection)))
+            }
+            true = probe.finds_size_limit() => {
+                let reason = format!(
+                    "only small packets reach it: let UDP packets of {} bytes pass, for example by \
+                     raising the MTU of a tunnel",
+                    packet_bytes(addr)
+                );
+                Some(Err(unreachable(addr, reason)))
+            }
+            else => None,
+        }
+    }
+
+    async fn handshake(
+        &self,
+        endpoint: &Endpoint,
+        remote: &EndpointAddr,
+        addr: SocketAddr,
+    ) -> Result<iroh::endpoint::Connection, TransportError> {
+        let peer = PeerKey(*remote.id.as_bytes());
         let options = quic_config(&self.config, self.config.idle_timeout_ms);
         let options = ConnectOptions::new().with_transport_config(options);
         let connecting = async {
-            let connecting = endpoint.connect_with_opts(remote, ALPN, options).await?;
-            Ok::<_, ConnectError>(connecting.await?)
+            let connecting = endpoint.connect_with_opts(remote.clone(), ALPN, options);
+            Ok::<_, ConnectError>(connecting.await?.await?)
         };
-        let handshake_timeout = Duration::from_millis(self.config.handshake_timeout_ms);
-        let result = match tokio::time::timeout(handshake_timeout, connecting).await {
-            Ok(result) => result.map_err(|err| dial_error(peer, addr, err)),
-            Err(_) => Err(TransportError::TimedOut),
-        };
-        let connection = result.map_err(|error| match (error, &self.relay) {
-            (TransportError::TimedOut, Some(relay)) => relay.dial_error(&endpoint, tries_udp),
-            (error, _) => error,
-        })?;
+        let connection = connecting.await;
+        let connection = connection.map_err(|err| dial_error(peer, addr, err))?;
         // Defense in depth: the handshake has already verified the key.
-        if connection.remote_id() != id {
+        if connection.remote_id() != remote.id {
             connection.close(VarInt::from_u32(0), b"wrong key");
-            return Err(handshake_error("the remote holds another key".into()));
+            let reason = "the remote holds another key".into();
+            return Err(TransportError::Handshake { peer, addr, reason });
         }
-        Ok(self.connections.add(connection, tries_udp.then_some(addr)))
+        Ok(connection)
     }
 }
 
@@ -186,7 +261,7 @@ impl Transport for IrohTransport {
     }
 
     fn rebind_due(&self) -> RebindDue {
-        let accepted = self.current.accepted.load(Ordering::Relaxed);
+        let accepted = self.current.accepted.load(Relaxed);
         // The quotient is the number of times that the limit has been reached.
         match accepted / self.config.accepted_max.max(1) {
             0 => RebindDue::No,
@@ -208,10 +283,11 @@ impl Transport for IrohTransport {
             let mut acceptor = self.acceptor.lock().await;
             let endpoint = self.current.get();
             self.current.set(EndpointState::Closed);
-            let is_closed = match endpoint {
-                Some(endpoint) => close_endpoint(endpoint).await,
-                None => true,
-            };
+            let spare_ports_closed = self.spare_ports.as_ref().map(SparePorts::close);
+            let (is_closed, _) = tokio::join!(
+                OptionFuture::from(endpoint.map(close_endpoint)),
+                OptionFuture::from(spare_ports_closed),
+            );
             if let Some(acceptor) = acceptor.take() {
                 acceptor.abort();
                 // An error means that the task was aborted or panicked. Either way it has ended.
@@ -219,7 +295,7 @@ impl Transport for IrohTransport {
             }
             self.connections.release();
             let release_timeout = Duration::from_millis(RELEASE_TIMEOUT_MS);
-            let is_released = is_closed
+            let is_released = is_closed != Some(false)
                 && tokio::time::timeout(release_timeout, self.wait_for_socket_release())
                     .await
                     .is_ok();

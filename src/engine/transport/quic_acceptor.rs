@@ -43,7 +43,7 @@ impl OpenConnections {
         connection: iroh::endpoint::Connection,
         remote_addr: Option<SocketAddr>,
     ) -> Arc<QuicConnection> {
-        let connection = Arc::new(QuicConnection::new(connection, remote_addr));
+        let connection = Arc::new(QuicConnection::new(connection, remote_addr, None));
         let mut connections = lock(&self.0);
         connections.retain(|weak| weak.strong_count() > 0);
         connections.push(Arc::downgrade(&connection));

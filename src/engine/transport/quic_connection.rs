@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use futures::future::BoxFuture;
 use iroh::endpoint::{ConnectionError, VarInt};
+use tokio_util::sync::DropGuard;
 
 use super::quic_stream::{
     QuicIncoming, QuicReceiver, QuicSender, closed_with_transport, to_closed,
@@ -25,18 +26,22 @@ pub(super) struct QuicConnection {
     remote_addr: Option<SocketAddr>,
     /// The code and reason of a local close, which QUIC does not report to the closing side.
     local_close: OnceLock<Closed>,
+    /// Keeps the endpoint open, if this connection has one to itself.
+    _own_endpoint: Option<DropGuard>,
 }
 
 impl QuicConnection {
     pub(super) fn new(
         connection: iroh::endpoint::Connection,
         remote_addr: Option<SocketAddr>,
+        own_endpoint: Option<DropGuard>,
     ) -> Self {
         Self {
             remote_key: PeerKey(*connection.remote_id().as_bytes()),
             connection: RwLock::new(Ok(Arc::new(connection))),
             remote_addr,
             local_close: OnceLock::new(),
+            _own_endpoint: own_endpoint,
         }
     }
 

@@ -19,7 +19,7 @@ def charge(key: str, order: bytes) -> idempotency.Response:
         time.sleep(0.01)
     if order == b"fails at a" and NAME == "a":
         raise ConnectionError("the provider is unreachable")
-    return 201, "x" * (1 << 20) if order == b"huge" else receipt
+    return 201, {b"huge": "x" * (1 << 20), b"silent": ""}.get(order, receipt)
 
 
 idempotency.serve(charge)

@@ -28,6 +28,9 @@ const FAILS_AT_A: &str = "fails at a";
 /// An order whose receipt is too large to store.
 const HUGE: &str = "huge";
 
+/// An order that has no receipt.
+const SILENT: &str = "silent";
+
 /// Records the replica's name in the key's ledger. The receipt differs for each charge.
 async fn charge(key: String, order: String) -> Result<example::Response, example::BoxError> {
     let name = std::env::var("RAFT_ONCE_NAME")?;
@@ -42,6 +45,9 @@ async fn charge(key: String, order: String) -> Result<example::Response, example
     }
     if order == FAILS_AT_A && name == "a" {
         return Err("the provider is unreachable".into());
+    }
+    if order == SILENT {
+        return Ok((StatusCode::CREATED, String::new()));
     }
     if order == HUGE {
         return Ok((StatusCode::CREATED, "x".repeat(1 << 20)));
@@ -267,6 +273,21 @@ fn response_survives_the_replica_that_sent_it() {
     assert_eq!(service.ledger("k"), "a");
 }
 
+#[test]
+fn charge_is_stored_although_the_quorum_restarts_before_its_commit() {
+    if replica::is_child() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [a, b, c]) = Service::start();
+    let first = service.start_charge(&a, "k");
+    drop((b, c));
+    service.finish_charges();
+    assert_eq!(response(first).0, 503);
+    let b = service.restart("b");
+    assert_eq!(b.pay_with_retries("k", SLOW), charged_by("a"));
+    assert_eq!(service.ledger("k"), "a");
+}
+
 /// This is the gap that the example documents. The test waits for the dead replica's lease.
 #[test]
 fn charge_is_repeated_if_its_replica_dies_before_the_commit() {
@@ -292,8 +313,9 @@ fn only_a_failed_charge_is_repeated() {
     let (service, [a, b, _c]) = Service::start();
     for server in [&a, &b] {
         assert_eq!(server.pay("large", HUGE), (201, String::new()));
+        assert_eq!(server.pay("empty", SILENT), (201, String::new()));
     }
-    assert_eq!(service.ledger("large"), "a");
+    assert_eq!([service.ledger("large"), service.ledger("empty")], ["a"; 2]);
     assert_eq!(a.pay("k", FAILS_AT_A).0, 502);
     assert_eq!(b.pay_with_retries("k", FAILS_AT_A), charged_by("ab"));
     assert_eq!(a.pay("k", FAILS_AT_A), charged_by("ab"));

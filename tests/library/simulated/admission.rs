@@ -44,6 +44,27 @@ async fn burst_with_high_latency_succeeds_within_a_few_round_trips() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn burst_of_large_values_on_a_slow_link_loses_none_and_admits_small_ones() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let follower = cluster.voter((cluster.leader().await + 1) % 3);
+    cluster.net().set_bytes_per_ms(1_000);
+    let large = (0..40).map(async |number| {
+        let cell = Once::<String>::writer(follower, format!("large {number}"));
+        let value = cell.get_or_init(async || "x".repeat(300_000)).await;
+        value.map(drop)
+    });
+    let small = async {
+        sleep(ms(1_000)).await;
+        map(follower).claim(1, 1).await
+    };
+    let (large, small) = tokio::join!(try_join_all(large), small);
+    large.unwrap();
+    assert!(small.unwrap().is_won());
+    let metrics = follower.status().metrics;
+    assert_eq!(metrics.proposals_unconfirmed, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn futures_that_are_not_polled_block_no_other_call() {
     let cluster = Cluster::start(3).await.unwrap();
     cluster.net().set_delay(ms(1), ms(1));

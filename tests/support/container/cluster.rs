@@ -42,8 +42,13 @@ impl Cluster {
 
     /// Starts a voter with its volume. `more` are options of `docker run`, which replace these.
     pub fn serve(&self, name: &str, more: &str) {
+        self.serve_in(name, &format!("--network $P-net {more}"));
+    }
+
+    /// Works like [`serve`](Self::serve), in the network that `more` names.
+    pub fn serve_in(&self, name: &str, more: &str) {
         let line = format!(
-            "docker run -d --name $P-{name} --network $P-net -v $P-data-{name}:/state \
+            "docker run -d --name $P-{name} -v $P-data-{name}:/state \
              -v $PWD/secret:/secret:ro -e ONCE_SECRET_FILE=/secret -e ONCE_DATA_DIR=/state/voter \
              -e ONCE_BIND=[::]:7400 -e ONCE_VOTER={name} -e ONCE_VOTERS={} {more} \
              $IMAGE once serve",

@@ -3,5 +3,6 @@
 mod compose;
 mod excerpts;
 mod image;
+mod published_ports;
 mod reference;
 mod voters;

@@ -118,7 +118,7 @@ impl ApiPort {
     /// Serves the API forever.
     pub(crate) async fn serve(&self, api: Api, metrics: Arc<HttpMetrics>) {
         let api = api.with_aggregator(self.aggregator());
-        let serve_api = http::serve_api(api, &self.port, self.token, metrics);
+        let serve_api = http::serve_api(api, &self.port, self.token, metrics.clone());
         let run_aggregator = async {
             if let Some(aggregator) = &self.aggregator {
                 aggregator.run(&self.port).await;
@@ -126,7 +126,7 @@ impl ApiPort {
         };
         let reload_certificate = async {
             if let Some(certificate) = &self.operator_certificate {
-                certificate.keep_current().await;
+                certificate.keep_current(&metrics).await;
             }
         };
         tokio::join!(serve_api, run_aggregator, reload_certificate);

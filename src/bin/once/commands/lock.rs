@@ -26,7 +26,7 @@ use crate::local::lock_heirs::Heirs;
 use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
 use crate::local::state_dir;
 use crate::nesting;
-use crate::output::console;
+use crate::output::{console, stderr};
 use crate::process::child::{self, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
@@ -69,6 +69,7 @@ pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
         exit => exit?,
     };
     if let Some(signal) = exit.signal {
+        stderr::flush_before_exit();
         child::reraise(signal);
     }
     Ok(exit.code)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_once::{MemberRole, MemberStatus, MembersError, NetworkStatus};
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::args::CommonArgs;
 use crate::args::cluster::{MembersArgs, MembersCommand, SetVotersArgs};
@@ -65,32 +65,48 @@ pub(crate) async fn members(
     })
 }
 
-/// Prints on standard error how far the replacement voter has caught up, whenever that changes.
+/// Prints on standard error what a membership change waits for, whenever that changes.
 async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> Infallible {
-    let Some(MembersCommand::Replace { name }) = command else {
+    let Some(command) = command else {
         return std::future::pending().await;
     };
-    let mut printed = String::new();
+    let mut printed = None;
     loop {
         sleep(PROGRESS_INTERVAL).await;
-        let status = NetworkStatus::refresh(&cluster.network, false).await;
-        let voter = status.voters.iter().find(|voter| voter.name == *name);
-        let health = voter.and_then(|voter| voter.health);
-        let Some(health) = health.filter(|health| health.lag > 0) else {
-            continue;
+        let progress = match (blocked_member(cluster).await, command) {
+            (None, MembersCommand::Replace { name }) => catch_up_progress(cluster, name).await,
+            (blocked, _) => blocked,
         };
-        let progress = health.fault().unwrap_or_else(|| {
-            let megabytes = health.received_bytes as f64 / 1e6;
-            format!(
-                "{megabytes:.1} MB received, {} log entries behind",
-                health.lag
-            )
-        });
-        if progress != printed {
-            console::note(cluster.json, &format!("{name}: {progress}"));
+        if let Some(text) = progress.as_ref().filter(|_| progress != printed) {
+            console::note(cluster.json, text);
             printed = progress;
         }
     }
+}
+
+/// Returns whether the leader reports that the member cannot catch up without an operator.
+pub(super) fn is_blocked(member: &MemberStatus) -> bool {
+    (member.error.as_ref()).is_some_and(|error| error.starts_with("it cannot catch up"))
+}
+
+async fn blocked_member(cluster: &Cluster) -> Option<String> {
+    let members = timeout(PROGRESS_INTERVAL, cluster.network.members()).await;
+    let member = members.ok()?.ok()?.into_iter().find(is_blocked)?;
+    Some(format!("{}: {}", member.name, member.error?))
+}
+
+async fn catch_up_progress(cluster: &Cluster, name: &str) -> Option<String> {
+    let status = NetworkStatus::refresh(&cluster.network, false).await;
+    let voter = status.voters.iter().find(|voter| voter.name == name)?;
+    let health = voter.health.filter(|health| health.lag > 0)?;
+    let progress = health.fault().unwrap_or_else(|| {
+        let megabytes = health.received_bytes as f64 / 1e6;
+        format!(
+            "{megabytes:.1} MB received, {} log entries behind",
+            health.lag
+        )
+    });
+    Some(format!("{name}: {progress}"))
 }
 
 /// Fails if the new list omits a running voter. This guards against listing only the new voters,

@@ -4,21 +4,22 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use metrics_exporter_prometheus::PrometheusHandle;
 use raft_once::Network;
 
 use super::api_port::ApiPort;
 use super::api_service::authority;
 use crate::args::cluster::ServeArgs;
 use crate::error::{CliError, UNAVAILABLE};
-use crate::http::{self, Aggregator, Api, Authority, HttpMetrics, OperatorCertificate, Port};
+use crate::http::{
+    self, Aggregator, Api, Authority, Exporter, HttpMetrics, OperatorCertificate, Port,
+};
 use crate::process::open_files::FileBudget;
 
 pub(super) struct Ports {
     /// The health port, until it has moved to its thread.
     health: Option<Port>,
     /// Set only with a health port, because samples that are never scraped would accumulate.
-    exporter: Option<PrometheusHandle>,
+    exporter: Option<Exporter>,
     /// The API's listener, until `open_api` has given it a token and a certificate.
     bound_api: Option<(Port, Arc<HttpMetrics>)>,
     aggregation: Option<(Aggregator, Authority)>,
@@ -36,7 +37,7 @@ impl Ports {
         let health = bind("health checks", args.health, budget.health_connections)?;
         let exporter = health
             .as_ref()
-            .and_then(|_| http::install_metrics_recorder());
+            .and_then(|_| Exporter::install(&args.cluster.cluster, voter));
         let bound_api = bind("the API", args.http, budget.api_connections)?;
         let aggregation = args.service_account.as_deref().map(|dir| {
             let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
@@ -90,8 +91,9 @@ impl Ports {
         Ok(health_text + &api_text.unwrap_or_default())
     }
 
-    /// Serves the API forever, if there is one.
-    pub(super) async fn serve_api(&self, api: Api) {
+    /// Serves the API, if there is one. Dropping the future closes its listener, so that new clients
+    /// are refused instead of waiting in the backlog.
+    pub(super) async fn serve_api(self, api: Api) {
         if let Some((port, metrics)) = &self.api {
             port.serve(api, metrics.clone()).await;
         }

@@ -28,7 +28,7 @@ use crate::error::{
 };
 use crate::local::{ClaimHolder, write_process};
 use crate::nesting;
-use crate::output::console;
+use crate::output::{console, stderr};
 use crate::process::child::{self, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
@@ -81,6 +81,7 @@ pub(crate) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
             error.code
         }
     };
+    stderr::flush_before_exit();
     child::reraise(signal);
     Ok(code)
 }

@@ -106,7 +106,7 @@ pub(crate) async fn serve(
     console::note(common.json, &text);
     budget.warn_if_scarce();
     let identity = common.who.as_deref().unwrap_or(name);
-    run_voter(args, common, &network, &ports, signals, identity).await
+    run_voter(args, common, &network, ports, signals, identity).await
 }
 
 /// Runs until the voter stops or a signal arrives, then shuts down gracefully.
@@ -114,7 +114,7 @@ async fn run_voter(
     args: &ServeArgs,
     common: &CommonArgs,
     network: &Network,
-    ports: &Ports,
+    ports: Ports,
     signals: StopSignals,
     identity: &str,
 ) -> ExitResult {

@@ -10,7 +10,7 @@ use raft_once::{BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::members::{members_json, require_cluster, role};
+use super::members::{is_blocked, members_json, require_cluster, role};
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::console;
@@ -133,7 +133,7 @@ async fn with_health(
     let Ok(status) = NetworkStatus::probe(network).await else {
         return (None, network.status());
     };
-    for member in &mut members {
+    for member in members.iter_mut().filter(|member| !is_blocked(member)) {
         if let Some(health) = health_of(member, &status) {
             // The leader judges lag by a count of entries, which a busy cluster can exceed.
             let is_not_lag = |error: &String| !error.starts_with(LAGGING_ERROR_PREFIX);

@@ -1,7 +1,7 @@
 //! Reads and writes files that contain credentials, which only their owner may read.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -17,8 +17,17 @@ const GROUP: u32 = 0o070;
 
 /// Reads a small credential file that the operator specified. Fails if other users can read it.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, CliError> {
+    to_text(&read_bytes(path, bytes_max)?, path)
+}
+
+/// Works like [`read`], for a file that need not be UTF-8.
+pub(crate) fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliError> {
     let file = File::open(path).map_err(|error| CliError::unreadable(path, &error))?;
     read_from(&file, path, bytes_max)
+}
+
+fn to_text(bytes: &[u8], path: &Path) -> Result<String, CliError> {
+    io::read_to_string(bytes).map_err(|error| CliError::unreadable(path, &error))
 }
 
 /// Reads a small credential file that `once` created.
@@ -47,10 +56,10 @@ pub(crate) fn read_generated(path: &Path, bytes_max: u64) -> Result<String, CliE
         // If this fails, `read_from` reports the wrong mode.
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }
-    read_from(&file, path, bytes_max)
+    to_text(&read_from(&file, path, bytes_max)?, path)
 }
 
-fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, CliError> {
+fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliError> {
     let read_error = |error| CliError::unreadable(path, &error);
     let metadata = file.metadata().map_err(read_error)?;
     let is_trusted = metadata.uid() == 0 || metadata.uid() == geteuid().as_raw();
@@ -70,10 +79,10 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, CliErro
             mode = metadata.mode() & 0o777
         )));
     }
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let length = file
         .take(bytes_max + 1)
-        .read_to_string(&mut text)
+        .read_to_end(&mut bytes)
         .map_err(read_error)?;
     if length as u64 > bytes_max {
         return Err(CliError::usage(format!(
@@ -81,7 +90,7 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<String, CliErro
             path.display()
         )));
     }
-    Ok(text)
+    Ok(bytes)
 }
 
 /// Atomically replaces a file with one line that only this user can read.

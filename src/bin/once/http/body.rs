@@ -11,7 +11,7 @@ use futures::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The limit on connections bounds the total of these.
-const FREE_BYTES: usize = 16 * 1024;
+pub(super) const FREE_BYTES: usize = 16 * 1024;
 
 const BUFFERED_BYTES_MAX: usize = 128 * 1024 * 1024;
 

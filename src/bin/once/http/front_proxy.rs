@@ -9,7 +9,6 @@ use std::sync::Arc;
 use hyper::header::{HeaderMap, HeaderName};
 use raft_once::internal::ACTOR_BYTES_MAX;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::client_certificate::{CertificateRefusals, ProxyVerifier, parse};
@@ -38,8 +37,7 @@ impl FrontProxy {
             list.map_err(|error| format!("{name} is not a list of names: {error}"))
         };
         let ca_pem = data["requestheader-client-ca-file"].as_str().unwrap_or("");
-        let authorities = CertificateDer::pem_slice_iter(ca_pem.as_bytes());
-        let authorities = authorities.collect::<Result<Vec<_>, _>>();
+        let authorities = super::pem::certificates(ca_pem.as_bytes());
         let authorities =
             authorities.map_err(|error| format!("requestheader-client-ca-file: {error}"))?;
         if authorities.is_empty() {

@@ -20,9 +20,10 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use super::aggregator::Aggregator;
-use super::metrics::HttpMetrics;
+use super::metrics::{DroppedLines, HttpMetrics};
 use super::phase::Timeouts;
 use super::response::{json, text};
+use super::watchdog::Watchdog;
 use super::{Port, auth};
 use crate::output::node_status::StatusView;
 
@@ -46,20 +47,38 @@ const LATENCY_BUCKETS: [f64; 16] = [
     5.0, 10.0,
 ];
 
-/// Installs the process-wide metrics recorder. Call it before the node starts.
-pub(crate) fn install_metrics_recorder() -> Option<PrometheusHandle> {
-    // The other histograms were released as summaries and must remain so.
-    let latencies = Matcher::Suffix("_seconds".into());
-    let builder = PrometheusBuilder::new().set_buckets_for_metric(latencies, &LATENCY_BUCKETS);
-    // This fails only if a recorder is already installed, and nothing else installs one.
-    builder.ok()?.install_recorder().ok()
+/// The process-wide metrics recorder.
+#[derive(Clone)]
+pub(crate) struct Exporter {
+    handle: PrometheusHandle,
+    dropped_lines: DroppedLines,
+}
+
+impl Exporter {
+    /// Installs the recorder. Call it before the node starts.
+    pub(crate) fn install(cluster: &str, voter: &str) -> Option<Self> {
+        // The other histograms were released as summaries and must remain so.
+        let latencies = Matcher::Suffix("_seconds".into());
+        let builder = PrometheusBuilder::new().set_buckets_for_metric(latencies, &LATENCY_BUCKETS);
+        // This fails only if a recorder is already installed, and nothing else installs one.
+        let handle = builder.ok()?.install_recorder().ok()?;
+        Some(Self {
+            handle,
+            dropped_lines: DroppedLines::register(cluster, voter),
+        })
+    }
+
+    fn render(&self) -> String {
+        self.dropped_lines.update();
+        self.handle.render()
+    }
 }
 
 /// Starts a thread that serves the health checks and metrics until the process exits.
 pub(crate) async fn start_health_checks(
     port: Port,
     network: &Network,
-    metrics: Option<PrometheusHandle>,
+    metrics: Option<Exporter>,
     aggregator: Option<Arc<Aggregator>>,
 ) -> io::Result<()> {
     let (network, (started_tx, started)) = (network.clone(), oneshot::channel());
@@ -86,12 +105,12 @@ pub(crate) async fn start_health_checks(
 async fn serve(
     port: &Port,
     network: &Network,
-    metrics: &Option<PrometheusHandle>,
+    metrics: &Option<Exporter>,
     aggregator: Option<Arc<Aggregator>>,
 ) {
     let exporter = metrics.clone();
     let render_metrics = move || {
-        let rendered = exporter.as_ref().map(PrometheusHandle::render);
+        let rendered = exporter.as_ref().map(Exporter::render);
         std::future::ready(text(StatusCode::OK, rendered.unwrap_or_default()))
     };
     let ready = move |state| {
@@ -102,9 +121,12 @@ async fn serve(
                 .and_then(|aggregator| aggregator.failure()),
         )
     };
+    let watchdog = Arc::<Watchdog>::default();
+    let watched = watchdog.clone();
+    let live = move |state| liveness(state, watched.failure());
     let routes = Router::new()
-        .route("/livez", get(liveness))
-        .route("/healthz", get(liveness))
+        .route("/livez", get(live.clone()))
+        .route("/healthz", get(live))
         .route("/readyz", get(ready))
         .route("/status", get(status))
         .route("/metrics", get(render_metrics))
@@ -115,18 +137,20 @@ async fn serve(
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             if let Some(metrics) = metrics {
-                metrics.run_upkeep();
+                metrics.handle.run_upkeep();
             }
         }
     };
     tokio::select! {
         never = port.serve(TIMEOUTS, routes, HttpMetrics::disabled()) => match never {},
+        never = watchdog.run(network) => match never {},
         () = upkeep => {}
     }
 }
 
-async fn liveness(State(network): State<Network>) -> Response {
-    match network.status().failure {
+async fn liveness(State(network): State<Network>, stuck: Option<String>) -> Response {
+    // A stuck thread may hold a lock that the status needs.
+    match stuck.or_else(|| network.status().failure) {
         None => text(StatusCode::OK, "ok"),
         Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     }

@@ -8,8 +8,6 @@ use raft_once::internal::crypto;
 use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::Value;
 use url::form_urlencoded;
@@ -90,8 +88,7 @@ impl ApiServer {
         let ca_error = |reason: String| CliError::usage(format!("{}: {reason}", ca_path.display()));
         let pem = std::fs::read(&ca_path).map_err(|error| ca_error(error.to_string()))?;
         let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(&pem) {
-            let certificate = certificate.map_err(|error| ca_error(error.to_string()))?;
+        for certificate in super::pem::certificates(&pem).map_err(ca_error)? {
             let added = roots.add(certificate);
             added.map_err(|error| ca_error(error.to_string()))?;
         }

@@ -1,4 +1,4 @@
-//! The metrics of the API port, and its warnings about refusals.
+//! The metrics that `once serve` adds to those of its node, and its warnings about refusals.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,10 +10,14 @@ use axum::response::Response;
 use metrics::{Counter, Gauge, Label, counter, describe_counter, describe_gauge, gauge};
 use raft_once::internal::lock;
 
+use crate::output::stderr;
+
 const REQUESTS: &str = "raft_once_http_requests_total";
 const REFUSALS: &str = "raft_once_http_refusals_total";
 const CONNECTIONS: &str = "raft_once_http_connections";
 const CONNECTIONS_MAX: &str = "raft_once_http_connections_max";
+const DROPPED_LINES: &str = "raft_once_log_lines_dropped_total";
+const CERTIFICATE_EXPIRY: &str = "raft_once_http_certificate_expiry_timestamp_seconds";
 
 /// The label of requests that match no route. Paths must not become labels, which have no bound.
 const UNKNOWN_ROUTE: &str = "other";
@@ -56,6 +60,33 @@ const REASONS: [(&str, Option<&str>); 6] = [
     ("timeout", None),
 ];
 
+/// Returns the labels that the node's own metrics have.
+fn node_labels(cluster: &str, voter: &str) -> Vec<Label> {
+    vec![
+        Label::new("network", cluster.to_owned()),
+        Label::new("node", voter.to_owned()),
+    ]
+}
+
+/// The counter of dropped log lines. It is updated for each scrape, because the log is older than
+/// the recorder.
+#[derive(Clone)]
+pub(super) struct DroppedLines(Counter);
+
+impl DroppedLines {
+    pub(super) fn register(cluster: &str, voter: &str) -> Self {
+        describe_counter!(
+            DROPPED_LINES,
+            "Log lines dropped because standard error was not read."
+        );
+        Self(counter!(DROPPED_LINES, node_labels(cluster, voter)))
+    }
+
+    pub(super) fn update(&self) {
+        self.0.absolute(stderr::dropped_lines());
+    }
+}
+
 pub(crate) struct HttpMetrics {
     labels: Vec<Label>,
     pub(super) connections: Gauge,
@@ -67,7 +98,7 @@ pub(crate) struct HttpMetrics {
 }
 
 impl HttpMetrics {
-    /// Registers the metrics with the process's recorder, under the labels of the node's own.
+    /// Registers the metrics with the process's recorder.
     pub(crate) fn new(cluster: &str, voter: &str) -> Arc<Self> {
         describe_counter!(REQUESTS, "HTTP responses, by route and status.");
         describe_counter!(
@@ -76,10 +107,7 @@ impl HttpMetrics {
         );
         describe_gauge!(CONNECTIONS, "Open connections of the API port.");
         describe_gauge!(CONNECTIONS_MAX, "The limit on connections of the API port.");
-        let labels = vec![
-            Label::new("network", cluster.to_owned()),
-            Label::new("node", voter.to_owned()),
-        ];
+        let labels = node_labels(cluster, voter);
         let refusals = REASONS.map(|(reason, _)| {
             let series = [&labels[..], &[Label::new("reason", reason)]].concat();
             (counter!(REFUSALS, series), Mutex::default())
@@ -102,6 +130,15 @@ impl HttpMetrics {
             refusals: Vec::new(),
             requests: Mutex::default(),
         })
+    }
+
+    /// Registers the gauge that only a voter with an operator's certificate has.
+    pub(super) fn certificate_expiry(&self) -> Gauge {
+        describe_gauge!(
+            CERTIFICATE_EXPIRY,
+            "When the first certificate of the served chain expires."
+        );
+        gauge!(CERTIFICATE_EXPIRY, self.labels.clone())
     }
 
     pub(super) fn record_refusal(&self, refusal: Refusal) {

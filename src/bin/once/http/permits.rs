@@ -14,13 +14,14 @@ use axum::body::HttpBody;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use futures::future::OptionFuture;
 use hyper::{Method, StatusCode, Uri};
 use raft_once::Network;
 use raft_once::internal::lock;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::body::{BodyError, MemoryBudget};
+use super::body::{BodyError, FREE_BYTES, MemoryBudget};
 use super::gate::{Gate, GateError, Pass};
 use super::metrics::{HttpMetrics, Refusal};
 use super::response::ApiError;
@@ -33,6 +34,10 @@ const LOCAL_READS_MAX: usize = 64;
 
 /// Reads and renewals do not grow the window, although they need as many round trips as writes.
 const QUERIES_MIN: usize = 512;
+
+/// The bytes of the large values that are being written. Each is copied several times on its way, so
+/// the others wait here, where they exist once and can still be refused.
+const WRITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Path prefixes whose reads a voter tries to serve from its local state.
 const LOCAL_PATHS: [&str; 3] = ["/api/cells/", "/api/maps/", "/api/status"];
@@ -80,6 +85,7 @@ pub(super) struct Admission {
     long_polls: Semaphore,
     long_polls_max: usize,
     memory: MemoryBudget,
+    writing_bytes: Semaphore,
     metrics: Arc<HttpMetrics>,
 }
 
@@ -110,6 +116,7 @@ impl Admission {
             long_polls: Semaphore::new(long_polls_max),
             long_polls_max,
             memory: MemoryBudget::new(),
+            writing_bytes: Semaphore::new(WRITING_BYTES_MAX),
             metrics,
         })
     }
@@ -122,9 +129,15 @@ impl Admission {
             body = received.map_err(|error| self.refuse_body(error, false))?;
             yield_to_connection().await;
         }
+        let deadline = Instant::now() + self.network.write_timeout();
+        let length = body.size_hint().lower() as usize;
+        let is_large_write = head.method == Method::PUT && length > FREE_BYTES;
+        let turn = OptionFuture::from(is_large_write.then(|| self.wait_to_write(length)));
+        let _turn = turn.await.transpose()?;
         let permit = RequestPermit(Arc::new(PermitState {
             admission: self.clone(),
-            deadline: Instant::now() + self.network.write_timeout(),
+            deadline,
+            is_large_write,
             pass: Mutex::default(),
         }));
         permit.requeue(Class::of(&head.method, &head.uri)).await?;
@@ -142,6 +155,14 @@ impl Admission {
         let charged = charge.attach(response_body).await;
         let charged = charged.map_err(|error| self.refuse_body(error, is_write))?;
         Ok(Response::from_parts(response_head, charged))
+    }
+
+    /// Waits until a large value may be written. The rest of the write timeout is left for the gate.
+    async fn wait_to_write(&self, bytes: usize) -> Result<SemaphorePermit<'_>, ApiError> {
+        let turn = (self.writing_bytes).acquire_many(bytes.min(WRITING_BYTES_MAX) as u32);
+        let turn = timeout(self.network.write_timeout() * 3 / 4, turn).await;
+        let turn = turn.ok().and_then(Result::ok);
+        turn.ok_or_else(|| self.refuse(GateError::Overloaded))
     }
 
     fn refuse(&self, error: GateError) -> ApiError {
@@ -205,6 +226,8 @@ struct PermitState {
     admission: Arc<Admission>,
     /// The end of the write timeout, which includes the waits at gates.
     deadline: Instant,
+    /// Whether the request may have waited for other large writes.
+    is_large_write: bool,
     pass: Mutex<Option<Pass>>,
 }
 
@@ -249,7 +272,7 @@ impl RequestPermit {
     async fn expired_in_outage(&self) {
         sleep_until(self.0.deadline).await;
         let was_queued = lock(&self.0.pass).as_ref().is_some_and(|it| it.was_queued);
-        if !was_queued || self.0.admission.network.can_write() {
+        if !(was_queued || self.0.is_large_write) || self.0.admission.network.can_write() {
             pending::<()>().await;
         }
     }

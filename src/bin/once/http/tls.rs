@@ -67,15 +67,16 @@ impl Certificate {
             secret_file::write_new(path, text.trim_end())?;
         }
         let pem = secret_file::read_generated(path, PEM_BYTES_MAX)?;
-        let self_signed = operator_certificate::parse(&pem, &pem).map_err(|error| {
-            let path = path.display();
-            CliError::usage(format!(
-                "the certificate in {path} cannot be used ({error}): delete the file, and the \
+        let chain =
+            operator_certificate::parse(pem.as_bytes(), pem.as_bytes()).map_err(|error| {
+                let path = path.display();
+                CliError::usage(format!(
+                    "the certificate in {path} cannot be used ({error}): delete the file, and the \
                  next start generates a new one"
-            ))
-        })?;
+                ))
+            })?;
         Ok(Self {
-            self_signed,
+            self_signed: chain.certified,
             operator: None,
             authority: None,
         })

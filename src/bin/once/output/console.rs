@@ -12,6 +12,7 @@ use raft_once::internal::permissions;
 use raft_once::task::State;
 use serde::Serialize;
 
+use super::stderr;
 use crate::error::{CliError, ExitResult};
 
 /// How often to check whether standard output is closed.
@@ -102,14 +103,12 @@ pub(crate) fn hint_command(namespace: &str) -> String {
 
 /// Prints a note or warning to standard error.
 pub(crate) fn note(json: bool, text: &str) {
-    let mut out = io::stderr().lock();
     let text = if json {
         escape_json(&serde_json::json!({ "message": text }).to_string())
     } else {
         format!("once: {}", escape(text))
     };
-    // There is nowhere left to report a failure to print.
-    let _ = writeln!(out, "{text}");
+    stderr::write_message(&text);
 }
 
 /// Prints an error to standard error, unless its message is empty.
@@ -117,21 +116,20 @@ pub(crate) fn error(json: bool, error: &CliError) {
     if error.message.is_empty() {
         return;
     }
-    let mut out = io::stderr().lock();
     let text = if json {
         let value = serde_json::json!({ "error": error.message, "exitCode": error.code });
         escape_json(&value.to_string())
     } else {
         // Messages may quote untrusted text from files or peers.
         let lines: Vec<String> = error.message.lines().map(escape).collect();
-        let prefix = if out.is_terminal() && colors_enabled() {
+        let prefix = if io::stderr().is_terminal() && colors_enabled() {
             "\x1b[31monce:\x1b[0m"
         } else {
             "once:"
         };
         format!("{prefix} {}", lines.join("\n"))
     };
-    let _ = writeln!(out, "{text}");
+    stderr::write_message(&text);
 }
 
 /// Describes this process as a lock holder or waiter: its name, its PID and the current time.

@@ -4,4 +4,5 @@ pub(crate) mod confirm;
 pub(crate) mod console;
 pub(crate) mod format;
 pub(crate) mod node_status;
+pub(crate) mod stderr;
 pub(crate) mod value_json;

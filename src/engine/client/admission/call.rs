@@ -109,23 +109,27 @@ impl Call {
     }
 }
 
-/// The priority of one request. Keep it until the request has ended.
+/// The priority and size of one request. Keep it until the request has ended.
 pub(in crate::engine::client) struct Rank {
     pub(super) priority: Priority,
+    /// The size of the value that it proposes.
+    pub(super) value_bytes: usize,
     /// The closure whose count of starting calls includes this request.
     counted_in: Option<Arc<Closure>>,
 }
 
 impl Rank {
     pub(in crate::engine::client) fn of_op(op: &Op) -> Self {
-        match op {
+        let mut rank = match op {
             Op::Lease(command) if !matches!(command.step, LeaseStep::Acquire(_)) => {
                 Self::fixed(Priority::Begun)
             }
             // Every step of a task or a job follows a read or an action.
             Op::Task(_) | Op::JobStep(_) => Self::fixed(Priority::Begun),
             _ => Self::of_call(),
-        }
+        };
+        rank.value_bytes = op.proposal().map_or(0, |proposal| proposal.value.len());
+        rank
     }
 
     pub(in crate::engine::client) fn of_query(body: &RequestBody) -> Self {
@@ -151,6 +155,7 @@ impl Rank {
                 } else {
                     Priority::Begun
                 },
+                value_bytes: 0,
                 counted_in: Some(closure.clone()),
             }
         });
@@ -160,6 +165,7 @@ impl Rank {
     fn fixed(priority: Priority) -> Self {
         Self {
             priority,
+            value_bytes: 0,
             counted_in: None,
         }
     }

@@ -82,6 +82,7 @@ struct State {
 
 /// Never drop one under the lock: it may own a lease or a node, whose `Drop` makes requests.
 struct QueuedRequest {
+    value_bytes: usize,
     timeout: Duration,
     caller_has_left: Arc<AtomicBool>,
     start: Box<dyn FnOnce(Permit) -> BoxFuture<'static, ()> + Send>,
@@ -92,6 +93,7 @@ pub(crate) struct Permit {
     admission: Arc<Admission>,
     lane: Lane,
     priority: Priority,
+    weight: usize,
     queued_at: Instant,
     admitted_at: Instant,
     pub(super) deadline: Instant,
@@ -124,6 +126,7 @@ impl Drop for Permit {
         (state.scheduler).release(
             self.lane,
             self.priority,
+            self.weight,
             admitted_at,
             self.has_response,
             now,
@@ -179,12 +182,18 @@ impl Admission {
             waiting_since: Some(Call::started_at().unwrap_or(now)),
         };
         let caller_has_left = caller.has_left.clone();
-        let output = if lock(&self.state).scheduler.try_admit(lane, priority, now) {
-            let permit = self.permit(lane, priority, deadline, caller_has_left);
+        let admitted_weight = {
+            let scheduler = &mut lock(&self.state).scheduler;
+            let is_admitted = scheduler.try_admit(lane, priority, now);
+            is_admitted.then(|| scheduler.weigh(lane, rank.value_bytes, now))
+        };
+        let output = if let Some(weight) = admitted_weight {
+            let permit = self.permit(lane, priority, weight, deadline, caller_has_left);
             self.spawner.spawn(start(permit));
             self.receive(rx, deadline).await
         } else {
             let request = QueuedRequest {
+                value_bytes: rank.value_bytes,
                 timeout: deadline - now,
                 caller_has_left,
                 start: Box::new(start),
@@ -316,10 +325,12 @@ impl Admission {
             let request = next.entry;
             let timer_start = state.timer_start(next.lane, next.priority, next.queued_at);
             let deadline = timer_start + request.timeout;
+            let weight = state.scheduler.weigh(next.lane, request.value_bytes, now);
             state.is_dispatching = true;
             drop(state);
             let caller_has_left = request.caller_has_left;
-            let mut permit = self.permit(next.lane, next.priority, deadline, caller_has_left);
+            let mut permit =
+                self.permit(next.lane, next.priority, weight, deadline, caller_has_left);
             permit.queued_at = next.queued_at;
             if deadline > now {
                 self.links.spawn((request.start)(permit));
@@ -336,6 +347,7 @@ impl Admission {
         self: &Arc<Self>,
         lane: Lane,
         priority: Priority,
+        weight: usize,
         deadline: Instant,
         caller_has_left: Arc<AtomicBool>,
     ) -> Permit {
@@ -344,6 +356,7 @@ impl Admission {
             admission: self.clone(),
             lane,
             priority,
+            weight,
             queued_at: now,
             admitted_at: now,
             deadline,

@@ -64,6 +64,7 @@ pub(super) struct Scheduler<T> {
 }
 
 struct LaneState<T> {
+    /// The total weight of the requests in flight.
     in_flight: usize,
     /// How many of those are heartbeats.
     heartbeats: usize,
@@ -185,11 +186,22 @@ impl<T> Scheduler<T> {
         })
     }
 
+    /// Charges a request that has just been admitted for the `bytes` of its value. Returns its
+    /// weight.
+    pub(super) fn weigh(&mut self, lane: Lane, bytes: usize, now: Instant) -> usize {
+        let weight = self.window.weight(bytes);
+        if weight > 1 {
+            self.add_in_flight(lane, weight - 1, now);
+        }
+        weight
+    }
+
     /// Frees the slot of a request that was admitted at `admitted_at`.
     pub(super) fn release(
         &mut self,
         lane: Lane,
         priority: Priority,
+        weight: usize,
         admitted_at: Instant,
         has_response: bool,
         now: Instant,
@@ -199,14 +211,17 @@ impl<T> Scheduler<T> {
         // miss calls that wait for it in the lane of their first query before they commit, so
         // a quarter of the window counts as use.
         let is_limiting = self.queued > 0 && 4 * state.in_flight >= self.window.size();
-        state.in_flight -= 1;
+        state.in_flight -= weight;
         state.heartbeats -= usize::from(priority == Priority::Heartbeat);
         if has_response {
             state.last_response_at = Some(now);
         }
         match lane {
-            Lane::Commit if has_response => self.window.on_response(admitted_at, now, is_limiting),
-            Lane::Commit => self.window.on_failure(now - admitted_at),
+            Lane::Commit if has_response => {
+                self.window
+                    .on_response(weight, admitted_at, now, is_limiting);
+            }
+            Lane::Commit => self.window.on_failure(weight, now - admitted_at),
             Lane::Remote | Lane::Local | Lane::Stale => {}
         }
     }
@@ -228,9 +243,12 @@ impl<T> Scheduler<T> {
     }
 
     fn occupy(&mut self, lane: Lane, priority: Priority, now: Instant) {
-        let state = &mut self.lanes[lane as usize];
-        state.in_flight += 1;
-        state.heartbeats += usize::from(priority == Priority::Heartbeat);
+        self.lanes[lane as usize].heartbeats += usize::from(priority == Priority::Heartbeat);
+        self.add_in_flight(lane, 1, now);
+    }
+
+    fn add_in_flight(&mut self, lane: Lane, weight: usize, now: Instant) {
+        self.lanes[lane as usize].in_flight += weight;
         let in_flight = self.lanes.iter().map(|each| each.in_flight).sum();
         self.window.on_admitted(in_flight, now);
     }
@@ -307,7 +325,7 @@ mod tests {
 
     /// Finishes one request of `lane`, and returns the priority of the next that starts.
     fn step(scheduler: &mut Scheduler<()>, lane: Lane, now: Instant) -> Priority {
-        scheduler.release(lane, Priority::Single, now, true, now);
+        scheduler.release(lane, Priority::Single, 1, now, true, now);
         scheduler.pop(now).unwrap().priority
     }
 
@@ -341,7 +359,7 @@ mod tests {
         let now = Instant::now();
         let mut scheduler = Scheduler::<()>::new(true);
         while scheduler.try_admit(Lane::Local, Priority::Single, now) {}
-        (0..200).for_each(|_| scheduler.window.on_failure(Duration::from_secs(5)));
+        (0..200).for_each(|_| scheduler.window.on_failure(1, Duration::from_secs(5)));
         (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Begun, (), now));
         (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Heartbeat, (), now));
         let started = std::iter::from_fn(|| scheduler.pop(now)).map(|next| next.priority);

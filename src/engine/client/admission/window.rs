@@ -14,6 +14,9 @@
 //! On a busy machine, scheduling makes most responses several times slower than the fastest,
 //! however few are in flight. A smaller window would then lower only the throughput. A response is
 //! therefore not late either if it takes less than twice the *typical* latency of a light load.
+//!
+//! A large command [weighs](Window::weight) as much as many small ones, so the window also bounds
+//! the bytes in flight, to about 8 MiB.
 
 use std::time::Duration;
 
@@ -24,6 +27,9 @@ const INITIAL: f32 = 128.0;
 /// Every node keeps this much, so a busy node cannot starve the others.
 const MIN: f32 = 16.0;
 const MAX: f32 = 8_192.0;
+
+/// The bytes of a value that count as one more command.
+const BYTES_PER_COMMAND: usize = 1_024;
 
 /// Far below the timeouts of requests and leases, and above a busy machine's scheduling delays.
 const LATENCY_TARGET: Duration = Duration::from_millis(250);
@@ -78,6 +84,12 @@ impl Window {
         self.size as usize
     }
 
+    /// Returns how many commands one with a value of `bytes` counts as. It is at most half of the
+    /// window, so that a single large value does not hold back the small ones.
+    pub(super) fn weight(&self, bytes: usize) -> usize {
+        (1 + bytes / BYTES_PER_COMMAND).min(self.size().div_ceil(2))
+    }
+
     /// Records that a request was admitted, after which `in_flight` await a response.
     pub(super) fn on_admitted(&mut self, in_flight: usize, now: Instant) {
         let elapsed = now - self.period_started_at;
@@ -105,7 +117,13 @@ impl Window {
     /// A full window yields `size` responses per round trip, so each step is multiplied by `size`:
     /// adding 1 doubles the window per round trip, adding 3 quadruples it, and subtracting 0.75
     /// leaves a quarter.
-    pub(super) fn on_response(&mut self, sent_at: Instant, now: Instant, is_limiting: bool) {
+    pub(super) fn on_response(
+        &mut self,
+        weight: usize,
+        sent_at: Instant,
+        now: Instant,
+        is_limiting: bool,
+    ) {
         let latency = now - sent_at;
         if self.last_heavy_load_at.is_none_or(|at| at < sent_at) {
             self.typical_latency = (15 * self.typical_latency + latency) / 16;
@@ -113,22 +131,23 @@ impl Window {
         self.lowest_latency = Some(self.lowest_latency.map_or(latency, |it| it.min(latency)));
         let limit = self.latency_limit();
         if latency > limit {
-            self.shrink();
+            self.shrink(weight);
         } else if is_limiting && latency <= limit.mul_f32(GROWTH_SHARE) {
             let is_fast = self.is_starting && latency <= limit / 2;
-            self.size = (self.size + if is_fast { 3.0 } else { 1.0 }).min(MAX);
+            let step = if is_fast { 3.0 } else { 1.0 };
+            self.size = (self.size + step * weight as f32).min(MAX);
         }
     }
 
     /// Records a command that has ended without a response.
-    pub(super) fn on_failure(&mut self, elapsed: Duration) {
+    pub(super) fn on_failure(&mut self, weight: usize, elapsed: Duration) {
         if elapsed > self.latency_limit() {
-            self.shrink();
+            self.shrink(weight);
         }
     }
 
-    fn shrink(&mut self) {
-        self.size = (self.size - 0.75).max(MIN);
+    fn shrink(&mut self, weight: usize) {
+        self.size = (self.size - 0.75 * weight as f32).max(MIN);
         self.is_starting = false;
     }
 
@@ -160,7 +179,7 @@ mod tests {
             }
             let (sent_at, answered_at) = in_flight.pop_front().unwrap();
             now = now.max(answered_at);
-            window.on_response(sent_at, now, true);
+            window.on_response(1, sent_at, now, true);
             if now - start >= Duration::from_secs(30) {
                 (responses, highest) = (responses + 1, highest.max(now - sent_at));
             }
@@ -199,7 +218,7 @@ mod tests {
     #[test]
     fn window_of_an_earlier_burst_is_not_reused() {
         let (mut window, now) = (Window::new(), Instant::now());
-        (0..10_000).for_each(|_| window.on_response(now, now, true));
+        (0..10_000).for_each(|_| window.on_response(1, now, now, true));
         assert_eq!(window.size(), MAX as usize);
         window.on_admitted(1, now + PERIOD);
         assert_eq!(window.size(), INITIAL as usize);

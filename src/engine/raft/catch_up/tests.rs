@@ -27,26 +27,60 @@ async fn send_state(machines: &SimCluster, leader: char, to: char) -> JoinHandle
     let (links, state) = (leader.links.clone(), leader.state.clone());
     tokio::spawn(async move {
         let blocking = BlockingPool::inline();
-        let sent = send_snapshot(&links, to, &state, &blocking, vote, snapshot).await;
+        let sent = send_snapshot(
+            &links,
+            to,
+            &state,
+            &blocking,
+            &BlockedTransfers::default(),
+            vote,
+            snapshot,
+        )
+        .await;
         sent.is_ok()
     })
 }
 
-#[tokio::test(start_paused = true)]
-async fn follower_missing_purged_entries_gets_snapshot_then_resumes_replication() {
-    let (mut machines, [leader, behind, other]) = voters().await;
+/// Kills a follower, and purges entries that it lacks from the leader's log.
+async fn outrun(machines: &mut SimCluster, leader: char, behind: char) {
     machines.kill(behind);
-    let raft = voter(&machines, leader);
+    let raft = voter(machines, leader);
     write_values(raft, 2).await;
     raft.core.trigger().snapshot().await.unwrap();
     sleep(SECOND).await;
     raft.core.trigger().purge_log(applied(raft)).await.unwrap();
     sleep(SECOND).await;
     assert!(raft.log.purged().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_missing_purged_entries_gets_snapshot_then_resumes_replication() {
+    let (mut machines, [leader, behind, other]) = voters().await;
+    outrun(&mut machines, leader, behind).await;
     machines.start(behind, "abc").await;
     machines.ready(behind).await;
     machines.kill(other);
     assert_eq!(machines.write(behind, "cell", 7).await, 7);
+    assert!(voter(&machines, behind).log.purged().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_without_disk_space_says_so_until_it_has_some() {
+    let (mut machines, [leader, behind, _]) = voters().await;
+    outrun(&mut machines, leader, behind).await;
+    machines.disks[&leader].set_free_bytes(0);
+    machines.start(behind, "abc").await;
+    let error = async || {
+        let mut members = machines.node(leader).members().await.unwrap().into_iter();
+        let member = members.find(|member| member.name == behind.to_string());
+        member.unwrap().error
+    };
+    sleep(5 * SECOND).await;
+    let expected = format!("it cannot catch up: the leader {leader} has not enough disk space");
+    assert!(error().await.unwrap().starts_with(&expected));
+    machines.disks[&leader].set_free_bytes(u64::MAX);
+    sleep(DISK_FULL_BACKOFF).await;
+    assert_eq!(error().await, None);
     assert!(voter(&machines, behind).log.purged().is_some());
 }
 

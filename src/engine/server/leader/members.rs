@@ -139,6 +139,21 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
     unresponsive.map(|(id, _)| id).collect()
 }
 
+/// Describes why a connected member lags, if it does. `once` recognizes the first words.
+fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Option<String> {
+    if let Some(free_mib) = leader.raft.lacks_space_for(member) {
+        let name = leader.links.identity().borrow().name.clone();
+        return Some(format!(
+            "it cannot catch up: the leader {name} has not enough disk space for a copy of its \
+             state ({free_mib} MiB were left); free some space on {name}, which retries every minute"
+        ));
+    }
+    Some(match lag? {
+        Some(lag) => format!("it catches up: {lag} entries of the log are missing; wait"),
+        None => "it catches up; wait".into(),
+    })
+}
+
 /// Lists the members and unjoined voters: voters first, then by name.
 async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
     let unresponsive = unresponsive_members(leader).await;
@@ -164,10 +179,7 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
             .filter(|_| !is_up)
             .map(|at| unjoined.swap_remove(at))
         {
-            _ if is_up => lags.get(&member.id).map(|lag| match lag {
-                Some(lag) => format!("it catches up: {lag} entries of the log are missing; wait"),
-                None => "it catches up; wait".into(),
-            }),
+            _ if is_up => lag_error(leader, member.id, lags.get(&member.id)),
             Some(_) => Some(format!(
                 "its data directory is empty; {}",
                 unjoined_advice(&member.name)

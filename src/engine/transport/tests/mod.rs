@@ -1,5 +1,6 @@
 //! Conformance tests for both transports, and tests specific to QUIC.
 
+mod gateway;
 pub(crate) mod hostile;
 mod stream;
 

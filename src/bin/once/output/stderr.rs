@@ -1,0 +1,114 @@
+//! Standard error, behind a bounded queue and a thread of its own.
+//!
+//! A write to a pipe blocks while its reader has stalled, and a node's thread logs too. Once the
+//! queue is started, no other thread waits for such a write. A full queue drops its oldest lines,
+//! because the last ones say why a process has exited.
+
+use std::collections::VecDeque;
+use std::io::{Write, stderr};
+use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use raft_once::internal::lock;
+
+const QUEUED_BYTES_MAX: usize = 1024 * 1024;
+
+/// How long a process that exits waits for its last lines.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a message is awaited, so that it precedes whatever this process or its command prints
+/// next.
+const MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
+
+static IS_STARTED: OnceLock<()> = OnceLock::new();
+static CHANGED: Condvar = Condvar::new();
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    texts: VecDeque::new(),
+    bytes: 0,
+    accepted: 0,
+    written: 0,
+    dropped_lines: 0,
+});
+
+struct Queue {
+    texts: VecDeque<String>,
+    bytes: usize,
+    /// Texts are numbered from 1. These are the numbers of the last ones queued and written.
+    accepted: u64,
+    written: u64,
+    dropped_lines: u64,
+}
+
+/// Starts the queue. Without a thread, writes stay synchronous.
+pub(crate) fn start_queue() {
+    let writer = thread::Builder::new().name("stderr".into());
+    if writer.spawn(run_writer).is_ok() {
+        let _ = IS_STARTED.set(());
+    }
+}
+
+/// Writes whole lines, without waiting if the queue is started.
+pub(crate) fn write_lines(text: String) {
+    if IS_STARTED.get().is_none() {
+        return write_now(&text);
+    }
+    let mut queue = lock(&QUEUE);
+    while queue.bytes + text.len() > QUEUED_BYTES_MAX
+        && let Some(oldest) = queue.texts.pop_front()
+    {
+        queue.bytes -= oldest.len();
+        queue.dropped_lines += oldest.lines().count() as u64;
+    }
+    queue.bytes += text.len();
+    queue.accepted += 1;
+    queue.texts.push_back(text);
+    CHANGED.notify_all();
+}
+
+/// Writes a message for the user, and waits briefly until it is out.
+pub(super) fn write_message(text: &str) {
+    write_lines(format!("{text}\n"));
+    flush(MESSAGE_TIMEOUT);
+}
+
+/// Waits a few seconds for the queued lines. Call it before the process ends.
+pub(crate) fn flush_before_exit() {
+    flush(EXIT_TIMEOUT);
+}
+
+pub(crate) fn dropped_lines() -> u64 {
+    lock(&QUEUE).dropped_lines
+}
+
+fn flush(timeout: Duration) {
+    let queue = lock(&QUEUE);
+    let last = queue.accepted;
+    drop(CHANGED.wait_timeout_while(queue, timeout, |it| it.written < last));
+}
+
+fn run_writer() {
+    let mut reported_lines = 0;
+    loop {
+        let waited = CHANGED.wait_while(lock(&QUEUE), |it| it.texts.is_empty());
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        let text = queue.texts.pop_front().unwrap_or_default();
+        queue.bytes -= text.len();
+        let number = queue.accepted - queue.texts.len() as u64;
+        let dropped = queue.dropped_lines - reported_lines;
+        drop(queue);
+        if dropped > 0 {
+            reported_lines += dropped;
+            let notice = "log lines were dropped, because standard error was not read in time";
+            write_now(&format!("once: {dropped} {notice}\n"));
+        }
+        write_now(&text);
+        lock(&QUEUE).written = number;
+        CHANGED.notify_all();
+    }
+}
+
+fn write_now(text: &str) {
+    // There is nowhere left to report a failure, such as a closed terminal.
+    let _ = stderr().write_all(text.as_bytes());
+}

@@ -1,0 +1,98 @@
+//! Tests a path to a QUIC server without a handshake.
+//!
+//! A server responds to a packet of an unknown QUIC version with a version negotiation (RFC 9000,
+//! section 6), which needs neither state nor cryptography. The RFC lets it ignore a small packet,
+//! but noq responds to those too, in every release of ours.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use noq::udp::UdpSocketState;
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout_at};
+
+/// A long header with a version that is reserved for this purpose, and the length of an ID.
+const HEAD: [u8; 6] = [0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
+
+/// Longer than the response, so that a probe amplifies nothing.
+const SMALL_BYTES: usize = 64;
+
+/// The UDP payload of a handshake's packets.
+const LARGE_BYTES: usize = 1_200;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+const ROUNDS: usize = 8;
+
+/// So many responses to small packets, without one to a large packet, are not random loss.
+const SMALL_RESPONSES_MIN: usize = 6;
+
+/// A socket with a new source port.
+pub(super) struct Probe {
+    socket: UdpSocket,
+    remote: SocketAddr,
+}
+
+impl Probe {
+    pub(super) async fn bind(local: IpAddr, remote: SocketAddr) -> io::Result<Self> {
+        let socket = UdpSocket::bind((local, 0)).await?;
+        // This forbids fragmentation, as for QUIC's own packets.
+        UdpSocketState::new((&socket).into())?;
+        Ok(Self { socket, remote })
+    }
+
+    /// Returns whether the server responds to one of several small packets.
+    pub(super) async fn gets_response(&self) -> bool {
+        for _ in 0..ROUNDS {
+            self.send(SMALL_BYTES).await;
+            let round_end = Instant::now() + ROUND_INTERVAL;
+            if timeout_at(round_end, self.receive()).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns whether only small packets reach the server.
+    pub(super) async fn finds_size_limit(&self) -> bool {
+        let mut small_responses = 0;
+        for _ in 0..ROUNDS {
+            self.send(LARGE_BYTES).await;
+            self.send(SMALL_BYTES).await;
+            let round_end = Instant::now() + ROUND_INTERVAL;
+            while let Ok(bytes) = timeout_at(round_end, self.receive()).await {
+                small_responses += 1;
+                if bytes == LARGE_BYTES || small_responses >= SMALL_RESPONSES_MIN {
+                    return bytes != LARGE_BYTES;
+                }
+            }
+        }
+        false
+    }
+
+    /// Sends a packet whose connection ID is its size, because the response repeats that ID.
+    async fn send(&self, bytes: usize) {
+        let mut packet = [&HEAD[..], &(bytes as u64).to_be_bytes()].concat();
+        packet.resize(bytes, 0);
+        // A packet that cannot be sent counts as lost.
+        let _ = self.socket.send_to(&packet, self.remote).await;
+    }
+
+    /// Waits for a response, and returns the size of the packet that caused it.
+    async fn receive(&self) -> usize {
+        let mut response = [0; SMALL_BYTES];
+        // Only Windows reports an error here, once for each packet to a closed port.
+        loop {
+            if let Ok((length, _)) = self.socket.recv_from(&mut response).await
+                && let [_, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, high, low, ..] = response[..length]
+            {
+                return u16::from_be_bytes([high, low]).into();
+            }
+        }
+    }
+}
+
+/// Returns the size of a handshake's IP packets.
+pub(super) fn packet_bytes(remote: SocketAddr) -> &'static str {
+    if remote.is_ipv4() { "1,228" } else { "1,248" }
+}

@@ -1,0 +1,78 @@
+//! Dials from a new source port when the transport's own port gets no response.
+//!
+//! A NAT gateway or a stateful firewall can hold a wrong entry for a pair of ports, for example one
+//! that it created while its rules were reloaded. Every redial refreshes that entry, so it never
+//! expires. TCP escapes because each connection has a new port, whereas QUIC's connections share one.
+//!
+//! The own port is always tried too, because a firewall may admit no other. An endpoint is bound
+//! only after a [`Probe`] has had a response, so a dead peer costs one socket per dial. Each spare
+//! endpoint carries one outbound connection, and is closed with it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+use super::probe::Probe;
+use super::quic_acceptor::close_endpoint;
+use super::quic_endpoint::{Endpoint, EndpointConfig};
+
+pub(super) struct SparePorts {
+    config: EndpointConfig,
+    closed: CancellationToken,
+    closing: TaskTracker,
+}
+
+impl SparePorts {
+    /// Returns `None` with a relay, which gets past a wrong entry by itself.
+    pub(super) fn beside(own: &EndpointConfig) -> Option<Self> {
+        let addrs = vec![SocketAddr::new(own.addrs[0].ip(), 0)];
+        own.relay.is_none().then(|| Self {
+            config: EndpointConfig {
+                addrs,
+                ..own.clone()
+            },
+            closed: CancellationToken::new(),
+            closing: TaskTracker::new(),
+        })
+    }
+
+    /// Waits for the own port's head start, and then until `remote` responds to a new port. Returns
+    /// `None` if no socket is available.
+    pub(super) async fn wait_for_response(&self, remote: SocketAddr) -> Option<Probe> {
+        // An attempt that gets no response ends after the idle timeout.
+        sleep(Duration::from_millis(self.config.link.idle_timeout_ms / 3)).await;
+        // Each probe has another port, because its own entry may be wrong too.
+        loop {
+            let probe = Probe::bind(self.config.addrs[0].ip(), remote).await.ok()?;
+            if probe.gets_response().await {
+                return Some(probe);
+            }
+        }
+    }
+
+    /// Binds an endpoint that stays open until the guard is dropped or the transport is closed.
+    pub(super) async fn bind(&self) -> Option<(Endpoint, DropGuard)> {
+        let endpoint = self.config.bind().await.ok()?;
+        let released = self.closed.child_token();
+        let handle = (endpoint.clone(), released.clone().drop_guard());
+        self.closing.spawn(async move {
+            // A peer dials every address at which it has seen this node. A refusal here would end
+            // its dial, which the own port may still accept.
+            while let Some(Some(incoming)) = released.run_until_cancelled(endpoint.accept()).await {
+                incoming.ignore();
+            }
+            close_endpoint(endpoint).await;
+        });
+        Some(handle)
+    }
+
+    /// Closes every spare endpoint, notifying its peer.
+    pub(super) async fn close(&self) {
+        self.closed.cancel();
+        self.closing.close();
+        self.closing.wait().await;
+    }
+}
