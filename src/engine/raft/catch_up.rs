@@ -91,6 +91,14 @@ pub(super) async fn send_snapshot(
     else {
         return Err(to_error(&"there is no snapshot to send"));
     };
+    // openraft retries twice a second, and flushes the memtable for each try. Wait for a dead voter
+    // here instead, without the reader, which would keep redb from reusing space.
+    if !links.is_linked(to) {
+        drop(rows);
+        let mut changes = links.changes();
+        while !links.is_linked(to) && changes.changed().await.is_ok() {}
+        return Err(to_error(&"the follower was not connected"));
+    }
     // Fail without retrying: no pages have been sent yet, so no progress is lost.
     let Some(page_request) = exchange_page_request(links.clone(), to, RaftRequest::NextPage).await
     else {

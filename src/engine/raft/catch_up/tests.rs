@@ -65,6 +65,20 @@ async fn follower_missing_purged_entries_gets_snapshot_then_resumes_replication(
 }
 
 #[tokio::test(start_paused = true)]
+async fn dead_follower_that_needs_a_snapshot_causes_no_flush() {
+    let (mut machines, [leader, behind, _]) = voters().await;
+    outrun(&mut machines, leader, behind).await;
+    sleep(5 * SECOND).await;
+    let raft = voter(&machines, leader);
+    for slot in 10..20 {
+        raft.write(set(slot, vec![slot; PAGE_BYTES])).await.unwrap();
+        sleep(SECOND).await;
+    }
+    // These values are nearly 4% of the memtable.
+    assert!(raft.state.memtable_percent() >= 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_without_disk_space_says_so_until_it_has_some() {
     let (mut machines, [leader, behind, _]) = voters().await;
     outrun(&mut machines, leader, behind).await;
