@@ -9,9 +9,10 @@ As in the IETF draft of the header, a duplicate gets the first response, or 409 
 that is in progress. A missing key gets 400, and the same key with a different request
 gets 422. Without a quorum, stored responses are still replayed, and new keys get 503.
 
-If a replica dies or is partitioned between its charge and the commit of its response,
-a duplicate charges again after HOLD seconds. Only the system that has the side effect
-can close this gap, so pass it the key. ../idempotency.rs is the same service in Rust.
+If a replica dies, is partitioned, or is stopped during an outage between its charge and
+the commit of its response, a duplicate charges again after HOLD seconds. Only the system
+that has the side effect can close this gap, so pass it the key. ../idempotency.rs is the
+same service in Rust.
 """
 
 import hashlib
@@ -99,7 +100,8 @@ class Attempt:
             response = send("PUT", f"{self.key}?id={self.id}&ttl={TTL}", value)
             if response[0] != 503 or time.monotonic() >= deadline:
                 return response
-            time.sleep(0.5)
+            print(f"charged for {self.key}, but not stored yet", file=sys.stderr)
+            time.sleep(1)
 
     @contextmanager
     def renewing(self) -> Iterator[None]:

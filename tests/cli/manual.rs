@@ -292,6 +292,9 @@ fn nginx_leaves_a_frozen_voter_and_lets_long_polls_wait() {
     };
     until("nginx serves", || status(30, "known -X PUT -d x") == "200");
     assert_eq!(status(30, "empty?wait=4s"), "404");
+    lab.script("seq 100000 > large").expect(0);
+    assert_eq!(status(30, "large -X PUT --data-binary @large"), "200");
+    lab.script("once cell large | cmp - large").expect(0);
 
     signal(cluster.nodes[2].as_ref().unwrap(), Signal::SIGSTOP);
     cluster.wait_for_quorum();

@@ -156,6 +156,8 @@ impl IrohTransport {
             biased;
             connection = from_own_port => match connection {
                 Err(TransportError::TimedOut) => {}
+                // A refusal that comes this late means that the remote has given up the handshake.
+                Err(TransportError::Unreachable { .. }) if is_port_open.load(Relaxed) => {}
                 result => return Ok(self.connections.add(result?, tries_udp.then_some(addr))),
             },
             Some(result) = self.connect_from_spare_port(&remote, addr, &is_port_open) => {
@@ -167,7 +169,7 @@ impl IrohTransport {
             Some(relay) => relay.dial_error(&endpoint, tries_udp),
             None if is_port_open.load(Relaxed) => {
                 let reason = format!(
-                    "its port is open, but the handshake gets no response: the node is overloaded, \
+                    "its port is open, but the handshake does not complete: the node is overloaded, \
                      or the path back from it drops packets of {} bytes",
                     packet_bytes(addr)
                 );

@@ -48,7 +48,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         (Some(members), _) => summarize_health(members, &broken, &status),
         (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
         (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
-        (None, None) => (unavailable_reason(&status), UNAVAILABLE),
+        (None, None) => (unavailable_reason(&status, &broken), UNAVAILABLE),
     };
     if !diverged.is_empty() {
         let names = console::escape(&Vec::from_iter(diverged).join(", "));
@@ -151,12 +151,16 @@ fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealt
 }
 
 /// Explains why no leader responded, based on this node's own connections.
-fn unavailable_reason(status: &NetworkStatus) -> String {
+fn unavailable_reason(status: &NetworkStatus, broken: &[BrokenLink]) -> String {
     let linked = status.voters.iter().filter(|voter| voter.linked).count();
-    if linked > status.voters.len() / 2 {
-        status.with_delays("a quorum is connected, but no leader responds in time")
+    if linked <= status.voters.len() / 2 {
+        return "no majority of the voters answers".into();
+    }
+    let reason = status.with_delays("a quorum is connected, but no leader responds in time");
+    if broken.is_empty() {
+        reason
     } else {
-        "no majority of the voters answers".into()
+        format!("not all voters reach each other; {reason}")
     }
 }
 

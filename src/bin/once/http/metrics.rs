@@ -136,7 +136,7 @@ impl HttpMetrics {
     pub(super) fn certificate_expiry(&self) -> Gauge {
         describe_gauge!(
             CERTIFICATE_EXPIRY,
-            "When the first certificate of the served chain expires."
+            "The earliest expiry in the served certificate chain."
         );
         gauge!(CERTIFICATE_EXPIRY, self.labels.clone())
     }

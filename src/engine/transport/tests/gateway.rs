@@ -10,10 +10,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::*;
 
 /// Forwards each client's packets to `server` from a port of its own, if `passes` their source and
-/// size, and all responses back. Returns its address.
+/// size, and the responses of up to `response_bytes_max` back. Returns its address.
 async fn gateway(
     server: SocketAddr,
     passes: impl Fn(SocketAddr, usize) -> bool + Send + 'static,
+    response_bytes_max: usize,
 ) -> (SocketAddr, AbortOnDropHandle<()>) {
     let front = Arc::new(UdpSocket::bind(loopback()).await.unwrap());
     let addr = front.local_addr().unwrap();
@@ -25,7 +26,12 @@ async fn gateway(
             }
             if let Entry::Vacant(entry) = backs.entry(client) {
                 let back = entry.insert(Arc::new(UdpSocket::bind(loopback()).await.unwrap()));
-                returns.spawn(return_packets(back.clone(), front.clone(), client));
+                returns.spawn(return_packets(
+                    back.clone(),
+                    front.clone(),
+                    client,
+                    response_bytes_max,
+                ));
             }
             let _ = backs[&client].send_to(&packet[..bytes], server).await;
         }
@@ -33,10 +39,17 @@ async fn gateway(
     (addr, AbortOnDropHandle::new(tokio::spawn(forward)))
 }
 
-async fn return_packets(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAddr) {
+async fn return_packets(
+    back: Arc<UdpSocket>,
+    front: Arc<UdpSocket>,
+    client: SocketAddr,
+    bytes_max: usize,
+) {
     let mut packet = [0; 2_048];
     while let Ok(bytes) = back.recv(&mut packet).await {
-        let _ = front.send_to(&packet[..bytes], client).await;
+        if bytes <= bytes_max {
+            let _ = front.send_to(&packet[..bytes], client).await;
+        }
     }
 }
 
@@ -55,7 +68,8 @@ async fn dialer() -> IrohTransport {
 async fn dial_gets_past_a_stale_entry_and_its_port_closes_with_the_transport() {
     let (a, b) = (dialer().await, quic(2).await);
     let own_port = a.local_addr();
-    let (addr, _gateway) = gateway(b.local_addr(), move |from, _| from != own_port).await;
+    let (addr, _gateway) =
+        gateway(b.local_addr(), move |from, _| from != own_port, usize::MAX).await;
     let dialed = a.dial(b.local_key(), addr).await.unwrap();
     let accepted = b.accept().await.unwrap();
     assert_eq!(accepted.remote_key(), a.local_key());
@@ -67,11 +81,11 @@ async fn dial_gets_past_a_stale_entry_and_its_port_closes_with_the_transport() {
 
 #[tokio::test]
 async fn path_that_drops_large_packets_is_not_taken_for_a_closed_port() {
-    let (a, b) = (dialer().await, quic(2).await);
-    let (addr, _gateway) = gateway(b.local_addr(), |_, bytes| bytes < 1_200).await;
-    let error = a.dial(b.local_key(), addr).await.err().unwrap();
-    assert!(
-        error.to_string().contains("packets of 1,228 bytes"),
-        "{error}"
-    );
+    for (request_bytes_max, response_bytes_max) in [(1_100, usize::MAX), (usize::MAX, 1_100)] {
+        let (a, b) = (dialer().await, quic(2).await);
+        let passes = move |_, bytes| bytes <= request_bytes_max;
+        let (addr, _gateway) = gateway(b.local_addr(), passes, response_bytes_max).await;
+        let error = a.dial(b.local_key(), addr).await.err().unwrap().to_string();
+        assert!(error.contains("packets of 1,228 bytes"), "{error}");
+    }
 }
