@@ -169,8 +169,8 @@ impl IrohTransport {
             Some(relay) => relay.dial_error(&endpoint, tries_udp),
             None if is_port_open.load(Relaxed) => {
                 let reason = format!(
-                    "its port is open, but the handshake does not complete: the node is overloaded, \
-                     or the path back from it drops packets of {} bytes",
+                    "its port is open, but the handshake does not complete: the node is \
+                     overloaded, or the path back from it drops packets of {} bytes",
                     packet_bytes(addr)
                 );
                 unreachable(addr, reason)

@@ -2,7 +2,7 @@
 //!
 //! A NAT gateway or a stateful firewall can hold a wrong entry for a pair of ports, for example one
 //! that it created while its rules were reloaded. Every redial refreshes that entry, so it never
-//! expires. TCP escapes because each connection has a new port, whereas QUIC's connections share one.
+//! expires. TCP escapes because each connection has a new port, whereas QUIC's share one.
 //!
 //! The own port is always tried too, because a firewall may admit no other. An endpoint is bound
 //! only after a [`Probe`] has had a response, so a dead peer costs one socket per dial. Each spare

@@ -91,8 +91,8 @@ impl Ports {
         Ok(health_text + &api_text.unwrap_or_default())
     }
 
-    /// Serves the API, if there is one. Dropping the future closes its listener, so that new clients
-    /// are refused instead of waiting in the backlog.
+    /// Serves the API, if there is one. Dropping the future closes its listener, so that new
+    /// clients are refused instead of waiting in the backlog.
     pub(super) async fn serve_api(self, api: Api) {
         if let Some((port, metrics)) = &self.api {
             port.serve(api, metrics.clone()).await;

@@ -165,9 +165,9 @@ pub(super) fn parse(chain: &[u8], key: &[u8]) -> Result<Chain, String> {
     let key = crypto::provider().key_provider.load_private_key(key);
     // ring needs an ECDSA key's public half in the file, which Java omits.
     let key = key.map_err(|_| {
-        "the key is not supported: use RSA with 2,048 to 4,096 bits (not RSA-PSS), ECDSA with P-256 \
-         or P-384, or Ed25519. If it is such an ECDSA key, as keytool writes it, repair it with \
-         `openssl ec -in KEY -out NEW -param_enc named_curve -conv_form uncompressed`"
+        "the key is not supported: use RSA with 2,048 to 4,096 bits (not RSA-PSS), ECDSA with \
+         P-256 or P-384, or Ed25519. If it is such an ECDSA key, as keytool writes it, repair it \
+         with `openssl ec -in KEY -out NEW -param_enc named_curve -conv_form uncompressed`"
     })?;
     let certified = Arc::new(CertifiedKey::new(chain, key));
     match certified.keys_match() {

@@ -35,8 +35,8 @@ const LOCAL_READS_MAX: usize = 64;
 /// Reads and renewals do not grow the window, although they need as many round trips as writes.
 const QUERIES_MIN: usize = 512;
 
-/// The bytes of the large values that are being written. Each is copied several times on its way, so
-/// the others wait here, where they exist once and can still be refused.
+/// The bytes of the large values that are being written. Each is copied several times on its way,
+/// so the others wait here, where they exist once and can still be refused.
 const WRITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Path prefixes whose reads a voter tries to serve from its local state.
@@ -157,7 +157,7 @@ impl Admission {
         Ok(Response::from_parts(response_head, charged))
     }
 
-    /// Waits until a large value may be written. The rest of the write timeout is left for the gate.
+    /// Waits until a large value may be written. It leaves some of the timeout for the gate.
     async fn wait_to_write(&self, bytes: usize) -> Result<SemaphorePermit<'_>, ApiError> {
         let turn = (self.writing_bytes).acquire_many(bytes.min(WRITING_BYTES_MAX) as u32);
         let turn = timeout(self.network.write_timeout() * 3 / 4, turn).await;

@@ -145,7 +145,8 @@ fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Opti
         let name = leader.links.identity().borrow().name.clone();
         return Some(format!(
             "it cannot catch up: the leader {name} has not enough disk space for a copy of its \
-             state ({free_mib} MiB were left); free some space on {name}, which retries every minute"
+             state ({free_mib} MiB were left); free some space on {name}, which retries every \
+             minute"
         ));
     }
     Some(match lag? {
