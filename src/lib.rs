@@ -92,7 +92,8 @@
 //!   the write timeout and hand the value back.
 //! * **Idle cost** (P7): an idle cell costs no message, timer or task.
 //! * **Authentication** (P8): reading and writing need the secret or a ticket, and only voters
-//!   vote. Malformed input neither crashes a node nor exhausts its memory.
+//!   vote. Only a cluster on loopback addresses can run without a secret, and then admits any
+//!   local user. Malformed input neither crashes a node nor exhausts its memory.
 //! * **At most once** (P9): at most one process starts a claimed action until the [`task`] is
 //!   reset.
 //! * **Membership changes** (P10): voters can be added, removed or replaced while writes continue.
