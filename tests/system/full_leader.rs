@@ -1,7 +1,6 @@
 //! A replacement voter that needs a snapshot, from a leader without the disk space for one.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 
 use raft_once::{Network, Once, Ticket};
 
@@ -58,10 +57,14 @@ fn replace_and_status_name_the_leader_that_lacks_space() {
     until("c waits", || {
         lab.once("members").out.contains("members replace c")
     });
-    let mut replace = lab.start_line("members replace c");
+    let mut replace = lab.command(env!("CARGO_BIN_EXE_once"));
+    let notes = fs::File::create(lab.path("notes")).unwrap();
+    let replace = replace.args(["members", "replace", "c"]).stderr(notes);
+    let replace = replace.spawn().unwrap();
     let cause = "has not enough disk space for a copy of its state";
-    let mut notes = BufReader::new(replace.stderr.as_mut().unwrap()).lines();
-    assert!(notes.any(|note| note.unwrap().contains(cause)));
+    until("the command names the cause", || {
+        lab.lines("notes").concat().contains(cause)
+    });
     assert!(lab.once("status").out.contains(cause));
     resize(500);
     ended(replace).expect(0);
