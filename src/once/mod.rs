@@ -7,6 +7,8 @@
 //!
 //! Start reading at [`Once`]. Maps share [`SlotWriter`], initialization and reservations. A
 //! reservation is obtained in `reserve` and ends in `grant`; `exclusive` is built on it.
+//!
+//! The rule that the first write wins is `write` in `engine/state_machine/slots.rs`.
 
 mod cell;
 mod claim;

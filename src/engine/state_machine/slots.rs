@@ -212,10 +212,15 @@ pub(super) fn write<R: RowsMut>(
     slot: &SlotKey,
     proposal: Option<(&Proposal, Option<&CellName>)>,
 ) -> Result<Option<Arc<Record>>, R::Error> {
-    let existing = record(rows, group, slot)?;
-    let (None, Some((proposal, name))) = (&existing, proposal) else {
+    // A decided slot ignores the write, whose sender gets the winner. Every voter applies the same
+    // writes in the same order, so all of them keep the same one.
+    if let Some(winner) = record(rows, group, slot)? {
         groups::advance(rows, group, version)?;
-        return Ok(existing);
+        return Ok(Some(winner));
+    }
+    let Some((proposal, name)) = proposal else {
+        groups::advance(rows, group, version)?;
+        return Ok(None);
     };
     let record = Arc::new(Record {
         proposal: proposal.clone(),
