@@ -9,11 +9,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::machines::{SimCluster, addr_of};
 use crate::engine::client::RequestError;
-use crate::engine::protocol::RequestBody;
+use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::raft::fuzzing::samples;
+use crate::engine::state_machine::{Command, Op, Proposal};
 use crate::engine::storage::{
     Disk, Log, LogConfig, LogPosition, LogWriterMode, SimDisk, StateConfig, VoterState,
 };
+use crate::id::GroupId;
 use crate::once::Once;
 
 fn applied(disk: &SimDisk) -> Option<LogPosition> {
@@ -327,18 +329,33 @@ async fn leader_stays_while_the_disks_of_its_followers_are_slow() {
     assert_eq!(leader.status().term, term);
 }
 
+/// The writes bypass admission, which limits only what each node of this release sends.
 #[tokio::test(start_paused = true)]
 async fn leader_applies_backpressure_until_its_disk_catches_up() {
     let cluster = SimCluster::voters(1, "a").await;
     let (node, disk) = (&cluster.nodes[&'a'], &cluster.disks[&'a']);
-    let large = "x".repeat(1_000_000);
+    let large = Arc::<[u8]>::from(vec![7; 1_000_000]);
     let queue_bytes_max = node.status().limits.disk_queue_bytes_max as u64;
     disk.set_sync_ms(60_000, 60_000);
     let mut writes = Vec::new();
     for n in 0..80 {
-        let cell = Once::<String>::writer(node, n.to_string());
-        let value = large.clone();
-        writes.push(tokio::spawn(async move { cell.write(value).await }));
+        let proposal = Proposal {
+            id: node.proposal_id(&large),
+            value: large.clone(),
+            proposed_at_ms: 0,
+        };
+        let op = Op::Set {
+            slot: vec![n],
+            proposal,
+            name: None,
+        };
+        let group = GroupId::of_map("map", "type");
+        let body = RequestBody::Commit(Command { group, op }.encode());
+        let server = node.server().unwrap().clone();
+        let deadline = Instant::now() + node.write_timeout();
+        writes.push(tokio::spawn(
+            async move { server.handle(body, deadline).await },
+        ));
         sleep(Duration::from_millis(1)).await;
     }
     let metrics = node.status().metrics;
@@ -350,7 +367,8 @@ async fn leader_applies_backpressure_until_its_disk_catches_up() {
     );
     disk.set_sync_ms(0, 0);
     for write in writes {
-        assert!(write.await.unwrap().is_err(), "no fsync completed in time");
+        let is_committed = matches!(write.await.unwrap(), Response::Committed { .. });
+        assert!(!is_committed, "no fsync completed in time");
     }
     sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.write('a', "last", 7).await, 7);
