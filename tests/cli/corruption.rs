@@ -39,7 +39,12 @@ fn cluster_with_corrupt_voters(names: &[&str]) -> Cluster {
         until("the value is in a snapshot", || {
             std::thread::sleep(std::time::Duration::from_millis(300));
             let modified = |path| fs::metadata(path).unwrap().modified().unwrap();
-            modified(&head) >= modified(&pages) && corrupt_marker(&pages)
+            // If the first snapshot preceded the cluster's feature level, the rows migrate a second
+            // after the next one. They are copied from the cache, which would undo the corruption.
+            let is_settled = modified(&head)
+                .elapsed()
+                .is_ok_and(|age| age.as_secs() >= 4);
+            is_settled && modified(&head) >= modified(&pages) && corrupt_marker(&pages)
         });
     }
     cluster
