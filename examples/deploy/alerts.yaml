@@ -99,7 +99,3 @@ groups:
     for: 10m
     annotations:
       summary: "The slowest commits of {{ $labels.network }} take over a second. Run `once status`."
-  - alert: OnceCertificateExpiring
-    expr: raft_once_http_certificate_expiry_timestamp_seconds - time() < 7 * 86400
-    annotations:
-      summary: "The HTTP certificate of {{ $labels.node }} of {{ $labels.network }} expires within a week."

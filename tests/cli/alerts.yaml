@@ -66,14 +66,3 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="OnceStateCorrupt",alertstate="firing",network="shop",node="a"}', value: 1}
     - {labels: 'ALERTS{alertname="OnceClockSkew",alertstate="firing",network="shop",node="b"}', value: 1}
-- name: a certificate that expires in a week and ten minutes
-  interval: 1m
-  input_series:
-  - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}
-  - {series: 'raft_once_http_certificate_expiry_timestamp_seconds{network="shop",node="a"}', values: 605400x20}
-  promql_expr_test:
-  - {expr: ALERTS, eval_time: 9m, exp_samples: []}
-  - expr: ALERTS
-    eval_time: 12m
-    exp_samples:
-    - {labels: 'ALERTS{alertname="OnceCertificateExpiring",alertstate="firing",network="shop",node="a"}', value: 1}

@@ -118,9 +118,8 @@ fn every_metric_of_the_example_alerts_and_dashboard_is_exported() {
         include_str!("../../examples/deploy/grafana.json"),
     );
     let words = examples.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    // A job has metrics only after it has run, and a certificate only if there is one.
-    let is_optional = |word: &str| word.contains("by_job") || word.contains("certificate");
-    for name in words.filter(|word| word.starts_with("raft_once_") && !is_optional(word)) {
+    // A job has metrics only after it has run.
+    for name in words.filter(|word| word.starts_with("raft_once_") && !word.contains("by_job")) {
         assert!(
             metrics.contains(&format!("\n{name}{{")),
             "{name}: {metrics}"
