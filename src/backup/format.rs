@@ -6,6 +6,7 @@
 //! ```
 
 use std::fs::File;
+use std::io::ErrorKind::{InvalidInput, Unsupported};
 use std::io::{self, BufReader, Read, Seek, Write};
 
 use super::BackupError;
@@ -13,6 +14,7 @@ use crate::codec::FRAME_BYTES_MAX;
 use crate::engine::server::{BackupHead, BackupPiece, tickets};
 use crate::engine::state_machine::inspect::{InspectedRow, inspect};
 use crate::engine::state_machine::job::JobId;
+use crate::engine::storage::Writeback;
 use crate::id::GroupId;
 
 const MAGIC: &[u8; 8] = b"oncebak1";
@@ -28,22 +30,35 @@ pub(super) struct BackupContents {
 }
 
 /// Writes a backup file frame by frame.
-pub(super) struct BackupWriter(File);
+pub(super) struct BackupWriter {
+    file: File,
+    /// The file may share a disk with a voter's log.
+    writeback: Writeback,
+}
 
 impl BackupWriter {
     /// Truncates the file and writes the magic number.
     pub(super) fn new(mut file: File) -> Result<Self, BackupError> {
         let result = file.set_len(0).and_then(|()| file.rewind());
         let result = result.and_then(|()| file.write_all(MAGIC));
-        result.map(|()| Self(file)).map_err(BackupError::File)
+        result.map_err(BackupError::File)?;
+        let writeback = Writeback::default();
+        Ok(Self { file, writeback })
     }
 
     pub(super) fn write(mut self, piece: &[u8]) -> Result<Self, BackupError> {
         let length = (piece.len() as u32).to_le_bytes();
         let checksum = crc32fast::hash(piece).to_le_bytes();
         for part in [&length, &checksum, piece] {
-            self.0.write_all(part).map_err(BackupError::File)?;
+            self.file.write_all(part).map_err(BackupError::File)?;
         }
+        let sync = || match self.file.sync_data() {
+            // Some file systems have no fsync.
+            Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+            result => result,
+        };
+        let synced = self.writeback.on_write(piece.len(), sync);
+        synced.map_err(BackupError::File)?;
         Ok(self)
     }
 }

@@ -140,7 +140,8 @@ impl World {
                 true
             }
             "power fails at a change" if is_up => {
-                let changes = self.rng.random_range(0..400);
+                // Soon, or another fault ends the process first.
+                let changes = self.rng.random_range(0..60);
                 self.voters[n].disk.fail_after_changes(changes);
                 true
             }

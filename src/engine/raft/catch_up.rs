@@ -91,13 +91,22 @@ pub(super) async fn send_snapshot(
     else {
         return Err(to_error(&"there is no snapshot to send"));
     };
-    // openraft retries twice a second, and flushes the memtable for each try. Wait for a dead voter
-    // here instead, without the reader, which would keep redb from reusing space.
+    // openraft retries twice a second. Wait for a dead voter here instead, without the reader,
+    // which would keep redb from reusing space.
     if !links.is_linked(to) {
         drop(rows);
         let mut changes = links.changes();
         while !links.is_linked(to) && changes.changed().await.is_ok() {}
         return Err(to_error(&"the follower was not connected"));
+    }
+    // A new learner must find itself in the snapshot. openraft retries with the flushed rows.
+    let latest = state.applied().map_err(|error| to_error(&error))?;
+    if latest.membership != rows.applied().membership {
+        drop(rows);
+        let flushing = state.clone();
+        // A failure stops this voter.
+        let _ = blocking.run_on_writer(move || flushing.flush()).await;
+        return Err(to_error(&"the snapshot had an earlier membership"));
     }
     // Fail without retrying: no pages have been sent yet, so no progress is lost.
     let Some(page_request) = exchange_page_request(links.clone(), to, RaftRequest::NextPage).await
@@ -107,6 +116,7 @@ pub(super) async fn send_snapshot(
     state.retain_changes_since(position(&at));
     let send = |send| exchange_page_request(links.clone(), to, send);
     let on_progress = || state.retain_changes_since(position(&at));
+    let started_at = Instant::now();
     let sent = match SpooledPages::start(state, blocking, rows, page_request) {
         Ok(pages) => send_pages(pages, send, on_progress).await,
         Err(error) => Err(error.into()),
@@ -123,7 +133,9 @@ pub(super) async fn send_snapshot(
         at: position(&at),
         membership: Members::from(&snapshot.meta.last_membership).encode(),
     };
-    match send_request(links, to, &install, RESPONSE_TIMEOUT)
+    // The follower first compares and merges all pages, which takes minutes for a large state.
+    let install_timeout = RESPONSE_TIMEOUT + 10 * started_at.elapsed();
+    match send_request(links, to, &install, install_timeout)
         .await
         .map_err(|error| to_error(&error))?
     {

@@ -5,8 +5,12 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 /// How many log entries are retained behind the last snapshot, so that a briefly absent follower
-/// catches up from the log. It is also the most new entries before a snapshot is triggered.
+/// catches up from the log. About as many new entries trigger a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 50_000;
+
+/// The most entries after the last snapshot, while a large state rests, and before it, while a
+/// follower catches up. The first bounds the replay at the next start.
+const LOG_ENTRIES_MAX: u64 = 5 * LOG_ENTRIES_KEPT;
 
 /// The log size that triggers a snapshot and compaction, regardless of the number of entries.
 pub(crate) const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
@@ -124,8 +128,8 @@ impl Timing {
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
             max_payload_entries: MESSAGE_ENTRIES_MAX,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_KEPT),
-            max_in_snapshot_log_to_keep: LOG_ENTRIES_KEPT,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_MAX),
+            max_in_snapshot_log_to_keep: LOG_ENTRIES_MAX,
             state_machine_channel_size: Some(QUEUED_APPLIES_MAX),
             purge_batch_size: 256,
             replication_lag_threshold: 2 * LOG_ENTRIES_KEPT,

@@ -58,7 +58,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::engine::peer::{FrameStream, Links, Member};
 use crate::engine::state_machine::Reply;
-use crate::engine::storage::{Log, SpoolError, StateReader, StorageError, VoterState};
+use crate::engine::storage::{Log, Pressure, SpoolError, StateReader, StorageError, VoterState};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -234,6 +234,7 @@ impl Raft {
         tokio::spawn(self.log_filter.run(status::run_core_monitor(weak())));
         tokio::spawn(proposals::run_proposer(weak(), queued_proposals));
         tokio::spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
+        tokio::spawn(snapshots::run_fill_trigger(weak()));
         tokio::spawn(scrubber::run_scrubber(weak()));
         tokio::spawn(membership_reconciler::run_membership_reconciler(weak()));
         tokio::spawn(election::run_election_timer(weak(), election));
@@ -373,6 +374,11 @@ impl Raft {
         next: impl FnMut() -> Result<Option<Vec<u8>>, E> + Send + 'static,
     ) -> Result<SpooledFrames, SpoolError> {
         SpooledFrames::start(&self.state, &self.blocking, next)
+    }
+
+    /// Returns how much room this voter's memtable has.
+    pub(crate) fn pressure(&self) -> Pressure {
+        self.state.pressure()
     }
 
     /// Returns the size of the log that has not been compacted yet, in bytes.

@@ -40,7 +40,7 @@ pub(crate) fn replay_entire_log(log: &Log, state: &VoterState) -> io::Result<()>
             let entry = entry.map_err(|error| io::Error::other(error.to_string()))?;
             Ok((entry, None))
         });
-        if state.is_full() {
+        if state.pressure().is_full() {
             state.flush().map_err(io::Error::other)?;
         }
         let batch = batch.collect::<io::Result<_>>()?;

@@ -7,7 +7,7 @@
 //! reason, a batch may wait for the writers of the last round: see `gathering.rs`. A lone write never
 //! waits.
 //!
-//! This is also the leader's admission control. Proposals enter the log only as fast as it is
+//! This is also the leader's backpressure. Proposals enter the log only as fast as it is
 //! applied, and a proposer that times out while it waits for the queue has cost nothing.
 
 use std::sync::Weak;

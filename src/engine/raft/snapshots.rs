@@ -11,16 +11,18 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
-use super::Raft;
 use super::blocking::BlockingPool;
 use super::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT};
 use super::replication_gate::ReplicationGate;
 use super::state_store::persist;
-use super::types::LogId;
-use crate::engine::storage::VoterState;
+use super::{OpenRaft, Raft};
+use crate::engine::storage::{CROWDED_PERCENT, VoterState};
 use crate::id::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the memtable is checked while entries are applied.
+const FILL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long maintenance may delay the next check.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,9 +33,9 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     let Some((state, blocking)) = raft.upgrade().map(parts) else {
         return;
     };
-    // openraft treats the state that was replayed at startup as a snapshot and would purge the log
-    // before it, so make that state durable first. A failure means that the storage has failed,
-    // which stops the voter.
+    // openraft treats the stored state as a snapshot and would purge the log before it. The last
+    // process may have died before its commit was durable, so repeat that first. A failure means
+    // that the storage has failed, which stops the voter.
     if persist(&state, &blocking).await.is_err() {
         return;
     }
@@ -56,13 +58,18 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
         let is_large = raft.log.bytes() > LOG_BYTES_KEPT;
         let retention_index = raft.log.purge_index_retaining(LOG_BYTES_KEPT);
-        // Errors mean that the core has stopped, which is reported elsewhere.
-        if is_large && let Some(snapshot) = metrics.snapshot {
-            let purge_index = retention_index.min(snapshot.index());
-            let _ = raft
-                .call(|core| async move { core.trigger().purge_log(purge_index).await })
-                .await;
+        let saved = metrics.snapshot.map_or(0, |id| id.index());
+        if is_large && metrics.snapshot.is_some() {
+            let purge_index = retention_index.min(saved);
+            purge(&raft, purge_index).await;
             gate.set_min_index(purge_index);
+        }
+        // A follower that receives a snapshot needs the entries after it next. Without them, it
+        // could get one snapshot after another.
+        let oldest_kept = saved.saturating_sub(LOG_ENTRIES_KEPT);
+        let purged = metrics.purged.map_or(0, |id| id.index());
+        if oldest_kept > purged && !state.is_sending_snapshot() {
+            purge(&raft, oldest_kept).await;
         }
         // A purge leaves the log at its size limit. Compare with the last snapshot, or one would be
         // taken every second.
@@ -73,20 +80,46 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         // The first snapshot records the voters. Without it, the disk of a single-voter cluster
         // looks new.
         let is_first = metrics.snapshot.is_none();
-        let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
-        let is_filling = has_many_changes(
-            raft.local_id,
-            index(metrics.snapshot)..index(metrics.last_applied),
-            state.memtable_percent(),
-        );
-        // openraft ignores a trigger while it builds a snapshot.
-        let is_needed = is_idle || is_due || is_first || is_filling;
-        if metrics.last_applied > metrics.snapshot && is_needed {
-            let _ = raft
-                .call(|core| async move { core.trigger().snapshot().await })
-                .await;
+        if metrics.last_applied > metrics.snapshot && (is_idle || is_due || is_first) {
+            trigger_snapshot(&raft).await;
         }
     }
+}
+
+/// Triggers a snapshot when applied entries have filled the memtable, until the voter is dropped.
+/// It is a task of its own, so that it never waits for maintenance.
+pub(super) async fn run_fill_trigger(raft: Weak<Raft>) {
+    let Some(mut applied) = raft.upgrade().map(|voter| voter.applied.clone()) else {
+        return;
+    };
+    while applied.changed().await.is_ok() {
+        sleep(FILL_CHECK_INTERVAL).await;
+        let last_applied = *applied.borrow_and_update();
+        let Some(raft) = raft.upgrade() else { return };
+        let snapshot = raft.core.data_metrics().borrow_watched().snapshot;
+        let saved = snapshot.map_or(0, |id| id.index());
+        let pressure = raft.state.pressure();
+        let end = if pressure.is_resting() {
+            saved
+        } else {
+            last_applied
+        };
+        if has_many_changes(raft.local_id, saved..end, pressure.percent()) {
+            trigger_snapshot(&raft).await;
+        }
+    }
+}
+
+/// An error means that the core has stopped, which is reported elsewhere.
+async fn purge(raft: &Raft, index: u64) {
+    let trigger = |core: OpenRaft| async move { core.trigger().purge_log(index).await };
+    raft.call(trigger).await;
+}
+
+/// openraft ignores the trigger while it builds a snapshot, or after it has stopped.
+async fn trigger_snapshot(raft: &Raft) {
+    let trigger = |core: OpenRaft| async move { core.trigger().snapshot().await };
+    raft.call(trigger).await;
 }
 
 /// Returns whether the entries since the last snapshot, or their rows, are enough for the next one.
@@ -100,7 +133,8 @@ fn has_many_changes(voter: NodeId, unsaved: Range<u64>, memtable_percent: u64) -
     let hash = (voter.as_u64() ^ unsaved.start).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let jitter = (hash >> 32) % 26;
     let entries = unsaved.end.saturating_sub(unsaved.start);
-    entries >= LOG_ENTRIES_KEPT / 100 * (75 + jitter) || memtable_percent >= 50 + jitter
+    entries >= LOG_ENTRIES_KEPT / 100 * (75 + jitter)
+        || memtable_percent >= CROWDED_PERCENT - 25 + jitter
 }
 
 /// Runs steps of the state's background work, and returns whether some may remain. Each step is a

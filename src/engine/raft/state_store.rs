@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::blocking::BlockingPool;
 use super::config::{APPLY_BATCH_BYTES, INLINE_APPLY_TIMEOUT};
@@ -25,6 +25,9 @@ use crate::engine::state_machine::lease;
 use crate::engine::state_machine::{self, Command, Op, Record, Reply, SlotKey};
 use crate::engine::storage::{AppliedTo, VoterState};
 use crate::id::{GroupId, Version};
+
+/// How often apply checks whether the flush that slows it down has ended.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The effects of one applied command.
 #[derive(Debug, Clone)]
@@ -71,14 +74,29 @@ impl StateStore {
         (this, applied_rx)
     }
 
+    /// Waits until the memtable may take another batch. It returns immediately unless the writes
+    /// outrun the disk: see
+    /// [`Pressure::apply_delay`](crate::engine::storage::Pressure::apply_delay).
+    async fn wait_for_room(&self) -> io::Result<()> {
+        let mut pressure = self.state.pressure();
+        while !pressure.apply_delay().is_zero() {
+            sleep(pressure.apply_delay().min(FLUSH_POLL_INTERVAL)).await;
+            pressure = self.state.pressure();
+        }
+        if !pressure.is_full() {
+            return Ok(());
+        }
+        let state = self.state.clone();
+        // A snapshot that is ahead of this in the writer's queue makes room too.
+        let flush = move || state.pressure().is_full().then(|| state.flush());
+        let flushed = self.blocking.run_on_writer(flush).await?;
+        flushed.unwrap_or(Ok(())).map_err(io::Error::other)
+    }
+
     /// Applies a batch inline, and moves to a blocking thread only if it is slow. Most batches
     /// touch only memory and take less time than waking a thread.
     async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
-        if self.state.is_full() {
-            let state = self.state.clone();
-            let flushed = self.blocking.run_on_writer(move || state.flush()).await?;
-            flushed.map_err(io::Error::other)?;
-        }
+        self.wait_for_room().await?;
         let time_limit = Some(INLINE_APPLY_TIMEOUT);
         let remaining = apply(
             &self.state,
@@ -266,15 +284,10 @@ impl RaftStateMachine<Types> for StateStore {
         Ok(())
     }
 
-    /// Returns the current state as a snapshot. Every row is committed, whether or not it is
-    /// durable here.
+    /// Returns the rows that are flushed, which cover every purged entry. Apply and startup wait
+    /// for this call, so it must not flush the others, which can take a minute.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let state = self.state.clone();
-        let reader = self
-            .blocking
-            .run_on_writer(move || state.read_stored())
-            .await?;
-        let reader = reader.map_err(io::Error::other)?;
+        let reader = self.state.read_flushed().map_err(io::Error::other)?;
         let meta = snapshot_meta(&reader.applied())?;
         Ok(meta.last_log_id.is_some().then(|| Snapshot {
             meta,

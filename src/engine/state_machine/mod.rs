@@ -39,6 +39,7 @@ use crate::id::{GroupId, GroupKind, ProposalId, Version};
 
 pub(crate) use cells::NamedCell;
 pub use names::CellName;
+pub(crate) use rows::filter_key;
 pub use rows::{KeyRange, Rows, RowsMut};
 pub(crate) use slots::{Decided, Range, SLOT_BYTES_MAX};
 pub use slots::{Proposal, Record, SlotKey, WatchKey, version};

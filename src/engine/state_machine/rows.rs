@@ -78,6 +78,16 @@ tables! {
     LEVEL = b'V';
 }
 
+/// Returns what stands for a row in a filter of the keys that exist, or `None` for the large tables
+/// that are only scanned. An expiring entry thus takes one key of the filter instead of four.
+pub(crate) fn filter_key(key: &[u8]) -> Option<&[u8]> {
+    match key {
+        [CHANGE | DEADLINE, _, ..] => None,
+        [RECORD | LIFETIME, group_and_slot @ ..] => Some(group_and_slot),
+        _ => Some(key),
+    }
+}
+
 /// The format version of row values.
 const VALUE_VERSION: u8 = 1;
 

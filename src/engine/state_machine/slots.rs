@@ -82,6 +82,13 @@ impl RecordKind {
         vec![RECORD]..vec![RECORD + 1]
     }
 
+    /// Returns a key that follows `key`, and all other records of its group.
+    pub(crate) fn after_group_of(key: &[u8]) -> Vec<u8> {
+        let group = &key[..key.len().min(1 + size_of::<GroupId>())];
+        let after_group = [group, &[u8::MAX; SLOT_BYTES_MAX + 1]].concat();
+        after_group.max([key, &[0]].concat())
+    }
+
     /// Returns `None` if the row with this key holds no record.
     pub(crate) fn of_row(key: &[u8]) -> Option<Self> {
         let group = GroupId::from_bytes(*key.strip_prefix(&[RECORD])?.first_chunk()?);

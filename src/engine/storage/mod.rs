@@ -20,6 +20,7 @@ pub(crate) mod permissions;
 mod sim;
 mod spool;
 mod state;
+mod writeback;
 
 use std::sync::Arc;
 
@@ -41,9 +42,10 @@ pub(crate) use overlay::Overlay;
 pub(crate) use sim::SimDisk;
 pub(crate) use spool::{SpoolError, SpoolReader};
 pub(crate) use state::{
-    AppliedTo, Comparison, NotInMemory, PageRequest, RowsInMemory, ScrubCursor, StateConfig,
-    StatePage, StateReader, VoterState,
+    AppliedTo, CROWDED_PERCENT, Comparison, NotInMemory, PageRequest, Pressure, RowsInMemory,
+    ScrubCursor, StateConfig, StatePage, StateReader, VoterState,
 };
+pub(crate) use writeback::Writeback;
 
 use crate::codec::{Decode, Encode};
 use crate::id::NodeId;

@@ -3,8 +3,8 @@
 //! The source of the frames, such as a snapshot of the state, can be released as soon as all are
 //! written. It is therefore pinned for as long as the disk takes, not the receiver.
 //!
-//! The file is never fsynced, so a failed writeback goes unreported, and the frame reads as zeros
-//! once it leaves the page cache. Each frame therefore has a checksum in memory.
+//! The end of the file is never fsynced, so a failed writeback can go unreported, and the frame
+//! reads as zeros once it leaves the page cache. Each frame therefore has a checksum in memory.
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::disk::{Disk, DiskFile};
+use super::writeback::Writeback;
 
 /// The prefix of a spool file's name, which exists only between creation and unlink.
 const FILE_PREFIX: &str = "state.spool-";
@@ -45,6 +46,7 @@ pub(crate) struct SpoolWriter {
     disk: Arc<dyn Disk>,
     file: Arc<dyn DiskFile>,
     progress: watch::Sender<SpoolProgress>,
+    writeback: Writeback,
 }
 
 pub(crate) struct SpoolReader {
@@ -80,6 +82,7 @@ pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(SpoolWriter, SpoolReader), S
         disk,
         file,
         progress,
+        writeback: Writeback::default(),
     };
     Ok((writer, reader))
 }
@@ -95,7 +98,7 @@ impl SpoolWriter {
     /// Writes the frame that `next` produces, blocking the thread. Returns the writer and `next`
     /// unless the frames have ended, an error occurred, or the reader is gone.
     pub(crate) fn write_next<E: ToString, N: FnMut() -> Result<Option<Vec<u8>>, E>>(
-        self,
+        mut self,
         mut next: N,
     ) -> Option<(Self, N)> {
         if self.progress.is_closed() {
@@ -134,7 +137,7 @@ impl SpoolWriter {
     }
 
     /// Writes a frame at `offset` and returns its end offset.
-    fn write(&self, offset: u64, frame: &[u8]) -> Result<u64, SpoolError> {
+    fn write(&mut self, offset: u64, frame: &[u8]) -> Result<u64, SpoolError> {
         let end = offset + frame.len() as u64;
         let free = self.disk.free_bytes();
         // Leave space for the Raft log, because the voter stops if a log write fails.
@@ -142,7 +145,9 @@ impl SpoolWriter {
         {
             return Err(disk_full(free));
         }
-        let result = self.file.write_at(offset, frame);
+        let written = self.file.write_at(offset, frame);
+        let sync = || self.file.sync();
+        let result = written.and_then(|()| self.writeback.on_write(frame.len(), sync));
         result.map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
         let checksum = crc32fast::hash(frame);
         self.progress.send_modify(|progress| {
@@ -276,7 +281,7 @@ mod tests {
 
     #[test]
     fn frame_is_readable_once_written() {
-        let (writer, mut reader) = spool(&SimDisk::new(1));
+        let (mut writer, mut reader) = spool(&SimDisk::new(1));
         assert!(reader.frame(0).now_or_never().is_none());
         writer.write(0, b"first").unwrap();
         assert!(matches!(reader.frame(0).now_or_never(), Some(Ok(Some(_)))));
@@ -287,7 +292,7 @@ mod tests {
     fn small_spool_reserves_its_own_size() {
         const MIB: u64 = 1024 * 1024;
         let disk = SimDisk::new(1);
-        let (writer, _reader) = spool(&disk);
+        let (mut writer, _reader) = spool(&disk);
         let frame = vec![7; MIB as usize];
         disk.set_free_bytes(2 * MIB - 1);
         assert_eq!(
@@ -301,7 +306,7 @@ mod tests {
     #[test]
     fn enospc_is_reported_as_full() {
         let disk = SimDisk::new(1);
-        let (writer, _reader) = spool(&disk);
+        let (mut writer, _reader) = spool(&disk);
         disk.run_out_of_space(3, 1);
         assert_eq!(
             writer.write(0, b"frame"),
@@ -312,7 +317,7 @@ mod tests {
     #[test]
     fn write_succeeds_if_free_space_is_unknown() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-        let (writer, _reader) = open(&disk).unwrap();
+        let (mut writer, _reader) = open(&disk).unwrap();
         assert_eq!(writer.write(0, b"frame"), Ok(5));
     }
 }

@@ -12,6 +12,7 @@ use crate::clock::Clock;
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::tests::expiring::{claim, command, expire};
+use crate::engine::storage::CROWDED_PERCENT;
 use crate::id::Version;
 use crate::map::OnceMap;
 use crate::once::{ClaimError, ExclusiveError};
@@ -154,6 +155,44 @@ async fn sweep_keeps_up_with_many_claims_on_a_slow_link() {
     }
     let len = map.len().await.unwrap();
     assert!(len <= 8 * u64::from(ROUND_CLAIMS), "{len} entries remain");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_waits_for_a_slow_flush_but_claims_pay_for_their_removals() {
+    const ENTRIES: u64 = 1_000;
+    let cluster = TunedCluster::voters("abc").await;
+    let (leader, _) = cluster.roles().await;
+    let map = open(&cluster, leader);
+    let claim_all = async |keys: std::ops::Range<u32>| {
+        for claimed in join_all(keys.map(|key| map.claim(key, 0))).await {
+            assert!(claimed.unwrap().is_won());
+        }
+    };
+    claim_all(0..ENTRIES as u32).await;
+    let deadline = Instant::now() + TTL;
+    sleep_until(deadline - Duration::from_secs(1)).await;
+
+    // The followers still form a quorum, but the leader cannot flush.
+    let raft = cluster.server(leader).raft().unwrap();
+    let ballast = OnceMap::<u32, String>::writer(cluster.node(leader), "ballast");
+    for key in 0.. {
+        match raft.pressure().percent() {
+            ..45 => {}
+            45..CROWDED_PERCENT => cluster.disk(leader).hold_syncs(),
+            _ => break,
+        }
+        ballast.write(key, "x".repeat(1_000_000)).await.unwrap();
+    }
+    sleep_until(deadline + Duration::from_millis(500)).await;
+    assert_eq!(map.len().await, Ok(ENTRIES));
+
+    claim_all(5_000..5_100).await;
+    sleep(Duration::from_millis(200)).await;
+    assert_eq!(map.len().await, Ok(ENTRIES + 100 - 2 * 100));
+
+    cluster.disk(leader).release_syncs();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(map.len().await, Ok(100));
 }
 
 /// A voter that read at an earlier version would still serve the entry.

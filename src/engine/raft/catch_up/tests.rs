@@ -22,6 +22,7 @@ async fn write_values(leader: &Raft, count: u8) {
 /// it.
 async fn send_state(machines: &SimCluster, leader: char, to: char) -> JoinHandle<bool> {
     let (leader, to) = (voter(machines, leader), voter(machines, to).local_id);
+    leader.state.flush().unwrap();
     let snapshot = leader.core.get_snapshot().await.unwrap().unwrap();
     let vote = to_raft_vote(leader.log.vote().unwrap());
     let (links, state) = (leader.links.clone(), leader.state.clone());
@@ -75,7 +76,24 @@ async fn dead_follower_that_needs_a_snapshot_causes_no_flush() {
         sleep(SECOND).await;
     }
     // These values are nearly 4% of the memtable.
-    assert!(raft.state.memtable_percent() >= 3);
+    assert!(raft.state.pressure().percent() >= 3);
+}
+
+/// Apply would stand still during that flush.
+#[tokio::test(start_paused = true)]
+async fn snapshot_for_a_follower_causes_no_flush() {
+    let (mut machines, [leader, behind, other]) = voters().await;
+    outrun(&mut machines, leader, behind).await;
+    for slot in 10..20 {
+        let command = set(slot, vec![slot; PAGE_BYTES]);
+        voter(&machines, leader).write(command).await.unwrap();
+    }
+    machines.start(behind, "abc").await;
+    machines.ready(behind).await;
+    machines.kill(other);
+    assert_eq!(machines.write(behind, "cell", 7).await, 7);
+    assert!(voter(&machines, behind).log.purged().is_some());
+    assert!(voter(&machines, leader).state.pressure().percent() >= 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -47,6 +47,39 @@ async fn large_commands_are_applied_in_small_batches() {
     assert_eq!(sizes, [4, 4, 2]);
 }
 
+/// A second flush would rewrite the index again, while apply stands still.
+#[tokio::test]
+async fn full_memtable_waits_for_the_running_flush_and_starts_no_other() {
+    let sim = SimDisk::new(1);
+    let config = StateConfig {
+        memtable_bytes_max: 100_000,
+        ..StateConfig::default()
+    };
+    let state = VoterState::open(&(Arc::new(sim.clone()) as _), config).unwrap();
+    let listener = Weak::<NoopListener>::new();
+    let (mut store, _) = StateStore::new(state.clone(), listener, BlockingPool::inline());
+    let mut write = async |index: u64, bytes| {
+        let payload = EntryPayload::Normal(set(index as u8, vec![7; bytes]));
+        let log_id = at(1, index);
+        let entries = stream::iter([Ok((RaftEntry { log_id, payload }, None))]);
+        store.apply(entries).await.unwrap();
+    };
+    write(1, 60_000).await;
+    sim.hold_syncs();
+    let flushing = state.clone();
+    let snapshot = std::thread::spawn(move || flushing.persist().unwrap());
+    sim.wait_for_blocked_sync();
+    write(2, 50_000).await;
+    assert!(state.pressure().is_full());
+
+    let mut third = Box::pin(write(3, 10_000));
+    assert!(futures::poll!(&mut third).is_pending());
+    sim.release_syncs();
+    third.await;
+    snapshot.join().unwrap();
+    assert!((60..65).contains(&state.pressure().percent()));
+}
+
 /// Applies three writes to one slot. Returns the committed changes and the number of unapplied
 /// entries.
 fn apply_three(time_limit: Option<Duration>) -> (Vec<AppliedChange>, usize) {

@@ -156,6 +156,7 @@ impl Follower<'_> {
             let applied = self.disk.state.applied().unwrap().at.map(log_id);
             self.log.truncate_after(applied).await?;
         }
+        cluster.disk.state.flush().unwrap();
         let snapshot = cluster.disk.stores().1.get_current_snapshot().await?;
         let snapshot = snapshot.unwrap();
         let SnapshotData::Rows(rows) = snapshot.snapshot else {

@@ -8,7 +8,9 @@ use futures::future::try_join_all;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::config::{BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT};
+use super::super::config::{
+    BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT,
+};
 use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
@@ -77,8 +79,8 @@ async fn snapshot_is_taken_before_the_memtable_is_full() {
     };
     let (raft, _, _machines) = single_voter(config).await;
     raft.write(set(0, vec![7; 8_000])).await.unwrap();
-    assert!(!raft.state.is_full());
-    sleep(2 * SECOND).await;
+    assert!(!raft.state.pressure().is_full());
+    sleep(SECOND / 5).await;
     assert_eq!(durable(&raft), Some(applied(&raft)));
 }
 
@@ -132,6 +134,23 @@ async fn recent_entries_are_retained_after_snapshot() {
     sleep(IDLE_SNAPSHOT_DELAY + 3 * SECOND).await;
     assert_eq!(durable(&raft), Some(applied(&raft)));
     assert_eq!(raft.log.purged(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_entries_are_purged_unless_a_follower_receives_a_snapshot() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
+    raft.state.retain_changes_since(raft.log.last().unwrap());
+    let small = set(0, vec![7]);
+    for _ in 0..=LOG_ENTRIES_KEPT / 1_000 {
+        let writes = (0..1_000).map(|_| raft.write(small.clone()));
+        try_join_all(writes).await.unwrap();
+    }
+    sleep(IDLE_SNAPSHOT_DELAY + 3 * SECOND).await;
+    assert_eq!(durable(&raft), Some(applied(&raft)));
+    assert_eq!(raft.log.purged(), None);
+    sleep(600 * SECOND).await;
+    let purged = raft.log.purged().unwrap();
+    assert_eq!(purged.index, applied(&raft) - LOG_ENTRIES_KEPT);
 }
 
 #[tokio::test(start_paused = true)]

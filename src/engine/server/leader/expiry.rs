@@ -1,8 +1,12 @@
 //! The leader's part of expiring maps: it stamps commands with the time, and sweeps due entries.
 //!
 //! The sweep commits one small page at a time, so that other writes wait for at most one page
-//! however many entries are due. A page grows with the entries that were decided during the
-//! previous one, so the sweep also keeps up when commits are slow and claims are many.
+//! however many entries are due. A page has two parts:
+//!
+//! - One grows with the entries that were decided since the previous page. The callers thus pay for
+//!   their own removals, and the sweep keeps up with them however slow commits or flushes are.
+//! - The other works off a backlog, and is paced so that it never fills a memtable. A late removal
+//!   only costs space, because claims and reads expire entries themselves.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,13 +25,18 @@ use crate::engine::state_machine::expiring::{
     self, EXPIRE_SLOTS_MAX, ExpiringCommand, ExpiringStep, Rest, TimeBounds,
 };
 use crate::engine::state_machine::{Command, Op, Reply, SlotKey, WatchKey, slots};
+use crate::engine::storage::CROWDED_PERCENT;
 use crate::id::{GroupId, Version};
 
 /// How often the leader checks for due entries while any entry exists.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
-const PAGE_SLOTS_MIN: usize = 128;
+/// The part of a page that works off a backlog.
+const BACKLOG_SLOTS: usize = 128;
 const PAGE_SLOTS_MAX: usize = 4_096;
+
+/// The longest pause between two pages. Full pages then still keep up with 40,000 claims a second.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// What the sweep learns from the apply loop.
 #[derive(Default)]
@@ -50,10 +59,10 @@ impl SweepSignals {
         }
     }
 
-    /// Returns the size of the next page. An entry is swept twice if it leaves a tombstone.
-    fn take_page_slots(&self) -> usize {
-        let decided = self.decided.swap(0, Ordering::Relaxed);
-        PAGE_SLOTS_MAX.min(PAGE_SLOTS_MIN + 2 * decided.min(PAGE_SLOTS_MAX))
+    /// Returns how many removals the entries that were decided since the last call will need. An
+    /// entry is swept twice if it leaves a tombstone.
+    fn take_removals(&self) -> usize {
+        2 * self.decided.swap(0, Ordering::Relaxed).min(PAGE_SLOTS_MAX)
     }
 }
 
@@ -139,11 +148,14 @@ async fn sweep(server: &Server) -> Option<Rest> {
     // Without a cursor, each page would first skip the deletions of all earlier pages, which stay
     // in the memtable until the next flush.
     let mut cursor = Vec::new();
-    server.sweep.take_page_slots();
+    server.sweep.take_removals();
     loop {
         // While the time is unknown nothing is due, but the scan still shows if entries exist.
         let now = time_bounds(leader).unwrap_or_default();
-        let slots_max = server.sweep.take_page_slots();
+        let pressure = leader.raft.pressure();
+        let is_crowded = pressure.percent() >= CROWDED_PERCENT;
+        let backlog_slots = if is_crowded { 0 } else { BACKLOG_SLOTS };
+        let slots_max = PAGE_SLOTS_MAX.min(backlog_slots + server.sweep.take_removals());
         let page = server
             .disk_reads
             .due_entries(now, cursor, slots_max)
@@ -156,5 +168,17 @@ async fn sweep(server: &Server) -> Option<Rest> {
             Rest::Nothing if !page.slots.is_empty() => return Some(Rest::NotDue),
             rest => return Some(rest),
         }
+        let backlog = page.slots.iter().take(backlog_slots);
+        let pause = pressure.background_pause(backlog.map(removal_bytes).sum());
+        if is_crowded {
+            sleep(PAUSE_MAX).await;
+        } else if !pause.is_zero() {
+            sleep(pause.min(PAUSE_MAX)).await;
+        }
     }
+}
+
+/// Returns about what a removal adds to a memtable: four tombstones, three of them with the slot.
+fn removal_bytes(key: &WatchKey) -> usize {
+    250 + 3 * key.slot.len()
 }

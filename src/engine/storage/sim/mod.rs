@@ -148,6 +148,12 @@ impl SimDisk {
         self.notify_waiters();
     }
 
+    /// Blocks until another thread waits in a held fsync.
+    pub(crate) fn wait_for_blocked_sync(&self) {
+        let is_unblocked = |state: &mut State| state.blocked_syncs == 0;
+        drop(self.0.changed.wait_while(self.state(), is_unblocked));
+    }
+
     fn notify_waiters(&self) {
         self.0.changed.notify_all();
         self.0.changed_tasks.notify_waiters();

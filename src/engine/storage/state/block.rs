@@ -57,7 +57,11 @@ impl BlockWriter {
 }
 
 fn shared_prefix(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(x, y)| x == y).count()
+    // Neighboring keys share at least a group ID, so compare whole words first.
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let start = 8 * words.take_while(|(x, y)| x == y).count();
+    let pairs = a[start..].iter().zip(&b[start..]);
+    start + pairs.take_while(|(x, y)| x == y).count()
 }
 
 fn shared_suffix(a: &[u8], b: &[u8]) -> usize {

@@ -7,6 +7,8 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use crate::engine::state_machine::filter_key;
+
 /// Gives each stage a false-positive rate of about 0.15%. The rates of all stages add up, and a
 /// false positive costs a read from redb.
 const BITS_PER_KEY: usize = 16;
@@ -17,24 +19,26 @@ const BLOCK_WORDS: usize = 8;
 
 /// The filter grows in lazily allocated stages, each with twice the capacity of the previous one.
 const FIRST_STAGE_KEYS: usize = 1 << 16;
-const STAGES: usize = 8;
+const STAGES: usize = 12;
 
-/// The total capacity, which takes 33 MB. Beyond it, every lookup goes to redb.
-pub(super) const KEYS_MAX: usize = FIRST_STAGE_KEYS * ((1 << STAGES) - 1);
+/// The total capacity, 268 million keys in 537 MB. Beyond it, every lookup goes to redb.
+const KEYS_MAX: usize = FIRST_STAGE_KEYS * ((1 << STAGES) - 1);
 
 #[derive(Default)]
 pub(super) struct KeyFilter {
     stages: [OnceLock<Box<[AtomicU64]>>; STAGES],
+    /// The approximate number of distinct keys in the stages.
     count: AtomicUsize,
+    rows: AtomicU64,
 }
 
 impl KeyFilter {
     /// Adds a key. Must be called before redb makes the row visible.
     pub(super) fn insert(&self, key: &[u8]) {
-        let hash = hash(key);
-        if self.contains(hash) {
+        self.rows.fetch_add(1, Ordering::Relaxed);
+        let Some(hash) = hash(key).filter(|hash| !self.contains(*hash)) else {
             return;
-        }
+        };
         let previous_count = self.count.fetch_add(1, Ordering::Relaxed);
         let stage = (previous_count / FIRST_STAGE_KEYS + 1).ilog2() as usize;
         let Some(words) = self.stages.get(stage) else {
@@ -49,14 +53,15 @@ impl KeyFilter {
         }
     }
 
-    /// Returns the approximate number of distinct keys that were inserted.
-    pub(super) fn keys(&self) -> usize {
-        self.count.load(Ordering::Relaxed)
+    /// Returns how often a row was inserted, including rows that were since replaced or deleted.
+    pub(super) fn inserted_rows(&self) -> u64 {
+        self.rows.load(Ordering::Relaxed)
     }
 
     /// Returns whether redb definitely has no row with this key.
     pub(super) fn is_absent(&self, key: &[u8]) -> bool {
-        self.keys() <= KEYS_MAX && !self.contains(hash(key))
+        let has_all_keys = self.count.load(Ordering::Relaxed) <= KEYS_MAX;
+        has_all_keys && hash(key).is_some_and(|hash| !self.contains(hash))
     }
 
     fn contains(&self, hash: u64) -> bool {
@@ -68,10 +73,10 @@ impl KeyFilter {
     }
 }
 
-fn hash(key: &[u8]) -> u64 {
+fn hash(key: &[u8]) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
-    hasher.write(key);
-    hasher.finish()
+    hasher.write(filter_key(key)?);
+    Some(hasher.finish())
 }
 
 /// Returns the word index and the mask of each of a key's bits.
@@ -106,5 +111,15 @@ mod tests {
         );
         filter.count.store(KEYS_MAX + 1, Ordering::Relaxed);
         assert!(!filter.is_absent(&key(count)));
+    }
+
+    #[test]
+    fn expiring_entry_takes_one_key_and_none_of_its_rows_is_absent() {
+        let filter = KeyFilter::default();
+        let rows = [b"c7", b"lk", b"rk", b"x9"];
+        rows.iter().for_each(|key| filter.insert(*key));
+        assert_eq!(filter.count.load(Ordering::Relaxed), 1);
+        assert!(rows.iter().all(|key| !filter.is_absent(*key)));
+        assert!(filter.is_absent(b"lj") && filter.is_absent(b"rj"));
     }
 }

@@ -110,12 +110,18 @@ fn has_staged_all(rows: &StoredRows) -> Result<bool, Error> {
         None => Ok(false),
     };
     let (keys, mut result) = (RecordKind::row_keys(), Ok(true));
-    rows.scan(&keys.start, Some(&keys.end), &mut |key, _, own| {
-        if is_permanent(key) {
+    let mut next = Some(keys.start);
+    while let Some(start) = next.take() {
+        rows.scan(&start, Some(&keys.end), &mut |key, _, own| {
+            if !is_permanent(key) {
+                // An expiring map may have millions of entries, which prove nothing.
+                next = Some(RecordKind::after_group_of(key));
+                return false;
+            }
             result = is_staged(key, own);
-        }
-        matches!(result, Ok(true))
-    })?;
+            matches!(result, Ok(true))
+        })?;
+    }
     result
 }
 

@@ -18,6 +18,7 @@ use super::flush::{WriterState, write_memtable};
 use super::key_filters::{KeyFilters, needs_new_filter};
 use super::layout;
 use super::memtable::{Memtable, RowChanges};
+use super::pacing::{Flushes, Pressure};
 use super::page_file::{self, Backend, PageFile};
 use super::stored::StoredRows;
 use super::tables::{FORMAT, META, create_tables};
@@ -53,9 +54,11 @@ pub(super) struct StateDatabase {
 struct CurrentState {
     memtable: Memtable,
     stored: Arc<StoredRows>,
+    flushes: Flushes,
 }
 
-/// A flush of this size is followed by a commit that frees the pages it has replaced.
+/// A flush of this size shows how fast the disk is, and is followed by a commit that frees the
+/// pages it has replaced.
 const LARGE_FLUSH_BYTES: usize = 4 * 1024 * 1024;
 
 /// How long after its last page a follower may still request the changes since that snapshot.
@@ -114,9 +117,13 @@ impl StateDatabase {
             }
             _ => return Err(OpenError::corrupt("the state has no format version")),
         }
-        let memtable = Memtable::default();
+        let current = CurrentState {
+            memtable: Memtable::default(),
+            stored,
+            flushes: Flushes::default(),
+        };
         Ok(Self {
-            current: Mutex::new(CurrentState { memtable, stored }),
+            current: Mutex::new(current),
             config,
             database,
             writer: Mutex::default(),
@@ -159,8 +166,10 @@ impl StateDatabase {
         })
     }
 
-    pub(super) fn memtable_bytes(&self) -> usize {
-        lock(&self.current).memtable.bytes()
+    pub(super) fn pressure(&self) -> Pressure {
+        let current = lock(&self.current);
+        let (bytes, rows) = (current.memtable.bytes(), current.stored.row_count);
+        Pressure::new(bytes, self.config.memtable_bytes_max, rows, current.flushes)
     }
 
     /// Returns a consistent view of the state: the memtable and the redb snapshot beneath it.
@@ -189,8 +198,10 @@ impl StateDatabase {
         change: impl FnOnce(&WriteTransaction, &mut WriterState) -> Result<T, Error>,
     ) -> Result<T, StorageError> {
         let mut writer = lock(&self.writer);
-        self.guarded_write(|| {
+        let started_at = Instant::now();
+        let result = self.guarded_write(|| {
             let frozen = lock(&self.current).memtable.freeze();
+            lock(&self.current).flushes.running = Some((started_at, frozen.bytes()));
             let transaction = self.begin_write(durability)?;
             if let Some(at) = frozen.at {
                 let batch_rows = self.config.batch_rows;
@@ -199,12 +210,16 @@ impl StateDatabase {
             let output = change(&transaction, &mut writer)?;
             transaction.commit()?;
             let stored = StoredRows::open(&self.database, writer.key_filters.complete.clone())?;
+            let is_large = frozen.bytes() >= LARGE_FLUSH_BYTES;
             let mut current = lock(&self.current);
             current.memtable.drop_flushed(&frozen);
-            current.stored = stored;
+            let previous = std::mem::replace(&mut current.stored, stored);
+            current.flushes.running = None;
+            if is_large {
+                current.flushes.last = Some((Instant::now(), started_at.elapsed()));
+            }
             drop(current);
-            let is_large = frozen.bytes() >= LARGE_FLUSH_BYTES;
-            drop(frozen);
+            drop((frozen, previous));
             // The previous snapshot was open during the commit, so redb frees the replaced pages
             // only at the end of the next durable one. If that were the next flush, the file would
             // hold three copies of a tree with random keys instead of two.
@@ -212,7 +227,10 @@ impl StateDatabase {
                 self.begin_write(durability)?.commit()?;
             }
             Ok(output)
-        })
+        });
+        // Apply must not wait for a flush that has failed.
+        lock(&self.current).flushes.running = None;
+        result
     }
 
     pub(super) fn needs_new_filter(&self) -> bool {

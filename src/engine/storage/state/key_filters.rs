@@ -9,12 +9,9 @@ use std::sync::Arc;
 
 use redb::{Error, ReadableTable, TableError};
 
-use super::bloom::{KEYS_MAX, KeyFilter};
+use super::bloom::KeyFilter;
 use super::stored::StoredRows;
 use super::tables::INCOMING;
-
-/// A state with more rows gets no new filter, because it would soon be full.
-const FILTERED_ROWS_MAX: u64 = KEYS_MAX as u64 / 2;
 
 /// The filters that a write transaction must add its keys to.
 #[derive(Default)]
@@ -33,17 +30,13 @@ struct PartialFilter {
     resume_at: Option<Vec<u8>>,
 }
 
-/// Returns whether a new filter is worth reading all keys. A filter is replaced once it has twice
-/// as many keys as there are rows, plus `slack_keys`, so each written key pays for reading one.
+/// Returns whether a new filter is worth reading all keys. A filter is replaced once it has
+/// received twice as many rows as there are, plus `slack_keys`, so each written row pays for
+/// reading one.
 pub(super) fn needs_new_filter(stored: &StoredRows, slack_keys: u64) -> bool {
-    let rows = stored.row_count;
-    match &stored.key_filter {
-        None => rows <= FILTERED_ROWS_MAX,
-        Some(filter) => {
-            let live_keys = rows + stored.staged_count;
-            live_keys <= FILTERED_ROWS_MAX && filter.keys() as u64 > 2 * live_keys + slack_keys
-        }
-    }
+    let rows = stored.row_count + stored.staged_count;
+    let filter = stored.key_filter.as_ref();
+    filter.is_none_or(|filter| filter.inserted_rows() > 2 * rows + slack_keys)
 }
 
 impl KeyFilters {

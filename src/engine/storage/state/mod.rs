@@ -21,6 +21,7 @@ mod flush;
 mod key_filters;
 mod layout;
 mod memtable;
+mod pacing;
 mod page_file;
 mod pages;
 mod reader;
@@ -31,7 +32,6 @@ mod stored;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod writeback;
 mod writer;
 
 use std::sync::Arc;
@@ -48,6 +48,7 @@ use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
 pub(crate) use comparison::Comparison;
+pub(crate) use pacing::{CROWDED_PERCENT, Pressure};
 pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
 pub(crate) use scrub::ScrubCursor;
@@ -58,8 +59,7 @@ pub(crate) use writer::StateWriter;
 /// file. A follower that lags further receives a full snapshot.
 pub(crate) const RETAINED_VERSIONS_MAX: u64 = 1_000_000;
 
-/// The size limit of the memtable. A Raft snapshot flushes it in the background before it is
-/// full. If the disk is too slow for that, the apply loop must wait: see [`VoterState::is_full`].
+/// The size limit of the memtable of a small state: see `pacing.rs`.
 const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy)]
@@ -173,6 +173,11 @@ impl VoterState {
     /// the rows in redb.
     pub(crate) fn read_stored(&self) -> Result<StateReader, StorageError> {
         self.shared.flush()?;
+        self.read_flushed()
+    }
+
+    /// Returns a reader of the rows that are already in redb. Never blocks on the disk.
+    pub(crate) fn read_flushed(&self) -> Result<StateReader, StorageError> {
         StateReader::without_memtable(&self.shared)
     }
 
@@ -187,6 +192,11 @@ impl VoterState {
         self.shared.pin_version(at.index);
     }
 
+    /// Returns whether a follower has received a page in the last minutes.
+    pub(crate) fn is_sending_snapshot(&self) -> bool {
+        self.shared.oldest_pinned_version().is_some()
+    }
+
     /// Starts a batch of changes. Only the apply loop calls this, one batch at a time.
     pub(crate) fn write(&self) -> Result<StateWriter, StorageError> {
         Ok(StateWriter::new(self.read()?))
@@ -196,15 +206,9 @@ impl VoterState {
         Ok(self.read()?.applied())
     }
 
-    /// Returns whether [`flush`](Self::flush) must be called before the next commit.
-    pub(crate) fn is_full(&self) -> bool {
-        self.shared.memtable_bytes() > self.shared.config.memtable_bytes_max
-    }
-
-    /// Returns how much of its limit the memtable takes, in percent.
-    pub(crate) fn memtable_percent(&self) -> u64 {
-        let bytes_max = self.shared.config.memtable_bytes_max.max(1);
-        self.shared.memtable_bytes() as u64 * 100 / bytes_max as u64
+    /// Returns how much room the memtable has. Never blocks on the disk.
+    pub(crate) fn pressure(&self) -> Pressure {
+        self.shared.pressure()
     }
 
     /// Flushes the memtable to redb to free memory, without making it durable.

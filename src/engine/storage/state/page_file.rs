@@ -25,10 +25,10 @@ use std::thread::{self, ThreadId};
 
 use redb::{BackendError, StorageBackend};
 
-use super::writeback::Writeback;
 use crate::engine::storage::atomic_file::AtomicFile;
 use crate::engine::storage::disk::{Disk, DiskFile};
 use crate::engine::storage::error::OpenError;
+use crate::engine::storage::writeback::Writeback;
 use crate::sync::{lock, read, write};
 
 const PAGES: &str = "state.pages";
@@ -70,6 +70,8 @@ struct PageMetadata {
     head: Vec<u8>,
     /// Indexed by page.
     checksums: Vec<u32>,
+    /// Whether this process has written a page. Indexed by page.
+    is_written: Vec<bool>,
     /// The blocks of checksums that have changed since the last fsync.
     dirty_blocks: BTreeSet<usize>,
 }
@@ -91,7 +93,7 @@ impl PageFile {
         let metadata = PageMetadata {
             head: saved_head.unwrap_or_default(),
             checksums: read_checksums(pages.as_ref(), checksums.as_ref()).map_err(&io_error)?,
-            dirty_blocks: BTreeSet::new(),
+            ..PageMetadata::default()
         };
         let file = Self {
             files: RwLock::new(Some(Files {
@@ -162,6 +164,23 @@ impl PageFile {
         let files = read(&self.files);
         let closed = || io::Error::new(ErrorKind::BrokenPipe, "the state is closed");
         files.clone().ok_or_else(closed)
+    }
+
+    /// Returns whether the file already has `data`, whose pages have these checksums.
+    ///
+    /// A commit reads back each page that has left redb's small write buffer, to hash it, and then
+    /// writes it again unchanged. That would double the I/O of a large flush. Pages that an earlier
+    /// process wrote do not count, because they may be only in the page cache after a failed fsync.
+    fn has_written(&self, offset: u64, data: &[u8], checksums: &[u32]) -> io::Result<bool> {
+        let pages = page_at(offset)..page_at(offset) + checksums.len();
+        let metadata = self.metadata();
+        let is_written = metadata.is_written.get(pages.clone());
+        let is_likely = is_written.is_some_and(|flags| !flags.contains(&false))
+            && metadata.checksums.get(pages) == Some(checksums);
+        drop(metadata);
+        let file = self.files()?.pages;
+        let mut stored = vec![0; if is_likely { data.len() } else { 0 }];
+        Ok(is_likely && file.read_at(offset, &mut stored).is_ok() && stored == data)
     }
 
     fn sync(&self, Files { pages, checksums }: Files) -> io::Result<()> {
@@ -294,6 +313,10 @@ impl StorageBackend for Backend {
             self.0.metadata().head = data.to_vec();
             return Ok(());
         }
+        let checksums: Vec<u32> = page_checksums(data).collect();
+        if self.0.has_written(offset, data, &checksums)? {
+            return Ok(());
+        }
         self.0.change(|Files { pages, .. }| {
             pages.write_at(offset, data)?;
             if self.0.is_writer_thread() {
@@ -303,10 +326,14 @@ impl StorageBackend for Backend {
         })?;
         let first = page_at(offset);
         let mut metadata = self.0.metadata();
-        for (page, checksum) in (first..).zip(page_checksums(data)) {
+        for (page, checksum) in (first..).zip(checksums) {
             if metadata.checksums.len() <= page {
                 metadata.checksums.resize(page + 1, 0);
             }
+            if metadata.is_written.len() <= page {
+                metadata.is_written.resize(page + 1, false);
+            }
+            metadata.is_written[page] = true;
             metadata.checksums[page] = checksum;
             metadata.dirty_blocks.insert(page / CHECKSUMS_PER_BLOCK);
         }
@@ -340,6 +367,22 @@ mod tests {
             let mut actual = [0; PAGE_BYTES];
             file.read(offset, &mut actual).unwrap();
             assert!(actual == page);
+        }
+    }
+
+    #[test]
+    fn unchanged_page_is_written_once_by_each_process() {
+        let mut disk = SimDisk::new(1);
+        for _ in 0..2 {
+            let file = open(&disk);
+            let writes = [7, 7, 8, 7].map(|byte| {
+                let changes = disk.changes();
+                file.write(PAGE_BYTES as u64, &[byte; PAGE_BYTES]).unwrap();
+                disk.changes() - changes
+            });
+            assert_eq!(writes, [1, 0, 1, 1]);
+            file.0.mark_initialized().unwrap();
+            disk = disk.kill();
         }
     }
 

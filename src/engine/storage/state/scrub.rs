@@ -1,36 +1,41 @@
 //! Verifies the state's files while the voter runs, in bounded steps.
 //!
-//! Each step opens the files again through an overlay, as a restart would, and reads the next rows,
-//! which checks their pages against their checksums. It cannot use the voter's own database,
-//! because redb fails permanently after one bad read. The voter would stop although it may never
-//! need that page, and two such voters would end the quorum that their replacement requires.
+//! Each step opens the files again through an overlay, as a restart would, and reads the next part
+//! of a table, which checks its pages against their checksums. It cannot use the voter's own
+//! database, because redb fails permanently after one bad read. The voter would stop although it
+//! may never need that page, and two such voters would end the quorum that their replacement needs.
 //! Comparing the files with the checksums directly would not work either, because a crash leaves
 //! free pages that do not match.
 
 use std::sync::Arc;
 
-use redb::{Error, ReadableTable};
+use redb::{Error, ReadableTable, TableDefinition, TableError};
 
 use super::StateConfig;
 use super::database::StateDatabase;
 use super::stored::StoredRows;
-use super::tables::{BATCHES, META};
+use super::tables::{BATCHES, Bytes, HEAP, INDEX, META, ROWS};
 use crate::engine::storage::disk::Disk;
 use crate::engine::storage::error::{OpenError, StorageError};
 
 /// What a row costs to read besides its bytes, so that a step of tiny rows is bounded too.
 const ROW_OVERHEAD_BYTES: usize = 64;
 
+/// The tables of rows, each of which is read by itself: following the index into the heap would
+/// cost a random read per row. Plain rows come first, because they migrate to the other two.
+const ROW_TABLES: [TableDefinition<Bytes, Bytes>; 3] = [ROWS, INDEX, HEAP];
+
 /// Where the next step begins. A pass reads the change index, then the rows.
 #[derive(Debug, Clone)]
 pub(crate) enum ScrubCursor {
     Batch(u64),
-    Row(Vec<u8>),
+    /// A position in [`ROW_TABLES`], and a key of that table.
+    Row(usize, Vec<u8>),
 }
 
 impl ScrubCursor {
     pub(crate) const START: Self = Self::Batch(0);
-    pub(crate) const FIRST_ROW: Self = Self::Row(Vec::new());
+    pub(crate) const FIRST_ROW: Self = Self::Row(0, Vec::new());
 }
 
 /// Reads about `bytes_max` of the last durable commit, and returns where to continue. No write
@@ -55,7 +60,7 @@ pub(super) fn step(
     let (_, stored) = database.snapshot()?;
     database.try_operation(|| match cursor {
         ScrubCursor::Batch(start) => read_batches(&stored, *start, bytes_max),
-        ScrubCursor::Row(start) => read_rows(&stored, start, bytes_max),
+        ScrubCursor::Row(table, start) => read_rows(&stored, *table, start, bytes_max),
     })
 }
 
@@ -74,21 +79,28 @@ fn read_batches(
     }
     let meta = stored.transaction.open_table(META)?;
     meta.iter()?.try_for_each(|entry| entry.map(drop))?;
-    read_rows(stored, &[], bytes_max.saturating_sub(bytes))
+    read_rows(stored, 0, &[], bytes_max.saturating_sub(bytes))
 }
 
 fn read_rows(
     stored: &StoredRows,
-    start: &[u8],
+    first_table: usize,
+    mut start: &[u8],
     bytes_max: usize,
 ) -> Result<Option<ScrubCursor>, Error> {
-    let (mut bytes, mut next) = (0, None);
-    stored.scan(start, None, &mut |key, _, value| {
-        if bytes >= bytes_max {
-            next = Some(ScrubCursor::Row(key.to_vec()));
+    let mut bytes = 0;
+    for (position, definition) in ROW_TABLES.into_iter().enumerate().skip(first_table) {
+        let table = match stored.transaction.open_table(definition) {
+            Err(TableError::TableDoesNotExist(_)) => continue,
+            table => table?,
+        };
+        for row in table.range(std::mem::take(&mut start)..)? {
+            let (key, value) = row?;
+            if bytes >= bytes_max {
+                return Ok(Some(ScrubCursor::Row(position, key.value().to_vec())));
+            }
+            bytes += ROW_OVERHEAD_BYTES + key.value().len() + value.value().len();
         }
-        bytes += ROW_OVERHEAD_BYTES + key.len() + value.len();
-        next.is_none()
-    })?;
-    Ok(next)
+    }
+    Ok(None)
 }

@@ -30,9 +30,9 @@ fn churn(state: &VoterState, index: u64, rows: u64, lifetime: u64) {
     writer.commit(at(index), None).unwrap();
 }
 
-fn filter_keys(state: &VoterState) -> usize {
+fn filter_keys(state: &VoterState) -> u64 {
     let (_, stored) = state.shared.snapshot().unwrap();
-    stored.key_filter.as_ref().unwrap().keys()
+    stored.key_filter.as_ref().unwrap().inserted_rows()
 }
 
 fn assert_finds_all_rows(reader: &StateReader) {

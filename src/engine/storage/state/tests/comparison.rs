@@ -104,3 +104,19 @@ fn snapshot_of_another_history_differs_wherever_a_value_does() {
         assert_eq!(stage(&leader, &follower, true), (true, Comparison::Differs));
     }
 }
+
+#[test]
+fn permanent_record_behind_an_expiring_map_is_compared() {
+    let map = GroupId::of_expiring_map("keys", "u32");
+    let last = Some((u8::MAX, 1));
+    for (theirs, expected) in [(last, Comparison::Agrees), (None, Comparison::Differs)] {
+        let follower = replay(&[last], 3);
+        let mut writer = follower.write().unwrap();
+        for slot in [&[0][..], &[u8::MAX; 1_024]] {
+            writer.put([b"r", &map.as_bytes()[..], slot].concat(), vec![7]);
+        }
+        writer.commit(at(2), None).unwrap();
+        let leader = replay(&[theirs, None, None], 3);
+        assert_eq!(stage(&leader, &follower, true), (true, expected));
+    }
+}

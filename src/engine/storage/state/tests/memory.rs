@@ -31,9 +31,9 @@ fn flush_clears_full_memtable_at_any_limit() {
     };
     let state = VoterState::open(&disk, config).unwrap();
     put(&state, 1, b"");
-    assert!(state.is_full());
+    assert!(state.pressure().is_full());
     state.flush().unwrap();
-    assert!(!state.is_full());
+    assert!(!state.pressure().is_full());
 }
 
 #[test]

@@ -155,16 +155,16 @@ fn commits_stay_in_memtable_until_flush() {
     let state = VoterState::open(&disk, config).unwrap();
     let stored = || StateReader::without_memtable(&state.shared).unwrap();
     for index in 1..=2 {
-        assert!(!state.is_full());
+        assert!(!state.pressure().is_full());
         let mut writer = state.write().unwrap();
         writer.put(vec![index], vec![index; 500]);
         writer.commit(at(index.into()), None).unwrap();
         assert_eq!(state.applied().unwrap().at, Some(at(index.into())));
         assert_eq!(stored().applied().at, None);
     }
-    assert!(state.is_full());
+    assert!(state.pressure().is_full());
     state.flush().unwrap();
-    assert!(!state.is_full());
+    assert!(!state.pressure().is_full());
     assert_eq!(stored().applied().at, Some(at(2)));
     assert_eq!(
         read_all(&stored()).unwrap(),

@@ -5,8 +5,12 @@ use super::*;
 const PAGE_BYTES: usize = 4096;
 
 /// Returns a state with durable rows of several sizes, written by several commits.
-fn filled(disk: &SimDisk) -> VoterState {
+fn filled(disk: &SimDisk, level: u32) -> VoterState {
     let state = open(disk).unwrap();
+    let mut writer = state.write().unwrap();
+    let (group, op) = (GroupId::NETWORK, Op::Level(Raise(level)));
+    state_machine::apply(&mut writer, Version::ZERO, &Command { group, op }).unwrap();
+    writer.commit(at(0), None).unwrap();
     for n in 1..=60 {
         put(&state, n, &vec![n; usize::from(n) * 40]);
         if n % 20 == 0 {
@@ -28,7 +32,7 @@ fn scrub(state: &VoterState, step_bytes: usize) -> Result<usize, StorageError> {
 #[test]
 fn scrub_proceeds_in_steps_and_writes_nothing() {
     let disk = SimDisk::new(1);
-    let state = filled(&disk);
+    let state = filled(&disk, 2);
     let changes = disk.changes();
     assert_eq!(scrub(&state, usize::MAX), Ok(1));
     assert!(scrub(&state, 1).unwrap() > 60);
@@ -37,8 +41,13 @@ fn scrub_proceeds_in_steps_and_writes_nothing() {
 
 #[test]
 fn scrub_finds_whatever_would_fail_a_read_and_leaves_the_state_running() {
+    [2, 3].into_iter().for_each(assert_finds_corruption);
+}
+
+fn assert_finds_corruption(level: u32) {
     let disk = SimDisk::new(2);
-    let state = filled(&disk);
+    let state = filled(&disk, level);
+    let rows = read_all(&open(&disk.copy()).unwrap().read().unwrap()).unwrap();
     let mut found = 0;
     let bytes = disk.bytes("state.pages");
     let written = bytes.chunks(PAGE_BYTES).enumerate();
@@ -47,8 +56,8 @@ fn scrub_finds_whatever_would_fail_a_read_and_leaves_the_state_running() {
         flip();
         let restarted = open(&disk.copy()).ok();
         let is_readable = restarted.is_some_and(|state| {
-            let rows = state.read().and_then(|rows| read_all(&rows));
-            rows.is_ok()
+            let read = state.read().and_then(|reader| read_all(&reader));
+            read.is_ok()
         });
         match scrub(&state, 30_000) {
             Ok(_) => assert!(is_readable, "page {page}"),
@@ -58,7 +67,7 @@ fn scrub_finds_whatever_would_fail_a_read_and_leaves_the_state_running() {
         flip();
     }
     assert!(found >= 18, "{found}");
-    assert_eq!(read_all(&state.read().unwrap()).unwrap().len(), 60);
+    assert_eq!(read_all(&state.read().unwrap()).unwrap(), rows);
     state.persist().unwrap();
 }
 
@@ -66,7 +75,7 @@ fn scrub_finds_whatever_would_fail_a_read_and_leaves_the_state_running() {
 fn pages_that_a_crash_has_left_are_not_corruption() {
     for seed in 0..10 {
         let disk = SimDisk::new(seed);
-        let state = filled(&disk);
+        let state = filled(&disk, 2);
         put(&state, 61, &[1; 30_000]);
         disk.fail_after_changes(seed);
         let _ = state.persist();

@@ -1,8 +1,9 @@
-//! Spreads the writeback of a large flush over its duration, like RocksDB's `bytes_per_sync`.
+//! Spreads the writeback of a large file over the time in which it is written, like RocksDB's
+//! `bytes_per_sync`.
 //!
-//! Otherwise the final fsync queues tens of megabytes on the disk, and the log's fsyncs wait
-//! behind them. Durability does not depend on these early fsyncs, but a failed one is fatal like
-//! any other, because the final fsync does not report the error again.
+//! Otherwise the final fsync or the kernel queues up to gigabytes on the disk, and the log's fsyncs
+//! wait behind them. Durability does not depend on these early fsyncs, but a failed one is fatal
+//! like any other, because the final fsync does not report the error again.
 
 use std::io;
 
@@ -16,14 +17,14 @@ const UNSYNCED_BYTES_MAX: usize = 1024 * 1024;
 const PAUSE_FACTOR: u32 = 4;
 
 #[derive(Default)]
-pub(super) struct Writeback {
+pub(crate) struct Writeback {
     unsynced_bytes: usize,
     paused_until: Option<Instant>,
 }
 
 impl Writeback {
     /// Counts a write, and calls `sync` if an early fsync is due.
-    pub(super) fn on_write(
+    pub(crate) fn on_write(
         &mut self,
         bytes: usize,
         sync: impl FnOnce() -> io::Result<()>,

@@ -1,0 +1,194 @@
+//! Paces the writers of the memtable by its fill and by the speed of its flushes.
+//!
+//! A flush of random keys rewrites an index block for nearly every key, so it takes seconds in a
+//! large state, and its rows stay in memory until it ends. A full memtable would then stop all
+//! writes. As it fills, these things happen instead:
+//!
+//! | Fill | Effect |
+//! |---|---|
+//! | any | background writes take only a part of the memtable in the time of one flush |
+//! | 50 to 75% | a snapshot begins to flush it |
+//! | 75% | background writes pause |
+//! | toward 100% | if the callers alone outrun the flush, apply slows down gradually |
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// From this fill on, a snapshot is due on every voter.
+pub(crate) const CROWDED_PERCENT: u64 = 75;
+
+/// The memtable's limit grows with the state, up to a multiple of the configured one. A longer
+/// flush needs more room, and a larger one changes more keys in each block that it rewrites.
+const BYTES_PER_STORED_ROW: u64 = 16;
+const GROWTH_MAX: usize = 3;
+
+/// Background writes may take the memtable's limit divided by this in the time of one flush. That
+/// is less than a follower has left during its own flush, which the leader cannot see.
+const BACKGROUND_DIVISOR: usize = 6;
+
+/// A large state rests for this multiple of a flush's duration, unless its memtable fills first.
+const REST_FACTOR: u32 = 4;
+
+/// The least time in which apply may take half of the room that a flush has left.
+const HALF_TIME_MIN: Duration = Duration::from_millis(250);
+
+/// The current and the last flush.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Flushes {
+    /// When the current flush began, and its size.
+    pub(super) running: Option<(Instant, usize)>,
+    /// When the last large flush ended, and its duration.
+    pub(super) last: Option<(Instant, Duration)>,
+}
+
+/// How much room the memtable has, at one moment.
+pub(crate) struct Pressure {
+    bytes: usize,
+    bytes_max: usize,
+    has_grown: bool,
+    flushes: Flushes,
+}
+
+impl Pressure {
+    pub(super) fn new(bytes: usize, configured: usize, stored_rows: u64, flushes: Flushes) -> Self {
+        let scaled = usize::try_from(stored_rows * BYTES_PER_STORED_ROW).unwrap_or(usize::MAX);
+        let bytes_max = scaled.clamp(configured, configured.saturating_mul(GROWTH_MAX));
+        // The replay after a crash can fill the memtable before any flush has begun.
+        let flushing = flushes.running.map_or(0, |(_, size)| size);
+        Self {
+            bytes,
+            bytes_max: bytes_max.max(flushing + bytes_max / 4),
+            has_grown: bytes_max > configured,
+            flushes,
+        }
+    }
+
+    /// Returns whether the memtable must be flushed before the next commit.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes > self.bytes_max
+    }
+
+    /// Returns how much of its limit the memtable takes.
+    pub(crate) fn percent(&self) -> u64 {
+        self.bytes as u64 * 100 / self.bytes_max.max(1) as u64
+    }
+
+    /// Returns whether the next flush should wait, because the last one was costly and recent.
+    pub(crate) fn is_resting(&self) -> bool {
+        let is_recent = |(ended_at, took): (Instant, _)| ended_at.elapsed() < REST_FACTOR * took;
+        self.has_grown && self.flushes.last.is_some_and(is_recent)
+    }
+
+    /// Returns how long background work should pause after it has written `bytes`.
+    pub(crate) fn background_pause(&self, bytes: usize) -> Duration {
+        let allowance = (self.bytes_max / BACKGROUND_DIVISOR).max(1);
+        self.last_flush().mul_f64(bytes as f64 / allowance as f64)
+    }
+
+    /// Returns how long apply should wait for the current flush, unless that ends earlier.
+    ///
+    /// At time `t` of a flush, apply may have taken `t / (t + h)` of the room that the flush left.
+    /// That share never reaches the whole, so apply keeps moving however long the flush takes. With
+    /// `h` a third of the last flush, a load that needs three quarters of the room never waits.
+    pub(crate) fn apply_delay(&self) -> Duration {
+        let Some((started_at, flushing)) = self.flushes.running else {
+            return Duration::ZERO;
+        };
+        let taken = self.bytes.saturating_sub(flushing);
+        let left = self.bytes_max.saturating_sub(self.bytes).max(1);
+        let half_time = (self.last_flush() / 3).max(HALF_TIME_MIN);
+        let due = half_time.mul_f64(taken as f64 / left as f64);
+        due.saturating_sub(started_at.elapsed())
+    }
+
+    fn last_flush(&self) -> Duration {
+        self.flushes.last.map_or(Duration::ZERO, |(_, took)| took)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn after_flush_of(took: Duration) -> Flushes {
+        Flushes {
+            running: None,
+            last: Some((Instant::now(), took)),
+        }
+    }
+
+    /// Applies 64 KiB at every `interval` during a flush of half of the memtable, which takes
+    /// `slowdown` times as long as the last. Returns the longest delay.
+    async fn longest_delay(interval: Duration, slowdown: u32) -> Duration {
+        let (started_at, mut bytes) = (Instant::now(), 32 * MIB);
+        let flushes = Flushes {
+            running: Some((started_at, bytes)),
+            ..after_flush_of(3 * SECOND)
+        };
+        let mut longest = Duration::ZERO;
+        while started_at.elapsed() < slowdown * 3 * SECOND {
+            let pressure = Pressure::new(bytes, 64 * MIB, 0, flushes);
+            assert!(!pressure.is_full());
+            longest = longest.max(pressure.apply_delay());
+            sleep(pressure.apply_delay().max(interval)).await;
+            bytes += 64 * 1024;
+        }
+        longest
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn apply_waits_only_if_it_outruns_the_flush_and_then_briefly() {
+        let ms = Duration::from_millis;
+        assert_eq!(longest_delay(ms(9), 1).await, ms(0));
+        assert!((ms(10)..ms(40)).contains(&longest_delay(ms(1), 1).await));
+        assert!((ms(40)..ms(250)).contains(&longest_delay(ms(1), 3).await));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flush_of_a_full_memtable_leaves_room() {
+        let running = Some((Instant::now(), 64 * MIB));
+        let pressure = Pressure::new(
+            70 * MIB,
+            64 * MIB,
+            0,
+            Flushes {
+                running,
+                last: None,
+            },
+        );
+        advance(SECOND).await;
+        assert!(!pressure.is_full() && pressure.apply_delay().is_zero());
+    }
+
+    #[test]
+    fn limit_grows_with_the_state_up_to_a_bound() {
+        let percent = |rows| Pressure::new(48 * MIB, 64 * MIB, rows, Flushes::default()).percent();
+        assert_eq!(
+            [0, 4 << 20, 8 << 20, 1 << 40].map(percent),
+            [75, 75, 37, 25]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_large_state_rests_after_a_flush() {
+        let flushes = after_flush_of(SECOND);
+        let is_resting = |rows| Pressure::new(0, 64 * MIB, rows, flushes).is_resting();
+        advance(3 * SECOND).await;
+        assert!(is_resting(10_000_000) && !is_resting(1_000_000));
+        advance(SECOND).await;
+        assert!(!is_resting(10_000_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn background_writes_slow_down_with_the_flushes() {
+        let pause = |flushes| Pressure::new(0, 60 * MIB, 0, flushes).background_pause(5 * MIB);
+        assert_eq!(pause(Flushes::default()), Duration::ZERO);
+        assert_eq!(pause(after_flush_of(8 * SECOND)), 4 * SECOND);
+    }
+}
