@@ -15,6 +15,15 @@ pub fn resident(id: u32) -> Result<u64> {
     Ok(kib.parse::<u64>()? * 1024)
 }
 
+/// Returns how many bytes a process has written to files.
+pub fn written_bytes(id: u32) -> Result<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{id}/io"))?;
+    let line = io
+        .lines()
+        .find_map(|line| line.strip_prefix("write_bytes: "));
+    Ok(line.context("a process without write_bytes")?.parse()?)
+}
+
 /// Returns the CPU time of all threads of a process.
 pub fn cpu_time(id: u32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;

@@ -6,6 +6,7 @@ use std::process::{Child as Process, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::timeout;
@@ -75,6 +76,15 @@ impl Child {
         // Both fail only if it has exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
+    }
+
+    /// Sends SIGTERM, and waits until the process has exited.
+    pub async fn terminate(mut self) -> Result<()> {
+        kill_process(Pid::from_child(&self.process), Signal::TERM)?;
+        while self.process.try_wait()?.is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
     }
 
     /// Fails with the end of its log if the process has exited.

@@ -39,6 +39,10 @@ impl Connection {
         })
     }
 
+    pub fn is_open(&self) -> bool {
+        !self.is_closed && !self.sender.is_closed()
+    }
+
     /// Reconnects first if necessary, so that the handshake counts as part of the request.
     pub async fn send(&mut self, mut request: Request<String>) -> Result<Response> {
         if self.is_closed {

@@ -1,11 +1,11 @@
-//! raft-once beside etcd, hiqlite, mosaik and Redis: one machine, one run.
+//! raft-once beside etcd, hiqlite and Redis: one machine, one run.
 //!
 //! ```console
 //! $ cargo run --release --manifest-path benches/peers/Cargo.toml
 //! ```
 //!
-//! It prints a Markdown report. Every server is a separate process; the nodes of raft-once, hiqlite
-//! and mosaik are child processes of this same program. Systems take turns in rounds, so that other
+//! It prints a Markdown report. Every server is a separate process; the nodes of raft-once and
+//! hiqlite are child processes of this same program. Systems take turns in rounds, so that other
 //! load on the machine affects all alike. Everything runs in a private network namespace if one can
 //! be created.
 //!
@@ -13,13 +13,8 @@
 //! the calls into raft-once, and `report/` formats the results.
 
 #![cfg_attr(
-    not(feature = "mosaik"),
-    allow(
-        dead_code,
-        unused_imports,
-        unused_mut,
-        reason = "some code serves only mosaik"
-    )
+    not(feature = "hiqlite"),
+    allow(unused_imports, reason = "some code serves only hiqlite")
 )]
 
 mod baseline;
@@ -70,7 +65,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(600);
 const TIME_LIMIT_OF_ALL: Duration = Duration::from_secs(2_700);
 const TIME_LIMIT_OF_QUICK: Duration = Duration::from_secs(120);
 /// The limit for a workload whose size or duration an option sets.
-const TIME_LIMIT_OF_CUSTOM: Duration = Duration::from_secs(2 * 3_600);
+const TIME_LIMIT_OF_CUSTOM: Duration = Duration::from_secs(3 * 3_600);
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -92,12 +87,6 @@ fn begin(mut args: Vec<String>) -> Result<ExitCode> {
         Some(systems::hiqlite::SUBCOMMAND) => {
             runtime.block_on(systems::hiqlite::run(&args[1..]))?
         }
-        #[cfg(feature = "mosaik")]
-        Some(systems::mosaik_node::NODE) => {
-            runtime.block_on(systems::mosaik_node::run_node(&args[1..]))?;
-        }
-        #[cfg(feature = "mosaik")]
-        Some(systems::mosaik_node::RELAY) => runtime.block_on(systems::mosaik_node::run_relay())?,
         first => {
             let isolated = first == Some(isolation::FLAG);
             if isolated {
@@ -206,7 +195,7 @@ fn time_limit(options: &Options, workload: &str, elapsed: Duration) -> Duration 
     if workload == "steady" {
         let steady = options.plan().steady;
         2 * steady.interval * steady.intervals + TIME_LIMIT
-    } else if !options.sizes.is_empty() {
+    } else if workload == "tails" || !options.sizes.is_empty() {
         TIME_LIMIT_OF_CUSTOM
     } else if options.quick {
         TIME_LIMIT_OF_QUICK.saturating_sub(elapsed)
@@ -225,7 +214,7 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "footprint" => workloads::footprint::measure(run).await,
         "expiring" => workloads::expiring::measure(run).await,
         "idempotency" => workloads::idempotency::measure(run).await,
-        "burst" => workloads::burst::measure(run).await,
+        "tails" => workloads::tails::measure(run).await,
         "overload" => workloads::overload::measure(run).await,
         "concurrency" => workloads::concurrency::measure(run).await,
         "steady" => workloads::steady::measure(run).await,
@@ -235,7 +224,6 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "slots" => workloads::slots::measure(run).await,
         "reads" => workloads::reads::measure(run).await,
         "many" => workloads::many::measure(run).await,
-        "opening" => workloads::opening::measure(run).await,
         _ => bail!("{workload}: no such workload"),
     }
 }

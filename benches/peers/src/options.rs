@@ -10,13 +10,13 @@ use crate::plan::Plan;
 use crate::workloads;
 
 pub const HELP: &str = "\
-Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine, and prints Markdown.
+Measures raft-once beside etcd, hiqlite and Redis on this machine, and prints Markdown.
 
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
-                   idempotency, overload, concurrency, steady, burst, claims, idle, opening, many,
-                   slots, reads [default: all but steady]
+                   idempotency, overload, concurrency, steady, tails, claims, idle, many,
+                   slots, reads [default: all but steady and tails]
   --out DIR        Also save the report as DIR/benchmarks.md
   --baseline FILE  Instead, compare CPU per claim in loopback and zone with another build of this
                    program, in 20 turns or --rounds, and print the result
@@ -27,8 +27,13 @@ Measures raft-once beside etcd, hiqlite, mosaik and Redis on this machine, and p
   --kills N        Raft leaders killed in failover [default: 5]
   --sizes N,...    Cell counts in footprint, ascending [default: 20000,100000]
   --cells N        Cells in many [default: 100000]
-  --slots N        Map entries in slots and burst [default: 100000]
-  --minutes N      Duration of steady [default: 20]
+  --slots N        Map entries in slots [default: 100000]
+  --minutes N      Duration of steady [default: 20], or of a voter's downtime in tails [default: 10]
+  --entries N,...  Map sizes in tails, ascending [default: 1000000]
+  --expiring N     Entries that expire together in tails [default: 1000000]
+  --events NAME,.. Run only these events of tails: none, follower-restart, leader-restart,
+                   leader-kill, expiry, backup, voter-down, empty-voter
+  --keep DIR       Keep the cluster of tails in DIR, and continue with it in the next run
   --help           Print this help
 
 ETCD, REDIS and ONCE name the programs etcd, redis-server and once; the default is to search PATH.
@@ -38,7 +43,7 @@ A missing system is skipped. benches/peers/README.md says how to install them.
 const BASELINE_ROUNDS: u32 = 20;
 
 /// The options that take numbers.
-const SIZES: [&str; 8] = [
+const SIZES: [&str; 10] = [
     "--rounds",
     "--turn-ms",
     "--operations",
@@ -47,6 +52,8 @@ const SIZES: [&str; 8] = [
     "--cells",
     "--slots",
     "--minutes",
+    "--entries",
+    "--expiring",
 ];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,6 +62,8 @@ pub struct Options {
     /// The positive numbers of each option in [`SIZES`] that was given.
     pub sizes: BTreeMap<String, Vec<u32>>,
     pub only: Vec<String>,
+    pub events: Vec<String>,
+    pub keep: Option<PathBuf>,
     pub out: Option<PathBuf>,
     pub baseline: Option<PathBuf>,
     pub help: bool,
@@ -69,6 +78,8 @@ impl Options {
             match arg.as_str() {
                 "--quick" => options.quick = true,
                 "--only" => options.only = value()?.split(',').map(String::from).collect(),
+                "--events" => options.events = value()?.split(',').map(String::from).collect(),
+                "--keep" => options.keep = Some(std::path::absolute(value()?)?),
                 "--out" => options.out = Some(value()?.into()),
                 "--baseline" => options.baseline = Some(std::path::absolute(value()?)?),
                 "--help" | "-h" => options.help = true,
@@ -85,9 +96,20 @@ impl Options {
                 workloads::names().join(", ")
             );
         }
+        for name in &options.events {
+            let is_known = workloads::tails::EVENTS.contains(&name.as_str());
+            let is_selectable = is_known && name != "voter-return";
+            ensure!(is_selectable, "{name}: no such event; see --help");
+        }
+        let has = |option| options.sizes.contains_key(option);
         ensure!(
-            !options.sizes.contains_key("--minutes") || options.runs("steady"),
-            "--minutes needs --only steady"
+            !has("--minutes") || options.runs("steady") || options.runs("tails"),
+            "--minutes needs --only steady or --only tails"
+        );
+        let is_for_tails = has("--entries") || has("--expiring") || options.keep.is_some();
+        ensure!(
+            !is_for_tails && options.events.is_empty() || options.runs("tails"),
+            "--entries, --expiring, --events and --keep need --only tails"
         );
         if options.baseline.is_some() {
             let sizes = &mut options.sizes;
@@ -111,7 +133,7 @@ impl Options {
 
     pub fn runs(&self, workload: &str) -> bool {
         if self.only.is_empty() {
-            return workload != "steady";
+            return !["steady", "tails"].contains(&workload);
         }
         self.only.iter().any(|name| name == workload)
     }
@@ -135,10 +157,19 @@ impl Options {
                 "--sizes" => plan.sizes = numbers.iter().copied().map(u64::from).collect(),
                 "--cells" => plan.many_cells = number.into(),
                 "--slots" => plan.many_slots = number.into(),
-                "--minutes" => plan.steady.intervals = number,
+                "--minutes" => {
+                    plan.steady.intervals = number;
+                    plan.tails.downtime = number * Duration::from_secs(60);
+                }
+                "--entries" => {
+                    plan.tails.entries = numbers.iter().copied().map(u64::from).collect()
+                }
+                "--expiring" => plan.tails.expiring = number.into(),
                 _ => unreachable!("`parse` accepts only the options in SIZES"),
             }
         }
+        plan.tails.events.clone_from(&self.events);
+        plan.tails.keep.clone_from(&self.keep);
         plan
     }
 }
@@ -150,7 +181,7 @@ fn numbers(option: &str, value: &str) -> Result<Vec<u32>> {
     });
     let numbers: Vec<u32> = numbers.collect::<Result<_>>()?;
     ensure!(
-        option == "--sizes" || numbers.len() == 1,
+        ["--sizes", "--entries"].contains(&option) || numbers.len() == 1,
         "{option} takes one number"
     );
     ensure!(
@@ -188,6 +219,8 @@ mod tests {
             "--rounds 1,2",
             "--sizes 7,5",
             "--minutes 5",
+            "--entries 5",
+            "--only tails --events flood",
             "--update --quick",
             "--baseline old --only http",
             "--baseline old --turn-ms 5",

@@ -24,13 +24,6 @@ pub async fn claim(network: &Network, number: u64, value: String) -> Result<()> 
     Ok(())
 }
 
-/// Opens a cell and waits until it is online.
-pub async fn open(network: &Network, number: u64) -> Once<String> {
-    let cell = cell(network, number);
-    cell.when().online().await;
-    cell
-}
-
 pub fn map(network: &Network) -> OnceMap<u64, String> {
     OnceMap::writer(network, "slots")
 }

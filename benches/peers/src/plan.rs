@@ -1,5 +1,6 @@
 //! The sizes of the workloads. Everything is bounded in count and in time.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The size of each value, unless a workload varies it.
@@ -28,6 +29,42 @@ pub fn random_key(number: u64) -> String {
     // Multiplication by an odd number is a bijection.
     const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
     format!("{:032x}", u128::from(number).wrapping_mul(ODD))
+}
+
+/// Returns a new random key with the form of a UUID.
+pub fn uuid_key() -> String {
+    let mut key = format!("{:032x}", rand::random::<u128>());
+    [20, 16, 12, 8]
+        .into_iter()
+        .for_each(|at| key.insert(at, '-'));
+    key
+}
+
+/// An open-loop load during a series of events.
+#[derive(Debug, Clone)]
+pub struct Tails {
+    /// The sizes at which the rate of claims is measured, ascending. The events run at the last.
+    pub entries: Vec<u64>,
+    /// The entries that expire together.
+    pub expiring: u64,
+    pub writes_per_second: u32,
+    /// How long a rate is measured, and the latency without an event.
+    pub quiet: Duration,
+    /// How long the load runs before and after each event.
+    pub margin: Duration,
+    /// How long a voter is down.
+    pub downtime: Duration,
+    /// The events to run, or none for all.
+    pub events: Vec<String>,
+    /// Where raft-once's cluster stays for the next run.
+    pub keep: Option<PathBuf>,
+}
+
+impl Tails {
+    pub fn has_event(&self, name: &str) -> bool {
+        let cause = name.replace("voter-return", "voter-down");
+        self.events.is_empty() || self.events.contains(&cause)
+    }
 }
 
 /// An open-loop load that runs for a number of reporting intervals.
@@ -68,16 +105,9 @@ pub struct Plan {
     pub clients: u64,
     /// Operations before each measurement that are not counted.
     pub warm_up: u64,
-    /// Cells opened sequentially in a round.
-    pub opened_singly: u64,
-    /// Cells opened concurrently in a round.
-    pub opened_concurrently: u64,
-    /// These are smaller, because a mosaik cell takes seconds to open and more than a MiB.
-    pub mosaik_rounds: usize,
-    pub mosaik_cells: u64,
     /// The number of cells or keys in `idle`.
     pub stored: u64,
-    /// The number of cells in `many`, and of map entries in `slots` and `burst`.
+    /// The number of cells in `many`, and of map entries in `slots`.
     pub many_cells: u64,
     pub many_slots: u64,
     /// The wait before measuring an idle cluster, which takes a snapshot after 10 s without writes.
@@ -91,6 +121,7 @@ pub struct Plan {
     /// The cell counts at which `footprint` measures, ascending.
     pub sizes: Vec<u64>,
     pub steady: Steady,
+    pub tails: Tails,
     /// How long each overload lasts.
     pub overload: Duration,
     /// The calls that one node starts together.
@@ -111,10 +142,6 @@ impl Plan {
             ],
             clients: 64,
             warm_up: 50,
-            opened_singly: 50,
-            opened_concurrently: 1_000,
-            mosaik_rounds: 3,
-            mosaik_cells: 100,
             stored: 20_000,
             many_cells: 100_000,
             many_slots: 100_000,
@@ -131,6 +158,16 @@ impl Plan {
                 claims_per_second: 2_000,
                 ttl: Duration::from_secs(60),
             },
+            tails: Tails {
+                entries: vec![1_000_000],
+                expiring: 1_000_000,
+                writes_per_second: 1_000,
+                quiet: Duration::from_secs(60),
+                margin: Duration::from_secs(5),
+                downtime: Duration::from_secs(600),
+                events: Vec::new(),
+                keep: None,
+            },
         }
     }
 
@@ -142,10 +179,6 @@ impl Plan {
             within: Duration::from_millis(300),
             turn_operations: 500,
             warm_up: 5,
-            opened_singly: 5,
-            opened_concurrently: 50,
-            mosaik_rounds: 1,
-            mosaik_cells: 5,
             stored: 500,
             many_cells: 2_000,
             many_slots: 2_000,
@@ -161,6 +194,15 @@ impl Plan {
                 interval: Duration::from_secs(1),
                 claims_per_second: 50,
                 ttl: Duration::from_secs(2),
+            },
+            tails: Tails {
+                entries: vec![5_000],
+                expiring: 2_000,
+                writes_per_second: 50,
+                quiet: Duration::from_millis(300),
+                margin: Duration::from_millis(300),
+                downtime: Duration::from_secs(1),
+                ..Self::full().tails
             },
             ..Self::full()
         }

@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::child::find;
 use crate::format;
 use crate::report::section::Table;
-use crate::systems::{Available, ETCD, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
+use crate::systems::{Available, ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The versions that this program was built with.
 const LOCK: &str = include_str!("../../Cargo.lock");
@@ -65,13 +65,12 @@ fn version(system: &str, available: &Available) -> Option<String> {
         ETCD => available.etcd.as_deref().map(first_line),
         REDIS => available.redis.as_deref().map(first_line),
         HIQLITE => Some(locked("hiqlite")),
-        MOSAIK => Some(locked("mosaik")),
         _ => None,
     }
 }
 
 /// The settings that differ from each system's defaults.
-const SETTINGS: [(&str, &str); 6] = [
+const SETTINGS: [(&str, &str); 5] = [
     (
         OURS,
         "three voters, each a process with a `data_dir`; encrypted connections",
@@ -92,10 +91,6 @@ const SETTINGS: [(&str, &str); 6] = [
     (
         REDIS,
         "one server, no replica; `--appendonly yes --appendfsync always --save \"\"`; no TLS",
-    ),
-    (
-        MOSAIK,
-        "three nodes, each a process, in memory; a relay server on loopback; no DHT",
     ),
 ];
 

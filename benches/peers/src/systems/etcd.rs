@@ -11,13 +11,14 @@ use etcd_client::{
 };
 use futures::FutureExt;
 use hyper::Request;
+use tokio::io::AsyncWriteExt;
 
 use crate::child::Child;
 use crate::footprint::Footprint;
 use crate::host::Host;
 use crate::http;
 use crate::load::{self, Call, Load};
-use crate::plan::{VALUE_BYTES, numbered_key, random_key, value};
+use crate::plan::{VALUE_BYTES, numbered_key, random_key, uuid_key, value};
 use crate::ports;
 use crate::prober::Prober;
 use crate::proc;
@@ -105,7 +106,7 @@ impl Etcd {
             members: members.collect(),
         };
         for n in 0..NAMES.len() {
-            etcd.start_member(n)?;
+            etcd.start_member(n, "new")?;
         }
         for n in 0..NAMES.len() {
             etcd.until_healthy(n).await?;
@@ -113,7 +114,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    fn start_member(&mut self, n: usize) -> Result<()> {
+    fn start_member(&mut self, n: usize, cluster_state: &str) -> Result<()> {
         let peer = |member: &Member| format!("http://{}:{}", member.host.ip, member.peer_port);
         let cluster: Vec<String> = self
             .members
@@ -130,7 +131,7 @@ impl Etcd {
             ("listen-peer-urls", peer(member)),
             ("initial-advertise-peer-urls", peer(member)),
             ("initial-cluster", cluster.join(",")),
-            ("initial-cluster-state", "new".into()),
+            ("initial-cluster-state", cluster_state.into()),
             ("logger", "zap".into()),
             ("log-level", "error".into()),
         ];
@@ -186,6 +187,9 @@ impl Etcd {
     /// Returns the index of the leader.
     pub async fn leader(&self) -> Result<usize> {
         for (n, member) in self.members.iter().enumerate() {
+            if member.process.is_none() {
+                continue;
+            }
             let status = member.connect().await?.status().await?;
             let me = status.header().context("a response has a header")?;
             if status.leader() == me.member_id() {
@@ -280,16 +284,40 @@ impl Etcd {
     /// Claims through the leader's JSON gateway.
     pub async fn claim_by_http(&self, load: Load) -> Result<Samples> {
         let address = self.members[self.leader().await?].address();
-        let request = move |slot| {
-            let key = BASE64_STANDARD.encode(numbered_key(slot));
-            let value = BASE64_STANDARD.encode(value(load.value_bytes));
-            let compare = format!(r#"{{"key":"{key}","target":"VERSION","version":0}}"#);
-            let put = format!(r#"{{"request_put":{{"key":"{key}","value":"{value}"}}}}"#);
-            let body = format!(r#"{{"compare":[{compare}],"success":[{put}]}}"#);
-            Ok(Request::post("/v3/kv/txn").body(body)?)
-        };
-        let won = |response: &http::Response| response.body().contains(r#""succeeded":true"#);
-        http::run(&address, &self.ids(), load, request, won).await
+        let request = move |slot| claim_request(&numbered_key(slot), &value(load.value_bytes));
+        http::run(&address, &self.ids(), load, request, is_won).await
+    }
+
+    /// Writes random keys that share a new lease.
+    pub async fn write_with_one_lease(&self, count: u64, ttl: Duration) -> Result<()> {
+        const CLIENTS: u64 = 256;
+        let clients = self.members[self.leader().await?].clients(CLIENTS).await?;
+        let mut leases = clients[0].lease_client();
+        let lease = leases.grant(ttl.as_secs().try_into()?, None).await?.id();
+        load::all(0, count, CLIENTS, move |n| {
+            let client = clients[(n % CLIENTS) as usize].kv_client();
+            claim(client, uuid_key(), value(VALUE_BYTES), Some(lease))
+        })
+        .await
+    }
+
+    pub async fn has_leases(&self) -> Result<bool> {
+        let mut client = self.members[self.leader().await?].connect().await?;
+        let has_leases = !client.leases().await?.leases().is_empty();
+        // This waits until a revocation has been applied.
+        client.get("none", None).await?;
+        Ok(has_leases)
+    }
+
+    /// Saves a snapshot of the leader in a file, as `etcdctl snapshot save` does.
+    pub async fn save_snapshot(&self) -> Result<()> {
+        let mut client = self.members[self.leader().await?].connect().await?;
+        let mut pieces = client.snapshot().await?;
+        let mut file = tokio::fs::File::create(self.directory.join("snapshot")).await?;
+        while let Some(piece) = pieces.message().await? {
+            file.write_all(piece.blob()).await?;
+        }
+        Ok(file.sync_all().await?)
     }
 
     /// Writes every key of `load`, or fails.
@@ -299,13 +327,54 @@ impl Etcd {
         Ok(())
     }
 
-    pub fn kill(&mut self, n: usize) -> Result<()> {
+    pub fn address(&self, n: usize) -> String {
+        self.members[n].address()
+    }
+
+    pub fn process_id(&self, n: usize) -> Result<u32> {
+        let process = self.members[n].process.as_ref();
+        process.map(Child::id).context("the member is not running")
+    }
+
+    pub fn take_process(&mut self, n: usize) -> Result<Child> {
         let process = self.members[n].process.take();
-        process.map(drop).context("the member is not running")
+        process.context("the member is not running")
+    }
+
+    pub fn kill(&mut self, n: usize) -> Result<()> {
+        self.take_process(n).map(drop)
+    }
+
+    /// Waits until the member serves a linearizable read.
+    pub async fn wait_until_current(&mut self, n: usize) -> Result<()> {
+        while self.members[n].clients(1).await.is_err() {
+            self.members[n]
+                .process
+                .as_mut()
+                .map(Child::check)
+                .transpose()?;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    }
+
+    /// Replaces a stopped member with an empty one.
+    pub async fn replace(&mut self, n: usize) -> Result<()> {
+        let mut client = self.members[self.leader().await?].connect().await?;
+        let (name, list) = (self.members[n].name, client.member_list().await?);
+        let old = list.members().iter().find(|member| member.name() == name);
+        let old = old.context("the member is not listed")?;
+        client.member_remove(old.id()).await?;
+        // It refuses until its peers have been connected for five seconds.
+        while client.member_add(old.peer_urls(), None).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        std::fs::remove_dir_all(self.directory.join(name))?;
+        self.restart(n).await
     }
 
     pub async fn restart(&mut self, n: usize) -> Result<()> {
-        self.start_member(n)?;
+        self.start_member(n, "existing")?;
         self.until_healthy(n).await
     }
 
@@ -336,4 +405,17 @@ async fn claim(mut client: KvClient, key: String, value: String, lease: Option<i
         "a new key of etcd was already claimed"
     );
     Ok(())
+}
+
+/// Returns the transaction of [`claim`] as a request to the JSON gateway.
+pub fn claim_request(key: &str, value: &str) -> Result<Request<String>> {
+    let (key, value) = (BASE64_STANDARD.encode(key), BASE64_STANDARD.encode(value));
+    let compare = format!(r#"{{"key":"{key}","target":"VERSION","version":0}}"#);
+    let put = format!(r#"{{"request_put":{{"key":"{key}","value":"{value}"}}}}"#);
+    let body = format!(r#"{{"compare":[{compare}],"success":[{put}]}}"#);
+    Ok(Request::post("/v3/kv/txn").body(body)?)
+}
+
+pub fn is_won(response: &http::Response) -> bool {
+    response.body().contains(r#""succeeded":true"#)
 }

@@ -3,10 +3,6 @@
 pub mod etcd;
 #[cfg(feature = "hiqlite")]
 pub mod hiqlite;
-#[cfg(feature = "mosaik")]
-pub mod mosaik;
-#[cfg(feature = "mosaik")]
-pub mod mosaik_node;
 pub mod once_serve;
 pub mod raft_once;
 pub mod redis;
@@ -24,14 +20,12 @@ pub const ONCE: &str = "`once serve`";
 pub const ETCD: &str = "etcd";
 pub const HIQLITE: &str = "hiqlite";
 pub const REDIS: &str = "Redis";
-pub const MOSAIK: &str = "mosaik";
 
 /// The systems that can run on this machine.
 pub struct Available {
     pub etcd: Option<PathBuf>,
     pub redis: Option<PathBuf>,
     pub once: Option<PathBuf>,
-    pub mosaik: bool,
     /// Whether this process has its own network namespace.
     pub isolated: bool,
     /// Each system that is missing, with the reason.
@@ -57,22 +51,10 @@ impl Available {
             let reason = "hiqlite was skipped: this was built without the feature `hiqlite`.";
             missing.push((HIQLITE, reason.into()));
         }
-        let mosaik = cfg!(feature = "mosaik");
-        if !mosaik {
-            let reason = "mosaik was skipped: this was built without the feature `mosaik`.";
-            missing.push((MOSAIK, reason.into()));
-        } else if !isolated {
-            let reason = "mosaik was skipped: its nodes contact servers on the internet, so they run \
-                 only where nothing but loopback can be reached, and no network namespace could be \
-                 made here. `apt-get install iproute2 util-linux`, and root or unprivileged user \
-                 namespaces, make that possible.";
-            missing.push((MOSAIK, reason.into()));
-        }
         Ok(Self {
             etcd,
             redis,
             once,
-            mosaik: mosaik && isolated,
             isolated,
             missing,
         })

@@ -142,13 +142,6 @@ impl RaftOnce {
         self.voter(name)?.request_within(&request, 2 * within).await
     }
 
-    pub async fn open(&mut self, client: Client, load: Load) -> Result<Samples> {
-        match self.voter_of(client).await? {
-            None => voter::open(&self.observer, load).await,
-            Some(name) => self.samples(name, "open", load).await,
-        }
-    }
-
     async fn samples(&mut self, name: &str, what: &str, load: Load) -> Result<Samples> {
         let request = format!("{what} {}", load.to_words());
         let within = load.within + Duration::from_secs(60);

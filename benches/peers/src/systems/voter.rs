@@ -96,10 +96,6 @@ impl Voter {
             ["surge", kind, first, count] => {
                 surge::run(&self.network, kind, first.parse()?, count.parse()?).await
             }
-            ["open", ref load @ ..] => {
-                let samples = open(&self.network, Load::from_words(load)?).await?;
-                Ok(samples.to_line())
-            }
             ["fill", first, count, clients] => {
                 let network = self.network.clone();
                 let claim = move |cell| {
@@ -149,22 +145,6 @@ pub async fn claim(network: &Network, store: Store, load: Load) -> Result<Sample
     load::run(load, move |_, number| {
         let writer = writer.clone();
         async move { writer.claim(number, value(load.value_bytes)).await }
-    })
-    .await
-}
-
-/// Opens cells, and keeps their handles until the end so that closing is not measured.
-pub async fn open(network: &Network, load: Load) -> Result<Samples> {
-    let network = network.clone();
-    let opened = Arc::new(Mutex::new(Vec::new()));
-    load::run(load, move |_, cell| {
-        let (network, opened) = (network.clone(), opened.clone());
-        async move {
-            let cell = ours::open(&network, cell).await;
-            let mut opened = opened.lock().unwrap_or_else(PoisonError::into_inner);
-            opened.push(cell);
-            Ok(())
-        }
     })
     .await
 }

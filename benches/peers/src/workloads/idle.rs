@@ -9,20 +9,14 @@ use crate::proc;
 use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
-#[cfg(feature = "mosaik")]
-use crate::systems::mosaik::Mosaik;
 use crate::systems::raft_once::RaftOnce;
 use crate::systems::redis::Redis;
-use crate::systems::{ETCD, MOSAIK, OURS, REDIS};
+use crate::systems::{ETCD, OURS, REDIS};
 
 struct Systems {
     ours: RaftOnce,
     etcd: Option<Etcd>,
     redis: Option<Redis>,
-    #[cfg(feature = "mosaik")]
-    mosaik: Option<Mosaik>,
-    /// The errors of systems that could not be started or filled.
-    errors: Vec<String>,
 }
 
 /// The resource usage of an idle system.
@@ -50,24 +44,7 @@ impl Systems {
             Some(program) => Some(Redis::start(&program, run.directory("redis")).await?),
             None => None,
         };
-        let mut errors = Vec::new();
-        // A failure of mosaik must not discard the results of the other systems.
-        #[cfg(feature = "mosaik")]
-        let mosaik = if run.available.mosaik {
-            let mosaik = Mosaik::start(&run.directory("mosaik")).await;
-            let note = |error: &_| errors.push(format!("idle mosaik: {error:#}"));
-            mosaik.inspect_err(note).ok()
-        } else {
-            None
-        };
-        Ok(Self {
-            ours,
-            etcd,
-            redis,
-            #[cfg(feature = "mosaik")]
-            mosaik,
-            errors,
-        })
+        Ok(Self { ours, etcd, redis })
     }
 
     /// Returns each system with what it holds and its process IDs.
@@ -75,12 +52,6 @@ impl Systems {
         let mut all = vec![(OURS, CELLS, self.ours.ids())];
         all.extend(self.etcd.iter().map(|etcd| (ETCD, KEYS, etcd.ids())));
         all.extend(self.redis.iter().map(|redis| (REDIS, KEYS, redis.ids())));
-        #[cfg(feature = "mosaik")]
-        all.extend(
-            self.mosaik
-                .iter()
-                .map(|mosaik| (MOSAIK, CELLS, mosaik.ids())),
-        );
         all
     }
 
@@ -104,7 +75,7 @@ impl Systems {
                 system,
                 processes: ids.len(),
                 kind,
-                held: if full { held(run, system) } else { 0 },
+                held: if full { run.plan.stored } else { 0 },
                 memory: memory as f64 / ids.len() as f64,
                 cpu: cpu.as_secs_f64() / run.plan.watch.as_secs_f64(),
             });
@@ -124,25 +95,8 @@ impl Systems {
         if let Some(redis) = &self.redis {
             redis.fill(run.all(count, clients)).await?;
         }
-        #[cfg(feature = "mosaik")]
-        if let Some(mosaik) = &mut self.mosaik
-            && let Err(error) = fill_mosaik(run, mosaik).await
-        {
-            self.mosaik = None;
-            self.errors.push(format!("idle mosaik: {error:#}"));
-        }
         Ok(())
     }
-}
-
-#[cfg(feature = "mosaik")]
-async fn fill_mosaik(run: &mut Run, mosaik: &mut Mosaik) -> Result<()> {
-    let count = run.plan.mosaik_cells;
-    let load = run.all(count, count);
-    mosaik.open(load).await?;
-    mosaik.open_on_followers(load.first, count).await?;
-    mosaik.write(true, load).await?;
-    mosaik.wait_for_values(load.first, count).await
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
@@ -151,20 +105,13 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
     systems.fill(run).await?;
     let full = systems.idle_usage(run, true).await?;
     systems.ours.stop().await;
-    Ok(vec![section(run, &empty, &full, systems.errors)])
+    Ok(vec![section(run, &empty, &full)])
 }
 
 const CELLS: &str = "cells";
 const KEYS: &str = "keys";
 
-fn held(run: &Run, system: &str) -> u64 {
-    match system {
-        MOSAIK => run.plan.mosaik_cells,
-        _ => run.plan.stored,
-    }
-}
-
-fn section(run: &Run, empty: &[Usage], full: &[Usage], errors: Vec<String>) -> Section {
+fn section(run: &Run, empty: &[Usage], full: &[Usage]) -> Section {
     let mut table = Table::new(&[
         "System",
         "Processes",
@@ -193,11 +140,9 @@ fn section(run: &Run, empty: &[Usage], full: &[Usage], errors: Vec<String>) -> S
         text: format!(
             "Memory is the mean resident set of a server. CPU is the share of one core that \
                all servers use over {watch} s, starting {settle} s after the last write, with a \
-               resolution of 0.1%. Each mosaik node holds a handle on each cell, and its relay \
-               server is not counted; in the other systems, clients hold nothing."
+               resolution of 0.1%."
         ),
         tables: vec![table],
-        errors,
         ..Section::default()
     }
 }

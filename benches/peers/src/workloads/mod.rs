@@ -1,7 +1,6 @@
 //! The workloads. Each starts its own systems with empty data directories, and can fail without
 //! affecting the others.
 
-pub mod burst;
 pub mod claims;
 pub mod concurrency;
 pub mod expiring;
@@ -12,20 +11,20 @@ pub mod idempotency;
 pub mod idle;
 pub mod many;
 pub mod native;
-pub mod opening;
 pub mod overload;
 pub mod reads;
 pub mod slots;
 pub mod steady;
+pub mod tails;
 mod turns;
 
 use std::time::Duration;
 
 use crate::format;
-use crate::systems::{ETCD, HIQLITE, MOSAIK, ONCE, OURS, REDIS};
+use crate::systems::{ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 17] = [
+pub const ALL: [(&str, &[&str]); 16] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
@@ -36,10 +35,9 @@ pub const ALL: [(&str, &[&str]); 17] = [
     ("expiring", &[OURS, ETCD, REDIS]),
     ("idempotency", &[OURS, ONCE, ETCD, REDIS]),
     ("steady", &[OURS]),
-    ("burst", &[OURS]),
+    ("tails", &[ONCE, ETCD]),
     ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
-    ("idle", &[OURS, ETCD, REDIS, MOSAIK]),
-    ("opening", &[OURS, MOSAIK]),
+    ("idle", &[OURS, ETCD, REDIS]),
     ("many", &[OURS]),
     ("slots", &[OURS]),
     ("reads", &[]),
