@@ -19,6 +19,7 @@
 //! | calls and commands on a schedule | `job`, with the feature `jobs` |
 //! | to wait for a value | [`Once::wait`] |
 //! | to join a cluster from another process | [`Network::join`] with a [`Ticket`] |
+//! | to monitor a cluster, or change its voters | [`admin`] |
 //! | to test your service under crashes and partitions | `testing::Cluster`, with the feature `testing` |
 //!
 //! # Choosing a call
@@ -76,41 +77,7 @@
 //! [`Once::when`] returns a [`When`], whose futures resolve when the cell goes online or offline,
 //! is updated, or reaches a version.
 //!
-//! # Guarantees
-//!
-//! A *quorum* is a majority of the voters.
-//!
-//! * **Agreement** (P1): no two reads of a cell, on any node, ever return different values.
-//! * **Validity** (P2): the value was proposed by a writer.
-//! * **Durability** (P3): an acknowledged value is never lost or changed while a quorum keeps its
-//!   disks. A disk that was rolled back counts as lost.
-//! * **One winner** (P4): at most one [`claim`](Once::claim) of a cell gets [`Claim::Won`]. A
-//!   retry of the same [`Pending`] gets it again.
-//! * **Reads** (P5): a [`read`](Once::read) that returns `Some` is linearizable and sends no
-//!   message. `None` may be stale; [`read_linearizable`](Once::read_linearizable) never is.
-//! * **Progress** (P6): writes finish while a quorum is up and connected. Otherwise they end within
-//!   the write timeout and hand the value back.
-//! * **Idle cost** (P7): an idle cell costs no message, timer or task.
-//! * **Authentication** (P8): reading and writing need the secret or a ticket, and only voters
-//!   vote. Only a cluster on loopback addresses can run without a secret, and then admits any
-//!   local user. Malformed input neither crashes a node nor exhausts its memory.
-//! * **At most once** (P9): at most one process starts a claimed action until the [`task`] is
-//!   reset.
-//! * **Membership changes** (P10): voters can be added, removed or replaced while writes continue.
-//! * **Expiry** (P11): an entry of an [expiring map](OnceMap::expiring) has the guarantees of a
-//!   cell until its TTL has passed.
-//! * **Overload** (P12): calls that the cluster cannot serve yet wait on their own node, in bounded
-//!   queues. Throughput holds, and leases and running actions are kept.
-//!
-//! These hold under any crash, restart, partition, loss, duplication, reordering, delay, pause and
-//! clock jump, and when unsynced disk writes vanish or tear.
-//!
-//! **Not** guaranteed:
-//!
-//! * *Exactly-once execution.* A winner can crash before it acts, and then no node acts. No library
-//!   can prevent that.
-//! * *Release of a cell.* A decision is permanent. For temporary ownership, use a [`lease`].
-//! * *Byzantine fault tolerance.* Every holder of the cluster secret is trusted.
+#![doc = include_str!("../docs/guarantees.md")]
 //!
 //! # Recipes
 //!
@@ -334,6 +301,7 @@ compile_error!(
      or use the library without this feature"
 );
 
+pub mod admin;
 mod backoff;
 pub mod backup;
 mod clock;
@@ -372,21 +340,21 @@ pub mod task;
 pub mod testing;
 
 pub use codec::{DecodeError, EncodeError, Encoding};
-pub use engine::peer::{
-    BrokenLink, Denied, Permission, ScopeError, Secret, SecretError, Ticket, TicketError,
-    TicketScope, VoterListError,
-};
-pub use id::{GroupId, NodeId, StoreId, UniqueId, Version};
-pub use limits::{JobRules, Limits};
+pub use engine::peer::{Secret, SecretError, Ticket, TicketError};
+pub use id::{StoreId, Version};
 pub use map::{Change, Changes, Entries, MapKey, OnceMap, OnceMapReader, OnceMapWriter};
-pub use metrics::{Histogram, Metrics};
-pub use node::{
-    CellStatus, MemberRole, MemberStatus, MembersError, MembersRefused, Network, NetworkBuilder,
-    NetworkError, NetworkStatus, Role, TicketRefused, TicketStatus, TicketsError, UpgradeError,
-    UpgradeStatus, VoterHealth, VoterStatus,
-};
+pub use node::{Network, NetworkBuilder, NetworkError};
 pub use once::{
-    Claim, ClaimError, CommitError, DecidedCell, DecidedCells, Decision, Error, ExclusiveError,
-    InitError, Observed, Once, OnceConfig, OnceError, OnceReader, OnceWriter, Pending, READER,
-    ReadError, Reservation, Reserve, ReserveError, WRITER, When,
+    Claim, ClaimError, CommitError, Decision, Error, ExclusiveError, InitError, Observed, Once,
+    OnceConfig, OnceError, OnceReader, OnceWriter, Pending, READER, ReadError, Reservation,
+    Reserve, ReserveError, WRITER, When,
+};
+
+// Released paths. They are documented in `admin`, but the check of the public API must see them.
+#[cfg_attr(not(api_check), doc(hidden))]
+pub use admin::{
+    BrokenLink, CellStatus, DecidedCell, DecidedCells, Denied, GroupId, Histogram, JobRules,
+    Limits, MemberRole, MemberStatus, MembersError, MembersRefused, Metrics, NetworkStatus, NodeId,
+    Permission, Role, ScopeError, TicketRefused, TicketScope, TicketStatus, TicketsError, UniqueId,
+    UpgradeError, UpgradeStatus, VoterHealth, VoterListError, VoterStatus,
 };

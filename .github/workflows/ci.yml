@@ -29,7 +29,7 @@ jobs:
         # The scheduled run adds the stages of `.ci/run long`.
         stage: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["gate", "seeds", "features", "platforms", "releases", "programs", "system", "package", "benches"]'
+          && '["gate", "seeds", "features", "newest", "platforms", "releases", "programs", "system", "package", "benches"]'
           || '["gate"]') }}
     steps:
       - uses: actions/checkout@v4
@@ -61,6 +61,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked --example cluster
       - run: cargo test --locked --no-fail-fast
+      - run: cargo test --locked --no-fail-fast --lib
       - run: cargo test --locked --all-features --bin once --test cli
 
   windows:
@@ -73,6 +74,7 @@ jobs:
       - run: rustup toolchain install $env:RUSTUP_TOOLCHAIN --profile minimal
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked --no-fail-fast
+      - run: cargo test --locked --no-fail-fast --lib
 
   nightly:
     name: ${{ matrix.name }}

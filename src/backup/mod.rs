@@ -219,7 +219,7 @@ pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Bac
         let has_torn_log = voter.has_torn_log();
         let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
         let pages = voter.backup().map_err(BackupError::from).and_then(|pages| {
-            let never_joined = || to_error(&"it has never joined a network");
+            let never_joined = || to_error(&"it has never joined a cluster");
             Ok(pages.ok_or_else(never_joined)?)
         });
         let result =

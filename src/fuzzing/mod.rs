@@ -54,7 +54,7 @@ fn log_recovery(bytes: &[u8]) {
 /// All targets.
 pub const TARGETS: &[Target] = &[
     target("frame", transport::fuzzing::frame, BASE_BYTES),
-    target("admission", peer::fuzzing::admission, DECODER_BYTES_MAX),
+    target("handshake", peer::fuzzing::handshake, DECODER_BYTES_MAX),
     target("identity", peer::fuzzing::identity, DECODER_BYTES_MAX),
     target("ticket", peer::fuzzing::ticket, DECODER_BYTES_MAX),
     target("requests", server::fuzzing::requests, DECODER_BYTES_MAX),

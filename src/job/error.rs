@@ -47,7 +47,7 @@ pub enum JobsError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The network was shut down.
-    #[error("the network was shut down")]
+    #[error("this node was shut down")]
     NetworkDown,
 }
 

@@ -1,4 +1,4 @@
-//! Jobs: HTTP calls and commands on a schedule.
+//! Jobs: HTTP calls and commands on a schedule. Requires the `jobs` feature.
 //!
 //! A job is a JSON document. Its cron schedule has six fields, **seconds first**. Each scheduled
 //! run is a *tick*. Before a tick runs, one worker claims it and a quorum of the voters commits the

@@ -194,7 +194,7 @@ impl Acquisition {
         let subscription = self.0.leases.subscription();
         loop {
             // A node that stopped before the response arrived could not release the lease.
-            let cleanup = (subscription.network().drain()).admit(Activity::Cleanup, self.0.origin);
+            let cleanup = (subscription.network().drain()).accept(Activity::Cleanup, self.0.origin);
             let (cleanup, attempts) = (cleanup.ok_or(LeaseError::NetworkDown)?, self.0.clone());
             let send = |permit| async move {
                 let outcome = attempts.send(permit).await;
@@ -229,7 +229,7 @@ impl Attempts {
     async fn send(&self, permit: Permit) -> Result<Outcome, LeaseError> {
         let subscription = self.leases.subscription();
         let network = subscription.network();
-        if !network.drain().admits(self.origin) {
+        if !network.drain().accepts(self.origin) {
             return Err(LeaseError::NetworkDown);
         }
         let unconfirmed = lock(&self.unconfirmed).take();

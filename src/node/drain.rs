@@ -95,13 +95,13 @@ impl Drain {
     }
 
     /// Works like [`track`](Self::track), unless a shutdown refuses a call of this origin.
-    pub(crate) fn admit(&self, activity: Activity, origin: Origin) -> Option<TaskTrackerToken> {
+    pub(crate) fn accept(&self, activity: Activity, origin: Origin) -> Option<TaskTrackerToken> {
         // A shutdown cancels first and then counts, so either it sees the guard or this sees it.
         let guard = self.track(activity);
-        self.admits(origin).then_some(guard)
+        self.accepts(origin).then_some(guard)
     }
 
-    pub(crate) fn admits(&self, origin: Origin) -> bool {
+    pub(crate) fn accepts(&self, origin: Origin) -> bool {
         let may_be_begun = || match origin {
             Origin::Nested => true,
             Origin::Unknown => self.count(Activity::Reservation) > 0,

@@ -130,7 +130,7 @@ pub enum NetworkError {
     },
     /// The data directory belongs to another voter or cluster.
     #[error(
-        "{} holds the data of voter {found_voter:?} of network {found_network:?}, not of \
+        "{} holds the data of voter {found_voter:?} of cluster {found_network:?}, not of \
          {voter:?} of {network:?}; give each voter its own data directory",
         dir.display()
     )]

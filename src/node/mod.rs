@@ -183,28 +183,17 @@ impl Network {
     /// Waits until a voter is connected or most voters reject this node permanently. Returns the
     /// reason in the latter case.
     #[doc(hidden)]
-    pub async fn wait_for_admission(&self) -> Option<String> {
-        self.node.wait_for_admission().await
+    pub async fn wait_until_accepted(&self) -> Option<String> {
+        self.node.wait_until_accepted().await
     }
 
     /// Returns whether most voters reject this node permanently, so that retrying is pointless.
     #[doc(hidden)]
     pub fn is_refused(&self) -> bool {
-        self.wait_for_admission().now_or_never().flatten().is_some()
-    }
-
-    /// Joins with a ticket on a simulated network.
-    ///
-    /// # Errors
-    ///
-    /// See [`join`](Self::join).
-    #[cfg(any(test, feature = "testing"))]
-    pub async fn join_simulated(
-        ticket: impl Borrow<Ticket>,
-        net: &crate::engine::transport::sim::SimNet,
-    ) -> Result<Self, NetworkError> {
-        let builder = NetworkBuilder::from_ticket(ticket);
-        builder.simulated(net).start().await
+        self.wait_until_accepted()
+            .now_or_never()
+            .flatten()
+            .is_some()
     }
 
     /// Returns the name of the cluster.
@@ -440,14 +429,6 @@ impl Network {
         boxed_in_runtime(self.node.shut_down()).await;
     }
 
-    /// Partitions this node from a voter on a real network, or heals that partition. While
-    /// `refused` is set, this node closes and rejects all connections with the voter. Returns
-    /// whether a voter with this name exists.
-    #[cfg(feature = "testing")]
-    pub fn refuse_voter(&self, voter: &str, refused: bool) -> bool {
-        self.node.refuse_voter(voter, refused)
-    }
-
     /// Waits until this node has stopped because it was shut down, its disk failed, or the cluster
     /// removed it. An observer also stops if its cluster was replaced, in which case start a new
     /// node. [`status`](Self::status) gives the reason. This method is cancel safe.
@@ -558,5 +539,32 @@ impl Network {
     #[doc(hidden)]
     pub fn name_of(&self, node: NodeId) -> Option<String> {
         self.node.name_of(node)
+    }
+}
+
+/// # For tests
+///
+/// These methods require the `testing` feature.
+#[cfg(any(test, feature = "testing"))]
+impl Network {
+    /// Joins with a ticket on a simulated network.
+    ///
+    /// # Errors
+    ///
+    /// See [`join`](Self::join).
+    pub async fn join_simulated(
+        ticket: impl Borrow<Ticket>,
+        net: &crate::engine::transport::sim::SimNet,
+    ) -> Result<Self, NetworkError> {
+        let builder = NetworkBuilder::from_ticket(ticket);
+        builder.simulated(net).start().await
+    }
+
+    /// Partitions this node from a voter on a real network, or heals that partition. While
+    /// `refused` is set, this node closes and rejects all connections with the voter. Returns
+    /// whether a voter with this name exists.
+    #[cfg(feature = "testing")]
+    pub fn refuse_voter(&self, voter: &str, refused: bool) -> bool {
+        self.node.refuse_voter(voter, refused)
     }
 }

@@ -251,7 +251,7 @@ impl Node {
     }
 
     /// Waits until a voter is connected, or returns the reason why none ever will be.
-    pub(super) async fn wait_for_admission(&self) -> Option<String> {
+    pub(super) async fn wait_until_accepted(&self) -> Option<String> {
         tokio::select! {
             biased;
             () = self.links.shutdown_token().cancelled() => self.failure(),

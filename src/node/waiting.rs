@@ -111,7 +111,7 @@ fn poll(node: &Node) -> Option<String> {
 }
 
 pub(super) fn refusal(node: &Node) -> Option<String> {
-    let refusal = node.wait_for_admission().now_or_never().flatten()?;
+    let refusal = node.wait_until_accepted().now_or_never().flatten()?;
     // `refusal` assumes a ticket, whereas the status also covers a wrong secret.
     Some(if node.client.has_secret() {
         status::snapshot_without_cells(node).reason()

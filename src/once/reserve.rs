@@ -141,7 +141,7 @@ fn grant(
     locked: Result<DecidedOr<Locks>, ReserveError>,
     activity: Activity,
 ) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
-    let work = (slot.subscription.network().drain()).admit(activity, Origin::New.unless_nested());
+    let work = (slot.subscription.network().drain()).accept(activity, Origin::New.unless_nested());
     let error = match locked {
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
         Ok(Continue(_)) if work.is_none() => ReserveError::NetworkDown,

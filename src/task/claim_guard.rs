@@ -61,7 +61,7 @@ impl<'a> ClaimGuard<'a> {
         let origin = Origin::New.unless_nested();
         let before_send = |read_version| {
             let _cleanup =
-                (drain.admit(Activity::Cleanup, origin)).ok_or(TaskError::NetworkDown)?;
+                (drain.accept(Activity::Cleanup, origin)).ok_or(TaskError::NetworkDown)?;
             self.sent = Some(SentClaim {
                 read_version,
                 _cleanup,
@@ -72,7 +72,7 @@ impl<'a> ClaimGuard<'a> {
         match &result {
             Ok(Claimed::Here(_)) => {
                 // An action that starts during a shutdown would probably outlive the node.
-                let work = drain.admit(Activity::Closure, origin);
+                let work = drain.accept(Activity::Closure, origin);
                 self.work = Some(work.ok_or(TaskError::NetworkDown)?);
             }
             Err(TaskError::Offline | TaskError::InDoubt(_) | TaskError::NetworkDown) => {}

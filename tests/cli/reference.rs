@@ -281,13 +281,13 @@ Ticket name: engine/peer/auth/scope.rs NAME_BYTES_MAX
 Namespace name in a ticket: engine/peer/auth/scope.rs NAMESPACE_BYTES_MAX
 Namespace name in local: bin/once/local/mod.rs NAMESPACE_BYTES_MAX
 Manifest: bin/once/resource/manifest.rs MANIFEST_BYTES_MAX
-Map name: bin/once/http/parameters.rs NAME_LENGTH_MAX
-Map key over: bin/once/http/parameters.rs KEY_LENGTH_MAX
-HTTP wait: bin/once/http/parameters.rs WAIT_S_MAX
-Waiting HTTP: bin/once/http/permits.rs LONG_POLLS_MAX
+Map name: bin/once/http/api/parameters.rs NAME_LENGTH_MAX
+Map key over: bin/once/http/api/parameters.rs KEY_LENGTH_MAX
+HTTP wait: bin/once/http/api/parameters.rs WAIT_S_MAX
+Waiting HTTP: bin/once/http/shedding/permits.rs LONG_POLLS_MAX
 HTTP connections: bin/once/process/open_files.rs API_CONNECTIONS_MAX
-HTTP bodies: bin/once/http/body.rs BUFFERED_BYTES_MAX
-Items per: bin/once/http/query.rs LIMIT_MAX
+HTTP bodies: bin/once/http/shedding/body.rs BUFFERED_BYTES_MAX
+Items per: bin/once/http/api/query.rs LIMIT_MAX
 Kubernetes watches: bin/once/http/kube/watch_limit.rs WATCHES_MAX";
 
 /// Evaluates a constant: a product, less other products.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::admission;
 use super::contacts::{Contact, LinkError};
+use super::establish;
 use super::link::registry::Links;
 use super::refusal::Refusal;
 use crate::backoff::Backoff;
@@ -83,7 +83,7 @@ pub(crate) async fn link_voter(
         let contact = Contact { name, addr, key };
         let task_links = links.clone();
         let (tx, rx) = oneshot::channel();
-        links.spawn(async move { drop(tx.send(admission::dial(&task_links, &contact).await)) });
+        links.spawn(async move { drop(tx.send(establish::dial(&task_links, &contact).await)) });
         last_error = match timeout(DIAL_TIMEOUT, rx).await {
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(error))) => error,
@@ -138,7 +138,7 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         let started_at = Instant::now();
         // A voter that is neither a member nor configured has no candidates, so nothing is dialed.
         for contact in links.contacts.candidates(&name) {
-            match admission::dial(&links, &contact).await {
+            match establish::dial(&links, &contact).await {
                 Ok(()) => break,
                 // The voter has dialed this node meanwhile, perhaps the only way that works.
                 Err(LinkError::Unresponsive { .. }) if links.peer_named(&name).is_some() => break,

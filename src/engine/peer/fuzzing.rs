@@ -1,7 +1,7 @@
 //! Fuzz targets for handshake frames, bootstrap messages, saved identities, tickets, secrets and
 //! voter lists.
 
-use super::auth::proof::{AdmissionKeys, AdmissionKind, ChannelBinding, ConnectionSide};
+use super::auth::proof::{ChannelBinding, ConnectionSide, ProofKeys, ProofKind};
 use super::auth::secret::Secret;
 use super::auth::ticket::{self, Ticket};
 use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
@@ -12,24 +12,24 @@ use super::voter_list::VoterList;
 use crate::id::NodeId;
 
 /// Returns the keys and channel binding of the connection under test.
-fn fixture() -> (AdmissionKeys, ChannelBinding) {
+fn fixture() -> (ProofKeys, ChannelBinding) {
     let secret = Secret::try_from("correct horse battery").expect("21 bytes");
     let binding = ChannelBinding {
         exported: [1; 32],
         dialer: [2; 32],
         acceptor: [3; 32],
     };
-    (AdmissionKeys::from_secret(&secret, "n"), binding)
+    (ProofKeys::from_secret(&secret, "n"), binding)
 }
 
 /// Fuzzes the handshake. The first byte selects the frame type and whether a valid proof is
 /// prepended.
-pub(crate) fn admission(bytes: &[u8]) {
+pub(crate) fn handshake(bytes: &[u8]) {
     let Some((&selector, bytes)) = bytes.split_first() else {
         return;
     };
     let (keys, binding) = fixture();
-    let kind = AdmissionKind::from_u8(1 + selector / 4 % 2).expect("two kinds");
+    let kind = ProofKind::from_u8(1 + selector / 4 % 2).expect("two kinds");
     let prove = |side| {
         keys.prove(kind, side, &binding)
             .expect("the keys come from the secret")
@@ -57,14 +57,11 @@ pub(crate) fn admission(bytes: &[u8]) {
     }
 }
 
-fn check_hello(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
+fn check_hello(bytes: &[u8], keys: &ProofKeys, binding: &ChannelBinding) {
     match Hello::authenticate(bytes, keys, binding) {
         Ok((hello, _)) => {
             let _ = hello.scope();
-            assert_eq!(
-                hello.kind == AdmissionKind::Voter,
-                hello.info.voter.is_some()
-            );
+            assert_eq!(hello.kind == ProofKind::Voter, hello.info.voter.is_some());
             let decoded = Hello::authenticate(&hello.to_bytes(), keys, binding);
             assert_eq!(
                 decoded.expect("an admitted hello round-trips").0.info,
@@ -75,14 +72,14 @@ fn check_hello(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
     }
 }
 
-fn check_welcome(bytes: &[u8], keys: &AdmissionKeys, binding: &ChannelBinding) {
+fn check_welcome(bytes: &[u8], keys: &ProofKeys, binding: &ChannelBinding) {
     match decode_response(bytes) {
         Ok(response) => {
             if let Err(refusal) = &response {
                 assert_has_message(refusal);
             }
             let checks = |welcome: &Welcome| {
-                [AdmissionKind::Voter, AdmissionKind::Observer]
+                [ProofKind::Voter, ProofKind::Observer]
                     .map(|kind| welcome.check(keys, kind, binding).is_ok())
             };
             assert!(
@@ -230,7 +227,7 @@ pub(crate) mod samples {
         };
         let hello = Hello::new(&keys, &binding, info(Some(voter.clone()))).unwrap();
         let welcome =
-            Welcome::new(&keys, AdmissionKind::Observer, &binding, info(Some(voter))).unwrap();
+            Welcome::new(&keys, ProofKind::Observer, &binding, info(Some(voter))).unwrap();
         let observer = Hello::new(&keys, &binding, info(None)).unwrap();
         let welcome = encode_response(&Ok(welcome));
         let hello = hello.to_bytes();
@@ -246,12 +243,12 @@ pub(crate) mod samples {
         let secret = Secret::try_from("correct horse battery").unwrap();
         let ticket = Ticket::new("n", &secret, TicketScope::run(), contacts("abc"));
         vec![
-            ("admission", [&[0], &hello[..]].concat()),
-            ("admission", [&[1], &hello[33..]].concat()),
-            ("admission", [&[5], &observer.to_bytes()[33..]].concat()),
-            ("admission", [&[2], &welcome[..]].concat()),
-            ("admission", [&[2], &refused[..]].concat()),
-            ("admission", [&[7], &welcome[34..]].concat()),
+            ("handshake", [&[0], &hello[..]].concat()),
+            ("handshake", [&[1], &hello[33..]].concat()),
+            ("handshake", [&[5], &observer.to_bytes()[33..]].concat()),
+            ("handshake", [&[2], &welcome[..]].concat()),
+            ("handshake", [&[2], &refused[..]].concat()),
+            ("handshake", [&[7], &welcome[34..]].concat()),
             ("identity", identity.encode()),
             ("identity", propose.encode()),
             ("ticket", [&[0], ticket.to_string().as_bytes()].concat()),

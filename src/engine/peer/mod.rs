@@ -8,12 +8,12 @@
 //! A link is bound to the IDs that both ends presented in the handshake, so a request reaches
 //! exactly the disk that it was addressed to. Start reading at `Links`.
 
-mod admission;
 mod auth;
 pub(crate) mod bootstrap;
 mod broken_links;
 mod contacts;
 mod dial;
+mod establish;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
 mod identity;
@@ -43,11 +43,11 @@ pub use auth::ticket::{Ticket, TicketError};
 pub use broken_links::BrokenLink;
 pub use voter_list::VoterListError;
 
-pub(crate) use admission::check_presented_ticket;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
 pub(crate) use dial::{is_responsive, link_voter, wait_for_voter_link};
+pub(crate) use establish::check_presented_ticket;
 pub(crate) use identity::{Identity, Member};
 pub(crate) use limits::{HEARTBEAT_STREAMS, client_requests_max};
 pub(crate) use link::registry::Links;
@@ -176,7 +176,7 @@ pub(crate) struct Config {
 /// Starts accepting and dialing on the current runtime.
 pub(crate) fn start(config: Config) -> Arc<Links> {
     let links = Arc::new(Links::new(config));
-    links.spawn(admission::run_acceptor(links.clone()));
+    links.spawn(establish::run_acceptor(links.clone()));
     links.spawn(dial::run_dialer(links.clone()));
     if links.is_voter() {
         links.spawn(link::rebind::run_rebind_loop(links.clone()));

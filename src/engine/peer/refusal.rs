@@ -55,7 +55,7 @@ pub(crate) enum Refusal {
          raise observer_links_max"
     )]
     TooManyObservers { links_max: u32 },
-    /// One of the nodes is temporarily unable to complete admission.
+    /// One of the nodes is temporarily unable to complete the handshake.
     #[error("one of the two nodes is not ready yet; the other one tries again automatically")]
     NotReady,
     /// The observer's ticket has expired.

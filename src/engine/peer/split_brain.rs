@@ -39,10 +39,10 @@ pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
     let mut others = links.configured_names();
     let quorum = others.len() / 2 + 1;
     others.retain(|name| !links.is_voter() || *name != links.identity().borrow().name);
-    let was_admitted = knows_members(links);
+    let was_accepted = knows_members(links);
     let refused = links
         .outages
-        .wait_for_refusals(quorum, &others, was_admitted);
+        .wait_for_refusals(quorum, &others, was_accepted);
     let refusal = tokio::select! {
         () = wait_for_voter_link(links) => None,
         refusal = refused => refusal,

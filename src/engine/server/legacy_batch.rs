@@ -37,7 +37,7 @@ pub(super) async fn handle_batch(server: &Server, from: &Peer, message: &[u8]) -
     let budget = ResponseBudget::default();
     let responses = requests.iter().map(|frame| async {
         let response = server.handle_frame(from, frame, is_allowed).await;
-        budget.admit(response.encode())
+        budget.fit(response.encode())
     });
     codec::encode(FRAME, &LegacyBatch::new(join_all(responses).await))
 }
@@ -49,7 +49,7 @@ struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    fn admit(&self, response: Vec<u8>) -> Vec<u8> {
+    fn fit(&self, response: Vec<u8>) -> Vec<u8> {
         let used = self.bytes.fetch_add(response.len(), Ordering::Relaxed);
         if used == 0 || used + response.len() <= BATCH_RESPONSE_BYTES_MAX {
             return response;
@@ -68,7 +68,7 @@ mod tests {
     fn responses_over_batch_budget_become_indeterminate() {
         let is_kept = |budget: &ResponseBudget, bytes: usize| {
             let reason = "x".repeat(bytes);
-            let frame = budget.admit(Response::Refused { reason }.encode());
+            let frame = budget.fit(Response::Refused { reason }.encode());
             !matches!(Response::decode(&frame), Ok(Response::Indeterminate))
         };
         let (half, budget) = (

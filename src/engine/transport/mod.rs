@@ -13,12 +13,12 @@ use futures::future::BoxFuture;
 
 use crate::codec::{Decode, Encode};
 
-mod admission_slots;
 mod budget;
 mod error;
 mod frame;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
+mod handshake_pool;
 mod multi;
 mod probe;
 mod quic;
@@ -40,11 +40,11 @@ mod testing;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use admission_slots::AdmissionSlots;
 pub(crate) use budget::{Budget, BytePool, Charge};
 pub(crate) use error::{Closed, TransportError};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use frame::Frame;
+pub(crate) use handshake_pool::HandshakePool;
 #[cfg(not(feature = "testing"))]
 pub(crate) use multi::MultiTransport;
 #[cfg(test)]
@@ -114,7 +114,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// Enough for the two small, consecutive requests of the admission handshake.
+    /// Enough for the two small, consecutive requests of the handshake.
     pub(crate) const UNAUTHENTICATED: Self = Self {
         streams_max: 2,
         receive_window_bytes: 64 * 1024,

@@ -14,7 +14,7 @@ use tokio::time::sleep_until;
 
 use super::quic_connection::QuicConnection;
 use super::quic_endpoint::{CurrentEndpoint, Endpoint, EndpointConfig, EndpointState};
-use super::{AdmissionSlots, Connection, HANDSHAKES_MAX};
+use super::{Connection, HANDSHAKES_MAX, HandshakePool};
 
 use crate::backoff::Backoff;
 use crate::sync::lock;
@@ -138,10 +138,10 @@ async fn run_handshakes(
     accepted_tx: &mpsc::Sender<Arc<dyn Connection>>,
 ) {
     let mut handshakes = FuturesUnordered::new();
-    let slots = AdmissionSlots::new(HANDSHAKES_MAX);
+    let pool = HandshakePool::new(HANDSHAKES_MAX);
     loop {
         let next = async {
-            sleep_until(slots.next_available_at(HANDSHAKE_GRACE_PERIOD)).await;
+            sleep_until(pool.next_available_at(HANDSHAKE_GRACE_PERIOD)).await;
             endpoint.accept().await
         };
         let incoming = tokio::select! {
@@ -150,7 +150,7 @@ async fn run_handshakes(
             incoming = next => incoming,
         };
         let Some(incoming) = incoming else { return };
-        if slots.len() >= UNVALIDATED_HANDSHAKES_MAX && !incoming.remote_addr_validated() {
+        if pool.len() >= UNVALIDATED_HANDSHAKES_MAX && !incoming.remote_addr_validated() {
             // Fails only for a validated address, which this is not.
             let _ = incoming.retry();
             continue;
@@ -159,7 +159,7 @@ async fn run_handshakes(
             iroh::endpoint::IncomingAddr::Ip(addr) => Some(addr),
             _ => None,
         };
-        let slot = slots.acquire();
+        let pending = pool.acquire();
         handshakes.push(async move {
             let handshake = async {
                 match tokio::time::timeout(handshake_timeout, incoming).await {
@@ -175,7 +175,7 @@ async fn run_handshakes(
                     Err(_) => tracing::debug!(?remote_addr, "handshake timed out"),
                 }
             };
-            if slot.run_until_evicted(handshake).await.is_none() {
+            if pending.run_until_evicted(handshake).await.is_none() {
                 tracing::debug!(?remote_addr, "handshake evicted by a newer one");
             }
         });

@@ -224,7 +224,7 @@ fn proxy_for(relay: &Url, env_var: impl Fn(&str) -> Option<String>) -> Result<Op
     let matcher = Matcher::builder().all("http://proxy");
     let matcher = matcher
         .no(either_case("no_proxy").unwrap_or_default())
-        .build();
+        .build_lossy();
     if relay
         .as_str()
         .parse()

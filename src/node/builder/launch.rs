@@ -67,7 +67,7 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
         (None, _) if builder.relay.is_some() => return Err(NetworkError::relay_needs_secret()),
         (None, None) => {
             tracing::warn!(
-                "this network has no secret, so every user of this machine can read, write and \
+                "this cluster has no secret, so every user of this machine can read, write and \
                  vote: give all its nodes a secret"
             );
             Secret::try_from(LOOPBACK_SECRET)?

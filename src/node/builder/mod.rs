@@ -239,13 +239,6 @@ impl NetworkBuilder {
         self
     }
 
-    /// Replaces this node's wall clock, for tests.
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn clock(mut self, clock: Clock) -> Self {
-        self.clock = clock;
-        self
-    }
-
     /// Sets this voter's resource limits.
     ///
     /// [`start`](Self::start) rejects a limit that is out of range.
@@ -257,44 +250,6 @@ impl NetworkBuilder {
     /// Sets what jobs may do on this node. By default they cannot run commands.
     pub fn job_rules(mut self, rules: JobRules) -> Self {
         self.job_rules = rules;
-        self
-    }
-
-    /// Sets the maximum size of a log segment in bytes. Small segments let a test exercise segment
-    /// rotation and checkpoints within seconds.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn segment_bytes_max(mut self, bytes: u64) -> Self {
-        self.log_config.segment_bytes_max = bytes;
-        self
-    }
-
-    /// Works like [`data_dir`](Self::data_dir), but aborts the process after `changes` file
-    /// operations, for crash tests.
-    #[cfg(feature = "testing")]
-    pub fn aborting_data_dir(mut self, dir: impl Into<PathBuf>, changes: u64) -> Self {
-        self.storage = Some(DataLocation::Aborting(dir.into(), changes));
-        self
-    }
-
-    /// Sets after how many accepted connections this voter rebinds its socket. The default is
-    /// 100,000.
-    #[cfg(feature = "testing")]
-    pub fn accepted_max(mut self, connections: usize) -> Self {
-        self.link_config.accepted_max = connections;
-        self
-    }
-
-    /// Stores this voter's data on a simulated disk.
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn on_disk(mut self, disk: &crate::engine::storage::SimDisk) -> Self {
-        self.storage = Some(DataLocation::Simulated(disk.clone()));
-        self
-    }
-
-    /// Puts the node on a simulated network, whose links can be cut and healed.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn simulated(mut self, net: &crate::engine::transport::sim::SimNet) -> Self {
-        self.sim = Some(net.clone());
         self
     }
 
@@ -350,6 +305,53 @@ impl NetworkBuilder {
             other_secret.as_ref(),
             scope,
         ))
+    }
+}
+
+/// # For tests
+///
+/// These methods require the `testing` feature.
+#[cfg(any(test, feature = "testing"))]
+impl NetworkBuilder {
+    /// Puts the node on a simulated network, whose links can be cut and healed.
+    pub fn simulated(mut self, net: &crate::engine::transport::sim::SimNet) -> Self {
+        self.sim = Some(net.clone());
+        self
+    }
+
+    /// Sets the maximum size of a log segment in bytes. Small segments let a test exercise segment
+    /// rotation and checkpoints within seconds.
+    pub fn segment_bytes_max(mut self, bytes: u64) -> Self {
+        self.log_config.segment_bytes_max = bytes;
+        self
+    }
+
+    /// Works like [`data_dir`](Self::data_dir), but aborts the process after `changes` file
+    /// operations, for crash tests.
+    #[cfg(feature = "testing")]
+    pub fn aborting_data_dir(mut self, dir: impl Into<PathBuf>, changes: u64) -> Self {
+        self.storage = Some(DataLocation::Aborting(dir.into(), changes));
+        self
+    }
+
+    /// Sets after how many accepted connections this voter rebinds its socket. The default is
+    /// 100,000.
+    #[cfg(feature = "testing")]
+    pub fn accepted_max(mut self, connections: usize) -> Self {
+        self.link_config.accepted_max = connections;
+        self
+    }
+
+    /// Replaces this node's wall clock, for tests.
+    pub(crate) fn clock(mut self, clock: Clock) -> Self {
+        self.clock = clock;
+        self
+    }
+
+    /// Stores this voter's data on a simulated disk.
+    pub(crate) fn on_disk(mut self, disk: &crate::engine::storage::SimDisk) -> Self {
+        self.storage = Some(DataLocation::Simulated(disk.clone()));
+        self
     }
 }
 

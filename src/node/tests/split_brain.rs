@@ -130,7 +130,7 @@ async fn split_brain_voters_do_not_lead_until_one_cluster_remains() {
         assert!(reason.contains("belong to another cluster: "), "{reason}");
     }
     let observer = join(&cluster, "abc").await;
-    let refusal = timeout(Duration::from_secs(30), observer.wait_for_admission()).await;
+    let refusal = timeout(Duration::from_secs(30), observer.wait_until_accepted()).await;
     let refusal = refusal.unwrap().unwrap();
     assert!(
         refusal.contains("a, b") || refusal.contains(", c"),

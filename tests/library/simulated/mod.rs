@@ -1,9 +1,14 @@
 //! The library as programs see it, on a simulated network in paused time.
+//!
+//! The modules that need `own-tests` are slow, and left to the gate.
 
+#[cfg(feature = "own-tests")]
 mod admission;
+#[cfg(feature = "own-tests")]
 mod cancellation;
 mod cells;
 mod claim_errors;
+#[cfg(feature = "own-tests")]
 mod claims;
 mod closures;
 mod ensure;
@@ -11,14 +16,17 @@ mod exclusive;
 mod expiring;
 mod failover;
 mod gateways;
+#[cfg(feature = "own-tests")]
 mod growth;
 mod idle_cost;
 mod init;
+#[cfg(feature = "own-tests")]
 mod initializer_cost;
 mod initializer_shutdown;
 mod lease_lists;
 mod lease_sessions;
 mod leases;
+#[cfg(feature = "own-tests")]
 mod lock_contention;
 mod lock_order;
 mod losses;
@@ -28,6 +36,7 @@ mod own_writes;
 mod partitions;
 mod redeployment;
 mod remote_release;
+#[cfg(feature = "own-tests")]
 mod reservation_load;
 mod reservations;
 mod shutdown_order;
@@ -36,5 +45,6 @@ mod tasks;
 mod test_kit;
 mod ticket_lists;
 mod voter_lists;
+#[cfg(feature = "own-tests")]
 mod waiter_cost;
 mod when;

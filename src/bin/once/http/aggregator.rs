@@ -9,11 +9,11 @@ use raft_once::internal::lock;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::front_proxy::FrontProxy;
-use super::port::Port;
-use super::tls::Tls;
+use super::kube_auth::api_server::{ApiServer, ApiServerError};
+use super::kube_auth::front_proxy::FrontProxy;
+use super::server::port::Port;
+use super::server::tls::Tls;
 use crate::error::CliError;
-use crate::http::kube_client::{ApiServer, ApiServerError};
 
 /// How often the front proxy's settings are read while nothing suggests that they have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

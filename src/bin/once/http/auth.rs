@@ -13,7 +13,7 @@ use raft_once::{Network, Ticket, TicketRefused};
 use tokio::time::sleep;
 
 use super::Api;
-use super::permissions::Permissions;
+use super::api::permissions::Permissions;
 use super::response::ApiError;
 use super::token::Token;
 

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 use super::aggregator::Aggregator;
 use super::metrics::{DroppedLines, HttpMetrics};
-use super::phase::Timeouts;
 use super::response::{json, text};
+use super::server::phase::Timeouts;
 use super::watchdog::Watchdog;
 use super::{Port, auth};
 use crate::output::node_status::StatusView;

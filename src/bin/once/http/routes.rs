@@ -1,7 +1,7 @@
 //! The router of the API port. The dashboard's static files and the OpenAPI description contain no
 //! secrets and need no authentication; the dashboard prompts for the token.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -10,16 +10,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use hyper::{StatusCode, Uri};
-use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
-use utoipa::{Modify, OpenApi};
 
+use super::api::openapi::OPENAPI_JSON;
 use super::metrics::{HttpMetrics, count_responses};
-use super::permits::{Admission, admit};
-use super::phase::Timeouts;
 use super::response::{ApiError, with_content_type};
-use super::{
-    Api, Port, Token, api, auth, cells, expiring_maps, jobs, kube, leases, overview, reservations,
-};
+use super::server::phase::Timeouts;
+use super::shedding::classes::Routes;
+use super::shedding::permits::{Shedder, shed};
+use super::{Api, Port, Token, api, auth, kube};
 
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_secs(5),
@@ -41,28 +39,20 @@ const NAMED_PATHS: [&str; 4] = [
 
 /// Serves the API and the dashboard forever.
 pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<HttpMetrics>) {
-    let admission = Admission::new(&api.network, port.connections_max, metrics.clone());
+    let Routes { router, classes } = api::routes();
+    let shedder = Shedder::new(&api.network, classes, port.connections_max, metrics.clone());
     let api = Arc::new(api);
     let kube = kube::KubeApi::new(&api, port.connections_max);
-    let authenticated = Router::new()
-        .route("/api/status", get(api::status))
-        .route("/api/tasks", get(api::tasks))
-        .route("/api/leases", get(api::leases))
-        .merge(cells::routes())
-        .merge(expiring_maps::routes())
-        .merge(reservations::routes())
-        .merge(leases::routes())
-        .route("/api/overview", get(overview::overview))
-        .merge(jobs::routes())
+    let authenticated = router
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
-        .layer(from_fn_with_state(admission.clone(), admit::<ApiError>))
+        .layer(from_fn_with_state(shedder.clone(), shed::<ApiError>))
         .layer(from_fn_with_state((token, api.clone()), auth::authenticate))
         .layer(map_response(disable_caching))
         .with_state(api);
     let routes = dashboard_routes()
         .merge(authenticated)
-        .merge(kube::routes(token, &kube, admission))
+        .merge(kube::routes(token, &kube, shedder))
         .layer(from_fn(auth::require_single_host))
         .layer(from_fn_with_state(metrics.clone(), count_responses));
     let server = port.serve(TIMEOUTS, routes, metrics);
@@ -162,65 +152,3 @@ async fn static_file(content_type: &'static str, text: &'static str) -> Response
     )
         .into_response()
 }
-
-/// The HTTP API of `once serve --http ADDR`: write-once cells, leases, tasks and scheduled jobs.
-#[derive(OpenApi)]
-#[openapi(
-    info(title = "once"),
-    paths(
-        api::status,
-        api::tasks,
-        api::leases,
-        cells::read_cell,
-        cells::write_cell,
-        cells::read_key,
-        cells::write_key,
-        expiring_maps::read_entry,
-        expiring_maps::write_entry,
-        reservations::reserve_cell,
-        reservations::reserve_key,
-        reservations::reserve_entry,
-        reservations::release_cell,
-        reservations::release_key,
-        reservations::release_entry,
-        leases::show,
-        leases::hold,
-        leases::release,
-        overview::overview,
-        jobs::list,
-        jobs::create,
-        jobs::show,
-        jobs::apply,
-        jobs::delete,
-        jobs::history,
-        jobs::pause,
-        jobs::resume,
-        jobs::run_now,
-        jobs::stop
-    ),
-    modifiers(&TokenScheme),
-    security(("token" = []))
-)]
-struct ApiDoc;
-
-struct TokenScheme;
-
-impl Modify for TokenScheme {
-    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        let text = "The API token is in `http.token` in the data directory, or in the file given \
-            by --http-token-file. Programs can use a ticket instead, with the permissions granted \
-            by `once ticket`.";
-        let scheme = HttpBuilder::new()
-            .scheme(HttpAuthScheme::Bearer)
-            .description(Some(text));
-        let scheme = SecurityScheme::Http(scheme.build());
-        let components = api.components.get_or_insert_default();
-        components.add_security_scheme("token", scheme);
-    }
-}
-
-static OPENAPI_JSON: LazyLock<String> = LazyLock::new(|| {
-    ApiDoc::openapi()
-        .to_json()
-        .expect("the OpenAPI description serializes to JSON")
-});

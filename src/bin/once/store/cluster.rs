@@ -43,7 +43,7 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
     let network = join_briefly(&ticket, join_timeout, common.relay.clone()).await?;
     // If the voters are slow to accept or reject the ticket, continue: the first request waits for
     // them.
-    let response = timeout(SLOW_NOTICE_DELAY, network.wait_for_admission()).await;
+    let response = timeout(SLOW_NOTICE_DELAY, network.wait_until_accepted()).await;
     permit.release(response.is_ok());
     let Ok(Some(reason)) = response else {
         return Ok(network);
@@ -178,7 +178,7 @@ impl Cluster {
     /// Waits until the voters reject the ticket, and returns the reason.
     async fn wait_for_refusal(&self) -> String {
         loop {
-            match self.network.wait_for_admission().await {
+            match self.network.wait_until_accepted().await {
                 Some(reason) => return reason,
                 // A voter is connected.
                 None => sleep(RETRY_BACKOFF).await,

@@ -10,12 +10,12 @@
 //!
 //! Invariants:
 //!
-//! - A slot is held only while a request is in flight, never while user code runs, so nested calls
+//! - A request counts only while it is in flight, never while user code runs, so nested calls
 //!   cannot deadlock.
 //! - Attempt timers start after admission, so waiting causes no retry.
-//! - A canceled request keeps its slot until its response arrives or it would be retried, because
+//! - A canceled request still counts until its response arrives or it would be retried, because
 //!   the leader still works on it.
-//! - A request starts, finishes and frees its slot without its caller being polled. A program may
+//! - A request starts, finishes and stops counting without its caller being polled. A program may
 //!   block a runtime, or leave thousands of futures in a `buffered` stream.
 
 mod call;

@@ -196,7 +196,7 @@ impl<T> Scheduler<T> {
         weight
     }
 
-    /// Frees the slot of a request that was admitted at `admitted_at`.
+    /// Stops counting a request that was admitted at `admitted_at`.
     pub(super) fn release(
         &mut self,
         lane: Lane,

@@ -1,6 +1,6 @@
 //! The credentials with which a node authenticates itself and verifies its peers.
 
-use super::proof::AdmissionKeys;
+use super::proof::ProofKeys;
 use super::scope::TicketScope;
 use super::secret::Secret;
 use crate::engine::transport::{PeerKey, public_key};
@@ -14,13 +14,13 @@ pub(crate) enum Access {
 
 impl Access {
     /// Returns every set of keys that this node accepts. It authenticates itself with the first.
-    pub(crate) fn admission_keys(&self, network: &str) -> Vec<AdmissionKeys> {
+    pub(crate) fn proof_keys(&self, network: &str) -> Vec<ProofKeys> {
         match self {
-            Self::Ticket(key, scope) => vec![AdmissionKeys::from_ticket(*key, scope.encode())],
+            Self::Ticket(key, scope) => vec![ProofKeys::from_ticket(*key, scope.encode())],
             Self::Secret(..) => {
                 let secrets = self.secrets();
                 secrets
-                    .map(|secret| AdmissionKeys::from_secret(secret, network))
+                    .map(|secret| ProofKeys::from_secret(secret, network))
                     .collect()
             }
         }

@@ -1,7 +1,7 @@
 //! Proof of key possession, with TLS channel binding.
 //!
 //! A proof is a keyed BLAKE3 MAC over the connection's exported keying material, both TLS keys, the
-//! prover's side and the admission kind. It can be neither replayed on another connection nor
+//! prover's side and the kind of proof. It can be neither replayed on another connection nor
 //! reflected to its sender.
 
 use std::fmt;
@@ -11,16 +11,16 @@ use crate::codec::{Decode, Encode};
 
 const CONTEXT: &[u8] = b"raft-once admission proof v1";
 
-/// The role in which a node requests admission. The discriminants are part of the wire format.
+/// The role in which a node asks to be accepted. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AdmissionKind {
+pub(crate) enum ProofKind {
     /// Holds the secret and a voter's TLS key.
     Voter = 1,
     /// Holds a ticket or the secret.
     Observer = 2,
 }
 
-impl AdmissionKind {
+impl ProofKind {
     pub(crate) const fn as_u8(self) -> u8 {
         self as u8
     }
@@ -55,7 +55,7 @@ pub(crate) struct ChannelBinding {
 
 /// The MAC keys with which a node creates and verifies proofs.
 #[derive(Clone)]
-pub(crate) struct AdmissionKeys {
+pub(crate) struct ProofKeys {
     /// `None` on a node that joined with a ticket.
     voter: Option<[u8; 32]>,
     observer: [u8; 32],
@@ -63,11 +63,11 @@ pub(crate) struct AdmissionKeys {
     scope: Vec<u8>,
 }
 
-impl AdmissionKeys {
+impl ProofKeys {
     /// Derives the keys of a node that has the secret.
     pub(crate) fn from_secret(secret: &Secret, network: &str) -> Self {
         Self {
-            voter: Some(secret.voter_admission_key(network)),
+            voter: Some(secret.voter_proof_key(network)),
             observer: secret.observer_key(network),
             scope: Vec::new(),
         }
@@ -111,7 +111,7 @@ impl AdmissionKeys {
     /// Computes the proof for `side` of this connection. Returns `None` if this node lacks the key.
     pub(crate) fn prove(
         &self,
-        kind: AdmissionKind,
+        kind: ProofKind,
         side: ConnectionSide,
         binding: &ChannelBinding,
     ) -> Option<Proof> {
@@ -123,7 +123,7 @@ impl AdmissionKeys {
     pub(crate) fn verify(
         &self,
         proof: &Proof,
-        kind: AdmissionKind,
+        kind: ProofKind,
         side: ConnectionSide,
         binding: &ChannelBinding,
     ) -> bool {
@@ -135,13 +135,13 @@ impl AdmissionKeys {
     /// Computes the MAC. It covers `side` to prevent reflection attacks.
     fn mac(
         &self,
-        kind: AdmissionKind,
+        kind: ProofKind,
         side: ConnectionSide,
         binding: &ChannelBinding,
     ) -> Option<blake3::Hash> {
         let key = match kind {
-            AdmissionKind::Voter => self.voter.as_ref()?,
-            AdmissionKind::Observer => &self.observer,
+            ProofKind::Voter => self.voter.as_ref()?,
+            ProofKind::Observer => &self.observer,
         };
         let message = length_prefixed(&[
             CONTEXT,
@@ -155,14 +155,14 @@ impl AdmissionKeys {
     }
 }
 
-impl fmt::Debug for AdmissionKeys {
+impl fmt::Debug for ProofKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AdmissionKeys(..)")
+        f.write_str("ProofKeys(..)")
     }
 }
 
 /// A MAC that is valid for one side of one connection. Compare it only with
-/// `AdmissionKeys::verify`, which takes constant time.
+/// `ProofKeys::verify`, which takes constant time.
 #[derive(Debug, Clone, Encode, Decode)]
 pub(crate) struct Proof(pub(crate) [u8; 32]);
 
@@ -170,8 +170,8 @@ pub(crate) struct Proof(pub(crate) [u8; 32]);
 mod tests {
     use super::*;
 
-    fn keys() -> AdmissionKeys {
-        AdmissionKeys::from_secret(
+    fn keys() -> ProofKeys {
+        ProofKeys::from_secret(
             &Secret::try_from("correct horse battery").unwrap(),
             "orders",
         )
@@ -193,11 +193,11 @@ mod tests {
             blake3::Hash::from_bytes(proof.0).to_string()
         };
         assert_eq!(
-            proof_hex(AdmissionKind::Voter, ConnectionSide::Dialer),
+            proof_hex(ProofKind::Voter, ConnectionSide::Dialer),
             "65fd7c28b0a579a5703d083d11f65eba62bfb47d221a49e433a443d9616d78d2"
         );
         assert_eq!(
-            proof_hex(AdmissionKind::Observer, ConnectionSide::Acceptor),
+            proof_hex(ProofKind::Observer, ConnectionSide::Acceptor),
             "9caccde0d1542de8560532d0107b4bc007bb4c62e33224175ad1ef6645cdfb1f"
         );
     }
@@ -206,24 +206,19 @@ mod tests {
     fn proof_is_bound_to_side_kind_and_connection() {
         let keys = keys();
         let proof = keys
-            .prove(AdmissionKind::Voter, ConnectionSide::Dialer, &binding())
+            .prove(ProofKind::Voter, ConnectionSide::Dialer, &binding())
             .unwrap();
-        assert!(keys.verify(
-            &proof,
-            AdmissionKind::Voter,
-            ConnectionSide::Dialer,
-            &binding()
-        ));
+        assert!(keys.verify(&proof, ProofKind::Voter, ConnectionSide::Dialer, &binding()));
         // Reflected to its sender.
         assert!(!keys.verify(
             &proof,
-            AdmissionKind::Voter,
+            ProofKind::Voter,
             ConnectionSide::Acceptor,
             &binding()
         ));
         assert!(!keys.verify(
             &proof,
-            AdmissionKind::Observer,
+            ProofKind::Observer,
             ConnectionSide::Dialer,
             &binding()
         ));
@@ -249,12 +244,7 @@ mod tests {
                 ..binding()
             },
         ] {
-            assert!(!keys.verify(
-                &proof,
-                AdmissionKind::Voter,
-                ConnectionSide::Dialer,
-                &replay
-            ));
+            assert!(!keys.verify(&proof, ProofKind::Voter, ConnectionSide::Dialer, &replay));
         }
     }
 
@@ -262,14 +252,14 @@ mod tests {
     fn any_flipped_bit_invalidates_proof() {
         let keys = keys();
         let proof = keys
-            .prove(AdmissionKind::Voter, ConnectionSide::Dialer, &binding())
+            .prove(ProofKind::Voter, ConnectionSide::Dialer, &binding())
             .unwrap();
         for bit in 0..256 {
             let mut flipped = proof.clone();
             flipped.0[bit / 8] ^= 1 << (bit % 8);
             assert!(!keys.verify(
                 &flipped,
-                AdmissionKind::Voter,
+                ProofKind::Voter,
                 ConnectionSide::Dialer,
                 &binding()
             ));
@@ -281,10 +271,10 @@ mod tests {
         let secret = Secret::try_from("correct horse battery").unwrap();
         let other = Secret::try_from("incorrect horse battery").unwrap();
         for foreign_keys in [
-            AdmissionKeys::from_secret(&secret, "order"),
-            AdmissionKeys::from_secret(&other, "orders"),
+            ProofKeys::from_secret(&secret, "order"),
+            ProofKeys::from_secret(&other, "orders"),
         ] {
-            for kind in [AdmissionKind::Voter, AdmissionKind::Observer] {
+            for kind in [ProofKind::Voter, ProofKind::Observer] {
                 let proof = foreign_keys
                     .prove(kind, ConnectionSide::Dialer, &binding())
                     .unwrap();
@@ -296,31 +286,25 @@ mod tests {
     #[test]
     fn ticket_key_proves_only_its_scope_and_never_a_voter() {
         let secret = Secret::try_from("correct horse battery").unwrap();
-        let ticket =
-            AdmissionKeys::from_ticket(secret.ticket_key("orders", b"scope"), b"scope".into());
+        let ticket = ProofKeys::from_ticket(secret.ticket_key("orders", b"scope"), b"scope".into());
         assert!(
             ticket
-                .prove(AdmissionKind::Voter, ConnectionSide::Dialer, &binding())
+                .prove(ProofKind::Voter, ConnectionSide::Dialer, &binding())
                 .is_none()
         );
         let proof = ticket
-            .prove(AdmissionKind::Observer, ConnectionSide::Dialer, &binding())
+            .prove(ProofKind::Observer, ConnectionSide::Dialer, &binding())
             .unwrap();
         let verified = |scope: &[u8], kind| {
             let keys = keys().for_scope(scope);
             keys.verify(&proof, kind, ConnectionSide::Dialer, &binding())
         };
-        assert!(verified(b"scope", AdmissionKind::Observer));
-        assert!(!verified(b"scope", AdmissionKind::Voter));
+        assert!(verified(b"scope", ProofKind::Observer));
+        assert!(!verified(b"scope", ProofKind::Voter));
         // It authenticates neither another scope nor a holder of the secret.
-        assert!(!verified(b"more", AdmissionKind::Observer));
-        assert!(!verified(b"", AdmissionKind::Observer));
-        assert!(!ticket.verify(
-            &proof,
-            AdmissionKind::Voter,
-            ConnectionSide::Dialer,
-            &binding()
-        ));
-        assert_eq!(format!("{ticket:?}"), "AdmissionKeys(..)");
+        assert!(!verified(b"more", ProofKind::Observer));
+        assert!(!verified(b"", ProofKind::Observer));
+        assert!(!ticket.verify(&proof, ProofKind::Voter, ConnectionSide::Dialer, &binding()));
+        assert_eq!(format!("{ticket:?}"), "ProofKeys(..)");
     }
 }

@@ -99,7 +99,7 @@ impl Secret {
     }
 
     /// Derives the key with which voters prove to each other that they hold the secret.
-    pub(crate) fn voter_admission_key(&self, network: &str) -> [u8; 32] {
+    pub(crate) fn voter_proof_key(&self, network: &str) -> [u8; 32] {
         let parts = [&*self.bytes, network.as_bytes()];
         blake3::derive_key("raft-once voter admission key v1", &length_prefixed(&parts))
     }
@@ -255,7 +255,7 @@ mod tests {
             "42d7c065318ecaa81921f6335f78bff58f3cffd0ea4a65081ed68786b19bed4c"
         );
         assert_eq!(
-            hex(secret.voter_admission_key("orders")),
+            hex(secret.voter_proof_key("orders")),
             "a1ace2163bfb9628d52eec9da7fed33236ca83b39a3fb8a4e67cdff7519bcf04"
         );
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The messages of the admission handshake, which precedes all other traffic. No I/O.
+//! The messages of the handshake, which precedes all other traffic. No I/O.
 //!
 //! After the QUIC handshake the dialer sends a `Hello`, and the acceptor responds with a `Welcome`
 //! or a `Refusal`. Each side identifies itself and proves that it holds the secret or a key derived
@@ -8,7 +8,7 @@
 use super::kind;
 use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::engine::peer::auth::proof::{
-    AdmissionKeys, AdmissionKind, ChannelBinding, ConnectionSide, Proof,
+    ChannelBinding, ConnectionSide, Proof, ProofKeys, ProofKind,
 };
 use crate::engine::peer::auth::scope::TicketScope;
 use crate::engine::peer::refusal::Refusal;
@@ -49,9 +49,9 @@ pub(crate) struct VoterInfo {
 
 impl PeerInfo {
     /// Checks that the node claims the role that it authenticated as.
-    fn check(&self, kind: AdmissionKind) -> Result<(), Refusal> {
+    fn check(&self, kind: ProofKind) -> Result<(), Refusal> {
         match (kind, self.voter.is_some()) {
-            (AdmissionKind::Voter, true) | (AdmissionKind::Observer, false) => Ok(()),
+            (ProofKind::Voter, true) | (ProofKind::Observer, false) => Ok(()),
             _ => Err(Refusal::Malformed(
                 "the claimed role does not match the proof".into(),
             )),
@@ -67,7 +67,7 @@ impl PeerInfo {
 /// established.
 #[derive(Debug, Clone)]
 pub(crate) struct Hello {
-    pub(crate) kind: AdmissionKind,
+    pub(crate) kind: ProofKind,
     pub(crate) proof: Proof,
     /// The encoded scope of the dialer's ticket. Empty if the dialer has the secret.
     scope: Vec<u8>,
@@ -77,14 +77,10 @@ pub(crate) struct Hello {
 impl Hello {
     /// Builds the hello for this connection. Returns `None` if `keys` lacks the key for the node's
     /// role.
-    pub(crate) fn new(
-        keys: &AdmissionKeys,
-        binding: &ChannelBinding,
-        info: PeerInfo,
-    ) -> Option<Self> {
+    pub(crate) fn new(keys: &ProofKeys, binding: &ChannelBinding, info: PeerInfo) -> Option<Self> {
         let kind = match info.voter {
-            Some(_) => AdmissionKind::Voter,
-            None => AdmissionKind::Observer,
+            Some(_) => ProofKind::Voter,
+            None => ProofKind::Observer,
         };
         Some(Self {
             kind,
@@ -109,11 +105,11 @@ impl Hello {
     /// the handshake. The body is decoded only after the proof has been verified.
     pub(crate) fn authenticate(
         bytes: &[u8],
-        keys: &AdmissionKeys,
+        keys: &ProofKeys,
         binding: &ChannelBinding,
-    ) -> Result<(Self, AdmissionKeys), Refusal> {
+    ) -> Result<(Self, ProofKeys), Refusal> {
         let (kind, rest) = bytes.split_first().ok_or(Refusal::WrongSecret)?;
-        let kind = AdmissionKind::from_u8(*kind).ok_or(Refusal::WrongSecret)?;
+        let kind = ProofKind::from_u8(*kind).ok_or(Refusal::WrongSecret)?;
         let (proof, rest) = rest.split_first_chunk::<32>().ok_or(Refusal::WrongSecret)?;
         let (length, rest) = rest.split_first_chunk::<2>().ok_or(Refusal::WrongSecret)?;
         let length = usize::from(u16::from_le_bytes(*length));
@@ -161,8 +157,8 @@ pub(crate) struct Welcome {
 impl Welcome {
     /// Builds the response to a hello of this `kind`. Returns `None` if the acceptor lacks the key.
     pub(crate) fn new(
-        keys: &AdmissionKeys,
-        kind: AdmissionKind,
+        keys: &ProofKeys,
+        kind: ProofKind,
         binding: &ChannelBinding,
         info: PeerInfo,
     ) -> Option<Self> {
@@ -174,14 +170,14 @@ impl Welcome {
     /// key of the dialed voter.
     pub(crate) fn check(
         &self,
-        keys: &AdmissionKeys,
-        kind: AdmissionKind,
+        keys: &ProofKeys,
+        kind: ProofKind,
         binding: &ChannelBinding,
     ) -> Result<(), Refusal> {
         if !keys.verify(&self.proof, kind, ConnectionSide::Acceptor, binding) {
             return Err(Refusal::WrongSecret);
         }
-        self.info.check(AdmissionKind::Voter)
+        self.info.check(ProofKind::Voter)
     }
 }
 

@@ -31,7 +31,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Stream kinds, sent as the last byte of a stream's first frame.
 pub(super) mod kind {
-    /// The admission hello. It precedes the link and is invalid on one.
+    /// The hello of the handshake. It precedes the link and is invalid on one.
     pub(crate) const HELLO: u8 = 0;
     /// A request for the peer's `Handler`, with one reply.
     pub(crate) const REQUEST: u8 = 1;
@@ -147,7 +147,7 @@ impl Link {
     /// Returns whether both ends have joined the cluster. Until they have, the link carries only
     /// bootstrap requests and pings. An observer always counts as joined.
     pub(super) fn are_both_joined(&self, local_is_voter: bool) -> bool {
-        // The IDs need no comparison, because admission refuses nodes of different clusters.
+        // The IDs need no comparison, because the handshake refuses nodes of different clusters.
         let peer_has_joined = !self.peer.is_voter() || self.peer.network.is_some();
         let local_has_joined = !local_is_voter || self.advertised_network.is_some();
         peer_has_joined && local_has_joined

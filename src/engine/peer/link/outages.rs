@@ -135,12 +135,12 @@ impl Outages {
     /// all of `voters`.
     ///
     /// A wrong key proves less than a refusal, because it is also what a stale address presents.
-    /// A node that `was_admitted` before therefore gives DNS time to catch up.
+    /// A node that `was_accepted` before therefore gives DNS time to catch up.
     pub(crate) async fn wait_for_refusals(
         &self,
         quorum: usize,
         voters: &[String],
-        was_admitted: bool,
+        was_accepted: bool,
     ) -> Option<LinkError> {
         let has_wrong_key = |outage: &Outage| {
             let LinkError::KeyMismatch { addr } = &outage.last_error else {
@@ -148,7 +148,7 @@ impl Outages {
             };
             let is_recent = |since: Instant| since.elapsed() < STALE_DNS_TIMEOUT;
             let is_host_name = addr.parse::<SocketAddr>().is_err();
-            !(was_admitted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent))
+            !(was_accepted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent))
         };
         let is_refusal = |outage: &&Outage| outage.last_error.permanent_refusal().is_some();
         let mut changes = self.by_voter.subscribe();
@@ -188,8 +188,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wrong_keys_are_final_only_if_no_stale_address_explains_them() {
         let voters = ["a", "b", "c"].map(String::from);
-        let is_final = |outages: &Outages, was_admitted| {
-            let refused = outages.wait_for_refusals(2, &voters, was_admitted);
+        let is_final = |outages: &Outages, was_accepted| {
+            let refused = outages.wait_for_refusals(2, &voters, was_accepted);
             futures::FutureExt::now_or_never(refused).is_some()
         };
         for (addr, is_host_name) in [("127.0.0.1:1", false), ("once-0:1", true)] {

@@ -44,5 +44,5 @@ fn is_idle(links: &Links) -> bool {
     let local_name = links.identity().borrow().name.clone();
     let mut voters = links.voters().into_iter().map(|voter| voter.name);
     let all_linked = voters.all(|name| name == local_name || links.peer_named(&name).is_some());
-    all_linked && links.admission_slots.iter().all(|slots| slots.len() == 0)
+    all_linked && links.handshake_pools.iter().all(|pool| pool.len() == 0)
 }

@@ -21,13 +21,13 @@ use super::split_brain_guard::SplitBrainGuard;
 use super::stream::FrameStream;
 use super::{CallError, Link, Peer, code, kind};
 use crate::backoff::Backoff;
-use crate::engine::peer::auth::proof::AdmissionKeys;
+use crate::engine::peer::auth::proof::ProofKeys;
 use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
 use crate::engine::peer::{Access, Config, Handler, Retirement, VoterStore};
-use crate::engine::transport::{AdmissionSlots, BytePool, PeerKey};
+use crate::engine::transport::{BytePool, HandshakePool, PeerKey};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -38,7 +38,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// How long shutdown waits for background tasks.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// The most concurrent handshakes in each of the two admission pools. When a pool is full, a new
+/// The most concurrent handshakes in each of the two pools. When a pool is full, a new
 /// connection evicts the oldest.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 
@@ -47,7 +47,7 @@ pub(crate) const HANDSHAKES_MAX: usize = 128;
 pub(crate) struct Links {
     pub(crate) config: Config,
     /// Every accepted set of keys. This node authenticates itself with the first.
-    pub(crate) keys: Vec<AdmissionKeys>,
+    pub(crate) keys: Vec<ProofKeys>,
     identity: watch::Sender<Identity>,
     /// Serializes changing and saving the identity.
     identity_lock: Mutex<()>,
@@ -69,9 +69,9 @@ pub(crate) struct Links {
     rng: Mutex<StdRng>,
     /// The memory that observers can borrow beyond their own shares.
     pub(crate) observer_pool: Arc<BytePool>,
-    /// Slots for handshakes in progress: index 0 for unauthenticated peers, index 1 for holders of
+    /// The handshakes in progress: index 0 for unauthenticated peers, index 1 for holders of
     /// a voter's TLS key.
-    pub(crate) admission_slots: [Arc<AdmissionSlots>; 2],
+    pub(crate) handshake_pools: [Arc<HandshakePool>; 2],
     runtime: tokio::runtime::Handle,
     pub(crate) tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -90,7 +90,7 @@ impl Links {
                 ..Identity::with_id(&config.network, "", NodeId::of_key(&key.0))
             },
         };
-        let keys = config.access.admission_keys(&config.network);
+        let keys = config.access.proof_keys(&config.network);
         Self {
             keys,
             identity: watch::Sender::new(identity),
@@ -107,7 +107,7 @@ impl Links {
             required_level: AtomicU32::new(0),
             rng: Mutex::new(rng),
             observer_pool: BytePool::new(OBSERVER_POOL_BYTES_MAX),
-            admission_slots: [(); 2].map(|()| AdmissionSlots::new(HANDSHAKES_MAX)),
+            handshake_pools: [(); 2].map(|()| HandshakePool::new(HANDSHAKES_MAX)),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
             shutdown: CancellationToken::new(),
@@ -451,7 +451,7 @@ impl Links {
         let id = link.peer.id;
         let is_voter = link.peer.is_voter();
         let mut table = self.table();
-        self.check_admission(&table, link)?;
+        self.check_in_table(&table, link)?;
         link.raise_limits();
         let is_same_process =
             |old: &Arc<Link>| is_voter && old.peer.incarnation == link.peer.incarnation;
@@ -488,9 +488,9 @@ impl Links {
         Ok(())
     }
 
-    /// Runs the admission checks that need the table lock. An observer without a cluster adopts the
-    /// peer's here.
-    fn check_admission(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
+    /// Runs the checks of a new link that need the table lock. An observer without a cluster adopts
+    /// the peer's here.
+    fn check_in_table(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
         let network = self.identity.borrow().network;
         // This voter may have stopped, retired or joined a cluster during the handshake.
         let has_left = self.shutdown.is_cancelled() || self.retirement.initialized();

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::super::auth::proof::{AdmissionKeys, AdmissionKind, ChannelBinding};
+use super::super::auth::proof::{ChannelBinding, ProofKeys, ProofKind};
 use super::super::bootstrap::messages::{BootstrapRequest, BootstrapResponse, BootstrapState};
 use super::super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use super::super::link::handshake::{
@@ -51,9 +51,9 @@ fn admission_lines() -> Vec<Line> {
         dialer: [2; 32],
         acceptor: [3; 32],
     };
-    let keys = AdmissionKeys::from_secret(&secret(), "orders");
+    let keys = ProofKeys::from_secret(&secret(), "orders");
     let scope = scope().encode();
-    let ticket_keys = AdmissionKeys::from_ticket(secret().ticket_key("orders", &scope), scope);
+    let ticket_keys = ProofKeys::from_ticket(secret().ticket_key("orders", &scope), scope);
     let mut lines = Vec::new();
     for (name, dialer_keys, is_voter) in [
         ("hello of a voter", &keys, true),
@@ -67,14 +67,10 @@ fn admission_lines() -> Vec<Line> {
         assert_eq!(admitted.info, peer_info(is_voter), "{name}");
         lines.push((name.into(), hex(&bytes)));
     }
-    let welcome = Welcome::new(&keys, AdmissionKind::Observer, &binding, peer_info(true)).unwrap();
+    let welcome = Welcome::new(&keys, ProofKind::Observer, &binding, peer_info(true)).unwrap();
     let bytes = encode_response(&Ok(welcome));
     let decoded = decode_response(&bytes).unwrap().unwrap();
-    assert!(
-        decoded
-            .check(&keys, AdmissionKind::Observer, &binding)
-            .is_ok()
-    );
+    assert!(decoded.check(&keys, ProofKind::Observer, &binding).is_ok());
     lines.push(("welcome".into(), hex(&bytes)));
 
     let (theirs, ours) = (NETWORK, NetworkId([8; 16]));

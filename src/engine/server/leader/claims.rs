@@ -17,7 +17,7 @@ pub(super) struct ClaimCheck {
 /// The usual claim passes `check` and costs no read barrier. A refusal does need one, because a new
 /// leader may not have applied everything that its predecessor acknowledged. That may include this
 /// very claim, whose sender would then wait out a backoff for an attempt that it already holds.
-pub(super) async fn admit<C, B, T>(
+pub(super) async fn decide<C, B, T>(
     check: impl Fn() -> C,
     read_barrier: impl FnOnce() -> B,
 ) -> Result<Option<u64>, LeaderError>

@@ -69,7 +69,7 @@ impl JobLeader<'_> {
         }
         if let JobStep::Claim { slot, .. } = command.step {
             let check = || self.check_claim(group, &command, slot);
-            if let Some(wait_ms) = claims::admit(check, || self.0.confirm_leadership()).await? {
+            if let Some(wait_ms) = claims::decide(check, || self.0.confirm_leadership()).await? {
                 return Ok(Response::Jobs(JobsResponse::RetryAfter { wait_ms }));
             }
         }

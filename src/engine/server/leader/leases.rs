@@ -93,7 +93,7 @@ impl LeaseLeader<'_> {
         let mut _writing = None;
         if let ClaimHint::Reserves(reserver) = ClaimHint::of(request.claim) {
             let quota = &self.0.reservation_quota;
-            _writing = quota.admit(&self.0.rows()?, group, &request.name, reserver)?;
+            _writing = quota.charge(&self.0.rows()?, group, &request.name, reserver)?;
             if _writing.is_none() {
                 return Ok(());
             }

@@ -53,7 +53,7 @@ pub(crate) struct ReservationQuota {
 
 impl ReservationQuota {
     /// Returns a guard if `reserver` may take the free lease `name`.
-    pub(super) fn admit<R: Rows>(
+    pub(super) fn charge<R: Rows>(
         &self,
         rows: &R,
         group: GroupId,

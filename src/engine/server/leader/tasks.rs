@@ -1,4 +1,4 @@
-//! Task admission: decides when a task may be claimed, retried or expired. The same rules apply in
+//! Decides when a task may be claimed, retried or expired. The same rules apply in
 //! a cluster and on a single machine, through `TaskBackend`.
 
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
     ) -> Result<Response, LeaderError> {
         if matches!(command.step, TaskStep::Claim(_)) {
             let check = || self.check_claim(group, &command);
-            if let Some(wait_ms) = claims::admit(check, || self.0.read_barrier()).await? {
+            if let Some(wait_ms) = claims::decide(check, || self.0.read_barrier()).await? {
                 return Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms }));
             }
         }

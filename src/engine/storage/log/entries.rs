@@ -20,7 +20,7 @@ pub(super) struct RecordLocation {
 }
 
 #[derive(Debug)]
-struct EntrySlot {
+struct EntryHeader {
     term: u64,
     /// `None` until the entry is fsynced. Until then its payload stays cached.
     location: Option<RecordLocation>,
@@ -53,7 +53,7 @@ impl EntrySource {
 #[derive(Debug, Default)]
 pub(super) struct LogEntries {
     next_index: u64,
-    slots: VecDeque<EntrySlot>,
+    headers: VecDeque<EntryHeader>,
     cache: VecDeque<Arc<[u8]>>,
     cache_bytes: u64,
     bytes: u64,
@@ -69,13 +69,13 @@ impl LogEntries {
     }
 
     pub(super) fn first_index(&self) -> u64 {
-        self.next_index - self.slots.len() as u64
+        self.next_index - self.headers.len() as u64
     }
 
     pub(super) fn last(&self) -> Option<LogPosition> {
-        let slot = self.slots.back()?;
+        let header = self.headers.back()?;
         Some(LogPosition {
-            term: slot.term,
+            term: header.term,
             index: self.next_index - 1,
         })
     }
@@ -89,8 +89,8 @@ impl LogEntries {
     pub(super) fn purge_index_retaining(&self, bytes: u64) -> u64 {
         let mut index = self.next_index;
         let mut sum = 0;
-        for slot in self.slots.iter().rev() {
-            sum += record_bytes(slot.payload_bytes);
+        for header in self.headers.iter().rev() {
+            sum += record_bytes(header.payload_bytes);
             if sum > bytes {
                 break;
             }
@@ -104,7 +104,7 @@ impl LogEntries {
         debug_assert_eq!(entry.at.index, self.next_index);
         let payload_bytes = entry.payload.len() as u32;
         self.next_index += 1;
-        self.slots.push_back(EntrySlot {
+        self.headers.push_back(EntryHeader {
             term: entry.at.term,
             location: None,
             payload_bytes,
@@ -117,12 +117,12 @@ impl LogEntries {
     /// Removes the entries from `index` on.
     pub(super) fn truncate_from(&mut self, index: u64) {
         while index < self.next_index
-            && let Some(slot) = self.slots.pop_back()
+            && let Some(header) = self.headers.pop_back()
         {
             self.next_index -= 1;
-            self.bytes -= record_bytes(slot.payload_bytes);
+            self.bytes -= record_bytes(header.payload_bytes);
             if self.cache.pop_back().is_some() {
-                self.cache_bytes -= record_bytes(slot.payload_bytes);
+                self.cache_bytes -= record_bytes(header.payload_bytes);
             }
         }
         self.next_index = self.next_index.min(index);
@@ -132,11 +132,11 @@ impl LogEntries {
     /// after it.
     pub(super) fn purge(&mut self, index: u64) {
         while self.first_index() <= index
-            && let Some(slot) = self.slots.pop_front()
+            && let Some(header) = self.headers.pop_front()
         {
-            self.bytes -= record_bytes(slot.payload_bytes);
-            if self.cache.len() > self.slots.len() {
-                self.evict_oldest(slot.payload_bytes);
+            self.bytes -= record_bytes(header.payload_bytes);
+            if self.cache.len() > self.headers.len() {
+                self.evict_oldest(header.payload_bytes);
             }
         }
         self.next_index = self.next_index.max(index + 1);
@@ -147,9 +147,9 @@ impl LogEntries {
     /// Comparing terms suffices, because in Raft a term and an index identify one entry.
     pub(super) fn set_location(&mut self, at: LogPosition, location: RecordLocation) {
         if let Some(position) = self.position_of(at.index)
-            && self.slots[position].term == at.term
+            && self.headers[position].term == at.term
         {
-            self.slots[position].location = Some(location);
+            self.headers[position].location = Some(location);
         }
     }
 
@@ -157,15 +157,15 @@ impl LogEntries {
     /// Stops at the first one that is not yet on disk.
     pub(super) fn evict_to(&mut self, bytes_max: u64) {
         while self.cache_bytes > bytes_max || self.cache.len() > CACHED_ENTRIES_MAX {
-            let oldest = self.slots.len() - self.cache.len();
-            let Some(slot) = self
-                .slots
+            let oldest = self.headers.len() - self.cache.len();
+            let Some(header) = self
+                .headers
                 .get(oldest)
-                .filter(|slot| slot.location.is_some())
+                .filter(|header| header.location.is_some())
             else {
                 return;
             };
-            self.evict_oldest(slot.payload_bytes);
+            self.evict_oldest(header.payload_bytes);
         }
     }
 
@@ -176,26 +176,26 @@ impl LogEntries {
 
     pub(super) fn get(&self, index: u64) -> Option<EntrySource> {
         let position = self.position_of(index)?;
-        let slot = &self.slots[position];
+        let header = &self.headers[position];
         let at = LogPosition {
-            term: slot.term,
+            term: header.term,
             index,
         };
-        let uncached = self.slots.len() - self.cache.len();
+        let uncached = self.headers.len() - self.cache.len();
         if let Some(cache_position) = position.checked_sub(uncached) {
             let payload = self.cache[cache_position].clone();
             return Some(EntrySource::InMemory(LogEntry { at, payload }));
         }
         Some(EntrySource::InSegment {
             at,
-            location: slot.location.clone()?,
-            payload_bytes: slot.payload_bytes as usize,
+            location: header.location.clone()?,
+            payload_bytes: header.payload_bytes as usize,
         })
     }
 
     fn position_of(&self, index: u64) -> Option<usize> {
         let position = index.checked_sub(self.first_index())? as usize;
-        (position < self.slots.len()).then_some(position)
+        (position < self.headers.len()).then_some(position)
     }
 }
 
@@ -312,8 +312,8 @@ mod tests {
         entries.truncate_from(14);
         entries.push(&entry(2, 14));
         entries.set_location(entry(1, 14).at, location());
-        assert!(entries.slots[9].location.is_none());
+        assert!(entries.headers[9].location.is_none());
         entries.set_location(entry(2, 14).at, location());
-        assert!(entries.slots[9].location.is_some());
+        assert!(entries.headers[9].location.is_some());
     }
 }

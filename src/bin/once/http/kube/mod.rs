@@ -45,8 +45,8 @@ use raft_once::task::{Status, Tasks};
 use serde_json::Value;
 
 use super::aggregator::Aggregator;
-use super::front_proxy::ForwardedFor;
-use super::permits::{Admission, admit};
+use super::kube_auth::front_proxy::ForwardedFor;
+use super::shedding::permits::{Shedder, shed};
 use super::token::Token;
 use super::{Api, auth, response};
 use error::KubeError;
@@ -119,7 +119,7 @@ impl KubeApi {
     }
 }
 
-pub(super) fn routes(token: Token, api: &KubeApi, admission: Arc<Admission>) -> Router {
+pub(super) fn routes(token: Token, api: &KubeApi, shedder: Arc<Shedder>) -> Router {
     let onces = "/apis/konductor.io/v1/namespaces/{namespace}/onces";
     let collection = get(list::list).post(write::create);
     let item = get(show).put(write::replace).patch(write::patch);
@@ -133,12 +133,12 @@ pub(super) fn routes(token: Token, api: &KubeApi, admission: Arc<Admission>) -> 
         .route("/api/v1/namespaces/{namespace}/events", get(events::list))
         .route("/apis/{*path}", any(unknown_path))
         .route("/api/v1/{*path}", any(unknown_path))
-        .layer(from_fn_with_state(admission, admit::<KubeError>))
+        .layer(from_fn_with_state(shedder, shed::<KubeError>))
         .layer(from_fn_with_state((token, api.clone()), authenticate))
         .with_state(api.clone())
 }
 
-/// Admits requests forwarded by the API server, which has already authorized the user. All other
+/// Accepts requests forwarded by the API server, which has already authorized the user. All other
 /// requests need the API token.
 async fn authenticate(
     State((token, api)): State<(Token, KubeApi)>,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::error::KubeError;
 use crate::http::aggregator::Aggregator;
-use crate::http::kube_client::{ApiServerError, NamespacePhase};
+use crate::http::kube_auth::api_server::{ApiServerError, NamespacePhase};
 
 /// How long watches cache the fact that a group is not a Kubernetes namespace.
 const UNKNOWN_TTL: Duration = Duration::from_secs(30);
@@ -63,7 +63,11 @@ impl Namespaces {
 
     /// Refuses to create task `name` unless its namespace is active. The API server runs no
     /// admission plugin on the requests that it forwards.
-    pub(super) async fn admit(&self, namespace: &str, name: &str) -> Result<(), KubeError> {
+    pub(super) async fn check_creation(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), KubeError> {
         let phase = self.aggregator.api_server.namespace_phase(namespace).await;
         match phase.map_err(unavailable)? {
             Some(NamespacePhase::Active) => Ok(()),

@@ -25,7 +25,7 @@ use super::options::QueryOptions;
 use super::selector::Selector;
 use super::table::{ResponseFormat, row};
 use super::watch_limit::WatchPermit;
-use crate::http::phase::WATCH_S_MAX;
+use crate::http::server::phase::WATCH_S_MAX;
 
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 

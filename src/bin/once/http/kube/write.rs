@@ -20,7 +20,7 @@ use super::options::{QueryOptions, Validation};
 use super::ownership::{FieldValues, Ownership, fields_of};
 use super::patch::{KubePatch, apply_operations, parse_object};
 use super::{KubeApi, UserApi, WRITE_ATTEMPTS_MAX, read_task, tasks, with_warnings};
-use crate::http::front_proxy::ForwardedFor;
+use crate::http::kube_auth::front_proxy::ForwardedFor;
 use crate::http::response;
 use crate::resource::kube_fields::KubeFields;
 use crate::task_steps::{self, TTL_NEEDS_UPGRADE};
@@ -240,7 +240,7 @@ impl<'a> TaskWrite<'a> {
         let name = request.resource.metadata.name.clone();
         if self.options.is_forwarded {
             let namespaces = self.api.namespaces()?;
-            namespaces.admit(self.namespace, &name).await?;
+            namespaces.check_creation(self.namespace, &name).await?;
         }
         let task = TaskClient::new(
             tasks(self.api, self.namespace),

@@ -1,15 +1,15 @@
 use super::*;
 use crate::engine::peer::Secret;
 
-fn keys() -> AdmissionKeys {
+fn keys() -> ProofKeys {
     let secret = Secret::try_from("correct horse battery").unwrap();
-    AdmissionKeys::from_secret(&secret, "orders")
+    ProofKeys::from_secret(&secret, "orders")
 }
 
-fn ticket_keys() -> AdmissionKeys {
+fn ticket_keys() -> ProofKeys {
     let secret = Secret::try_from("correct horse battery").unwrap();
     let scope = TicketScope::run().encode();
-    AdmissionKeys::from_ticket(secret.ticket_key("orders", &scope), scope)
+    ProofKeys::from_ticket(secret.ticket_key("orders", &scope), scope)
 }
 
 fn binding() -> ChannelBinding {
@@ -72,7 +72,7 @@ fn hello_round_trips_and_longest_fits_limit() {
     voter.addr = format!("{}:65535", "h".repeat(253));
     (voter.synced, long.incarnation, long.level) = (u64::MAX, u64::MAX, u32::MAX);
     assert!(hello(long.clone()).to_bytes().len() <= HELLO_BYTES_MAX);
-    let welcome = Welcome::new(&keys(), AdmissionKind::Voter, &binding(), long).unwrap();
+    let welcome = Welcome::new(&keys(), ProofKind::Voter, &binding(), long).unwrap();
     assert!(encode_response(&Ok(welcome)).len() <= HELLO_BYTES_MAX);
 }
 
@@ -130,16 +130,13 @@ fn authenticated_peer_gets_specific_refusal() {
 #[test]
 fn reflected_proof_does_not_authenticate_acceptor() {
     let hello = hello(voter());
-    let mut welcome = Welcome::new(&keys(), AdmissionKind::Voter, &binding(), voter()).unwrap();
-    assert_eq!(
-        welcome.check(&keys(), AdmissionKind::Voter, &binding()),
-        Ok(())
-    );
+    let mut welcome = Welcome::new(&keys(), ProofKind::Voter, &binding(), voter()).unwrap();
+    assert_eq!(welcome.check(&keys(), ProofKind::Voter, &binding()), Ok(()));
     // A welcome is valid only for the kind of hello that it responds to.
-    let other_kind = welcome.check(&keys(), AdmissionKind::Observer, &binding());
+    let other_kind = welcome.check(&keys(), ProofKind::Observer, &binding());
     assert_eq!(other_kind, Err(Refusal::WrongSecret));
     welcome.proof = hello.proof;
-    let reflected = welcome.check(&keys(), AdmissionKind::Voter, &binding());
+    let reflected = welcome.check(&keys(), ProofKind::Voter, &binding());
     assert_eq!(reflected, Err(Refusal::WrongSecret));
 }
 
@@ -147,18 +144,18 @@ fn reflected_proof_does_not_authenticate_acceptor() {
 fn ticket_admits_only_observers() {
     let hello = Hello::new(&ticket_keys(), &binding(), observer()).unwrap();
     let admitted = admit(&hello.to_bytes()).unwrap();
-    assert_eq!(admitted.kind, AdmissionKind::Observer);
+    assert_eq!(admitted.kind, ProofKind::Observer);
     assert_eq!(admitted.scope(), Ok(Some(TicketScope::run())));
     assert!(Hello::new(&ticket_keys(), &binding(), voter()).is_none());
     let (_, keys) = Hello::authenticate(&hello.to_bytes(), &keys(), &binding()).unwrap();
-    let welcome = Welcome::new(&keys, AdmissionKind::Observer, &binding(), voter()).unwrap();
+    let welcome = Welcome::new(&keys, ProofKind::Observer, &binding(), voter()).unwrap();
     assert_eq!(
-        welcome.check(&ticket_keys(), AdmissionKind::Observer, &binding()),
+        welcome.check(&ticket_keys(), ProofKind::Observer, &binding()),
         Ok(())
     );
     // Only voters accept.
-    let observer = Welcome::new(&keys, AdmissionKind::Observer, &binding(), observer()).unwrap();
-    let refused = observer.check(&ticket_keys(), AdmissionKind::Observer, &binding());
+    let observer = Welcome::new(&keys, ProofKind::Observer, &binding(), observer()).unwrap();
+    let refused = observer.check(&ticket_keys(), ProofKind::Observer, &binding());
     assert!(matches!(refused, Err(Refusal::Malformed(_))));
 }
 
@@ -174,7 +171,7 @@ fn tampered_scope_gets_wrong_secret() {
 
 #[test]
 fn responses_round_trip_and_refusal_encoding_is_stable() {
-    let welcome = Welcome::new(&keys(), AdmissionKind::Voter, &binding(), voter()).unwrap();
+    let welcome = Welcome::new(&keys(), ProofKind::Voter, &binding(), voter()).unwrap();
     let decoded = decode_response(&encode_response(&Ok(welcome)))
         .unwrap()
         .unwrap();

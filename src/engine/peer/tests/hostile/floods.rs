@@ -78,7 +78,7 @@ async fn connection_flood_does_not_block_authenticated_peers() {
     .await;
     // On a busy machine, its first connections have timed out by now. These holders stand in for
     // them, and are evicted in the same way.
-    let slots = &victim.links.admission_slots[0];
+    let slots = &victim.links.handshake_pools[0];
     let mut idle_holders = Vec::new();
     wait_until("all admission slots are taken", || {
         idle_holders.extend((slots.len()..HANDSHAKES_MAX).map(|_| slots.acquire()));

@@ -1,15 +1,15 @@
 //! Real nodes on 127.0.0.1 against peers that violate the protocol. After each attack the node must
 //! still work and hold no resources for the attacker.
 
-mod admission;
 mod floods;
+mod handshake;
 mod memory;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::auth::proof::{AdmissionKeys, ChannelBinding};
+use super::super::auth::proof::{ChannelBinding, ProofKeys};
 use super::super::limits::OBSERVER_BYTES_MAX;
 use super::super::link::handshake::{Hello, PeerInfo, VoterInfo, Welcome, decode_response};
 use super::super::link::kind;
@@ -109,7 +109,7 @@ impl Victim {
         let raw = self.dial(seed).await;
         let welcome = send_hello(&raw, &self.hello(&raw).to_bytes()).await;
         let welcome = welcome.expect("the observer is admitted");
-        let kind = super::super::auth::proof::AdmissionKind::Observer;
+        let kind = super::super::auth::proof::ProofKind::Observer;
         welcome
             .check(&observer_keys(), kind, &self.binding(&raw))
             .unwrap();
@@ -118,7 +118,7 @@ impl Victim {
 
     fn pending_handshakes(&self) -> [usize; 2] {
         self.links
-            .admission_slots
+            .handshake_pools
             .each_ref()
             .map(|slots| slots.len())
     }
@@ -195,14 +195,14 @@ async fn config(seed: [u8; 32], name: &str, id: u64, others: &[(&str, SocketAddr
 }
 
 /// Returns the keys of a ticket holder.
-fn observer_keys() -> AdmissionKeys {
+fn observer_keys() -> ProofKeys {
     let access = ticket_access(TicketScope::run());
-    access.admission_keys(NETWORK).remove(0)
+    access.proof_keys(NETWORK).remove(0)
 }
 
 /// Returns the keys of a holder of the secret.
-fn voter_keys() -> AdmissionKeys {
-    AdmissionKeys::from_secret(&secret(), NETWORK)
+fn voter_keys() -> ProofKeys {
+    ProofKeys::from_secret(&secret(), NETWORK)
 }
 
 /// Returns the handshake information of the named voter, or of an observer.

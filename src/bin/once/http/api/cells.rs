@@ -1,0 +1,370 @@
+//! The HTTP endpoints for cells and map keys.
+//!
+//! A request or response body is the raw value. All metadata is in headers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Extension, Path, State};
+use axum::response::{IntoResponse, Response};
+use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
+use hyper::{Method, StatusCode, Uri};
+use raft_once::internal::{RawSlot, RawValue, RemoteReservation};
+use raft_once::{MapKey, Permission, StoreId};
+use utoipa::{IntoParams, IntoResponses, ToSchema};
+
+use super::parameters::{Parameters, check_key, check_name};
+use super::permissions::Permissions;
+use super::{Api, ApiResult};
+use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, MAP_TYPE};
+use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::shedding::body;
+use crate::http::shedding::classes::{Class, Routes};
+use crate::http::shedding::permits::RequestPermit;
+
+/// Whether this request's proposal won.
+const WON: HeaderName = HeaderName::from_static("once-won");
+const VERSION: HeaderName = HeaderName::from_static("once-version");
+
+pub(super) fn routes() -> Routes<Arc<Api>> {
+    const CELL: &str = "/api/cells/{name}";
+    const KEY: &str = "/api/maps/{name}/{key}";
+    // A write with an ID may end a reservation.
+    Routes::new()
+        .on(Method::GET, CELL, read_cell, Class::LocalRead)
+        .on(Method::PUT, CELL, write_cell, Class::Write)
+        .with_id(Class::Renewal)
+        .on(Method::GET, KEY, read_key, Class::LocalRead)
+        .on(Method::PUT, KEY, write_key, Class::Write)
+        .with_id(Class::Renewal)
+}
+
+/// Opens the cell that a request path addresses.
+pub(super) fn open_cell(
+    api: &Api,
+    path: Result<Path<String>, PathRejection>,
+) -> Result<RawSlot, ApiError> {
+    // Like `once cell`, this accepts any name.
+    let Path(name) = path?;
+    Ok(RawSlot::cell(&api.network, name.into(), CELL_TYPE))
+}
+
+/// Opens the map key that a request path addresses.
+pub(super) fn open_key(
+    api: &Api,
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<RawSlot, ApiError> {
+    let (store_id, key) = parse_key_path(path)?;
+    Ok(RawSlot::map_key(&api.network, store_id, MAP_TYPE, key))
+}
+
+async fn read(
+    slot: &RawSlot,
+    permissions: &Permissions,
+    permit: &RequestPermit,
+    uri: &Uri,
+) -> ApiResult {
+    permissions.check_slot(Permission::Read, slot)?;
+    let wait = Parameters::parse(uri, &["wait"])?.wait()?;
+    let mut value = slot.read_stale().await.map_err(|_| offline_error())?;
+    if value.is_none() {
+        permit.requeue(Class::Read).await?;
+        value = read_or_wait(slot, permit, wait).await?;
+    }
+    let message =
+        "the value has not been written yet: write it with PUT, or wait for it with ?wait=30s";
+    let value = value.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
+    Ok(value_response(&value))
+}
+
+/// Reads the slot linearizably. If it is empty, waits for up to `wait` until it is written.
+pub(super) async fn read_or_wait(
+    slot: &RawSlot,
+    permit: &RequestPermit,
+    wait: Option<Duration>,
+) -> Result<Option<RawValue>, ApiError> {
+    let result = match (slot.read().await, wait) {
+        (Ok(None), Some(wait)) => match permit.long_poll(wait, slot.wait()).await? {
+            Some(written) => written.map(Some),
+            // The quorum may have been lost during the wait, and only a quorum can confirm that the
+            // slot is empty.
+            None => slot.read().await,
+        },
+        (result, _) => result,
+    };
+    result.map_err(|_| offline_error())
+}
+
+async fn write(
+    slot: &RawSlot,
+    permissions: &Permissions,
+    permit: &RequestPermit,
+    uri: &Uri,
+    body: Body,
+) -> ApiResult {
+    permissions.check_slot(Permission::Run, slot)?;
+    let params = Parameters::parse(uri, &["id"])?;
+    claim(slot, permit, params.name("id")?, body).await
+}
+
+/// Proposes the body and responds with the winning value. Afterward, ends the reservation that the
+/// client with this ID may have.
+pub(super) async fn claim(
+    slot: &RawSlot,
+    permit: &RequestPermit,
+    id: Option<&str>,
+    body: Body,
+) -> ApiResult {
+    let encoded = read_encoded_value(body).await?;
+    let reservation = id.map(|id| RemoteReservation::new(slot, id));
+    // Only a holder's write stays ahead of new work, because its own work would be repeated if it
+    // were shed.
+    if let Some(reservation) = &reservation
+        && !reservation.seems_held().await
+    {
+        permit.requeue(Class::Write).await?;
+    }
+    check_supported(slot).await?;
+    let winner = slot
+        .claim(&encoded, id)
+        .await
+        .map_err(|_| offline_error())?;
+    if let Some(reservation) = reservation {
+        reservation.finish(winner.version());
+    }
+    let is_won = match id {
+        Some(id) => winner.is_claimed_by(id),
+        None => winner.encoded() == encoded,
+    };
+    let headers = [(WON, if is_won { "true" } else { "false" })];
+    Ok((headers, value_response(&winner)).into_response())
+}
+
+/// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
+pub(super) async fn check_supported(slot: &RawSlot) -> Result<(), ApiError> {
+    if slot.is_supported().await.map_err(|_| offline_error())? {
+        return Ok(());
+    }
+    let message = "expiring maps need feature level 3: upgrade all voters, then run `once upgrade \
+                   --finalize`";
+    Err(ApiError::new(StatusCode::CONFLICT, message))
+}
+
+/// Returns the map and the encoded key that a request path names.
+pub(super) fn parse_key_path(
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<(StoreId, Vec<u8>), ApiError> {
+    let Path((name, key)) = path?;
+    check_name("name", &name)?;
+    check_key(&key)?;
+    let mut encoded = Vec::new();
+    key.encode(&mut encoded);
+    Ok((StoreId::from(name), encoded))
+}
+
+/// Reads the body of a write, and encodes it as it is stored.
+async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
+    let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, cell_value::TOO_LARGE);
+    let value = body::read(body, BYTES_MAX).await.ok_or_else(too_large)?;
+    cell_value::check(&value).map_err(|message| ApiError::bad_request("", message))?;
+    Ok(cell_value::encode(&value))
+}
+
+fn offline_error() -> ApiError {
+    ApiError::offline(
+        "no majority of the voters responded: retry, or try another voter; a value that you sent \
+         may still win",
+    )
+}
+
+/// Builds a response whose body is the raw value.
+pub(super) fn value_response(decided: &RawValue) -> Response {
+    let value = cell_value::decode(decided.encoded());
+    let content_type = match std::str::from_utf8(&value) {
+        Ok(_) => "text/plain; charset=utf-8",
+        Err(_) => "application/octet-stream",
+    };
+    let version = decided.version().to_string();
+    let headers = [
+        (CONTENT_TYPE, content_type),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, [(VERSION, version)], value).into_response()
+}
+
+/// The name of a cell.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct CellPath {
+    /// The name of the cell. `Once::<String>` in Rust uses the same names.
+    #[param(min_length = 1)]
+    name: String,
+}
+
+/// A key of a map.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct KeyPath {
+    /// The name of the map. `OnceMap::<String, String>` in Rust uses the same names.
+    #[param(
+        min_length = 1,
+        max_length = 200,
+        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
+    )]
+    name: String,
+    /// The key.
+    #[param(
+        min_length = 1,
+        max_length = 255,
+        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
+    )]
+    key: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct WaitParam {
+    /// How long to wait for the value to be written, such as 30s.
+    #[param(pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$")]
+    wait: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct WriterParam {
+    /// An ID unique to your client. With it, you win if the stored value was written with this ID;
+    /// without it, you win if the stored value equals yours. Retry with the same ID. The write ends
+    /// this ID's reservation.
+    #[param(
+        min_length = 1,
+        max_length = 200,
+        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
+    )]
+    id: Option<String>,
+}
+
+/// A non-empty sequence of raw bytes.
+#[derive(ToSchema)]
+#[schema(min_length = 1, format = Binary)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct ValueBytes(String);
+
+/// The value has not been written yet.
+#[derive(IntoResponses)]
+#[response(status = 404)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct NoValue(ErrorView);
+
+/// The value is too large.
+#[derive(IntoResponses)]
+#[response(status = 413)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct TooLong(ErrorView);
+
+/// Read a cell.
+#[utoipa::path(
+    get,
+    path = "/api/cells/{name}",
+    operation_id = "readCell",
+    params(CellPath, WaitParam),
+    responses(
+        (status = 200, description = "The value, which never changes.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        NoValue, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn read_cell(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    read(&open_cell(&api, path)?, &permissions, &permit, &uri).await
+}
+
+/// Write a cell unless it already has a value. Responds with the winning value.
+#[utoipa::path(
+    put,
+    path = "/api/cells/{name}",
+    operation_id = "writeCell",
+    params(CellPath, WriterParam),
+    request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "The value that was written first.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(
+                ("Once-Won" = bool, description = "Whether your write won; see `id`."),
+                ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
+            )),
+        TooLong, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn write_cell(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+    body: Body,
+) -> ApiResult {
+    write(&open_cell(&api, path)?, &permissions, &permit, &uri, body).await
+}
+
+/// Read a key of a map.
+#[utoipa::path(
+    get,
+    path = "/api/maps/{name}/{key}",
+    operation_id = "readKey",
+    params(KeyPath, WaitParam),
+    responses(
+        (status = 200, description = "The value, which never changes.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        NoValue, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn read_key(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    read(&open_key(&api, path)?, &permissions, &permit, &uri).await
+}
+
+/// Write a key of a map unless it already has a value. Responds with the winning value.
+#[utoipa::path(
+    put,
+    path = "/api/maps/{name}/{key}",
+    operation_id = "writeKey",
+    params(KeyPath, WriterParam),
+    request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "The value that was written first.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(
+                ("Once-Won" = bool, description = "Whether your write won; see `id`."),
+                ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
+            )),
+        TooLong, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn write_key(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+    body: Body,
+) -> ApiResult {
+    write(&open_key(&api, path)?, &permissions, &permit, &uri, body).await
+}

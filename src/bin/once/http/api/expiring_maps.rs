@@ -1,0 +1,126 @@
+//! The HTTP endpoints for maps whose entries expire. Bodies and headers are those of `cells.rs`.
+//!
+//! They have their own routes, so that a request without a TTL cannot write a permanent value.
+//! Unlike a cell, an entry is never served from this voter's copy alone, because it may have been
+//! replaced, and the response to a retry would then grant a key that another client has won.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Extension, Path, State};
+use hyper::{Method, StatusCode, Uri};
+use raft_once::Permission;
+use raft_once::internal::RawSlot;
+use utoipa::IntoResponses;
+
+use super::cells::{self, KeyPath, TooLong, ValueBytes, WaitParam, WriterParam};
+use super::parameters::Parameters;
+use super::permissions::Permissions;
+use super::{Api, ApiResult};
+use crate::cell_value::MAP_TYPE;
+use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::shedding::classes::{Class, Routes};
+use crate::http::shedding::permits::RequestPermit;
+
+pub(super) fn routes() -> Routes<Arc<Api>> {
+    const ENTRY: &str = "/api/expiring-maps/{name}/{key}";
+    // A write with an ID may end a reservation.
+    Routes::new()
+        .on(Method::GET, ENTRY, read_entry, Class::Read)
+        .on(Method::PUT, ENTRY, write_entry, Class::Write)
+        .with_id(Class::Renewal)
+}
+
+/// Opens the entry that a request path addresses.
+pub(super) fn open_entry(
+    api: &Api,
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<RawSlot, ApiError> {
+    let (store_id, key) = cells::parse_key_path(path)?;
+    Ok(RawSlot::expiring_key(&api.network, store_id, MAP_TYPE, key))
+}
+
+/// The key has not been written, or its entry has expired.
+#[derive(IntoResponses)]
+#[response(status = 404)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct NoEntry(ErrorView);
+
+/// The cluster's feature level is below 3. Nothing was written.
+#[derive(IntoResponses)]
+#[response(status = 409)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct NeedsUpgrade(ErrorView);
+
+/// Read a key of an expiring map.
+#[utoipa::path(
+    get,
+    path = "/api/expiring-maps/{name}/{key}",
+    operation_id = "readExpiringKey",
+    params(KeyPath, WaitParam),
+    responses(
+        (status = 200, description = "The value, which does not change until it expires.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        NoEntry, NeedsUpgrade, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn read_entry(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    let entry = open_entry(&api, path)?;
+    permissions.check_slot(Permission::Read, &entry)?;
+    let wait = Parameters::parse_unique(&uri, &["wait"])?.wait()?;
+    cells::check_supported(&entry).await?;
+    let value = cells::read_or_wait(&entry, &permit, wait).await?;
+    let message = "the value has not been written yet, or has expired: write it with PUT, or wait \
+                   for it with ?wait=30s";
+    let value = value.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
+    Ok(cells::value_response(&value))
+}
+
+/// Write a key of an expiring map unless it has a value. Responds with the winning value.
+///
+/// Once that value has expired, the key can be written again, and a retry is a new write.
+#[utoipa::path(
+    put,
+    path = "/api/expiring-maps/{name}/{key}",
+    operation_id = "writeExpiringKey",
+    params(
+        KeyPath,
+        ("ttl" = String, Query, pattern = "^([1-9][0-9]{0,7}m?s|[1-9][0-9]{0,3}[mhd])$",
+            description = "How long the value lasts if this write wins, such as 24h. A retry does not extend it."),
+        WriterParam,
+    ),
+    request_body(description = "The value: 1 to 1,048,571 bytes.", content((inline(ValueBytes) = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "The value that was written first since the key was last vacant.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(
+                ("Once-Won" = bool, description = "Whether your write won; see `id`."),
+                ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
+            )),
+        NeedsUpgrade, TooLong, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn write_entry(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+    body: Body,
+) -> ApiResult {
+    let entry = open_entry(&api, path)?;
+    permissions.check_slot(Permission::Run, &entry)?;
+    let params = Parameters::parse_unique(&uri, &["ttl", "id"])?;
+    let message = "ttl is required: pass how long the value lasts, as in ?ttl=24h";
+    let ttl = params.duration("ttl")?;
+    let ttl = ttl.ok_or_else(|| ApiError::bad_request("ttl", message))?;
+    cells::claim(&entry.ttl(ttl), &permit, params.name("id")?, body).await
+}

@@ -1,0 +1,474 @@
+//! The HTTP endpoints for jobs.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Extension, FromRequestParts, Path, State};
+use axum::response::IntoResponse;
+use hyper::header::{CONTENT_TYPE, HeaderMap, LOCATION};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode, Uri};
+use raft_once::internal::{ExecutionView, JobView, NewJob, UPCOMING_RUNS_SHOWN};
+use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopError, explain};
+use raft_once::{Permission, Version};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, IntoResponses, ToSchema};
+
+use super::permissions::Permissions;
+use super::query::{NamespaceParam, Query};
+use super::{Api, ApiResult, ok};
+use crate::files::text::{DOCUMENT_BYTES_MAX, decode};
+use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::shedding::body;
+use crate::http::shedding::classes::{Class, Routes};
+use crate::output::console::format_time;
+
+/// The header that makes job creation idempotent.
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
+pub(super) fn routes() -> Routes<Arc<Api>> {
+    Routes::new()
+        .on(Method::GET, "/api/jobs", list, Class::Read)
+        .on(Method::POST, "/api/jobs", create, Class::Write)
+        .on(Method::GET, "/api/jobs/{id}", show, Class::Read)
+        .on(Method::PUT, "/api/jobs/{id}", apply, Class::Write)
+        .on(Method::DELETE, "/api/jobs/{id}", delete, Class::Write)
+        .on(Method::GET, "/api/jobs/{id}/history", history, Class::Read)
+        .on(Method::POST, "/api/jobs/{id}/pause", pause, Class::Write)
+        .on(Method::POST, "/api/jobs/{id}/resume", resume, Class::Write)
+        .on(
+            Method::POST,
+            "/api/jobs/{id}/run-now",
+            run_now,
+            Class::Write,
+        )
+        .on(Method::POST, "/api/jobs/{id}/stop", stop, Class::Write)
+}
+
+/// Opens the jobs of a namespace under the client's identity, after checking for admin permission.
+fn open_jobs(
+    api: &Api,
+    permissions: &Permissions,
+    namespace: &Option<String>,
+) -> Result<Jobs, ApiError> {
+    let jobs = Jobs::new(&api.network, api.namespace(namespace));
+    permissions.check(Permission::Admin, jobs.group_id())?;
+    Ok(jobs.identity(permissions.ticket_name().unwrap_or(&api.identity)))
+}
+
+/// The path parameter that identifies a job.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct JobPath {
+    /// The numeric ID or the name of the job.
+    #[param(example = "report")]
+    id: String,
+}
+
+/// The job does not exist.
+#[derive(IntoResponses)]
+#[response(status = 404)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct NoJob(ErrorView);
+
+/// The job has too many concurrent changes, a run has already been requested, or the leader's clock
+/// has jumped by hours.
+#[derive(IntoResponses)]
+#[response(status = 409)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct Conflict(ErrorView);
+
+/// The error responses for a rejected job document.
+#[derive(IntoResponses)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+enum RefusedDocument {
+    /// The document is too large.
+    #[response(status = 413)]
+    TooLong(ErrorView),
+    /// The Content-Type is not application/json.
+    #[response(status = 415)]
+    UnsupportedMediaType(ErrorView),
+    /// The namespace has reached its job limit.
+    #[response(status = 507)]
+    Full(ErrorView),
+}
+
+/// A page of jobs.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Jobs)]
+#[serde(deny_unknown_fields)]
+pub(super) struct JobsView {
+    jobs: Vec<JobView>,
+    /// The first ID of the next page.
+    next: Option<u64>,
+}
+
+/// List jobs, ordered by ID.
+#[utoipa::path(
+    get,
+    path = "/api/jobs",
+    operation_id = "listJobs",
+    params(
+        NamespaceParam,
+        ("from" = Option<u64>, Query, description = "The first ID to return: `next` of the previous page."),
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
+    ),
+    responses((status = 200, description = "A page of jobs.", body = JobsView), CommonErrors, Offline)
+)]
+pub(super) async fn list(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    uri: Uri,
+) -> ApiResult {
+    let query = Query::for_list(&uri, "from")?;
+    let from = query.numeric_cursor("from")?.unwrap_or_default();
+    let jobs = open_jobs(&api, &permissions, &query.namespace)?;
+    let (page, next) = jobs
+        .page(JobId::from_version(Version::new(from)), query.limit)
+        .await?;
+    ok(&JobsView {
+        jobs: page.iter().map(Status::view).collect(),
+        next: next.map(JobId::as_u64),
+    })
+}
+
+/// Create a job.
+#[utoipa::path(
+    post,
+    path = "/api/jobs",
+    operation_id = "createJob",
+    params(
+        NamespaceParam,
+        ("Idempotency-Key" = Option<String>, Header, min_length = 1, max_length = 255,
+            description = "A key creates at most one job for as long as that job exists."),
+    ),
+    request_body = NewJob,
+    responses(
+        (status = 201, description = "The job.", body = JobView,
+            headers(("Location" = String, description = "The URL of the job."))),
+        (status = 409, description =
+            "Another job has this name, there are too many concurrent deletions, or the clocks \
+             of this voter and the leader are hours apart.", body = ErrorView),
+        RefusedDocument,
+        CommonErrors,
+        Offline,
+    )
+)]
+pub(super) async fn create(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> ApiResult {
+    let query = Query::for_item(&uri)?;
+    let jobs = open_jobs(&api, &permissions, &query.namespace)?;
+    let document = read_document(&headers, body).await?;
+    let created = match (
+        headers.contains_key(IDEMPOTENCY_KEY),
+        header_text(&headers, IDEMPOTENCY_KEY),
+    ) {
+        (false, _) => jobs.create(&document).await?,
+        (true, Some(key)) => jobs.create_once(key, &document).await?,
+        (true, None) => {
+            return Err(ApiError::bad_request(
+                IDEMPOTENCY_KEY,
+                "the key must be printable ASCII",
+            ));
+        }
+    };
+    Ok(created_response(&created, &uri))
+}
+
+fn created_response(job: &Status, uri: &Uri) -> axum::response::Response {
+    // The only parameter is the namespace.
+    let query = uri.query().map(|query| format!("?{query}"));
+    let location = format!("/api/jobs/{}{}", job.id(), query.unwrap_or_default());
+    let response = response::json(StatusCode::CREATED, &explained_view(job));
+    ([(LOCATION, location)], response).into_response()
+}
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).and_then(|value| value.to_str().ok())
+}
+
+/// Reads a job document from the request body.
+async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
+    // Requiring JSON also prevents CSRF, because a cross-site page cannot send it without a
+    // preflight.
+    let content_type = header_text(headers, CONTENT_TYPE.as_str())
+        .and_then(|content_type| content_type.split(';').next());
+    if !content_type
+        .is_some_and(|content_type| content_type.trim().eq_ignore_ascii_case("application/json"))
+    {
+        let message = "send the job with the header Content-Type: application/json";
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+    }
+    let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
+    let bytes = body::read(body, DOCUMENT_BYTES_MAX).await;
+    let bytes = bytes.ok_or_else(too_large)?;
+    decode(&bytes).ok_or_else(|| ApiError::bad_request("", "the job is not valid UTF-8"))
+}
+
+/// Extractor for the job that the request path identifies.
+pub(super) struct NamedJob {
+    name: String,
+    jobs: Jobs,
+}
+
+impl FromRequestParts<Arc<Api>> for NamedJob {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, ApiError> {
+        let query = Query::for_item(&parts.uri)?;
+        Self::extract(parts, api, &query.namespace).await
+    }
+}
+
+impl NamedJob {
+    async fn extract(
+        parts: &mut Parts,
+        api: &Arc<Api>,
+        namespace: &Option<String>,
+    ) -> Result<Self, ApiError> {
+        let name = Path::<String>::from_request_parts(parts, api).await;
+        let Path(name) =
+            name.map_err(|_| ApiError::bad_request("id", "the name is not valid UTF-8"))?;
+        let permissions = parts
+            .extensions
+            .get()
+            .expect("`authenticate` has added the permissions");
+        let jobs = open_jobs(api, permissions, namespace)?;
+        Ok(Self { name, jobs })
+    }
+
+    async fn get(&self) -> Result<Status, JobsError> {
+        self.jobs.find(&self.name).await?.ok_or(JobsError::Missing)
+    }
+
+    async fn id(&self) -> Result<JobId, JobsError> {
+        match self.name.parse() {
+            Ok(id) => Ok(id),
+            Err(_) => Ok(self.get().await?.id()),
+        }
+    }
+}
+
+/// Get a job.
+#[utoipa::path(
+    get,
+    path = "/api/jobs/{id}",
+    operation_id = "getJob",
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, CommonErrors, Offline)
+)]
+pub(super) async fn show(job: NamedJob) -> ApiResult {
+    ok(&explained_view(&job.get().await?))
+}
+
+/// Create the job with this name, or update it to match the document. An updated job keeps its ID
+/// and history.
+#[utoipa::path(
+    put,
+    path = "/api/jobs/{id}",
+    operation_id = "applyJob",
+    params(JobPath, NamespaceParam),
+    request_body = NewJob,
+    responses(
+        (status = 200, description = "The job was updated, or already matched.", body = JobView),
+        (status = 201, description = "The job was created.", body = JobView,
+            headers(("Location" = String, description = "The URL of the job."))),
+        Conflict,
+        RefusedDocument,
+        CommonErrors,
+        Offline,
+    )
+)]
+pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Body) -> ApiResult {
+    /// Only the name is needed here. `Jobs::apply` validates the other fields.
+    #[derive(Deserialize)]
+    struct DocumentName {
+        name: Option<String>,
+    }
+    let document = read_document(&headers, body).await?;
+    let named = serde_json::from_str::<DocumentName>(&document).ok();
+    if named
+        .and_then(|named| named.name)
+        .is_some_and(|name| name != job.name)
+    {
+        let message = format!(
+            "the path already names the job {:?}: omit this field",
+            job.name
+        );
+        return Err(ApiError::bad_request("name", message));
+    }
+    let (status, applied) = job.jobs.apply(&job.name, &document).await?;
+    match applied {
+        Applied::Created => Ok(created_response(&status, &uri)),
+        Applied::Changed | Applied::Unchanged => ok(&explained_view(&status)),
+    }
+}
+
+/// Stop a job's executions, and delete it with its history.
+#[utoipa::path(
+    delete,
+    path = "/api/jobs/{id}",
+    operation_id = "deleteJob",
+    params(JobPath, NamespaceParam),
+    responses((status = 204, description = "The job was deleted."), NoJob, Conflict, CommonErrors, Offline)
+)]
+pub(super) async fn delete(job: NamedJob) -> ApiResult {
+    // Look the job up first to respond with 404, because `Jobs::delete` succeeds for a missing job.
+    let id = job.get().await?.id();
+    job.jobs.delete(id).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Executions of a job, latest first.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Executions)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PastView {
+    executions: Vec<ExecutionView>,
+    /// The upcoming runs, as `once jobs apply` prints them. Present only on the first page.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    explained: Vec<String>,
+    /// The times of those runs, in UTC. If there are any, the first of `explained` lists them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    upcoming: Vec<String>,
+    /// The value of `before` for the next page.
+    next: Option<u64>,
+}
+
+/// List a job's executions, latest first. At least the last 100 are retained.
+#[utoipa::path(
+    get,
+    path = "/api/jobs/{id}/history",
+    operation_id = "jobHistory",
+    params(
+        JobPath,
+        NamespaceParam,
+        ("before" = Option<u64>, Query, description = "`next` of the previous page."),
+        ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000),
+    ),
+    responses((status = 200, description = "A page of executions.", body = PastView), NoJob, CommonErrors, Offline)
+)]
+pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> ApiResult {
+    let query = Query::for_list(&parts.uri, "before")?;
+    let before = query.numeric_cursor("before")?.map(Version::new);
+    let job = NamedJob::extract(&mut parts, &api, &query.namespace).await?;
+    let status = match before {
+        None => Some(job.get().await?),
+        Some(_) => None,
+    };
+    let id = match &status {
+        Some(status) => status.id(),
+        None => job.id().await?,
+    };
+    let executions = job.jobs.executions(id, before, query.limit).await?;
+    let last = executions
+        .last()
+        .filter(|_| executions.len() == query.limit);
+    let upcoming = status
+        .iter()
+        .flat_map(|status| status.next_runs(UPCOMING_RUNS_SHOWN));
+    ok(&PastView {
+        upcoming: upcoming.map(|run| format_time(run.at)).collect(),
+        next: last.map(|last| last.version.as_u64()),
+        explained: status.map_or_else(Vec::new, |status| explain(&status)),
+        executions: executions.iter().map(Execution::view).collect(),
+    })
+}
+
+/// Pause a job, so that no tick starts until it is resumed.
+#[utoipa::path(
+    post,
+    path = "/api/jobs/{id}/pause",
+    operation_id = "pauseJob",
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
+)]
+pub(super) async fn pause(job: NamedJob) -> ApiResult {
+    ok(&job.jobs.pause(job.id().await?).await?.view())
+}
+
+/// Resume a job with the next tick after now.
+#[utoipa::path(
+    post,
+    path = "/api/jobs/{id}/resume",
+    operation_id = "resumeJob",
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
+)]
+pub(super) async fn resume(job: NamedJob) -> ApiResult {
+    ok(&explained_view(&job.jobs.resume(job.id().await?).await?))
+}
+
+/// Run a job once, regardless of its schedule.
+#[utoipa::path(
+    post,
+    path = "/api/jobs/{id}/run-now",
+    operation_id = "runJob",
+    params(JobPath, NamespaceParam),
+    responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
+)]
+pub(super) async fn run_now(job: NamedJob) -> ApiResult {
+    ok(&job.jobs.run_now(job.id().await?).await?.view())
+}
+
+/// End a job's running executions, and wait until they have ended. They are not retried.
+#[utoipa::path(
+    post,
+    path = "/api/jobs/{id}/stop",
+    operation_id = "stopJob",
+    params(JobPath, NamespaceParam),
+    responses(
+        (status = 200, description = "The executions that have ended.", body = PastView),
+        (status = 409, description =
+            "An execution is still running or waiting for a retry, its worker is unresponsive, or \
+             the job has too many concurrent changes.", body = ErrorView),
+        NoJob,
+        CommonErrors,
+        Offline,
+    )
+)]
+pub(super) async fn stop(job: NamedJob) -> ApiResult {
+    let stopped = match job.jobs.stop(job.id().await?).await {
+        Ok(stopped) => stopped,
+        Err(StopError::Jobs(error)) => return Err(error.into()),
+        Err(error) => return Err(ApiError::new(StatusCode::CONFLICT, error.to_string())),
+    };
+    ok(&PastView {
+        executions: stopped.iter().map(Execution::view).collect(),
+        explained: Vec::new(),
+        upcoming: Vec::new(),
+        next: None,
+    })
+}
+
+impl From<JobsError> for ApiError {
+    fn from(error: JobsError) -> Self {
+        let status = match &error {
+            JobsError::Refused(refused) => {
+                return Self::bad_request(&refused.field, &refused.message);
+            }
+            JobsError::Missing => StatusCode::NOT_FOUND,
+            JobsError::AlreadyRequested
+            | JobsError::Busy
+            | JobsError::ClockJumped
+            | JobsError::NameTaken => StatusCode::CONFLICT,
+            JobsError::Denied(_) => StatusCode::FORBIDDEN,
+            JobsError::Full => StatusCode::INSUFFICIENT_STORAGE,
+            JobsError::Offline | JobsError::NetworkDown => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+/// Returns a job's view with `explained` filled in.
+fn explained_view(job: &Status) -> JobView {
+    let mut view = job.view();
+    view.explained = explain(job);
+    view
+}

@@ -1,0 +1,292 @@
+//! The HTTP endpoints for leases. The protocol is in `lease/remote.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Extension, Path, State};
+use hyper::{Method, StatusCode, Uri};
+use raft_once::internal::{check_holder, check_lease_name};
+use raft_once::lease::{Holder, LeaseError, Leases, RemoteHolder, RemoteLease};
+use raft_once::{Permission, Version};
+use serde::Serialize;
+use utoipa::{IntoParams, IntoResponses, ToSchema};
+
+use super::parameters::Parameters;
+use super::permissions::Permissions;
+use super::query::NamespaceParam;
+use super::{Api, ApiResult, ok};
+use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::shedding::body;
+use crate::http::shedding::classes::{Class, Routes};
+use crate::http::shedding::permits::RequestPermit;
+
+/// The maximum body size, which exceeds the longest valid holder text.
+const BODY_BYTES_MAX: usize = 1024;
+
+const DEFAULT_TTL: Duration = Duration::from_secs(15);
+
+pub(super) fn routes() -> Routes<Arc<Api>> {
+    const RELEASE: &str = "/api/leases/{name}/release";
+    Routes::new()
+        .on(Method::GET, "/api/leases/{name}", show, Class::Read)
+        .on(Method::PUT, "/api/leases/{name}", hold, Class::Renewal)
+        .on(Method::POST, RELEASE, release, Class::Renewal)
+}
+
+/// A lease and its current holder.
+#[derive(Serialize, ToSchema)]
+#[schema(as = LeaseHolder)]
+struct LeaseHolderView {
+    name: String,
+    /// The text that the holder published, or `null` if the lease is free.
+    holder: Option<String>,
+    /// The fencing token, which increases with each new holder. 0 if the lease is free.
+    token: u64,
+    /// Whether you hold the lease. Absent in responses to GET.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    mine: Option<bool>,
+}
+
+impl LeaseHolderView {
+    fn new(name: String, holder: Option<Holder>, mine: Option<bool>) -> Self {
+        Self {
+            name,
+            token: holder.as_ref().map_or(0, |holder| holder.token.as_u64()),
+            holder: holder.map(|holder| holder.who),
+            mine,
+        }
+    }
+}
+
+/// The name of a lease.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct LeasePath {
+    /// `once lock` and programs in Rust use the same leases. At most 200 bytes of UTF-8.
+    #[param(
+        min_length = 1,
+        max_length = 200,
+        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
+    )]
+    name: String,
+}
+
+/// The text that a holder publishes: UTF-8 without control characters.
+#[derive(ToSchema)]
+#[schema(min_length = 1, max_length = 128, format = Binary)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct HolderText(String);
+
+/// The namespace has reached its lease limit.
+#[derive(IntoResponses)]
+#[response(status = 507)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct Full(ErrorView);
+
+/// The lease that a request addresses, with the request's parameters.
+struct NamedLease {
+    name: String,
+    params: Parameters,
+    leases: Leases,
+}
+
+impl NamedLease {
+    fn new(
+        api: &Api,
+        permissions: &Permissions,
+        required: Permission,
+        path: Result<Path<String>, PathRejection>,
+        params: Parameters,
+    ) -> Result<Self, ApiError> {
+        let Path(name) = path?;
+        check_lease_name(&name).map_err(|message| ApiError::bad_request("name", message))?;
+        let namespace = params.namespace()?.unwrap_or(&api.namespace);
+        let leases = Leases::new(&api.network, namespace);
+        permissions.check(required, leases.group_id())?;
+        Ok(Self {
+            name,
+            params,
+            leases,
+        })
+    }
+
+    fn id(&self) -> Result<&str, ApiError> {
+        let message = "id is required: pass ?id= with a value unique to your client";
+        let id = self.params.name("id")?;
+        id.ok_or_else(|| ApiError::bad_request("id", message))
+    }
+
+    fn token(&self) -> Result<Option<Version>, ApiError> {
+        let Some(text) = self.params.get("token") else {
+            return Ok(None);
+        };
+        // OpenAPI describes it as an int64.
+        let token = text
+            .parse::<i64>()
+            .ok()
+            .and_then(|token| token.try_into().ok());
+        let invalid = || ApiError::bad_request("token", "token must be a non-negative integer");
+        Ok(Some(Version::new(token.ok_or_else(invalid)?)))
+    }
+
+    fn respond(self, lease: RemoteLease) -> ApiResult {
+        let mine = Some(lease.is_mine);
+        ok(&LeaseHolderView::new(self.name, lease.holder, mine))
+    }
+}
+
+/// Get the holder of a lease, optionally waiting for it to change.
+#[utoipa::path(
+    get,
+    path = "/api/leases/{name}",
+    operation_id = "showLease",
+    params(
+        LeasePath,
+        NamespaceParam,
+        ("wait" = Option<String>, Query, pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$", description = "How long to wait for the holder to change, such as 30s."),
+        ("token" = Option<u64>, Query, description =
+            "Wait while the lease has this fencing token. By default, wait while the lease is \
+             free."),
+    ),
+    responses((status = 200, description = "The current holder.", body = LeaseHolderView), CommonErrors, Offline)
+)]
+pub(super) async fn show(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    let params = Parameters::parse(&uri, &["namespace", "wait", "token"])?;
+    let lease = NamedLease::new(&api, &permissions, Permission::Read, path, params)?;
+    let current_token = lease.token()?.filter(|token| *token != Version::ZERO);
+    let mut holder = None;
+    if let Some(wait) = lease.params.wait()? {
+        let next_holder = lease.leases.next_holder(&lease.name, current_token);
+        holder = permit.long_poll(wait, next_holder).await?.transpose()?;
+    }
+    let holder = match holder {
+        Some(holder) => holder,
+        None => lease.leases.holder(&lease.name).await?,
+    };
+    ok(&LeaseHolderView::new(lease.name, holder, None))
+}
+
+/// Acquire a lease if it is free, or renew it if you hold it.
+///
+/// Renew every third of the TTL, with the same `id`, `ttl` and body. Stop your work if 80% of the
+/// TTL has passed since you sent the last successful request. If the fencing token changes, you
+/// lost the lease in between. To raise the TTL, use a new `id`, or a delayed earlier request can
+/// shorten it again.
+#[utoipa::path(
+    put,
+    path = "/api/leases/{name}",
+    operation_id = "holdLease",
+    params(
+        LeasePath,
+        NamespaceParam,
+        ("id" = String, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
+            description = "An ID unique to your client."),
+        ("ttl" = Option<String>, Query, pattern = "^([1-9][0-9]{0,2}s|([1-9]|[1-5][0-9]|60)m|1h)$", description =
+            "The lease expires this long after your last request, or up to one TTL after a later \
+             change of the Raft leader: 1s to 1h, and 15s by default."),
+        ("strict" = Option<bool>, Query, description = "Respond with 409 instead of 200 if the lease has another holder."),
+    ),
+    request_body(description = "The text that others see as the holder, such as your address. At most 128 bytes.",
+        content((inline(HolderText) = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "The current holder: you or, without `strict`, another client.", body = LeaseHolderView),
+        (status = 409, description = "With `strict`: the other holder.", body = LeaseHolderView),
+        Full, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn hold(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+    body: Body,
+) -> ApiResult {
+    let params = Parameters::parse(&uri, &["namespace", "id", "ttl", "strict"])?;
+    let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
+    let id = lease.id()?;
+    let is_strict = lease.params.flag("strict")?;
+    let body = body::read(body, BODY_BYTES_MAX).await;
+    let holder = body.and_then(|body| String::from_utf8(body).ok());
+    let holder = holder.filter(|holder| !holder.is_empty() && check_holder(holder).is_ok());
+    let holder = holder.ok_or_else(|| {
+        let message =
+            "the body must identify the holder, such as by its address, in 1 to 128 bytes \
+             without control characters";
+        ApiError::bad_request("", message)
+    })?;
+    let ttl = lease.params.duration("ttl")?.unwrap_or(DEFAULT_TTL);
+    let leases = lease.leases.identity(holder).ttl(ttl);
+    let client = RemoteHolder::new(&leases, id);
+    let state = match client.renew_if_held(&lease.name).await? {
+        Some(renewed) => renewed,
+        None => {
+            permit.requeue(Class::Write).await?;
+            client.hold(&lease.name).await?
+        }
+    };
+    if is_strict && !state.is_mine {
+        let other = LeaseHolderView::new(lease.name, state.holder, Some(false));
+        return Ok(response::json(StatusCode::CONFLICT, &other));
+    }
+    lease.respond(state)
+}
+
+/// Release a lease if you hold it. Others can acquire it immediately.
+///
+/// Always send the fencing token, as in `?id=ID&token=7`. A request without a response may still
+/// take effect, so retry it until it succeeds, or use a new id, before you acquire the lease again.
+#[utoipa::path(
+    post,
+    path = "/api/leases/{name}/release",
+    operation_id = "releaseLease",
+    params(
+        LeasePath,
+        NamespaceParam,
+        ("id" = String, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
+            description = "The ID with which you acquired the lease."),
+        ("token" = Option<u64>, Query, description =
+            "The fencing token of the lease to release. If the lease has another token, nothing \
+             changes. Without this parameter, a delayed request can free a lease that you \
+             acquired later with the same id."),
+    ),
+    responses((status = 200, description = "The current holder, if any.", body = LeaseHolderView), CommonErrors, Offline)
+)]
+pub(super) async fn release(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    let params = Parameters::parse(&uri, &["namespace", "id", "token"])?;
+    let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
+    let holder = RemoteHolder::new(&lease.leases, lease.id()?);
+    let released = match lease.token()? {
+        Some(token) => holder.release_token(&lease.name, token).await?,
+        None => holder.release(&lease.name).await?,
+    };
+    lease.respond(released)
+}
+
+impl From<LeaseError> for ApiError {
+    fn from(error: LeaseError) -> Self {
+        match error {
+            LeaseError::Invalid(message) => Self::bad_request("", message),
+            LeaseError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
+            LeaseError::Denied(denied) => denied.into(),
+            LeaseError::Offline | LeaseError::NetworkDown => Self::offline(
+                "no majority of the voters responded: retry with the same id, or try another voter",
+            ),
+        }
+    }
+}

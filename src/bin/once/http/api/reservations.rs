@@ -1,0 +1,296 @@
+//! The HTTP endpoints that reserve and release a cell or a map key. The `PUT` that ends a
+//! reservation is in `cells.rs` and `expiring_maps.rs`, and the protocol in `once/remote.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Extension, Path, State};
+use axum::response::IntoResponse;
+use hyper::{Method, StatusCode, Uri};
+use raft_once::Permission;
+use raft_once::internal::{RawSlot, RemoteReservation, RemoteReserve};
+use raft_once::lease::LeaseError;
+use serde::Serialize;
+use tokio::time::Instant;
+use utoipa::{IntoParams, IntoResponses, ToSchema};
+
+use super::cells::{
+    CellPath, KeyPath, ValueBytes, check_supported, open_cell, open_key, value_response,
+};
+use super::expiring_maps::open_entry;
+use super::parameters::Parameters;
+use super::permissions::Permissions;
+use super::{Api, ApiResult};
+use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::shedding::classes::{Class, Routes};
+use crate::http::shedding::permits::RequestPermit;
+
+const DEFAULT_HOLD: Duration = Duration::from_secs(15);
+
+pub(super) fn routes() -> Routes<Arc<Api>> {
+    const RESERVE_CELL: &str = "/api/cells/{name}/reserve";
+    const RESERVE_KEY: &str = "/api/maps/{name}/{key}/reserve";
+    const RESERVE_ENTRY: &str = "/api/expiring-maps/{name}/{key}/reserve";
+    const RELEASE_CELL: &str = "/api/cells/{name}/release";
+    const RELEASE_KEY: &str = "/api/maps/{name}/{key}/release";
+    const RELEASE_ENTRY: &str = "/api/expiring-maps/{name}/{key}/release";
+    Routes::new()
+        .on(Method::POST, RESERVE_CELL, reserve_cell, Class::LocalRead)
+        .on(Method::POST, RESERVE_KEY, reserve_key, Class::LocalRead)
+        .on(Method::POST, RESERVE_ENTRY, reserve_entry, Class::LocalRead)
+        .on(Method::POST, RELEASE_CELL, release_cell, Class::Renewal)
+        .on(Method::POST, RELEASE_KEY, release_key, Class::Renewal)
+        .on(Method::POST, RELEASE_ENTRY, release_entry, Class::Renewal)
+}
+
+/// Responds with the value, or reserves the key for the client.
+async fn reserve(
+    slot: &RawSlot,
+    permissions: &Permissions,
+    permit: &RequestPermit,
+    uri: &Uri,
+) -> ApiResult {
+    permissions.check_slot(Permission::Run, slot)?;
+    let params = Parameters::parse_unique(uri, &["id", "wait", "hold"])?;
+    let reservation = open(slot, &params)?;
+    let deadline = Instant::now() + params.wait()?.unwrap_or_default();
+    let hold = params.duration("hold")?.unwrap_or(DEFAULT_HOLD);
+    if !RemoteReservation::HOLDS.contains(&hold) {
+        return Err(ApiError::bad_request("hold", "hold must be from 1s to 1h"));
+    }
+    if let Some(value) = slot.read_stale().await.map_err(LeaseError::from)? {
+        return Ok(value_response(&value));
+    }
+    let is_renewal = reservation.seems_held().await;
+    let class = if is_renewal {
+        Class::Renewal
+    } else {
+        Class::Write
+    };
+    // Nothing above may wait for a quorum, because local reads share their permits.
+    permit.requeue(class).await?;
+    check_supported(slot).await?;
+    loop {
+        // This is outside the long poll, whose timeout could otherwise interrupt an acquisition and
+        // report a conflict to the client that holds the key.
+        let token = match reservation.try_reserve(hold).await.map_err(to_error)? {
+            RemoteReserve::Decided(value) => return Ok(value_response(&value)),
+            RemoteReserve::Granted(granted) => {
+                let token = granted.as_u64();
+                let view = ReservationView { token };
+                return Ok(response::json(StatusCode::ACCEPTED, &view));
+            }
+            RemoteReserve::Held(token) => token,
+        };
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            let message = "another caller holds the key: retry later, or wait for its result with \
+                           ?wait=30s";
+            return Err(ApiError::new(StatusCode::CONFLICT, message));
+        }
+        let waiting = permit.long_poll(remaining, reservation.wait(token));
+        if let Some(value) = waiting.await?.flatten() {
+            return Ok(value_response(&value));
+        }
+    }
+}
+
+/// Ends the client's reservation, if it has one.
+async fn release(slot: &RawSlot, permissions: &Permissions, uri: &Uri) -> ApiResult {
+    permissions.check_slot(Permission::Run, slot)?;
+    let params = Parameters::parse_unique(uri, &["id"])?;
+    open(slot, &params)?.release().await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn open<'a>(slot: &'a RawSlot, params: &'a Parameters) -> Result<RemoteReservation<'a>, ApiError> {
+    let message = "id is required: pass ?id= with a new random value for each attempt";
+    let id = params.name("id")?;
+    let id = id.ok_or_else(|| ApiError::bad_request("id", message))?;
+    Ok(RemoteReservation::new(slot, id))
+}
+
+fn to_error(error: LeaseError) -> ApiError {
+    if error != LeaseError::Full {
+        return error.into();
+    }
+    let message = "the cluster is at its limit of reservations: retry when some have ended";
+    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, message)
+}
+
+/// A reservation that you hold.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Reservation)]
+struct ReservationView {
+    /// The fencing token, which increases with each new holder. If it changes when you renew, you
+    /// lost the reservation in between.
+    token: u64,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct IdParam {
+    /// Names one attempt at the work. Use it for that attempt's requests and their retries, and
+    /// never again after a release.
+    #[param(
+        min_length = 1,
+        max_length = 200,
+        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
+    )]
+    id: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct ReserveParams {
+    /// How long to wait for another holder's value, or to take over from it, such as 30s.
+    #[param(pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$")]
+    wait: Option<String>,
+    /// How long the reservation lasts without a renewal: 1s to 1h, and 15s by default. Renew every
+    /// third of this time, by repeating the request with the same `id` and `hold`.
+    #[param(pattern = "^([1-9][0-9]{0,2}s|([1-9]|[1-5][0-9]|60)m|1h)$")]
+    hold: Option<String>,
+}
+
+#[derive(IntoResponses)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+enum NotGranted {
+    /// Another caller holds the key. For an expiring map also: the feature level is below 3.
+    #[response(status = 409)]
+    Held(ErrorView),
+    /// The cluster has reached its limit of reservations.
+    #[response(status = 507)]
+    Full(ErrorView),
+}
+
+/// This ID does not hold the key, or no longer does.
+#[derive(IntoResponses)]
+#[response(status = 204)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+struct Released;
+
+/// Get the value of a cell, or reserve the cell so that you alone compute it.
+#[utoipa::path(
+    post,
+    path = "/api/cells/{name}/reserve",
+    operation_id = "reserveCell",
+    params(CellPath, IdParam, ReserveParams),
+    responses(
+        (status = 200, description = "The value, which never changes.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        (status = 202, description = "You hold the key. Store its value with PUT and the same `id`, or release it.", body = ReservationView),
+        NotGranted, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn reserve_cell(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    reserve(&open_cell(&api, path)?, &permissions, &permit, &uri).await
+}
+
+/// Get the value of a map's key, or reserve the key so that you alone compute it.
+#[utoipa::path(
+    post,
+    path = "/api/maps/{name}/{key}/reserve",
+    operation_id = "reserveKey",
+    params(KeyPath, IdParam, ReserveParams),
+    responses(
+        (status = 200, description = "The value, which never changes.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        (status = 202, description = "You hold the key. Store its value with PUT and the same `id`, or release it.", body = ReservationView),
+        NotGranted, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn reserve_key(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    reserve(&open_key(&api, path)?, &permissions, &permit, &uri).await
+}
+
+/// Get the value of an expiring map's key, or reserve the key so that you alone compute it.
+#[utoipa::path(
+    post,
+    path = "/api/expiring-maps/{name}/{key}/reserve",
+    operation_id = "reserveExpiringKey",
+    params(KeyPath, IdParam, ReserveParams),
+    responses(
+        (status = 200, description = "The value, which does not change until it expires.",
+            content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
+            headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
+        (status = 202, description = "You hold the key. Store its value with PUT and the same `id`, or release it.", body = ReservationView),
+        NotGranted, CommonErrors, Offline,
+    )
+)]
+pub(super) async fn reserve_entry(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    Extension(permit): Extension<RequestPermit>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    reserve(&open_entry(&api, path)?, &permissions, &permit, &uri).await
+}
+
+/// Give up your reservation of a cell. Another caller can reserve it immediately.
+#[utoipa::path(
+    post,
+    path = "/api/cells/{name}/release",
+    operation_id = "releaseCell",
+    params(CellPath, IdParam),
+    responses(Released, CommonErrors, Offline)
+)]
+pub(super) async fn release_cell(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    path: Result<Path<String>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    release(&open_cell(&api, path)?, &permissions, &uri).await
+}
+
+/// Give up your reservation of a map's key. Another caller can reserve it immediately.
+#[utoipa::path(
+    post,
+    path = "/api/maps/{name}/{key}/release",
+    operation_id = "releaseKey",
+    params(KeyPath, IdParam),
+    responses(Released, CommonErrors, Offline)
+)]
+pub(super) async fn release_key(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    release(&open_key(&api, path)?, &permissions, &uri).await
+}
+
+/// Give up your reservation of an expiring map's key. Another caller can reserve it immediately.
+#[utoipa::path(
+    post,
+    path = "/api/expiring-maps/{name}/{key}/release",
+    operation_id = "releaseExpiringKey",
+    params(KeyPath, IdParam),
+    responses(Released, CommonErrors, Offline)
+)]
+pub(super) async fn release_entry(
+    State(api): State<Arc<Api>>,
+    Extension(permissions): Extension<Permissions>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    uri: Uri,
+) -> ApiResult {
+    release(&open_entry(&api, path)?, &permissions, &uri).await
+}

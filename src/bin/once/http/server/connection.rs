@@ -1,0 +1,168 @@
+//! Serves the requests of one HTTP/1.1 connection.
+//!
+//! A connection carries no credential from one request to the next. Even a client certificate is
+//! verified again for each.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite, copy, sink};
+use tokio::net::TcpStream;
+use tower::ServiceExt;
+
+use super::capacity::Place;
+use super::phase::Phase;
+use super::progress::{TrackedBody, TrackedStream};
+use super::tls::{self, Tls};
+use crate::http::kube_auth::front_proxy::FrontProxy;
+
+/// The maximum size of a request head, which is the smallest limit that hyper accepts.
+const HEAD_BYTES_MAX: usize = 8 * 1024;
+
+/// Larger limits for the Kubernetes API server, which sends a header for each of the user's groups.
+const FORWARDED_HEAD_BYTES_MAX: usize = 256 * 1024;
+const FORWARDED_HEADERS_MAX: usize = 4_096;
+
+pub(super) struct Connection {
+    pub(super) place: Arc<Place>,
+    pub(super) routes: Router,
+    /// `None` if the port is plaintext only.
+    pub(super) tls: Option<Arc<Tls>>,
+    pub(super) is_persistent: bool,
+}
+
+impl Connection {
+    pub(super) async fn serve(self, stream: TcpStream) {
+        // The events of a watch are small writes, which must not wait for an acknowledgment.
+        let _ = stream.set_nodelay(true);
+        let serving = async {
+            #[cfg(target_os = "linux")]
+            learn_of_hangup(&stream).await;
+            match &self.tls {
+                // Boxed, so that plaintext connections do not pay for the state of TLS.
+                Some(tls) if tls::starts_with_handshake(&stream).await => {
+                    Box::pin(self.serve_tls(tls, stream)).await;
+                }
+                _ => self.serve_http(stream, &[]).await,
+            }
+        };
+        self.place.run(serving).await;
+    }
+
+    async fn serve_tls(&self, tls: &Tls, stream: TcpStream) {
+        self.place.enter(Phase::Head);
+        let Ok((stream, client_chain)) = tls.accept(stream).await else {
+            return;
+        };
+        self.place.enter(Phase::New);
+        self.serve_http(stream, &client_chain).await;
+    }
+
+    /// `client_chain` is empty unless the client has presented a certificate.
+    async fn serve_http(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        client_chain: &[CertificateDer<'static>],
+    ) {
+        let is_body_unread = Arc::<AtomicBool>::default();
+        let mut http = http1::Builder::new();
+        http.header_read_timeout(None)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .keep_alive(self.is_persistent);
+        if self.front_proxy_of(client_chain).is_some() {
+            http.max_buf_size(FORWARDED_HEAD_BYTES_MAX)
+                .max_headers(FORWARDED_HEADERS_MAX);
+        }
+        let io = TokioIo::new(TrackedStream {
+            stream: &mut stream,
+            place: &self.place,
+        });
+        let service = service_fn(|request| self.respond(request, client_chain, &is_body_unread));
+        // A client that disconnects is not worth reporting.
+        let _ = http.serve_connection(io, service).await;
+        if is_body_unread.load(Ordering::Relaxed) {
+            // Closing with unread data resets the connection, which can destroy the error response.
+            self.place.enter(Phase::Lingering);
+            let _ = copy(&mut stream, &mut sink()).await;
+        }
+    }
+
+    async fn respond(
+        &self,
+        mut request: Request<Incoming>,
+        client_chain: &[CertificateDer<'static>],
+        is_body_unread: &Arc<AtomicBool>,
+    ) -> Result<Response, Infallible> {
+        let proxy = self.front_proxy_of(client_chain);
+        // The header is ignored from any other client.
+        if let Some(user) = (proxy.as_ref()).and_then(|proxy| proxy.user(request.headers())) {
+            request.extensions_mut().insert(user);
+        }
+        let request = request.map(|body| self.track_request_body(body, is_body_unread));
+        let mut response = self.routes.clone().oneshot(request).await?;
+        // On a new connection, the API server presents its new certificate.
+        let is_chain_refused = proxy.is_none() && !client_chain.is_empty();
+        if is_chain_refused || is_body_unread.load(Ordering::Relaxed) || self.place.is_wanted() {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
+        Ok(response.map(|body| self.track_response_body(body)))
+    }
+
+    fn front_proxy_of(&self, client_chain: &[CertificateDer<'_>]) -> Option<Arc<FrontProxy>> {
+        self.tls.as_ref()?.front_proxy_of(client_chain)
+    }
+
+    fn track_request_body(&self, body: Incoming, is_unread: &Arc<AtomicBool>) -> Body {
+        if body.is_end_stream() {
+            self.place.enter(Phase::Handling);
+            return Body::empty();
+        }
+        let (place, phases) = (self.place.clone(), (Phase::Body, Phase::Handling));
+        Body::new(TrackedBody::new(body, place, phases, is_unread.clone()))
+    }
+
+    fn track_response_body(&self, body: Body) -> Body {
+        if body.size_hint().exact().is_some() {
+            self.place.enter(Phase::Response);
+            return body;
+        }
+        let (place, phases) = (self.place.clone(), (Phase::Streaming, Phase::Response));
+        Body::new(TrackedBody::new(body, place, phases, Arc::default()))
+    }
+}
+
+/// If the client has left while it waited in the backlog, waits until tokio has noticed. It reads a
+/// new socket before its first poll for events, and hyper would then start the request without
+/// seeing the end of the stream behind it.
+#[cfg(target_os = "linux")]
+async fn learn_of_hangup(stream: &TcpStream) {
+    use std::os::fd::AsFd;
+
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+    use tokio::io::{Interest, Ready};
+
+    let hangup = PollFlags::from_bits_retain(nix::libc::POLLRDHUP);
+    if poll(
+        &mut [PollFd::new(stream.as_fd(), hangup)],
+        PollTimeout::ZERO,
+    ) != Ok(1)
+    {
+        return;
+    }
+    let is_unaware = |ready: Ready| !ready.is_read_closed();
+    while stream.ready(Interest::READABLE).await.is_ok_and(is_unaware) {
+        tokio::task::yield_now().await;
+    }
+}

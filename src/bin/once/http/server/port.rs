@@ -1,0 +1,101 @@
+//! An HTTP listener, which accepts connections as long as it has room for them.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use futures::FutureExt;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::task::coop::{consume_budget, unconstrained};
+use tokio::time::sleep;
+
+use super::capacity::Capacity;
+use super::connection::Connection;
+use super::phase::Timeouts;
+use super::tls::{Certificate, Tls};
+use crate::http::metrics::HttpMetrics;
+
+/// The kernel lowers this to its own limit, which is `net.core.somaxconn` on Linux.
+const BACKLOG: u32 = 65_535;
+
+/// The delay after a failed `accept`, which may mean that the machine is out of descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
+
+pub(crate) struct Port {
+    listener: TcpListener,
+    pub(crate) connections_max: usize,
+    /// `None` if the port is plaintext only.
+    pub(crate) tls: Option<Arc<Tls>>,
+}
+
+impl Port {
+    pub(crate) fn bind(addr: SocketAddr, connections_max: usize) -> io::Result<Self> {
+        let socket = match addr {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        // A restart must not wait for the old connections to leave TIME_WAIT.
+        socket.set_reuseaddr(true)?;
+        socket.bind(addr)?;
+        Ok(Self {
+            listener: socket.listen(BACKLOG)?,
+            connections_max,
+            tls: None,
+        })
+    }
+
+    /// Enables TLS for clients that start with a TLS handshake.
+    pub(crate) fn with_tls(self, certificate: Certificate) -> Result<Self, String> {
+        let tls = Some(Arc::new(Tls::new(certificate)?));
+        Ok(Self { tls, ..self })
+    }
+
+    /// Moves the listener to the current runtime.
+    pub(crate) fn reregister(self) -> io::Result<Self> {
+        let listener = TcpListener::from_std(self.listener.into_std()?)?;
+        Ok(Self { listener, ..self })
+    }
+
+    pub(crate) fn addr(&self) -> Option<SocketAddr> {
+        self.listener.local_addr().ok()
+    }
+
+    pub(crate) async fn serve(
+        &self,
+        timeouts: Timeouts,
+        routes: Router,
+        metrics: Arc<HttpMetrics>,
+    ) -> Infallible {
+        // This builds each route once, instead of for every request.
+        let routes = routes.with_state(());
+        let capacity = Capacity::new(self.connections_max, timeouts, metrics);
+        loop {
+            // Unconstrained, or a spent budget of this task would look like an empty backlog.
+            let accepted = match unconstrained(self.listener.accept()).now_or_never() {
+                Some(accepted) => accepted,
+                None => {
+                    capacity.on_backlog_drained();
+                    self.listener.accept().await
+                }
+            };
+            match accepted {
+                Ok((stream, _)) => {
+                    let connection = Connection {
+                        place: capacity.acquire().await,
+                        routes: routes.clone(),
+                        tls: self.tls.clone(),
+                        is_persistent: !timeouts.idle.is_zero(),
+                    };
+                    tokio::spawn(connection.serve(stream));
+                }
+                // This concerns only a client that has already left.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(_) => sleep(ACCEPT_BACKOFF).await,
+            }
+            consume_budget().await;
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The classes of requests, and a router whose routes declare theirs.
+
+use axum::Router;
+use axum::extract::MatchedPath;
+use axum::handler::Handler;
+use axum::routing::{MethodFilter, on};
+use hyper::Method;
+use hyper::http::request::Parts;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Class {
+    LocalRead,
+    /// A read that needs a quorum.
+    Read,
+    /// Keeps or ends something that the client was granted earlier.
+    Renewal,
+    Write,
+}
+
+/// The cheapest class that the requests of a route may have. Its handler requeues the others.
+struct Declaration {
+    method: Method,
+    path: &'static str,
+    class: Class,
+    /// Replaces `class` if the request has the parameter `id`.
+    with_id: Option<Class>,
+}
+
+/// The declarations of a router. Any other request is a `Read` or a `Write`, by its method.
+#[derive(Default)]
+pub(crate) struct Classes(Vec<Declaration>);
+
+impl Classes {
+    pub(super) fn of(&self, request: &Parts) -> Class {
+        let path = request.extensions.get().map(MatchedPath::as_str);
+        let method = match &request.method {
+            &Method::HEAD => &Method::GET,
+            method => method,
+        };
+        let mut declarations = self.0.iter();
+        let Some(route) = declarations.find(|it| it.method == method && Some(it.path) == path)
+        else {
+            return if method.is_safe() {
+                Class::Read
+            } else {
+                Class::Write
+            };
+        };
+        let mut params = request.uri.query().unwrap_or_default().split('&');
+        let with_id = route
+            .with_id
+            .filter(|_| params.any(|param| param.starts_with("id=")));
+        with_id.unwrap_or(route.class)
+    }
+}
+
+/// A router, and the class of each of its routes.
+pub(crate) struct Routes<S> {
+    pub(crate) router: Router<S>,
+    pub(crate) classes: Classes,
+}
+
+impl<S: Clone + Send + Sync + 'static> Routes<S> {
+    pub(crate) fn new() -> Self {
+        Self {
+            router: Router::new(),
+            classes: Classes::default(),
+        }
+    }
+
+    pub(crate) fn on<T: 'static>(
+        mut self,
+        method: Method,
+        path: &'static str,
+        handler: impl Handler<T, S>,
+        class: Class,
+    ) -> Self {
+        let filter = MethodFilter::try_from(method.clone()).expect("routes have standard methods");
+        self.router = self.router.route(path, on(filter, handler));
+        self.classes.0.push(Declaration {
+            method,
+            path,
+            class,
+            with_id: None,
+        });
+        self
+    }
+
+    /// Gives the last route another class for requests that have the parameter `id`.
+    pub(crate) fn with_id(mut self, class: Class) -> Self {
+        if let Some(last) = self.classes.0.last_mut() {
+            last.with_id = Some(class);
+        }
+        self
+    }
+
+    pub(crate) fn merge(mut self, other: Self) -> Self {
+        self.router = self.router.merge(other.router);
+        self.classes.0.extend(other.classes.0);
+        self
+    }
+}

@@ -1,0 +1,232 @@
+//! Limits the requests of one class that are in progress, and sheds the excess.
+//!
+//! A request that finds the gate full waits in a FIFO queue. As in CoDel, a queue that empties soon
+//! is a burst and may delay requests for [`BURST_TIMEOUT`], while one that has not been empty for
+//! that long is an overload. Waiting longer would then serve no more requests, so the timeout drops
+//! to [`OVERLOAD_TIMEOUT`]. Clients learn of a refusal early, and those that pass still have
+//! most of their own timeout left.
+//!
+//! A gate through which no request has passed recently is stalled rather than overloaded, usually by
+//! an election. Its requests wait until their deadline, as those in progress do.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use raft_once::internal::lock;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+const BURST_TIMEOUT: Duration = Duration::from_secs(1);
+const OVERLOAD_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Why a request did not pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GateError {
+    Overloaded,
+    Stalled,
+}
+
+pub(super) struct Gate {
+    /// Returns the current limit, which is at least 1.
+    limit: Box<dyn Fn() -> usize + Send + Sync>,
+    /// The most requests that wait out a stall. Each occupies a connection.
+    stalled_max: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    in_progress: usize,
+    arrivals: u64,
+    /// By order of arrival. A request passes when it is removed from here.
+    queue: BTreeMap<u64, oneshot::Sender<()>>,
+    /// When the queue was last empty.
+    queue_started_at: Option<Instant>,
+    last_progress_at: Option<Instant>,
+}
+
+/// A request's position in the queue, and then its right to proceed. Dropping it gives up either.
+pub(super) struct Pass {
+    gate: Arc<Gate>,
+    arrival: u64,
+    pub(super) was_queued: bool,
+}
+
+impl Gate {
+    pub(super) fn new(
+        limit: impl Fn() -> usize + Send + Sync + 'static,
+        stalled_max: usize,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            limit: Box::new(limit),
+            stalled_max,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Waits until a request may start, but not beyond `deadline`.
+    pub(super) async fn enter(self: &Arc<Self>, deadline: Instant) -> Result<Pass, GateError> {
+        let (pass, mut turn, mut next_check) = {
+            let mut state = lock(&self.state);
+            state.arrivals += 1;
+            let pass = Pass {
+                gate: self.clone(),
+                arrival: state.arrivals,
+                was_queued: !state.queue.is_empty() || state.in_progress >= (self.limit)(),
+            };
+            if !pass.was_queued {
+                state.in_progress += 1;
+                return Ok(pass);
+            }
+            let (now, (tx, rx)) = (Instant::now(), oneshot::channel());
+            state.queue.insert(pass.arrival, tx);
+            let is_burst = now - *state.queue_started_at.get_or_insert(now) < BURST_TIMEOUT;
+            let timeout = if is_burst {
+                BURST_TIMEOUT
+            } else {
+                OVERLOAD_TIMEOUT
+            };
+            (pass, rx, now + timeout)
+        };
+        while timeout_at(next_check.min(deadline), &mut turn)
+            .await
+            .is_err()
+        {
+            self.check_stall(deadline)?;
+            next_check = Instant::now() + BURST_TIMEOUT;
+        }
+        Ok(pass)
+    }
+
+    /// Fails unless a request whose timeout has passed should go on waiting.
+    fn check_stall(&self, deadline: Instant) -> Result<(), GateError> {
+        let (state, now) = (lock(&self.state), Instant::now());
+        if (state.last_progress_at).is_some_and(|at| now - at < BURST_TIMEOUT) {
+            Err(GateError::Overloaded)
+        } else if now >= deadline || state.queue.len() > self.stalled_max {
+            Err(GateError::Stalled)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Pass {
+    /// Leaves the gate, and records that the request was served.
+    pub(super) fn finish(self) {
+        lock(&self.gate.state).last_progress_at = Some(Instant::now());
+    }
+}
+
+impl Drop for Pass {
+    fn drop(&mut self) {
+        let mut state = lock(&self.gate.state);
+        if state.queue.remove(&self.arrival).is_none() {
+            state.in_progress -= 1;
+        }
+        while state.in_progress < (self.gate.limit)()
+            && let Some((_, turn)) = state.queue.pop_first()
+        {
+            state.in_progress += 1;
+            // If the request has just left, dropping its pass undoes this.
+            let _ = turn.send(());
+        }
+        if state.queue.is_empty() {
+            state.queue_started_at = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Sends a request after `delay` that takes `work`. Returns its result and its wait.
+    async fn request(
+        gate: &Arc<Gate>,
+        delay: Duration,
+        work: Duration,
+    ) -> (Result<(), GateError>, Duration) {
+        sleep(delay).await;
+        let start = Instant::now();
+        let pass = gate.enter(start + 5 * SECOND).await;
+        let waited = start.elapsed();
+        if pass.is_ok() {
+            sleep(work).await;
+        }
+        (pass.map(Pass::finish), waited)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn burst_of_under_a_second_is_served_whole() {
+        let gate = Gate::new(|| 10, 0);
+        let burst = (0..900).map(|_| request(&gate, Duration::ZERO, SECOND / 100));
+        assert!(
+            join_all(burst)
+                .await
+                .iter()
+                .all(|(result, _)| result.is_ok())
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overload_keeps_the_rate_and_is_refused_promptly() {
+        // The gate serves 100 a second, and 1,000 arrive.
+        let gate = Gate::new(|| 10, 0);
+        let arrive = |n| {
+            tokio::spawn({
+                let gate = gate.clone();
+                async move { request(&gate, n * SECOND / 1_000, SECOND / 10).await }
+            })
+        };
+        let results = join_all((0..10_000).map(arrive)).await;
+        let results: Vec<_> = results
+            .into_iter()
+            .skip(2_000)
+            .map(Result::unwrap)
+            .collect();
+        let served = results.iter().filter(|(result, _)| result.is_ok()).count();
+        assert!(served >= 800, "{served}");
+        for (result, waited) in results {
+            assert_ne!(result, Err(GateError::Stalled));
+            assert!(waited <= OVERLOAD_TIMEOUT, "{waited:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn some_requests_wait_out_a_stall_until_their_deadline() {
+        for (stall, expected) in [
+            (SECOND * 5 / 2, (Ok(()), SECOND * 5 / 2)),
+            (9 * SECOND, (Err(GateError::Stalled), 5 * SECOND)),
+        ] {
+            let gate = Gate::new(|| 1, 1);
+            let pass = gate.enter(Instant::now()).await.unwrap();
+            let (_, first, second) = tokio::join!(
+                sleep(stall).map(|()| pass.finish()),
+                request(&gate, Duration::ZERO, Duration::ZERO),
+                request(&gate, SECOND * 11 / 10, Duration::ZERO),
+            );
+            assert_eq!(first, expected);
+            assert_eq!(second, (Err(GateError::Stalled), OVERLOAD_TIMEOUT));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_leaves_holds_nothing_whether_it_has_passed_or_not() {
+        let (gate, deadline) = (Gate::new(|| 1, 0), Instant::now() + SECOND);
+        let first = gate.enter(deadline).await.unwrap();
+        assert!(gate.enter(deadline).now_or_never().is_none());
+        let mut passed_unaware = Box::pin(gate.enter(deadline));
+        assert!((&mut passed_unaware).now_or_never().is_none());
+        drop((first, passed_unaware));
+        let pass = gate.enter(deadline).await.unwrap();
+        assert!(!pass.was_queued);
+    }
+}

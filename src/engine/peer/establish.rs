@@ -1,0 +1,429 @@
+//! Runs the handshake (see `link::handshake`) on a connection, as dialer or acceptor.
+//!
+//! A connection becomes a link only after mutual authentication and after the peer has passed the
+//! checks for a rolled-back disk, a duplicate process and a different cluster. Handshakes are
+//! bounded in number and duration, so unauthenticated peers cannot exhaust this node.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{Semaphore, SetOnce};
+use tokio::time::{Instant, timeout};
+
+use super::auth::proof::{ChannelBinding, ProofKeys};
+use super::auth::scope::TicketScope;
+use super::auth::ticket::Ticket;
+use super::contacts::{Contact, LinkError};
+use super::identity::Member;
+use super::limits::{HEARTBEAT_STREAMS, budget, client_requests_max};
+use super::link::handshake::{
+    HELLO_BYTES_MAX, Hello, PeerInfo, Welcome, decode_response, encode_response,
+};
+use super::link::registry::Links;
+use super::link::stream::SyncTracker;
+use super::link::{Link, Peer, code};
+use super::refusal::Refusal;
+use super::{VoterStore, serve, vetting};
+use crate::engine::transport::{Connection, NO_ADDRESS, PeerKey, TransportError};
+use crate::id::{NetworkId, NodeId};
+
+/// Time limit for the whole handshake.
+const HELLO_TIMEOUT: Duration = Duration::from_millis(3_000);
+
+/// How long a refused connection stays open so that the peer can read the reason.
+const REFUSAL_LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long an existing link may take to respond to a ping when another process presents the same
+/// voter ID. This delays the link to a restarted voter.
+const DUPLICATE_PING_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// A connection attempt that is younger than this is not repeated when another link waits for it.
+const FRESH_ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Accepts connections until the transport closes.
+pub(super) async fn run_acceptor(links: Arc<Links>) {
+    while let Some(connection) = links.config.transport.accept().await {
+        // TLS has already authenticated the key. Voters have their own pool, which
+        // unauthenticated peers cannot exhaust.
+        let is_voter = links.contacts.is_voter_key(connection.remote_key());
+        let pending = links.handshake_pools[usize::from(is_voter)].acquire();
+        let task_links = links.clone();
+        links.spawn(async move {
+            let accepting = async {
+                let reason = match timeout(HELLO_TIMEOUT, accept(&task_links, &connection)).await {
+                    Ok(Ok(())) => return true,
+                    Ok(Err(error)) => error.to_string(),
+                    Err(_) => "the handshake timed out".into(),
+                };
+                let key = connection.remote_key();
+                let addr = connection.remote_addr();
+                tracing::debug!(?key, ?addr, %reason, "not admitted");
+                // Closing immediately could discard the refusal before the peer has read it.
+                let _ = timeout(REFUSAL_LINGER_TIMEOUT, connection.closed()).await;
+                false
+            };
+            if pending.run_until_evicted(accepting).await != Some(true) {
+                connection.close(code::REFUSED, "not admitted");
+            }
+        });
+    }
+}
+
+/// Runs the acceptor's side of the handshake.
+async fn accept(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), LinkError> {
+    let binding = ChannelBinding {
+        exported: connection.channel_binding()?,
+        dialer: connection.remote_key().0,
+        acceptor: links.config.transport.local_key().0,
+    };
+    let mut incoming = connection.incoming().await?;
+    let (hello, _) = incoming.read(HELLO_BYTES_MAX, None).await?;
+    let response = handle_hello(links, connection, &hello, &binding).await;
+    if let Err(refusal) = &response {
+        record_refusal(links, refusal);
+    }
+    incoming.reply(encode_response(&response)).await?;
+    Ok(response.map(drop)?)
+}
+
+/// Verifies the hello against each accepted secret. Returns it with the keys that matched.
+fn authenticate(
+    links: &Links,
+    hello: &[u8],
+    binding: &ChannelBinding,
+) -> Result<(Hello, ProofKeys), Refusal> {
+    for keys in &links.keys {
+        match Hello::authenticate(hello, keys, binding) {
+            Err(Refusal::WrongSecret) => {}
+            result => return result,
+        }
+    }
+    Err(Refusal::WrongSecret)
+}
+
+/// Authenticates and validates the dialer, registers the link, and builds the response.
+async fn handle_hello(
+    links: &Arc<Links>,
+    connection: &Arc<dyn Connection>,
+    hello: &[u8],
+    binding: &ChannelBinding,
+) -> Result<Welcome, Refusal> {
+    let (hello, keys) = authenticate(links, hello, binding)?;
+    // Only voters accept connections.
+    if !links.is_voter() {
+        return Err(Refusal::NotAVoter);
+    }
+    if let Some(cause) = links.retirement() {
+        // Earlier releases could not decode a new refusal, but they show why a connection closed.
+        connection.close(cause.close_code(), &cause.to_string());
+        return Err(Refusal::NotReady);
+    }
+    // Knowing the secret is not enough to be a voter: the TLS key must match the claimed name.
+    if let Some(voter) = &hello.info.voter
+        && !links
+            .voter_keys(&voter.name)
+            .contains(&connection.remote_key())
+    {
+        return Err(Refusal::NotAVoter);
+    }
+    let scope = hello.scope()?.filter(|_| hello.info.voter.is_none());
+    if let Some(scope) = &scope {
+        check_ticket(links, scope)?;
+    }
+    if hello.info.voter.is_none()
+        && let Some(refusal) = links.split_brain.refuses_observers(&links.outages)
+    {
+        return Err(refusal);
+    }
+    let local_info = links.local_info();
+    let kind = hello.kind;
+    let advertised_network = local_info.network;
+    let mut peer = validate_peer(links, hello.info, connection.remote_key()).await?;
+    peer.scope = scope;
+    let welcome = Welcome::new(&keys, kind, binding, local_info).ok_or(Refusal::NotReady)?;
+    let dialer = peer.id;
+    establish_link(links, peer, connection, dialer, advertised_network)?;
+    Ok(welcome)
+}
+
+/// Checks that the ticket has neither expired nor been revoked.
+fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
+    if scope.time_left(links.config.clock.now_ms()) == Some(Duration::ZERO) {
+        return Err(Refusal::Expired);
+    }
+    let handler = links.handler().ok_or(Refusal::NotReady)?;
+    let name = scope.ticket_name();
+    if handler.is_revoked(name).ok_or(Refusal::NotReady)? {
+        Err(Refusal::Revoked { name: name.into() })
+    } else {
+        Ok(())
+    }
+}
+
+/// Authenticates a ticket that a client presents without establishing a link.
+pub(crate) fn check_presented_ticket(links: &Links, ticket: &Ticket) -> Result<(), Refusal> {
+    let handler = links.handler().ok_or(Refusal::NotReady)?;
+    let scope = ticket.scope();
+    let encoded = scope.encode();
+    let mut keys = links.keys.iter();
+    if !keys.any(|keys| keys.verify_ticket_key(&encoded, &ticket.key)) {
+        return Err(Refusal::WrongSecret);
+    }
+    check_ticket(links, scope)?;
+    handler.on_ticket_used(scope);
+    Ok(())
+}
+
+/// Dials each address of `contact` in turn until one completes the handshake.
+pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), LinkError> {
+    let unresponsive = || LinkError::Unresponsive {
+        addr: contact.addr.clone(),
+    };
+    let (mut addresses, resolve_error) = links.contacts.resolver.resolve(&contact.addr).await;
+    // A voter's host name may resolve only inside its private network. The relay can still reach it
+    // by key.
+    if addresses.is_empty() && links.config.transport.has_relay() {
+        addresses.push(NO_ADDRESS);
+    }
+    let mut last_error = unresponsive();
+    for address in addresses {
+        let connection = match connect(links, contact.key, address).await {
+            Ok(connection) => connection,
+            Err(error) => {
+                last_error = match error {
+                    TransportError::TimedOut => unresponsive(),
+                    TransportError::Handshake { .. } => LinkError::KeyMismatch {
+                        addr: contact.addr.clone(),
+                    },
+                    error => error.into(),
+                };
+                continue;
+            }
+        };
+        last_error = match timeout(HELLO_TIMEOUT, send_hello(links, &connection)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error,
+            Err(_) => unresponsive(),
+        };
+        // The acceptor may already have registered the link, so send it the reason for closing.
+        let code = match last_error {
+            LinkError::Refused(Refusal::NotReady) => code::JOINED,
+            _ => code::REFUSED,
+        };
+        connection.close(code, &last_error.to_string());
+    }
+    Err(match (resolve_error, last_error) {
+        (Some(reason), LinkError::Unresponsive { addr }) => LinkError::Resolve { addr, reason },
+        (_, last_error) => last_error,
+    })
+}
+
+/// Connects to a voter. An attempt that got no response repeats its packet only after a second or
+/// more, so another one joins it whenever a new link waits for this voter.
+async fn connect(
+    links: &Links,
+    key: PeerKey,
+    address: SocketAddr,
+) -> Result<Arc<dyn Connection>, TransportError> {
+    let mut redials = links.redials.subscribe();
+    let attempt = || links.config.transport.dial(key, address);
+    let mut attempts = FuturesUnordered::from_iter([attempt()]);
+    let mut attempted_at = Instant::now();
+    loop {
+        tokio::select! {
+            biased;
+            result = attempts.select_next_some() => return result,
+            _ = redials.changed() => {}
+        }
+        if attempted_at.elapsed() >= FRESH_ATTEMPT_INTERVAL {
+            attempts.push(attempt());
+            attempted_at = Instant::now();
+        }
+    }
+}
+
+/// Runs the dialer's side of the handshake.
+async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), LinkError> {
+    let binding = ChannelBinding {
+        exported: connection.channel_binding()?,
+        dialer: links.config.transport.local_key().0,
+        acceptor: connection.remote_key().0,
+    };
+    let local_info = links.local_info();
+    let advertised_network = local_info.network;
+    let keys = links.keys.first().ok_or(Refusal::NotAVoter)?;
+    let hello = Hello::new(keys, &binding, local_info).ok_or(Refusal::NotAVoter)?;
+    let response = connection
+        .request(hello.to_bytes(), HELLO_BYTES_MAX)
+        .await?;
+    let response =
+        decode_response(&response).map_err(|error| Refusal::Malformed(error.to_string()))?;
+    // This may be a false alarm: a frame on another link can overtake the hello and report a higher
+    // record number. Only the local log can confirm a rollback.
+    if let Err(Refusal::RolledBack { expected, .. }) = response
+        && vetting::is_own_disk_current(links, expected)
+    {
+        return Err(Refusal::NotReady.into());
+    }
+    let welcome = response?;
+    welcome.check(keys, hello.kind, &binding)?;
+    let voter = welcome.info.voter.as_ref();
+    let synced = voter.map_or(0, |voter| voter.synced);
+    let peer = validate_peer(links, welcome.info, connection.remote_key()).await?;
+    let id = peer.id;
+    let store = store_for(links, &peer, advertised_network);
+    establish_link(
+        links,
+        peer,
+        connection,
+        links.local_id(),
+        advertised_network,
+    )?;
+    // Only the dialer records the peer's number during the handshake, because the peer has already
+    // admitted it. The acceptor learns the number from the first frame. A rolled-back voter must
+    // record nothing: each update appends a log record, which would eventually make its disk look
+    // current.
+    if let Some(store) = store {
+        store.record_peer_synced(id, synced);
+    }
+    Ok(())
+}
+
+/// Rejects a voter whose disk was rolled back or whose ID is in use by another live process.
+async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Result<Peer, Refusal> {
+    let incarnation = info.incarnation;
+    let mut peer = Peer {
+        id: NodeId::of_key(&key.0),
+        incarnation,
+        network: info.network,
+        level: info.level,
+        voter: None,
+        scope: None,
+    };
+    if let Some(voter) = info.voter {
+        let expected = links.store().map_or(0, |store| store.peer_synced(voter.id));
+        // The same process may have reported a higher number on the link that this one replaces,
+        // which is no rollback. A VM restored from a memory snapshot also keeps its incarnation,
+        // but loses that link first.
+        let is_same_process = |link: Arc<Link>| link.peer.incarnation == incarnation;
+        if voter.synced < expected && !links.link(voter.id).is_some_and(is_same_process) {
+            let actual = voter.synced;
+            return Err(Refusal::RolledBack { actual, expected });
+        }
+        if voter.id == links.local_id() || has_live_duplicate(links, voter.id, incarnation).await {
+            return Err(Refusal::Duplicate);
+        }
+        peer.id = voter.id;
+        peer.voter = Some(Member {
+            id: voter.id,
+            name: voter.name,
+            addr: voter.addr,
+            key,
+        });
+    }
+    Ok(peer)
+}
+
+/// Returns whether a different process with this voter ID is linked and responds to a ping. One
+/// that does not is presumed dead, and its link is replaced.
+async fn has_live_duplicate(links: &Links, voter: NodeId, incarnation: u64) -> bool {
+    let Some(old) = links
+        .link(voter)
+        .filter(|old| old.peer.incarnation != incarnation)
+    else {
+        return false;
+    };
+    timeout(DUPLICATE_PING_TIMEOUT, old.ping()).await == Ok(true)
+}
+
+/// Returns the store that tracks this peer's synced record number. `None` if the peer is an
+/// observer, which has no log and could send any number, or if this voter has not bootstrapped and
+/// therefore cannot validate others.
+fn store_for(
+    links: &Links,
+    peer: &Peer,
+    advertised_network: Option<NetworkId>,
+) -> Option<Arc<dyn VoterStore>> {
+    links
+        .store()
+        .filter(|_| peer.is_voter() && advertised_network.is_some())
+}
+
+/// Registers the connection as the link to its peer and spawns the tasks that serve it.
+fn establish_link(
+    links: &Arc<Links>,
+    peer: Peer,
+    connection: &Arc<dyn Connection>,
+    dialer: NodeId,
+    advertised_network: Option<NetworkId>,
+) -> Result<(), Refusal> {
+    let store = store_for(links, &peer, advertised_network);
+    let link = Arc::new(Link {
+        sync_tracker: Arc::new(SyncTracker::new(store, peer.id)),
+        vetted: SetOnce::new(),
+        budget: budget(peer.is_voter(), &links.observer_pool),
+        peer: Arc::new(peer),
+        connection: connection.clone(),
+        dialer,
+        advertised_network,
+        client_permits: Semaphore::new(client_requests_max(links.is_voter())),
+        heartbeat_permits: Semaphore::new(HEARTBEAT_STREAMS),
+    });
+    // `add` runs the checks that need the link table: the cluster ID, the feature level and the
+    // observer limit.
+    if let Err(refusal) = links.add(&link) {
+        // Record the mismatch on the accepting side too. This voter may be unable to dial the peer,
+        // yet must detect a split brain promptly.
+        if let (Refusal::NetworkMismatch { .. }, Some(name)) = (&refusal, link.peer.name())
+            && links.peer_named(name).is_none()
+        {
+            links.outages.record(name, refusal.clone().into());
+        }
+        return Err(refusal);
+    }
+    if links.is_voter() && link.peer.is_voter() {
+        links.spawn(serve::run_sync_reports(link.clone()));
+    }
+    if link.joins_voters() {
+        links.spawn(vetting::run(links.clone(), link.clone()));
+    }
+    if let Some(scope) = &link.peer.scope {
+        links.spawn(serve::close_on_ticket_expiry(
+            links.clone(),
+            link.clone(),
+            scope.clone(),
+        ));
+        if let Some(handler) = links.handler() {
+            // Check again: a revocation between the first check and the registration would have
+            // missed this link.
+            if handler.is_revoked(scope.ticket_name()) == Some(true) {
+                link.connection
+                    .close(code::REFUSED, "the ticket was revoked");
+            }
+            handler.on_ticket_used(scope);
+        }
+    }
+    links.spawn(serve::run(links.clone(), link));
+    Ok(())
+}
+
+/// Counts a refused handshake in the metric for its cause.
+fn record_refusal(links: &Links, refusal: &Refusal) {
+    let metrics = &links.config.metrics;
+    let counter = match refusal {
+        Refusal::WrongSecret | Refusal::Expired | Refusal::Revoked { .. } => {
+            &metrics.refused_secret
+        }
+        Refusal::UnknownVersion { .. }
+        | Refusal::Malformed(_)
+        | Refusal::NotAVoter
+        | Refusal::NetworkMismatch { .. } => &metrics.refused_incompatible,
+        Refusal::RolledBack { .. } | Refusal::Duplicate => &metrics.refused_old_disk,
+        Refusal::TooManyObservers { .. } => &metrics.refused_observer_links,
+        Refusal::NotReady => &metrics.refused_not_ready,
+    };
+    counter.increment();
+}
