@@ -212,8 +212,9 @@ fn every_setting_is_listed() {
         ("`JobRules`", "src/limits/job_rules.rs"),
     ] {
         let file = text(file).replace("pub const fn", "pub fn");
-        // A setter takes `mut self`. Hooks for tests stand below a `cfg`.
-        let items = file.split("\n\n").filter(|item| !item.contains("#[cfg("));
+        // A setter takes `mut self`. Hooks for tests have the last `impl` block.
+        let items = file.split("\n\n");
+        let items = items.take_while(|item| !item.starts_with("/// # For tests"));
         let signatures = items.flat_map(|item| between(item, "pub fn ", "mut self"));
         let names = signatures.filter_map(|signature| signature.split(['(', '<']).next());
         let real = names.map(Into::into).collect();
