@@ -14,7 +14,7 @@
 
 #![cfg_attr(
     not(feature = "hiqlite"),
-    allow(unused_imports, reason = "some code serves only hiqlite")
+    allow(dead_code, unused_imports, reason = "some code serves only hiqlite")
 )]
 
 mod baseline;
@@ -45,6 +45,7 @@ mod load;
 mod ports;
 #[path = "../../harness/proc.rs"]
 mod proc;
+#[allow(dead_code, reason = "some methods serve only the root package")]
 #[path = "../../harness/samples.rs"]
 mod samples;
 

@@ -232,7 +232,9 @@ impl Voter {
 
     async fn get(&self, path: &str) -> Result<http::Response> {
         let mut connection = Connection::open(&self.health).await?;
-        connection.send(Request::get(path).body(String::new())?).await
+        connection
+            .send(Request::get(path).body(String::new())?)
+            .await
     }
 
     async fn is_ready(&self) -> Result<bool> {
