@@ -51,7 +51,10 @@ impl Ports {
         Ok(Self {
             health,
             exporter,
-            bound_api: bound_api.map(|port| (port, HttpMetrics::new(&args.cluster.cluster, voter))),
+            bound_api: bound_api.map(|port| {
+                let metrics = HttpMetrics::new(&args.cluster.cluster, voter, port.connections_max);
+                (port, metrics)
+            }),
             aggregation: aggregation.transpose()?,
             operator_certificate: operator_certificate.transpose()?,
             api: None,

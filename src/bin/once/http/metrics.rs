@@ -90,7 +90,6 @@ impl DroppedLines {
 pub(crate) struct HttpMetrics {
     labels: Vec<Label>,
     pub(super) connections: Gauge,
-    pub(super) connections_max: Gauge,
     /// By `Refusal`, with the time of the last warning. Empty if the metrics are disabled.
     refusals: Vec<(Counter, Mutex<Option<Instant>>)>,
     /// By route and status.
@@ -99,7 +98,7 @@ pub(crate) struct HttpMetrics {
 
 impl HttpMetrics {
     /// Registers the metrics with the process's recorder.
-    pub(crate) fn new(cluster: &str, voter: &str) -> Arc<Self> {
+    pub(crate) fn new(cluster: &str, voter: &str, connections_max: usize) -> Arc<Self> {
         describe_counter!(REQUESTS, "HTTP responses, by route and status.");
         describe_counter!(
             REFUSALS,
@@ -108,13 +107,13 @@ impl HttpMetrics {
         describe_gauge!(CONNECTIONS, "Open connections of the API port.");
         describe_gauge!(CONNECTIONS_MAX, "The limit on connections of the API port.");
         let labels = node_labels(cluster, voter);
+        gauge!(CONNECTIONS_MAX, labels.clone()).set(connections_max as f64);
         let refusals = REASONS.map(|(reason, _)| {
             let series = [&labels[..], &[Label::new("reason", reason)]].concat();
             (counter!(REFUSALS, series), Mutex::default())
         });
         Arc::new(Self {
             connections: gauge!(CONNECTIONS, labels.clone()),
-            connections_max: gauge!(CONNECTIONS_MAX, labels.clone()),
             refusals: refusals.into(),
             requests: Mutex::default(),
             labels,
@@ -126,7 +125,6 @@ impl HttpMetrics {
         Arc::new(Self {
             labels: Vec::new(),
             connections: Gauge::noop(),
-            connections_max: Gauge::noop(),
             refusals: Vec::new(),
             requests: Mutex::default(),
         })

@@ -73,7 +73,6 @@ impl State {
 
 impl Capacity {
     pub(super) fn new(max: usize, timeouts: Timeouts, metrics: Arc<HttpMetrics>) -> Arc<Self> {
-        metrics.connections_max.set(max as f64);
         Arc::new(Self {
             max,
             timeouts,
