@@ -1,6 +1,5 @@
 //! A voter of raft-once: a process of its own, as each server of etcd is one.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
