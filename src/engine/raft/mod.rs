@@ -381,6 +381,11 @@ impl Raft {
         self.state.pressure()
     }
 
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &VoterState {
+        &self.state
+    }
+
     /// Returns the size of the log that has not been compacted yet, in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log.bytes()

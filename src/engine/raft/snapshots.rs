@@ -33,6 +33,8 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     let Some((state, blocking)) = raft.upgrade().map(parts) else {
         return;
     };
+    // Without the key filter, every new key costs a read from the disk. A flush would delay it.
+    while !state.has_key_filter() && maintain(&state, &blocking).await {}
     // openraft treats the stored state as a snapshot and would purge the log before it. The last
     // process may have died before its commit was durable, so repeat that first. A failure means
     // that the storage has failed, which stops the voter.
@@ -99,7 +101,7 @@ pub(super) async fn run_fill_trigger(raft: Weak<Raft>) {
         let snapshot = raft.core.data_metrics().borrow_watched().snapshot;
         let saved = snapshot.map_or(0, |id| id.index());
         let pressure = raft.state.pressure();
-        let end = if pressure.is_resting() {
+        let end = if pressure.is_resting() || !raft.state.has_key_filter() {
             saved
         } else {
             last_applied

@@ -195,6 +195,35 @@ async fn backlog_waits_for_a_slow_flush_but_claims_pay_for_their_removals() {
     assert_eq!(map.len().await, Ok(100));
 }
 
+/// The leader cannot see a follower's memtable, so it must leave room for that follower's flush.
+#[tokio::test(start_paused = true)]
+async fn backlog_gets_only_what_the_claims_leave_of_the_allowance() {
+    const ENTRIES: u32 = 2_000;
+    let cluster = TunedCluster::voters("abc").await;
+    let (leader, _) = cluster.roles().await;
+    let map = open(&cluster, leader);
+    let lasting = OnceMap::expiring(cluster.node(leader), "lasting", 100 * TTL);
+    for claimed in join_all((0..ENTRIES).map(|key| map.claim(key, 0))).await {
+        assert!(claimed.unwrap().is_won());
+    }
+    let removed = async || u64::from(ENTRIES) - map.len().await.unwrap();
+    sleep(TTL - Duration::from_secs(1)).await;
+    // This allows about 200 removals a second.
+    let raft = cluster.server(leader).raft().unwrap();
+    raft.state().set_last_flush(Duration::from_secs(200));
+    sleep(Duration::from_secs(4)).await;
+    let by_backlog = removed().await;
+    assert!((400..800).contains(&by_backlog), "{by_backlog}");
+
+    // Each claim pays for two removals, which together exceed the allowance.
+    for key in 0..400_u32 {
+        assert!(lasting.claim(key, 0_u32).await.unwrap().is_won());
+        sleep(Duration::from_millis(4)).await;
+    }
+    let with_claims = removed().await - by_backlog;
+    assert!((750..=800 + 128).contains(&with_claims), "{with_claims}");
+}
+
 /// A voter that read at an earlier version would still serve the entry.
 #[tokio::test(start_paused = true)]
 async fn read_of_an_overdue_entry_covers_a_removal_after_its_read_index() {

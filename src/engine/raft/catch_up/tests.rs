@@ -96,6 +96,23 @@ async fn snapshot_for_a_follower_causes_no_flush() {
     assert!(voter(&machines, leader).state.pressure().percent() >= 3);
 }
 
+/// The rows that the leader has flushed are from before it added this voter.
+#[tokio::test(start_paused = true)]
+async fn new_voter_gets_a_snapshot_that_lists_it() {
+    let (mut machines, [leader, behind, _]) = voters().await;
+    outrun(&mut machines, leader, behind).await;
+    machines.start(behind, "abc").await;
+    machines.ready(behind).await;
+    let flushed = voter(&machines, leader).state.read_flushed().unwrap();
+    for name in ['d', 'e'] {
+        machines.start(name, "abcde").await;
+    }
+    machines.set_voters("abcde").await.unwrap();
+    let installed = voter(&machines, 'd').log.purged().unwrap();
+    assert!(Some(installed) > flushed.applied().at);
+    assert_eq!(machines.write('d', "cell", 7).await, 7);
+}
+
 #[tokio::test(start_paused = true)]
 async fn leader_without_disk_space_says_so_until_it_has_some() {
     let (mut machines, [leader, behind, _]) = voters().await;

@@ -49,7 +49,7 @@ async fn large_commands_are_applied_in_small_batches() {
 
 /// A second flush would rewrite the index again, while apply stands still.
 #[tokio::test]
-async fn full_memtable_waits_for_the_running_flush_and_starts_no_other() {
+async fn apply_that_outruns_a_flush_waits_for_it_and_starts_no_other() {
     let sim = SimDisk::new(1);
     let config = StateConfig {
         memtable_bytes_max: 100_000,
@@ -69,15 +69,14 @@ async fn full_memtable_waits_for_the_running_flush_and_starts_no_other() {
     let flushing = state.clone();
     let snapshot = std::thread::spawn(move || flushing.persist().unwrap());
     sim.wait_for_blocked_sync();
-    write(2, 50_000).await;
-    assert!(state.pressure().is_full());
+    write(2, 95_000).await;
 
     let mut third = Box::pin(write(3, 10_000));
     assert!(futures::poll!(&mut third).is_pending());
     sim.release_syncs();
     third.await;
     snapshot.join().unwrap();
-    assert!((60..65).contains(&state.pressure().percent()));
+    assert!((105..110).contains(&state.pressure().percent()));
 }
 
 /// Applies three writes to one slot. Returns the committed changes and the number of unapplied

@@ -73,3 +73,14 @@ async fn offline_replay_skips_applied_entries() {
     replay_entire_log(&disk.log, &disk.state).unwrap();
     assert_eq!(disk.state.applied().unwrap().at, disk.log.last());
 }
+
+/// In a large state, that flush can take a minute, during which each new key would cost a read.
+#[tokio::test(start_paused = true)]
+async fn key_filter_does_not_wait_for_the_first_flush() {
+    let (mut machines, [_, follower, _]) = voters::voters().await;
+    machines.kill(follower);
+    machines.start(follower, "abc").await;
+    machines.disks[&follower].hold_syncs();
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert!(voters::voter(&machines, follower).state.has_key_filter());
+}

@@ -5,8 +5,8 @@
 //!
 //! - One grows with the entries that were decided since the previous page. The callers thus pay for
 //!   their own removals, and the sweep keeps up with them however slow commits or flushes are.
-//! - The other works off a backlog, and is paced so that it never fills a memtable. A late removal
-//!   only costs space, because claims and reads expire entries themselves.
+//! - The other works off a backlog, with what the first leaves of the allowance for background
+//!   writes. A late removal only costs space, because claims and reads expire entries themselves.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Leader, LeaderError};
 use crate::codec::AtMost;
@@ -148,13 +148,15 @@ async fn sweep(server: &Server) -> Option<Rest> {
     // Without a cursor, each page would first skip the deletions of all earlier pages, which stay
     // in the memtable until the next flush.
     let mut cursor = Vec::new();
+    let mut backlog_resumes_at = Instant::now();
     server.sweep.take_removals();
     loop {
         // While the time is unknown nothing is due, but the scan still shows if entries exist.
         let now = time_bounds(leader).unwrap_or_default();
         let pressure = leader.raft.pressure();
         let is_crowded = pressure.percent() >= CROWDED_PERCENT;
-        let backlog_slots = if is_crowded { 0 } else { BACKLOG_SLOTS };
+        let has_allowance = !is_crowded && backlog_resumes_at <= Instant::now();
+        let backlog_slots = if has_allowance { BACKLOG_SLOTS } else { 0 };
         let slots_max = PAGE_SLOTS_MAX.min(backlog_slots + server.sweep.take_removals());
         let page = server
             .disk_reads
@@ -168,12 +170,12 @@ async fn sweep(server: &Server) -> Option<Rest> {
             Rest::Nothing if !page.slots.is_empty() => return Some(Rest::NotDue),
             rest => return Some(rest),
         }
-        let backlog = page.slots.iter().take(backlog_slots);
-        let pause = pressure.background_pause(backlog.map(removal_bytes).sum());
+        let pause = pressure.background_pause(page.slots.iter().map(removal_bytes).sum());
+        backlog_resumes_at = backlog_resumes_at.max(Instant::now() + pause);
         if is_crowded {
             sleep(PAUSE_MAX).await;
-        } else if !pause.is_zero() {
-            sleep(pause.min(PAUSE_MAX)).await;
+        } else if backlog_resumes_at > Instant::now() {
+            sleep_until(backlog_resumes_at.min(Instant::now() + PAUSE_MAX)).await;
         }
     }
 }

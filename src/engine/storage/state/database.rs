@@ -172,6 +172,11 @@ impl StateDatabase {
         Pressure::new(bytes, self.config.memtable_bytes_max, rows, current.flushes)
     }
 
+    #[cfg(test)]
+    pub(super) fn set_last_flush(&self, took: Duration) {
+        lock(&self.current).flushes.last = Some((Instant::now(), took));
+    }
+
     /// Returns a consistent view of the state: the memtable and the redb snapshot beneath it.
     pub(super) fn snapshot(&self) -> Result<(Memtable, Arc<StoredRows>), StorageError> {
         self.guarded(|| {
@@ -231,6 +236,10 @@ impl StateDatabase {
         // Apply must not wait for a flush that has failed.
         lock(&self.current).flushes.running = None;
         result
+    }
+
+    pub(super) fn has_key_filter(&self) -> bool {
+        lock(&self.current).stored.key_filter.is_some()
     }
 
     pub(super) fn needs_new_filter(&self) -> bool {

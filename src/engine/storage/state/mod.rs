@@ -211,6 +211,12 @@ impl VoterState {
         self.shared.pressure()
     }
 
+    /// Pretends that the last flush took this long. In simulated time, a flush takes none.
+    #[cfg(test)]
+    pub(crate) fn set_last_flush(&self, took: std::time::Duration) {
+        self.shared.set_last_flush(took);
+    }
+
     /// Flushes the memtable to redb to free memory, without making it durable.
     pub(crate) fn flush(&self) -> Result<(), StorageError> {
         self.shared.flush()
@@ -234,6 +240,12 @@ impl VoterState {
                 index_size.prune(&mut batches, config, file_bytes, pinned)?;
                 Ok(applied)
             })
+    }
+
+    /// Returns whether [`maintain`](Self::maintain) has built the first key filter. Never blocks on
+    /// the disk.
+    pub(crate) fn has_key_filter(&self) -> bool {
+        self.shared.has_key_filter()
     }
 
     /// Returns whether [`maintain`](Self::maintain) has work to begin. Never blocks on the disk.

@@ -9,7 +9,9 @@
 //! | any | background writes take only a part of the memtable in the time of one flush |
 //! | 50 to 75% | a snapshot begins to flush it |
 //! | 75% | background writes pause |
-//! | toward 100% | if the callers alone outrun the flush, apply slows down gradually |
+//! | during the flush | if the callers alone outrun it, apply slows down gradually |
+//!
+//! Rows that are being flushed do not count toward the limit, so the memory is at most twice that.
 
 use std::time::Duration;
 
@@ -24,14 +26,18 @@ const BYTES_PER_STORED_ROW: u64 = 16;
 const GROWTH_MAX: usize = 3;
 
 /// Background writes may take the memtable's limit divided by this in the time of one flush. That
-/// is less than a follower has left during its own flush, which the leader cannot see.
+/// leaves most of it to the callers during a follower's flush, which the leader cannot see.
 const BACKGROUND_DIVISOR: usize = 6;
 
 /// A large state rests for this multiple of a flush's duration, unless its memtable fills first.
 const REST_FACTOR: u32 = 4;
 
-/// The least time in which apply may take half of the room that a flush has left.
+/// The least time of a flush in which new rows may take half of the limit.
 const HALF_TIME_MIN: Duration = Duration::from_millis(250);
+
+/// That time also grows with the state. After a restart there is no last flush to go by, and a time
+/// that is far too short lets new rows take nearly all of the limit and then crawl.
+const HALF_TIME_PER_STORED_ROW: Duration = Duration::from_nanos(250);
 
 /// The current and the last flush.
 #[derive(Clone, Copy, Default)]
@@ -47,6 +53,7 @@ pub(crate) struct Pressure {
     bytes: usize,
     bytes_max: usize,
     has_grown: bool,
+    half_time_min: Duration,
     flushes: Flushes,
 }
 
@@ -54,22 +61,21 @@ impl Pressure {
     pub(super) fn new(bytes: usize, configured: usize, stored_rows: u64, flushes: Flushes) -> Self {
         let scaled = usize::try_from(stored_rows * BYTES_PER_STORED_ROW).unwrap_or(usize::MAX);
         let bytes_max = scaled.clamp(configured, configured.saturating_mul(GROWTH_MAX));
-        // The replay after a crash can fill the memtable before any flush has begun.
-        let flushing = flushes.running.map_or(0, |(_, size)| size);
         Self {
             bytes,
-            bytes_max: bytes_max.max(flushing + bytes_max / 4),
+            bytes_max,
             has_grown: bytes_max > configured,
+            half_time_min: HALF_TIME_MIN.max(HALF_TIME_PER_STORED_ROW.mul_f64(stored_rows as f64)),
             flushes,
         }
     }
 
     /// Returns whether the memtable must be flushed before the next commit.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes > self.bytes_max
+        self.unfrozen_bytes() > self.bytes_max
     }
 
-    /// Returns how much of its limit the memtable takes.
+    /// Returns the memtable's size as a share of its limit. During a flush it can exceed 100.
     pub(crate) fn percent(&self) -> u64 {
         self.bytes as u64 * 100 / self.bytes_max.max(1) as u64
     }
@@ -88,18 +94,23 @@ impl Pressure {
 
     /// Returns how long apply should wait for the current flush, unless that ends earlier.
     ///
-    /// At time `t` of a flush, apply may have taken `t / (t + h)` of the room that the flush left.
-    /// That share never reaches the whole, so apply keeps moving however long the flush takes. With
-    /// `h` a third of the last flush, a load that needs three quarters of the room never waits.
+    /// At time `t` of a flush, new rows may take `t / (t + h)` of the limit. That share never
+    /// reaches the whole, so apply keeps moving however long the flush takes. With `h` a third of
+    /// the last flush, a load that needs three quarters of the limit never waits.
     pub(crate) fn apply_delay(&self) -> Duration {
-        let Some((started_at, flushing)) = self.flushes.running else {
+        let Some((started_at, _)) = self.flushes.running else {
             return Duration::ZERO;
         };
-        let taken = self.bytes.saturating_sub(flushing);
-        let left = self.bytes_max.saturating_sub(self.bytes).max(1);
-        let half_time = (self.last_flush() / 3).max(HALF_TIME_MIN);
+        let taken = self.unfrozen_bytes();
+        let left = self.bytes_max.saturating_sub(taken).max(1);
+        let half_time = (self.last_flush() / 3).max(self.half_time_min);
         let due = half_time.mul_f64(taken as f64 / left as f64);
         due.saturating_sub(started_at.elapsed())
+    }
+
+    fn unfrozen_bytes(&self) -> usize {
+        let frozen = self.flushes.running.map_or(0, |(_, size)| size);
+        self.bytes.saturating_sub(frozen)
     }
 
     fn last_flush(&self) -> Duration {
@@ -123,7 +134,7 @@ mod tests {
         }
     }
 
-    /// Applies 64 KiB at every `interval` during a flush of half of the memtable, which takes
+    /// Applies 128 KiB at every `interval` during a flush of half of the memtable, which takes
     /// `slowdown` times as long as the last. Returns the longest delay.
     async fn longest_delay(interval: Duration, slowdown: u32) -> Duration {
         let (started_at, mut bytes) = (Instant::now(), 32 * MIB);
@@ -137,7 +148,7 @@ mod tests {
             assert!(!pressure.is_full());
             longest = longest.max(pressure.apply_delay());
             sleep(pressure.apply_delay().max(interval)).await;
-            bytes += 64 * 1024;
+            bytes += 128 * 1024;
         }
         longest
     }
@@ -151,19 +162,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn flush_of_a_full_memtable_leaves_room() {
-        let running = Some((Instant::now(), 64 * MIB));
-        let pressure = Pressure::new(
-            70 * MIB,
-            64 * MIB,
-            0,
-            Flushes {
-                running,
-                last: None,
-            },
-        );
+    async fn rows_that_are_being_flushed_do_not_count_toward_the_limit() {
+        let flushes = Flushes {
+            running: Some((Instant::now(), 64 * MIB)),
+            last: None,
+        };
+        let with_new = |mib: usize| Pressure::new((64 + mib) * MIB, 64 * MIB, 0, flushes);
         advance(SECOND).await;
-        assert!(!pressure.is_full() && pressure.apply_delay().is_zero());
+        assert!(with_new(48).apply_delay().is_zero());
+        assert!(!with_new(64).is_full() && with_new(65).is_full());
+    }
+
+    /// Ten million expiring entries, and batches of 256 claims as fast as apply takes them.
+    #[tokio::test(start_paused = true)]
+    async fn first_flush_of_a_large_state_slows_apply_gradually_too() {
+        let (started_at, mut bytes) = (Instant::now(), 100 * MIB);
+        let flushes = Flushes {
+            running: Some((started_at, bytes)),
+            last: None,
+        };
+        while started_at.elapsed() < 90 * SECOND {
+            let delay = Pressure::new(bytes, 64 * MIB, 40_000_000, flushes).apply_delay();
+            assert!(delay < SECOND, "{delay:?} at {:?}", started_at.elapsed());
+            sleep(delay).await;
+            bytes += 128 * 1024;
+        }
     }
 
     #[test]
