@@ -4,6 +4,7 @@
 //! repeat it. Earlier releases cannot decode that file, and so refuse the directory too.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -11,6 +12,9 @@ use super::voter_store::Store;
 use crate::engine::peer::Retirement;
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::server::Server;
+
+/// Long enough for every reachable voter to dial again, also one whose last attempt is timing out.
+const DIVERGED_LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stores the verdict and stops Raft and all reads. The links are closed already.
 pub(super) async fn retire(
@@ -36,4 +40,13 @@ pub(super) async fn retire(
     let _ = tokio::join!(save, stop);
     let state = store.state.clone();
     let _ = store.blocking.run(move || state.close()).await;
+}
+
+/// Waits while the handshake tells other voters why this one is missing. Closing the links is not
+/// enough, because a voter may have had no link at that moment, or the packet may be lost.
+pub(super) async fn stay_for_peers(cause: Retirement) {
+    match cause {
+        Retirement::OldCopy => std::future::pending().await,
+        Retirement::Diverged => tokio::time::sleep(DIVERGED_LINGER_TIMEOUT).await,
+    }
 }

@@ -20,9 +20,7 @@ use crate::clock::Clock;
 use crate::engine::client::{Client, View};
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
-use crate::engine::peer::{
-    self, Access, Contact, Links, Retirement, Ticket, VoterConfig, VoterStore,
-};
+use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterConfig, VoterStore};
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
 use crate::engine::state_machine::level::LEVEL;
@@ -380,9 +378,8 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
             reason = run => return reason,
         };
         retirement::retire(cause, &store, &server, &wait_tx).await;
-        // An old copy stays up to tell its peers why it is missing. A sole voter has none.
-        if cause == Retirement::OldCopy && !split_brain::is_sole_voter(&members, links.local_id()) {
-            std::future::pending::<()>().await;
+        if !split_brain::is_sole_voter(&members, links.local_id()) {
+            retirement::stay_for_peers(cause).await;
         }
         cause.to_string()
     };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::machines::SimCluster;
+use super::machines::{SimCluster, addr_of};
 use super::rollbacks::{Roles, forget_a_write};
 use crate::engine::state_machine::slots;
 use crate::engine::storage::{Disk, SimDisk, StateConfig, VoterState};
@@ -104,4 +104,29 @@ async fn diverged_voter_stops_instead_of_installing_rows() {
     let (cluster, roles) = fork(0, "other").await;
     outrun_log(&cluster, cluster.leader().await).await;
     assert_witness_stops(cluster, roles).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_without_a_link_at_that_moment_learns_of_the_divergence() {
+    let (mut cluster, roles) = fork(3, "k").await;
+    let leader = cluster.leader().await;
+    let others = [roles.restored, roles.absent];
+    let follower = others.into_iter().find(|name| *name != leader).unwrap();
+    cluster.net.cut(addr_of(roles.witness), addr_of(follower));
+    let witness = cluster.start(roles.witness, "abc").await;
+    let has_diverged = async {
+        while witness.status().metrics.diverged_voters == 0 {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let limit = Duration::from_secs(60);
+    timeout(limit, has_diverged).await.unwrap();
+    sleep(Duration::from_millis(500)).await;
+    cluster.net.heal_all();
+    timeout(limit, witness.stopped()).await.unwrap();
+    cluster.kill(roles.witness);
+    for name in others {
+        let reported = cluster.node(name).status().metrics.diverged_voters;
+        assert_eq!(reported, 1, "{name} of {roles:?}");
+    }
 }
