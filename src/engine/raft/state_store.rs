@@ -26,7 +26,7 @@ use crate::engine::state_machine::{self, Command, Op, Record, Reply, SlotKey};
 use crate::engine::storage::{AppliedTo, VoterState};
 use crate::id::{GroupId, Version};
 
-/// How often apply checks whether the flush that slows it down has ended.
+/// How often apply checks whether the flush that it waits for has begun or ended.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The effects of one applied command.
@@ -89,8 +89,20 @@ impl StateStore {
         let state = self.state.clone();
         // A snapshot that is ahead of this in the writer's queue makes room too.
         let flush = move || state.pressure().is_full().then(|| state.flush());
-        let flushed = self.blocking.run_on_writer(flush).await?;
-        flushed.unwrap_or(Ok(())).map_err(io::Error::other)
+        // Either makes room when it begins, and may take a minute to end. If it fails later, the
+        // state is poisoned, which stops the voter.
+        let has_begun = async {
+            while self.state.pressure().is_full() {
+                sleep(FLUSH_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            flushed = self.blocking.run_on_writer(flush) => {
+                flushed?.unwrap_or(Ok(())).map_err(io::Error::other)
+            }
+            () = has_begun => Ok(()),
+        }
     }
 
     /// Applies a batch inline, and moves to a blocking thread only if it is slow. Most batches

@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures::stream;
 use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::super::config::APPLY_BATCH_BYTES;
 use super::super::state_store::apply;
@@ -77,6 +79,43 @@ async fn apply_that_outruns_a_flush_waits_for_it_and_starts_no_other() {
     third.await;
     snapshot.join().unwrap();
     assert!((105..110).contains(&state.pressure().percent()));
+}
+
+/// A voter that has fallen behind during one flush fills its memtable before the next one begins.
+#[tokio::test]
+async fn apply_with_a_full_memtable_resumes_when_the_flush_begins() {
+    let sim = SimDisk::new(1);
+    let config = StateConfig {
+        memtable_bytes_max: 100_000,
+        ..StateConfig::default()
+    };
+    let state = VoterState::open(&(Arc::new(sim.clone()) as _), config).unwrap();
+    let mut writer = Builder::new_current_thread();
+    let writer = writer.max_blocking_threads(1).build().unwrap();
+    let blocking = BlockingPool::new(Handle::current(), writer.handle().clone());
+    let (mut store, _) = StateStore::new(state.clone(), Weak::<NoopListener>::new(), blocking);
+    let mut write = async |index: u64, bytes| {
+        let payload = EntryPayload::Normal(set(index as u8, vec![7; bytes]));
+        let log_id = at(1, index);
+        let entries = stream::iter([Ok((RaftEntry { log_id, payload }, None))]);
+        store.apply(entries).await.unwrap();
+    };
+    write(1, 120_000).await;
+    sim.hold_syncs();
+    let (begin, may_begin) = std::sync::mpsc::channel();
+    let snapshot = writer.spawn_blocking(move || {
+        may_begin.recv().unwrap();
+        state.persist().unwrap()
+    });
+
+    let mut second = Box::pin(write(2, 1_000));
+    let has_waited = futures::poll!(&mut second).is_pending();
+    begin.send(()).unwrap();
+    let has_resumed = has_waited && timeout(Duration::from_secs(30), second).await.is_ok();
+    sim.release_syncs();
+    snapshot.await.unwrap();
+    writer.shutdown_background();
+    assert_eq!((has_waited, has_resumed), (true, true));
 }
 
 /// Applies three writes to one slot. Returns the committed changes and the number of unapplied
