@@ -181,8 +181,8 @@ impl Cluster for LargeMap {
 
     async fn write_expiring(&mut self, count: u64) -> Result<Instant> {
         const SLACK: Duration = Duration::from_secs(10);
-        // A million entries of a large map take about this long on a slow machine.
-        const TIME_PER_MILLION: Duration = Duration::from_secs(240);
+        // A million entries of a large map take up to five minutes on a slow machine.
+        const TIME_PER_MILLION: Duration = Duration::from_secs(360);
         self.lasting = self.len().await?;
         self.arrivals.store(0, Ordering::Relaxed);
         let deadline = Instant::now() + TIME_PER_MILLION.mul_f64(count as f64 / 1e6) + SLACK;
