@@ -188,7 +188,7 @@ async fn backlog_waits_for_a_slow_flush_but_claims_pay_for_their_removals() {
 
     claim_all(5_000..5_100).await;
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(map.len().await, Ok(ENTRIES + 100 - 2 * 100));
+    assert_eq!(map.len().await, Ok(ENTRIES + 100 - 125));
 
     cluster.disk(leader).release_syncs();
     sleep(Duration::from_secs(1)).await;
@@ -215,13 +215,30 @@ async fn backlog_gets_only_what_the_claims_leave_of_the_allowance() {
     let by_backlog = removed().await;
     assert!((400..800).contains(&by_backlog), "{by_backlog}");
 
-    // Each claim pays for two removals, which together exceed the allowance.
+    // Four claims pay for five removals, which together exceed the allowance.
     for key in 0..400_u32 {
         assert!(lasting.claim(key, 0_u32).await.unwrap().is_won());
         sleep(Duration::from_millis(4)).await;
     }
     let with_claims = removed().await - by_backlog;
-    assert!((750..=800 + 128).contains(&with_claims), "{with_claims}");
+    assert!((470..=530 + 128).contains(&with_claims), "{with_claims}");
+}
+
+/// A slow link stands in for the reads from a slow disk, which the simulated one does not delay.
+#[tokio::test(start_paused = true)]
+async fn backlog_takes_a_quarter_of_the_time_however_slow_its_pages_are() {
+    const ENTRIES: u32 = 2_000;
+    let cluster = TunedCluster::voters("abc").await;
+    let (leader, _) = cluster.roles().await;
+    let map = open(&cluster, leader);
+    for claimed in join_all((0..ENTRIES).map(|key| map.claim(key, 0))).await {
+        assert!(claimed.unwrap().is_won());
+    }
+    cluster.set_delay(Duration::from_millis(25));
+    // At most ten pages of 50 ms, where forty would fit.
+    sleep(TTL + Duration::from_secs(2)).await;
+    let removed = u64::from(ENTRIES) - map.len().await.unwrap();
+    assert!((5 * 128..=11 * 128).contains(&removed), "{removed}");
 }
 
 /// A voter that read at an earlier version would still serve the entry.

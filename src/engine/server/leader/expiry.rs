@@ -35,6 +35,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 const BACKLOG_SLOTS: usize = 128;
 const PAGE_SLOTS_MAX: usize = 4_096;
 
+/// A backlog rests for this multiple of a page's duration. In a large state each removal reads from
+/// the disk, and the writes behind it in the log wait meanwhile.
+const REST_FACTOR: u32 = 3;
+
 /// The longest pause between two pages. Full pages then still keep up with 40,000 claims a second.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
@@ -59,10 +63,14 @@ impl SweepSignals {
         }
     }
 
-    /// Returns how many removals the entries that were decided since the last call will need. An
-    /// entry is swept twice if it leaves a tombstone.
+    /// Returns how many removals the entries that were decided since the last call pay for: one
+    /// each, and a quarter more, so that a backlog shrinks.
+    ///
+    /// An entry that leaves a tombstone is swept twice, but none does once the sweep lags by
+    /// [`expiring::TOMBSTONE_MS`]. Paying for two would triple the load during a mass expiry.
     fn take_removals(&self) -> usize {
-        2 * self.decided.swap(0, Ordering::Relaxed).min(PAGE_SLOTS_MAX)
+        let decided = self.decided.swap(0, Ordering::Relaxed).min(PAGE_SLOTS_MAX);
+        decided + decided.div_ceil(4)
     }
 }
 
@@ -158,6 +166,7 @@ async fn sweep(server: &Server) -> Option<Rest> {
         let has_allowance = !is_crowded && backlog_resumes_at <= Instant::now();
         let backlog_slots = if has_allowance { BACKLOG_SLOTS } else { 0 };
         let slots_max = PAGE_SLOTS_MAX.min(backlog_slots + server.sweep.take_removals());
+        let started_at = Instant::now();
         let page = server
             .disk_reads
             .due_entries(now, cursor, slots_max)
@@ -171,6 +180,7 @@ async fn sweep(server: &Server) -> Option<Rest> {
             rest => return Some(rest),
         }
         let pause = pressure.background_pause(page.slots.iter().map(removal_bytes).sum());
+        let pause = pause.max(REST_FACTOR * started_at.elapsed());
         backlog_resumes_at = backlog_resumes_at.max(Instant::now() + pause);
         if is_crowded {
             sleep(PAUSE_MAX).await;
