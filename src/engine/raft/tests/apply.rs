@@ -105,7 +105,9 @@ async fn apply_with_a_full_memtable_resumes_when_the_flush_begins() {
     let (begin, may_begin) = std::sync::mpsc::channel();
     let snapshot = writer.spawn_blocking(move || {
         may_begin.recv().unwrap();
-        state.persist().unwrap()
+        // A held fsync blocks only a thread outside the runtime.
+        let flush = std::thread::spawn(move || state.persist().unwrap());
+        flush.join().unwrap()
     });
 
     let mut second = Box::pin(write(2, 1_000));
