@@ -158,7 +158,7 @@ async fn sweep_keeps_up_with_many_claims_on_a_slow_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backlog_waits_for_a_slow_flush_but_claims_pay_for_their_removals() {
+async fn sweep_yields_to_a_slow_flush_until_it_is_too_far_behind_the_claims() {
     const ENTRIES: u64 = 1_000;
     let cluster = TunedCluster::voters("abc").await;
     let (leader, _) = cluster.roles().await;
@@ -186,13 +186,20 @@ async fn backlog_waits_for_a_slow_flush_but_claims_pay_for_their_removals() {
     sleep_until(deadline + Duration::from_millis(500)).await;
     assert_eq!(map.len().await, Ok(ENTRIES));
 
-    claim_all(5_000..5_100).await;
+    // The first claims leave their 50 removals for later.
+    claim_all(5_000..5_040).await;
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(map.len().await, Ok(ENTRIES + 100 - 125));
+    assert_eq!(map.len().await, Ok(ENTRIES + 40));
+
+    // All of them pay for 250, of which at most an eighth of the entries are deferred.
+    claim_all(5_040..5_200).await;
+    sleep(Duration::from_millis(200)).await;
+    let deferred = map.len().await.unwrap() - (ENTRIES + 200 - 250);
+    assert!((ENTRIES / 12..=ENTRIES / 8 + 1).contains(&deferred));
 
     cluster.disk(leader).release_syncs();
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(map.len().await, Ok(100));
+    assert_eq!(map.len().await, Ok(200));
 }
 
 /// The leader cannot see a follower's memtable, so it must leave room for that follower's flush.

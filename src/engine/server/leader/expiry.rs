@@ -5,6 +5,7 @@
 //!
 //! - One grows with the entries that were decided since the previous page. The callers thus pay for
 //!   their own removals, and the sweep keeps up with them however slow commits or flushes are.
+//!   While the memtable is crowded, a bounded number of these join the backlog instead.
 //! - The other works off a backlog, with what the first leaves of the allowance for background
 //!   writes. A late removal only costs space, because claims and reads expire entries themselves.
 
@@ -38,6 +39,10 @@ const PAGE_SLOTS_MAX: usize = 4_096;
 /// A backlog rests for this multiple of a page's duration. In a large state each removal reads from
 /// the disk, and the writes behind it in the log wait meanwhile.
 const REST_FACTOR: u32 = 3;
+
+/// A sweep may defer one removal per this many stored rows, which is one in eight expiring entries.
+/// That lets a mass expiry yield to a long flush, but not a load that never ends.
+const ROWS_PER_DEFERRAL: u64 = 32;
 
 /// The longest pause between two pages. Full pages then still keep up with 40,000 claims a second.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -157,6 +162,8 @@ async fn sweep(server: &Server) -> Option<Rest> {
     // in the memtable until the next flush.
     let mut cursor = Vec::new();
     let mut backlog_resumes_at = Instant::now();
+    // This function succeeds only once nothing is due, so deferrals do not add up across calls.
+    let mut deferrals = (leader.raft.pressure().stored_rows() / ROWS_PER_DEFERRAL) as usize;
     server.sweep.take_removals();
     loop {
         // While the time is unknown nothing is due, but the scan still shows if entries exist.
@@ -165,7 +172,13 @@ async fn sweep(server: &Server) -> Option<Rest> {
         let is_crowded = pressure.percent() >= CROWDED_PERCENT;
         let has_allowance = !is_crowded && backlog_resumes_at <= Instant::now();
         let backlog_slots = if has_allowance { BACKLOG_SLOTS } else { 0 };
-        let slots_max = PAGE_SLOTS_MAX.min(backlog_slots + server.sweep.take_removals());
+        let mut paid_slots = server.sweep.take_removals();
+        if is_crowded {
+            let deferred = paid_slots.min(deferrals);
+            paid_slots -= deferred;
+            deferrals -= deferred;
+        }
+        let slots_max = PAGE_SLOTS_MAX.min(backlog_slots + paid_slots);
         let started_at = Instant::now();
         let page = server
             .disk_reads

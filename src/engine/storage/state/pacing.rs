@@ -52,6 +52,7 @@ pub(super) struct Flushes {
 pub(crate) struct Pressure {
     bytes: usize,
     bytes_max: usize,
+    stored_rows: u64,
     has_grown: bool,
     half_time_min: Duration,
     flushes: Flushes,
@@ -64,6 +65,7 @@ impl Pressure {
         Self {
             bytes,
             bytes_max,
+            stored_rows,
             has_grown: bytes_max > configured,
             half_time_min: HALF_TIME_MIN.max(HALF_TIME_PER_STORED_ROW.mul_f64(stored_rows as f64)),
             flushes,
@@ -78,6 +80,11 @@ impl Pressure {
     /// Returns the memtable's size as a share of its limit. During a flush it can exceed 100.
     pub(crate) fn percent(&self) -> u64 {
         self.bytes as u64 * 100 / self.bytes_max.max(1) as u64
+    }
+
+    /// Returns the number of rows beneath the memtable.
+    pub(crate) fn stored_rows(&self) -> u64 {
+        self.stored_rows
     }
 
     /// Returns whether the next flush should wait, because the last one was costly and recent.
