@@ -16,6 +16,9 @@ use crate::samples::{Samples, nanos};
 /// A slower write has failed. This also bounds the open connections.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// An idle connection is dropped well before the server closes it, which could race with a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How to write a new key to one server.
 pub struct Endpoint {
     pub address: String,
@@ -69,15 +72,16 @@ pub async fn during<T>(
 }
 
 /// Writes over the connection that was used last, or over a new one if all are busy.
-async fn write(endpoint: &Endpoint, idle: &Mutex<Vec<Connection>>) -> Result<()> {
+async fn write(endpoint: &Endpoint, idle: &Mutex<Vec<(Connection, Instant)>>) -> Result<()> {
     let idle = || idle.lock().expect("no holder panics");
-    let reused = std::iter::from_fn(|| idle().pop()).find(Connection::is_open);
+    let reused = std::iter::from_fn(|| idle().pop())
+        .find(|(connection, used_at)| connection.is_open() && used_at.elapsed() < IDLE_TIMEOUT);
     let mut connection = match reused {
-        Some(connection) => connection,
+        Some((connection, _)) => connection,
         None => Connection::open(&endpoint.address).await?,
     };
     let response = connection.send((endpoint.request)()?).await?;
-    idle().push(connection);
+    idle().push((connection, Instant::now()));
     let is_won = response.status().is_success() && (endpoint.won)(&response);
     ensure!(is_won, "{}: {}", response.status(), response.body());
     Ok(())
