@@ -162,7 +162,7 @@ async fn sweep(server: &Server) -> Option<Rest> {
     // in the memtable until the next flush.
     let mut cursor = Vec::new();
     let mut backlog_resumes_at = Instant::now();
-    // This function succeeds only once nothing is due, so deferrals do not add up across calls.
+    // This succeeds only once nothing is due, so deferrals add up only across failed calls.
     let mut deferrals = (leader.raft.pressure().stored_rows() / ROWS_PER_DEFERRAL) as usize;
     server.sweep.take_removals();
     loop {
