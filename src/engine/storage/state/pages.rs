@@ -7,13 +7,15 @@
 //! Invariant: all staged pages come from one snapshot of one voter. Mixing snapshots could lose a
 //! change made between them.
 
-use redb::{Error, ReadOnlyTable, ReadableTable, WriteTransaction};
+use std::ops::Bound;
+
+use redb::{CursorError, Error, ReadOnlyTable, ReadableTable, WriteTransaction};
 
 use super::layout;
 use super::stored::StoredRows;
 use super::tables::{
-    BATCHES, INCOMING, MEMBERSHIP, META, TRANSFER, batch_keys, decode, encode, encode_batch,
-    raise_format, split_row,
+    BATCHES, BytesTable, INCOMING, MEMBERSHIP, META, TRANSFER, batch_keys, decode, encode,
+    encode_batch, raise_format, split_row,
 };
 use crate::codec::{Decode, Encode, MalformedError, versioned};
 use crate::engine::state_machine::level;
@@ -258,15 +260,30 @@ pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Re
     if page.is_first {
         transaction.delete_table(INCOMING)?;
     }
-    let mut incoming = transaction.open_table(INCOMING)?;
-    for (key, stored) in &page.rows {
-        incoming.insert(key.as_slice(), stored.as_slice())?;
-    }
+    stage_rows(&mut transaction.open_table(INCOMING)?, &page.rows)?;
     let progress = Transfer {
         snapshot: page.snapshot,
         next: page.next.clone(),
     };
     meta.insert(TRANSFER, encode(&progress).as_slice())?;
+    Ok(())
+}
+
+/// Appends rows for as long as their keys ascend, as all of a full snapshot do. That is several
+/// times faster than inserting each.
+fn stage_rows(incoming: &mut BytesTable<'_>, mut rows: &[(Vec<u8>, Vec<u8>)]) -> Result<(), Error> {
+    let mut end = incoming.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    while let [(key, stored), rest @ ..] = rows {
+        match end.insert_before(key.as_slice(), stored.as_slice()) {
+            Err(CursorError::UnorderedKey) => break,
+            appended => appended?,
+        }
+        rows = rest;
+    }
+    end.close()?;
+    for (key, stored) in rows {
+        incoming.insert(key.as_slice(), stored.as_slice())?;
+    }
     Ok(())
 }
 
