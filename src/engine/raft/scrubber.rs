@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Raft;
-use crate::engine::storage::{ScrubCursor, StorageError};
+use crate::engine::storage::{ScrubCursor, StorageError, VoterState};
 use crate::sync::lock;
 
 /// The delay before the first pass, which leaves the disk to startup and catch-up.
@@ -20,6 +20,12 @@ const BYTES_PER_SECOND: usize = 4 * 1024 * 1024;
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The fill of the memtable at which the verification before a backup yields after every step.
+const TURN_FILL_PERCENT_MAX: u64 = 90;
+
+/// Bounds a turn, because two concurrent backups also wait for each other's.
+const TURN_MAX: Duration = Duration::from_secs(10);
 
 /// The result of the latest pass that reached its end or found corruption.
 #[derive(Debug, Clone, Copy)]
@@ -63,13 +69,37 @@ pub(super) async fn run_scrubber(raft: Weak<Raft>) {
 pub(super) async fn verify_rows(raft: &Raft) -> Result<(), StorageError> {
     let mut cursor = ScrubCursor::FIRST_ROW;
     loop {
-        match step(raft, cursor).await {
+        let (state, bytes_max, queued_at) = (raft.state.clone(), step_bytes(raft), Instant::now());
+        let turn = move || take_turn(&state, cursor, bytes_max, queued_at.elapsed());
+        let result = raft.blocking.run_on_writer(turn).await;
+        match result.unwrap_or(Err(StorageError::Closed)) {
             Ok(Some(next)) => cursor = next,
             Err(corruption @ StorageError::Corrupt(_)) => {
                 record(raft, Some(&corruption));
                 return Err(corruption);
             }
             Ok(None) | Err(_) => return Ok(()),
+        }
+    }
+}
+
+/// Runs steps for as long as this turn has `waited` for the writer thread, and at least one.
+///
+/// Under load, the flushes of a large state follow each other, and with one step between two of
+/// them a pass would take hundreds of flushes. The turn ends early if apply needs the next flush.
+fn take_turn(
+    state: &VoterState,
+    mut cursor: ScrubCursor,
+    bytes_max: usize,
+    waited: Duration,
+) -> Result<Option<ScrubCursor>, StorageError> {
+    let ends_at = Instant::now() + waited.min(TURN_MAX);
+    let may_continue =
+        || Instant::now() < ends_at && state.pressure().percent() < TURN_FILL_PERCENT_MAX;
+    loop {
+        match state.scrub(&cursor, bytes_max)? {
+            Some(next) if may_continue() => cursor = next,
+            next => return Ok(next),
         }
     }
 }
@@ -95,5 +125,41 @@ fn record(raft: &Raft, corruption: Option<&StorageError>) {
     metrics.state_corrupt.set(is_corrupt.into());
     if let Some(error) = corruption.filter(|_| previous.is_none_or(|last| !last.is_corrupt)) {
         tracing::error!(%error, "the verification of this voter's state has failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::engine::state_machine::RowsMut;
+    use crate::engine::storage::{Disk, LogPosition, MemoryDisk, StateConfig};
+
+    #[tokio::test(start_paused = true)]
+    async fn turn_makes_up_for_its_wait_unless_the_memtable_is_nearly_full() {
+        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+        let config = StateConfig {
+            memtable_bytes_max: 100_000,
+            ..StateConfig::default()
+        };
+        let state = VoterState::open(&disk, config).unwrap();
+        let put = |index: u64, bytes| {
+            let mut rows = state.write().unwrap();
+            rows.put(vec![index as u8], vec![0; bytes]);
+            rows.commit(LogPosition { term: 1, index }, None).unwrap();
+        };
+        (1..=5).for_each(|index| put(index, 1));
+        state.persist().unwrap();
+        let ends_pass = |waited_s| {
+            let waited = Duration::from_secs(waited_s);
+            let next = take_turn(&state, ScrubCursor::FIRST_ROW, 1, waited);
+            next.unwrap().is_none()
+        };
+        assert!(!ends_pass(0));
+        put(6, 80_000);
+        assert!(ends_pass(30));
+        put(7, 15_000);
+        assert!(!ends_pass(30));
     }
 }
