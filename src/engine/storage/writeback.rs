@@ -5,21 +5,29 @@
 //! wait behind them. Durability does not depend on these early fsyncs, but a failed one is fatal
 //! like any other, because the final fsync does not report the error again.
 
+use std::collections::VecDeque;
 use std::io;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 /// How many bytes may be written before an early fsync.
 const UNSYNCED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Each early fsync is followed by this many times its duration without one. On a disk with slow
-/// fsyncs they therefore become rare, instead of multiplying the time of a flush.
+/// Each early fsync is followed by this many times the disk's latency without one. On a disk with
+/// slow fsyncs they therefore become rare, instead of multiplying the time of a flush.
 const PAUSE_FACTOR: u32 = 4;
+
+/// The disk's latency is the shortest of this many fsyncs. The last one alone would feed back on a
+/// busy disk: a longer pause collects more pages, whose fsync takes longer still.
+const SAMPLES: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Writeback {
     unsynced_bytes: usize,
     paused_until: Option<Instant>,
+    /// The durations of the latest early fsyncs, newest first.
+    durations: VecDeque<Duration>,
 }
 
 impl Writeback {
@@ -39,28 +47,29 @@ impl Writeback {
         }
         sync()?;
         self.unsynced_bytes = 0;
-        self.paused_until = Some(Instant::now() + PAUSE_FACTOR * started_at.elapsed());
+        self.durations.push_front(started_at.elapsed());
+        self.durations.truncate(SAMPLES);
+        let latency = self.durations.iter().min();
+        self.paused_until = latency.map(|latency| Instant::now() + PAUSE_FACTOR * *latency);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures::FutureExt;
 
     use super::*;
 
     /// Writes 100 times the limit in 100 s. Returns how many early fsyncs that causes.
-    async fn syncs(latency: Duration) -> u32 {
+    async fn syncs(latency_ms: fn(u32) -> u64) -> u32 {
         let (mut writeback, mut syncs) = (Writeback::default(), 0);
         for _ in 0..400 {
             tokio::time::advance(Duration::from_millis(250)).await;
             let sync = || {
                 syncs += 1;
                 // The first poll moves the clock.
-                tokio::time::advance(latency).now_or_never();
+                tokio::time::advance(Duration::from_millis(latency_ms(syncs))).now_or_never();
                 Ok(())
             };
             writeback.on_write(UNSYNCED_BYTES_MAX / 4, sync).unwrap();
@@ -70,8 +79,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn early_fsyncs_follow_the_bytes_unless_the_disk_is_slow() {
-        assert_eq!(syncs(Duration::from_millis(1)).await, 100);
-        assert_eq!(syncs(Duration::from_secs(5)).await, 5);
+        assert_eq!(syncs(|_| 1).await, 100);
+        assert_eq!(syncs(|_| 5_000).await, 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_lasting_slowness_lets_more_pages_collect() {
+        assert_eq!(syncs(|n| if n % 10 == 1 { 1 } else { 5_000 }).await, 100);
+        // After the fast one and 16 more, the remaining 83 s have room for four.
+        assert_eq!(syncs(|n| if n == 1 { 1 } else { 5_000 }).await, 21);
     }
 
     #[test]
