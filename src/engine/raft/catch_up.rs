@@ -13,13 +13,14 @@
 mod pipeline;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::errors::StreamingError;
 use tokio::sync::{Mutex, Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use pipeline::{SpooledPages, TransferError, send_pages};
 
@@ -57,6 +58,10 @@ pub(super) struct BlockedTransfers(Arc<std::sync::Mutex<BTreeMap<NodeId, u64>>>)
 impl BlockedTransfers {
     pub(super) fn free_mib(&self, follower: NodeId) -> Option<u64> {
         lock(&self.0).get(&follower).copied()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
     }
 
     /// Reports the transfer as blocked until the backoff ends or is canceled.
@@ -135,10 +140,16 @@ pub(super) async fn send_snapshot(
     };
     // The follower first compares and merges all pages, which takes minutes for a large state.
     let install_timeout = RESPONSE_TIMEOUT + 10 * started_at.elapsed();
-    match send_request(links, to, &install, install_timeout)
-        .await
-        .map_err(|error| to_error(&error))?
-    {
+    let mut installing = pin!(send_request(links, to, &install, install_timeout));
+    let response = loop {
+        let waited = timeout(RESPONSE_TIMEOUT, &mut installing).await;
+        // It needs the entries after the snapshot however long this takes.
+        on_progress();
+        if let Ok(response) = waited {
+            break response;
+        }
+    };
+    match response.map_err(|error| to_error(&error))? {
         RaftResponse::Installed {
             vote: follower_vote,
         } => Ok(to_raft_vote(follower_vote)),

@@ -8,9 +8,13 @@ use openraft::{Config, SnapshotPolicy};
 /// catches up from the log. About as many new entries trigger a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 50_000;
 
-/// The most entries after the last snapshot, while a large state rests, and before it, while a
-/// follower catches up. The first bounds the replay at the next start.
+/// The most entries after the last snapshot, while a large state rests. It bounds the replay at
+/// the next start.
 const LOG_ENTRIES_MAX: u64 = 5 * LOG_ENTRIES_KEPT;
+
+/// The most entries before the last snapshot, while a follower catches up. Each takes 32 bytes of
+/// memory.
+const CATCH_UP_ENTRIES_MAX: u64 = 2_000_000;
 
 /// The log size that triggers a snapshot and compaction, regardless of the number of entries.
 pub(crate) const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
@@ -129,7 +133,7 @@ impl Timing {
             allow_log_reversion: Some(false),
             max_payload_entries: MESSAGE_ENTRIES_MAX,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_MAX),
-            max_in_snapshot_log_to_keep: LOG_ENTRIES_MAX,
+            max_in_snapshot_log_to_keep: CATCH_UP_ENTRIES_MAX,
             state_machine_channel_size: Some(QUEUED_APPLIES_MAX),
             purge_batch_size: 256,
             replication_lag_threshold: 2 * LOG_ENTRIES_KEPT,

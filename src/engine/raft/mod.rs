@@ -386,6 +386,13 @@ impl Raft {
         &self.state
     }
 
+    /// Returns whether the log exceeds `bytes`, besides what may be kept for a catch-up.
+    pub(crate) fn log_exceeds(&self, bytes: u64) -> bool {
+        // Every write gets here, and the second test costs a system call.
+        let excess = self.log_bytes().saturating_sub(bytes);
+        excess > 0 && excess > snapshots::catch_up_log_bytes(&self.state)
+    }
+
     /// Returns the size of the log that has not been compacted yet, in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log.bytes()

@@ -1,16 +1,23 @@
 //! Handles incoming Raft RPCs from other voters.
 
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
+use tokio::time::{Instant, sleep};
 
+use super::config::LOG_BYTES_KEPT;
 use super::messages::{Append, Appended, RaftRequest, RaftResponse};
 use super::types::{Types, decode_entry, from_raft_vote, log_id, position, to_raft_vote};
 use super::{Raft, catch_up, divergence, election};
 use crate::engine::peer::{FrameReceiver, FrameSender, FrameStream};
 use crate::engine::storage::LogEntry;
+
+/// The longest that a request waits for apply, well below the leader's timeout.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(2);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Handles one RPC. An invalid request gets `Unavailable`.
 pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> RaftResponse {
@@ -102,11 +109,15 @@ async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut F
     });
     // openraft's task owns the stream, and must not keep this voter alive.
     let voter = Arc::downgrade(raft);
-    let requests = stream::iter([Some(first)]).chain(rest).map(move |append| {
-        let append = append?;
-        let positions = append.entries.iter().map(|(at, _)| *at).chain(append.prev);
-        let fits = divergence::check_positions(&*voter.upgrade()?, leader, positions);
-        decode_append(append).filter(|_| fits)
+    let requests = stream::iter([Some(first)]).chain(rest).then(move |append| {
+        let voter = voter.clone();
+        async move {
+            let append = append?;
+            wait_for_apply(&voter, &append).await;
+            let positions = append.entries.iter().map(|(at, _)| *at).chain(append.prev);
+            let fits = divergence::check_positions(&*voter.upgrade()?, leader, positions);
+            decode_append(append).filter(|_| fits)
+        }
     });
     // A malformed or refused message ends the stream.
     let requests = requests.take_while(|request| ready(request.is_some()));
@@ -120,6 +131,25 @@ async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut F
         if tx.send(response.encode()).await.is_err() {
             return;
         }
+    }
+}
+
+/// Slows down a catch-up from the log that outruns apply.
+///
+/// Raft compares only logs, so this voter could otherwise be promoted or elected with minutes of
+/// entries still to apply. Only entries that are already committed wait.
+pub(super) async fn wait_for_apply(voter: &Weak<Raft>, append: &Append) {
+    let last = append.entries.last();
+    if last.is_none_or(|(at, _)| append.committed < Some(*at)) {
+        return;
+    }
+    let has_backlog = |raft: Arc<Raft>| {
+        let applied = *raft.applied.borrow();
+        raft.log.bytes_after(applied) > LOG_BYTES_KEPT
+    };
+    let deadline = Instant::now() + APPLY_WAIT_MAX;
+    while Instant::now() < deadline && voter.upgrade().is_some_and(has_backlog) {
+        sleep(APPLY_POLL_INTERVAL).await;
     }
 }
 

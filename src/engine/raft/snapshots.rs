@@ -27,6 +27,22 @@ const FILL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long maintenance may delay the next check.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// See [`catch_up_log_bytes`].
+const STATE_BYTES_PER_LOG_BYTE: u64 = 16;
+const CATCH_UP_LOG_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
+/// The most that one check releases after a catch-up, because deleting segments delays the log.
+const RELEASE_STEP_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Returns how much log a leader may keep for a follower that receives a snapshot, beyond
+/// [`LOG_BYTES_KEPT`].
+///
+/// That follower needs the entries after the snapshot next, and without them it gets one snapshot
+/// after another. Even an incremental one takes longer in a larger state, so this grows too.
+pub(super) fn catch_up_log_bytes(state: &VoterState) -> u64 {
+    (state.file_bytes() / STATE_BYTES_PER_LOG_BYTE).min(CATCH_UP_LOG_BYTES_MAX)
+}
+
 /// Maintains the state and triggers snapshots and compaction until the voter is dropped.
 pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate) {
     let parts = |voter: Arc<Raft>| (voter.state.clone(), voter.blocking.clone());
@@ -44,6 +60,7 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     let mut is_maintaining = maintain(&state, &blocking).await;
     let mut applied = None;
     let mut last_applied_at = Instant::now();
+    let mut catch_up_bytes: u64 = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
@@ -58,27 +75,27 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
             (applied, last_applied_at) = (metrics.last_applied, Instant::now());
         }
         let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
-        let is_large = raft.log.bytes() > LOG_BYTES_KEPT;
-        let retention_index = raft.log.purge_index_retaining(LOG_BYTES_KEPT);
+        // The log must neither fill the disk, nor take the space that a transfer is waiting for.
+        catch_up_bytes = if state.is_sending_snapshot() && raft.blocked_transfers.is_empty() {
+            catch_up_log_bytes(&state).min(state.free_bytes().map_or(u64::MAX, |free| free / 2))
+        } else {
+            catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
+        };
+        let kept_bytes = LOG_BYTES_KEPT + catch_up_bytes;
         let saved = metrics.snapshot.map_or(0, |id| id.index());
-        if is_large && metrics.snapshot.is_some() {
-            let purge_index = retention_index.min(saved);
+        if raft.log.bytes() > kept_bytes && metrics.snapshot.is_some() {
+            let purge_index = raft.log.purge_index_retaining(kept_bytes).min(saved);
             purge(&raft, purge_index).await;
             gate.set_min_index(purge_index);
         }
-        // A follower that receives a snapshot needs the entries after it next. Without them, it
-        // could get one snapshot after another.
         let oldest_kept = saved.saturating_sub(LOG_ENTRIES_KEPT);
         let purged = metrics.purged.map_or(0, |id| id.index());
-        if oldest_kept > purged && !state.is_sending_snapshot() {
+        if oldest_kept > purged && catch_up_bytes == 0 {
             purge(&raft, oldest_kept).await;
         }
         // A purge leaves the log at its size limit. Compare with the last snapshot, or one would be
         // taken every second.
-        let is_due = is_large
-            && metrics
-                .snapshot
-                .is_some_and(|last| last.index() < retention_index);
+        let is_due = raft.log.bytes_after(saved) > LOG_BYTES_KEPT;
         // The first snapshot records the voters. Without it, the disk of a single-voter cluster
         // looks new.
         let is_first = metrics.snapshot.is_none();

@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether this voter is the leader and must reject writes until the disks catch up.
 pub(super) fn is_overloaded(raft: &Raft, limits: &Limits) -> bool {
-    (raft.log_bytes() > LOG_BYTES_MAX || has_full_queue(raft, limits)) && raft.is_leader()
+    (raft.log_exceeds(LOG_BYTES_MAX) || has_full_queue(raft, limits)) && raft.is_leader()
 }
 
 fn has_full_queue(raft: &Raft, limits: &Limits) -> bool {

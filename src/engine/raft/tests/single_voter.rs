@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::config::{
     BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT,
 };
+use super::super::messages::Append;
+use super::super::serve::wait_for_apply;
 use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
@@ -122,6 +124,62 @@ async fn large_log_is_compacted_to_its_limit_with_one_snapshot() {
         sleep(2 * SECOND).await;
     }
     assert_eq!(durable(&raft), snapshot);
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_grows_with_the_state_while_a_follower_receives_a_snapshot() {
+    const MB: u64 = 1_000_000;
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
+    let write = async |cells: std::ops::Range<_>| {
+        for cell in cells {
+            raft.write(set(cell, vec![7; MB as usize])).await.unwrap();
+        }
+        sleep(IDLE_SNAPSHOT_DELAY + 3 * SECOND).await;
+    };
+    let keeps_extra = |bytes: u64| raft.log_bytes().abs_diff(LOG_BYTES_KEPT + bytes) < 11 * MB / 10;
+    write(0..70).await;
+    assert!(keeps_extra(0));
+
+    raft.state.retain_changes_since(raft.log.last().unwrap());
+    // These claims lose, so only the log grows.
+    write(0..20).await;
+    let extra = raft.state.file_bytes() / 16;
+    assert!(extra > 4 * MB && keeps_extra(extra), "{extra}");
+    assert!(!raft.log_exceeds(LOG_BYTES_KEPT) && raft.log_exceeds(LOG_BYTES_KEPT - 2 * MB));
+
+    disk.set_free_bytes(5 * MB);
+    sleep(2 * SECOND).await;
+    assert!(keeps_extra(5 * MB / 2) && !keeps_extra(0));
+    sleep(600 * SECOND).await;
+    assert!(keeps_extra(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_committed_entries_wait_for_a_large_backlog_to_be_applied() {
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
+    let (vote, at) = (raft.log.vote().unwrap(), raft.log.last().unwrap());
+    let delay = async |entries, committed| {
+        let append = Append {
+            vote,
+            prev: None,
+            committed,
+            entries: vec![(at, [].into()); entries],
+        };
+        let started_at = Instant::now();
+        wait_for_apply(&Arc::downgrade(&raft), &append).await;
+        started_at.elapsed()
+    };
+    let large = set(0, vec![7; 1_000_000]);
+    disk.hold_syncs();
+    for _ in 0..=LOG_BYTES_KEPT / 1_000_000 {
+        assert!(delay(1, Some(at)).await.is_zero());
+        raft.append_in_term(vote.term, large.clone()).await;
+        sleep(2 * BATCH_DELAY_MAX).await;
+    }
+    assert_eq!(delay(1, Some(at)).await, 2 * SECOND);
+    assert!(delay(1, None).await.is_zero() && delay(0, Some(at)).await.is_zero());
+    disk.release_syncs();
+    assert!(delay(1, Some(at)).await < SECOND);
 }
 
 /// A briefly absent follower can then catch up from the log instead of a snapshot.

@@ -85,6 +85,12 @@ impl LogEntries {
         self.bytes
     }
 
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        let count = self.next_index.saturating_sub(index + 1);
+        let later = self.headers.iter().rev().zip(0..count);
+        later.map(|(it, _)| record_bytes(it.payload_bytes)).sum()
+    }
+
     /// Returns the lowest index up to which a purge leaves at most `bytes` of entries.
     pub(super) fn purge_index_retaining(&self, bytes: u64) -> u64 {
         let mut index = self.next_index;
@@ -140,6 +146,10 @@ impl LogEntries {
             }
         }
         self.next_index = self.next_index.max(index + 1);
+        // A catch-up can leave room for millions.
+        if self.headers.capacity() > 8 * self.headers.len() {
+            self.headers.shrink_to_fit();
+        }
     }
 
     /// Records where the entry `at` was written, unless it has since been truncated or purged.

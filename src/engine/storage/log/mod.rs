@@ -168,6 +168,12 @@ impl Log {
         self.0.shared.contents(|contents| contents.entries.bytes())
     }
 
+    /// Returns the size of the entries after `index`. It visits each of them.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        let shared = &self.0.shared;
+        shared.contents(|contents| contents.entries.bytes_after(index))
+    }
+
     /// Returns the lowest index up to which a purge leaves at most `bytes` of entries.
     pub(crate) fn purge_index_retaining(&self, bytes: u64) -> u64 {
         let shared = &self.0.shared;

@@ -286,6 +286,11 @@ impl VoterState {
         self.shared.file.bytes()
     }
 
+    /// See [`Disk::free_bytes`].
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes()
+    }
+
     /// Returns the request for the next snapshot page that this state needs. See
     /// [`StateReader::next_page`].
     pub(crate) fn next_page_request(&self) -> Result<PageRequest, StorageError> {
