@@ -35,6 +35,8 @@ pub struct LargeMap {
     lasting: u64,
     /// The HTTP writes since `lasting` was counted.
     arrivals: Arc<AtomicU64>,
+    /// The rate that `fill` measured last.
+    claims_per_second: f64,
 }
 
 impl LargeMap {
@@ -47,6 +49,7 @@ impl LargeMap {
             backup: directory.join("backup"),
             lasting: 0,
             arrivals: Arc::default(),
+            claims_per_second: 0.0,
         })
     }
 
@@ -100,6 +103,7 @@ impl LargeMap {
             };
             let samples = http::run(&address, &[], load, move |_| request(), won).await?;
             let rate = samples.rate().context("no claim has ended")?;
+            self.claims_per_second = rate;
             let voters = self.once.footprints()?;
             let row = vec![
                 format::count(entries as usize),
@@ -181,11 +185,10 @@ impl Cluster for LargeMap {
 
     async fn write_expiring(&mut self, count: u64) -> Result<Instant> {
         const SLACK: Duration = Duration::from_secs(10);
-        // A million entries of a large map take up to five minutes on a slow machine.
-        const TIME_PER_MILLION: Duration = Duration::from_secs(360);
+        let fill_time = Duration::from_secs_f64(1.5 * count as f64 / self.claims_per_second);
         self.lasting = self.len().await?;
         self.arrivals.store(0, Ordering::Relaxed);
-        let deadline = Instant::now() + TIME_PER_MILLION.mul_f64(count as f64 / 1e6) + SLACK;
+        let deadline = Instant::now() + fill_time + SLACK;
         self.write(count, deadline).await?;
         let has_all = self.len().await? == self.lasting + count;
         ensure!(has_all, "entries expired before the last was written");
