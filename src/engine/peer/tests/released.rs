@@ -45,7 +45,7 @@ fn peer_info(is_voter: bool) -> PeerInfo {
 }
 
 /// Returns samples of each hello, a welcome and each refusal.
-fn admission_lines() -> Vec<Line> {
+fn handshake_lines() -> Vec<Line> {
     let binding = ChannelBinding {
         exported: [1; 32],
         dialer: [2; 32],
@@ -227,7 +227,7 @@ fn kinds_line() -> Line {
 
 #[test]
 fn peer_formats_match_released_bytes() {
-    let mut lines = admission_lines();
+    let mut lines = handshake_lines();
     lines.extend(bootstrap_lines());
     lines.extend(ticket_lines());
     lines.push(kinds_line());

@@ -65,23 +65,23 @@ impl Flood {
     }
 }
 
-/// Idle connections fill every admission slot, yet a peer that authenticates is admitted
+/// Idle connections take every handshake permit, yet a peer that authenticates is admitted
 /// immediately, and voters link regardless.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_flood_does_not_block_authenticated_peers() {
     let _serial = SERIAL.lock().await;
     let victim = Victim::new().await;
     let flood = Flood::new(&victim, 3);
-    wait_until("the flood has dialed once for each slot", || {
+    wait_until("the flood has dialed once for each permit", || {
         flood.dial_count.load(Ordering::Relaxed) >= HANDSHAKES_MAX
     })
     .await;
     // On a busy machine, its first connections have timed out by now. These holders stand in for
     // them, and are evicted in the same way.
-    let slots = &victim.links.handshake_pools[0];
+    let pool = &victim.links.handshake_pools[0];
     let mut idle_holders = Vec::new();
-    wait_until("all admission slots are taken", || {
-        idle_holders.extend((slots.len()..HANDSHAKES_MAX).map(|_| slots.acquire()));
+    wait_until("all handshake permits are taken", || {
+        idle_holders.extend((pool.len()..HANDSHAKES_MAX).map(|_| pool.acquire()));
         victim.pending_handshakes() == [HANDSHAKES_MAX, 0]
     })
     .await;

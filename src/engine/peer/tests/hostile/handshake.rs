@@ -1,4 +1,4 @@
-//! Attacks on the handshake, and on a link right after admission.
+//! Attacks on the handshake, and on a link right after it.
 
 use super::*;
 use crate::engine::peer::CallError;
@@ -122,7 +122,7 @@ async fn acceptor_that_echoes_proof_is_rejected() {
     victim.links.close("done").await;
 }
 
-/// The holder of a voter's key can stall a dialer only until the admission timeout.
+/// The holder of a voter's key can stall a dialer only until the handshake timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_acceptor_times_out() {
     let unresponsive = bind(voter_seed("b")).await;
@@ -248,7 +248,7 @@ async fn stalled_handshake_times_out() {
     })
     .await;
     tokio::join!(dripping, all_closed);
-    // A peer that disconnects without sending anything also frees its slot.
+    // A peer that disconnects without sending anything also frees its permit.
     let vanishing = victim.dial([5; 32]).await;
     wait_until("the handshake is pending", || {
         victim.pending_handshakes()[0] == 1

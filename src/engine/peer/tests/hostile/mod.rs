@@ -117,10 +117,7 @@ impl Victim {
     }
 
     fn pending_handshakes(&self) -> [usize; 2] {
-        self.links
-            .handshake_pools
-            .each_ref()
-            .map(|slots| slots.len())
+        self.links.handshake_pools.each_ref().map(|pool| pool.len())
     }
 
     /// Waits until no peer holds any resource.
