@@ -138,17 +138,31 @@ fn signal_that_arrives_while_its_handler_is_installed_is_not_lost() {
 int sigaction(int number, const struct sigaction *action, struct sigaction *previous) {
     int (*real)(int, const void *, void *) = dlsym(RTLD_NEXT, "sigaction");
     int result = real(number, action, previous);
-    if (number == SIGTERM && action && action->sa_flags & SA_SIGINFO) kill(getpid(), SIGTERM);
+    if (number == SIGTERM && action && action->sa_flags & SA_SIGINFO) {
+        kill(getpid(), SIGTERM);
+        // Gives any other thread the time to take the signal.
+        usleep(200000);
+    }
     return result;
+}
+
+// Delays the thread that passes signals on from their handler.
+ssize_t recv(int socket, void *buffer, size_t length, int flags) {
+    ssize_t (*real)(int, void *, size_t, int) = dlsym(RTLD_NEXT, "recv");
+    usleep(200000);
+    return real(socket, buffer, length, flags);
 }
 "#;
     let lab = Lab::new();
     std::fs::write(lab.path("early.c"), SOURCE).unwrap();
     lab.script("cc -shared -fPIC -o early.so early.c -ldl")
         .expect(0);
-    lab.script("LD_PRELOAD=$PWD/early.so once run a -- touch out")
-        .expect(143);
-    assert!(!lab.path("out").exists());
+    // With `-v`, the log has a thread of its own.
+    for command in ["run", "run -v", "lock", "lock -v"] {
+        let script = format!("LD_PRELOAD=$PWD/early.so once {command} a -- touch out");
+        lab.script(&script).expect(143);
+        assert!(!lab.path("out").exists(), "{command}");
+    }
     // A voter that lost the signal would keep running.
     let voters = format!("--voters a={}", free_addr());
     lab.script(&format!(

@@ -127,6 +127,11 @@ async fn run_command(
     signals: &mut Signals,
     held: &HeldLock,
 ) -> Result<CommandExit, CliError> {
+    if let Some(signal) = signals.take_termination().await {
+        let name = &args.name;
+        let message = format!("{name}: interrupted by {signal} before the command started");
+        return Err(CliError::new(signal_exit_code(signal as i32), message));
+    }
     let mut environment = vec![("ONCE_KEY", args.name.clone())];
     let lock = match held {
         HeldLock::Local(lock) => {

@@ -383,7 +383,7 @@ impl Runner<'_> {
 
     /// Runs one attempt and records its outcome. Also returns whether to retry.
     async fn run_attempt(&mut self, held: HeldClaim) -> Result<(RunResult, bool), CliError> {
-        if let Some(signal) = self.signals.poll_termination() {
+        if let Some(signal) = self.signals.take_termination().await {
             return Err(self.abort_before_start(&held, signal).await);
         }
         let (outcome, termination) = match self.execute(&held).await {

@@ -10,6 +10,7 @@ use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use raft_once::internal::lock;
 
 const QUEUED_BYTES_MAX: usize = 1024 * 1024;
@@ -42,10 +43,20 @@ struct Queue {
 
 /// Starts the queue. Without a thread, writes stay synchronous.
 pub(crate) fn start_queue() {
+    // The thread starts before the signal handlers are installed, and a signal that it took during
+    // their installation would be lost. So it inherits a mask that blocks them. SIGTTOU is the
+    // exception, because the terminal would let a thread that blocks it write from the background.
+    let mut blocked = SigSet::all();
+    blocked.remove(Signal::SIGTTOU);
+    let Ok(previous_mask) = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK) else {
+        return;
+    };
     let writer = thread::Builder::new().name("stderr".into());
     if writer.spawn(run_writer).is_ok() {
         let _ = IS_STARTED.set(());
     }
+    // This cannot fail, because the mask came from the kernel.
+    let _ = previous_mask.thread_set_mask();
 }
 
 /// Writes whole lines, without waiting if the queue is started.

@@ -7,7 +7,6 @@
 //! is returned, because the lock or the task guards their work too. If one of them had to be ended,
 //! the outcome is no success.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -89,6 +88,9 @@ const TERMINATION_SIGNALS: [Signal; 4] = [
 /// The capacity of the signal queue. Further signals are dropped as redundant.
 const SIGNALS_MAX: usize = 64;
 
+/// Bounds the wait for a caught signal, which a full queue may have dropped.
+const DEQUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A caught signal, and whether the terminal sent it to the whole process group.
 #[derive(Debug, Clone, Copy)]
 struct ReceivedSignal {
@@ -99,8 +101,8 @@ struct ReceivedSignal {
 /// Runs `install` while `signals` are blocked. signal-hook, which tokio uses too, installs a handler
 /// before it records what the handler does, and drops a signal that arrives in between.
 ///
-/// No other thread may exist yet, because the kernel would deliver the signal to that thread instead
-/// of keeping it pending.
+/// Any other thread must block them too, or the kernel would deliver the signal to that thread
+/// instead of keeping it pending.
 pub(super) fn install_handlers<T>(
     signals: &[Signal],
     install: impl FnOnce() -> io::Result<T>,
@@ -115,8 +117,6 @@ pub(super) fn install_handlers<T>(
 /// A queue of caught signals. Once it is created, they no longer terminate this process.
 pub(crate) struct Signals {
     rx: mpsc::Receiver<ReceivedSignal>,
-    /// Signals that arrived before there was a command to forward them to.
-    deferred: VecDeque<ReceivedSignal>,
     /// The number of a termination signal that has not been forwarded, or 0. Its handler sets it,
     /// because Ctrl-C reaches the command too, which may exit before the signal is in the queue.
     unforwarded: Arc<AtomicUsize>,
@@ -169,7 +169,6 @@ impl Signals {
         })?;
         Ok(Self {
             rx,
-            deferred: VecDeque::new(),
             unforwarded,
             suspension,
         })
@@ -184,16 +183,15 @@ impl Signals {
         self.recv().await.signal
     }
 
-    /// Returns a termination signal that has arrived before the command starts, without waiting.
-    /// Other signals are deferred and forwarded to the command later.
-    pub(crate) fn poll_termination(&mut self) -> Option<Signal> {
-        while let Ok(received) = self.rx.try_recv() {
-            if is_termination(received.signal) {
-                return Some(received.signal);
-            }
-            self.deferred.push_back(received);
-        }
-        None
+    /// Takes a termination signal that has arrived before the command starts. If there is none,
+    /// other signals stay queued for the command.
+    pub(crate) async fn take_termination(&mut self) -> Option<Signal> {
+        // The queue lags behind the handler, by much on a busy machine.
+        let signal = Signal::try_from(self.unforwarded.swap(0, Ordering::SeqCst) as i32).ok()?;
+        // In the queue, it would later pass for a second signal.
+        let dequeue = async { while !is_termination(self.next().await) {} };
+        let _ = tokio::time::timeout(DEQUEUE_TIMEOUT, dequeue).await;
+        Some(signal)
     }
 
     /// Runs `work` to completion, and cancels `stop` if a termination signal arrives meanwhile.
@@ -215,9 +213,6 @@ impl Signals {
     }
 
     async fn recv(&mut self) -> ReceivedSignal {
-        if let Some(received) = self.deferred.pop_front() {
-            return received;
-        }
         match self.rx.recv().await {
             Some(received) => received,
             None => std::future::pending().await,
