@@ -65,7 +65,7 @@ impl BlockedTransfers {
     }
 
     /// Reports the transfer as blocked until the backoff ends or is canceled.
-    async fn back_off(&self, to: NodeId, free_mib: u64) {
+    pub(super) async fn back_off(&self, to: NodeId, free_mib: u64) {
         struct Unblock<'a>(&'a BlockedTransfers, NodeId);
 
         impl Drop for Unblock<'_> {

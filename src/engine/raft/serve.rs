@@ -137,18 +137,24 @@ async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut F
 /// Slows down a catch-up from the log that outruns apply.
 ///
 /// Raft compares only logs, so this voter could otherwise be promoted or elected with minutes of
-/// entries still to apply. Only entries that are already committed wait.
-pub(super) async fn wait_for_apply(voter: &Weak<Raft>, append: &Append) {
+/// entries still to apply. Only entries that are already committed wait, and only while the other
+/// voters form a quorum: new entries queue behind them.
+async fn wait_for_apply(voter: &Weak<Raft>, append: &Append) {
     let last = append.entries.last();
     if last.is_none_or(|(at, _)| append.committed < Some(*at)) {
         return;
     }
-    let has_backlog = |raft: Arc<Raft>| {
+    let has_backlog = |raft: &Raft| {
         let applied = *raft.applied.borrow();
         raft.log.bytes_after(applied) > LOG_BYTES_KEPT
     };
+    let has_quorum_of_others = |raft: &Raft| {
+        let members = raft.status.borrow().members.clone();
+        members.is_quorum(|id| *id != raft.local_id && raft.links.is_linked(*id))
+    };
+    let must_wait = |raft: Arc<Raft>| has_backlog(&raft) && has_quorum_of_others(&raft);
     let deadline = Instant::now() + APPLY_WAIT_MAX;
-    while Instant::now() < deadline && voter.upgrade().is_some_and(has_backlog) {
+    while Instant::now() < deadline && voter.upgrade().is_some_and(must_wait) {
         sleep(APPLY_POLL_INTERVAL).await;
     }
 }

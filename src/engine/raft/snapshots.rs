@@ -38,9 +38,11 @@ const RELEASE_STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// [`LOG_BYTES_KEPT`].
 ///
 /// That follower needs the entries after the snapshot next, and without them it gets one snapshot
-/// after another. Even an incremental one takes longer in a larger state, so this grows too.
+/// after another. Even an incremental one takes longer in a larger state, so this grows too, as
+/// far as the disk has room.
 pub(super) fn catch_up_log_bytes(state: &VoterState) -> u64 {
-    (state.file_bytes() / STATE_BYTES_PER_LOG_BYTE).min(CATCH_UP_LOG_BYTES_MAX)
+    let wanted = (state.file_bytes() / STATE_BYTES_PER_LOG_BYTE).min(CATCH_UP_LOG_BYTES_MAX);
+    wanted.min(state.free_bytes().map_or(u64::MAX, |free| free / 2))
 }
 
 /// Maintains the state and triggers snapshots and compaction until the voter is dropped.
@@ -75,9 +77,9 @@ pub(super) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
             (applied, last_applied_at) = (metrics.last_applied, Instant::now());
         }
         let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
-        // The log must neither fill the disk, nor take the space that a transfer is waiting for.
+        // The log must not take the space that a transfer is waiting for.
         catch_up_bytes = if state.is_sending_snapshot() && raft.blocked_transfers.is_empty() {
-            catch_up_log_bytes(&state).min(state.free_bytes().map_or(u64::MAX, |free| free / 2))
+            catch_up_log_bytes(&state)
         } else {
             catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
         };

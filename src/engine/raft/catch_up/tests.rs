@@ -202,6 +202,33 @@ async fn transfer_waits_for_restarting_follower_until_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pin_is_renewed_during_a_long_installation() {
+    let (machines, [leader, follower, _]) = voters().await;
+    let delay = Duration::from_millis(10);
+    machines.net.set_delay(delay, delay);
+    let sent = send_state(&machines, leader, follower).await;
+    let (leader, follower) = (voter(&machines, leader), voter(&machines, follower));
+    let at = leader.state.read_flushed().unwrap().applied().at.unwrap();
+    let (state, transfer_lock) = (&follower.state, &follower.incoming_pages.transfer_lock);
+
+    // Delaying the first page raises the installation's timeout to 640 s.
+    sleep(5 * delay / 2).await;
+    let guard = transfer_lock.lock().await;
+    sleep(58 * SECOND).await;
+    drop(guard);
+    while !state.next_page_request().unwrap().is_complete_for(at) {
+        assert!(!sent.is_finished());
+        sleep(delay / 2).await;
+    }
+
+    // The last page's pin expires after 600 s.
+    let _guard = transfer_lock.lock().await;
+    sleep(620 * SECOND).await;
+    assert!(!sent.is_finished());
+    assert!(leader.state.is_sending_snapshot());
+}
+
+#[tokio::test(start_paused = true)]
 async fn transfer_over_a_long_link_takes_fewer_round_trips_than_pages() {
     const PAGES: u8 = 48;
     let (machines, [leader, follower, _]) = voters().await;

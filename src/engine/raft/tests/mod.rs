@@ -1,6 +1,7 @@
 //! Tests of the storage adapters on faulty disks, and of running voters.
 
 mod apply;
+mod backlog;
 mod crash;
 mod leader;
 mod reads;

@@ -11,8 +11,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::config::{
     BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT,
 };
-use super::super::messages::Append;
-use super::super::serve::wait_for_apply;
 use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
@@ -147,39 +145,19 @@ async fn log_grows_with_the_state_while_a_follower_receives_a_snapshot() {
     assert!(extra > 4 * MB && keeps_extra(extra), "{extra}");
     assert!(!raft.log_exceeds(LOG_BYTES_KEPT) && raft.log_exceeds(LOG_BYTES_KEPT - 2 * MB));
 
+    // A blocked transfer needs that space, until its backoff ends.
+    let blocked = raft.blocked_transfers.back_off(raft.local_id, 0);
+    assert!(timeout(3 * SECOND, blocked).await.is_err());
+    assert!(keeps_extra(0));
+    write(0..20).await;
+    assert!(keeps_extra(raft.state.file_bytes() / 16));
+
     disk.set_free_bytes(5 * MB);
+    assert!(raft.log_exceeds(LOG_BYTES_KEPT));
     sleep(2 * SECOND).await;
     assert!(keeps_extra(5 * MB / 2) && !keeps_extra(0));
     sleep(600 * SECOND).await;
     assert!(keeps_extra(0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_committed_entries_wait_for_a_large_backlog_to_be_applied() {
-    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
-    let (vote, at) = (raft.log.vote().unwrap(), raft.log.last().unwrap());
-    let delay = async |entries, committed| {
-        let append = Append {
-            vote,
-            prev: None,
-            committed,
-            entries: vec![(at, [].into()); entries],
-        };
-        let started_at = Instant::now();
-        wait_for_apply(&Arc::downgrade(&raft), &append).await;
-        started_at.elapsed()
-    };
-    let large = set(0, vec![7; 1_000_000]);
-    disk.hold_syncs();
-    for _ in 0..=LOG_BYTES_KEPT / 1_000_000 {
-        assert!(delay(1, Some(at)).await.is_zero());
-        raft.append_in_term(vote.term, large.clone()).await;
-        sleep(2 * BATCH_DELAY_MAX).await;
-    }
-    assert_eq!(delay(1, Some(at)).await, 2 * SECOND);
-    assert!(delay(1, None).await.is_zero() && delay(0, Some(at)).await.is_zero());
-    disk.release_syncs();
-    assert!(delay(1, Some(at)).await < SECOND);
 }
 
 /// A briefly absent follower can then catch up from the log instead of a snapshot.
