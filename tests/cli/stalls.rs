@@ -1,7 +1,7 @@
 //! A voter whose log is not read, whose thread is stuck, or whose shutdown takes long.
 
 use std::fs;
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use nix::sys::signal::Signal;
@@ -84,24 +84,34 @@ fn livez_fails_while_the_thread_is_stuck_but_not_while_the_disk_is() {
 }
 
 #[apply(test_case!)]
-fn stopping_voter_refuses_new_clients_while_a_job_cleans_up() {
+fn stopping_voter_takes_no_more_requests_while_a_job_cleans_up() {
     let mut voter = HttpVoter::start(":", "--jobs default --allow-commands --drain 1ms");
     let lab = voter.lab().clone();
-    let script = "trap 'echo > cleaning; while [ ! -e go ]; do sleep 0.05; done; exit' TERM; \
-                  sleep 300 & echo > started; wait";
+    let script = "trap 'echo > cleaning; while [ ! -e go ]; do sleep 0.05; done; \
+                  echo > cleaned; exit' TERM; sleep 300 & echo > started; wait";
     let job =
         json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
     fs::write(lab.path("job.json"), job.to_string()).unwrap();
     lab.script("once jobs apply -f job.json && once jobs run-now job")
         .expect(0);
     lab.until_written("started");
+    let request = b"GET /page.css HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let mut persistent = TcpStream::connect(voter.api).unwrap();
+    persistent.write_all(request).unwrap();
+    persistent.peek(&mut [0]).unwrap();
     signal(&voter.voter.process, Signal::SIGTERM);
     lab.until_written("cleaning");
     let connected = TcpStream::connect(voter.api).map(drop);
+    let response = io::read_to_string(persistent).unwrap().to_lowercase();
+    assert!(response.starts_with("http/1.1 200") && !response.contains("connection: close"));
     fs::write(lab.path("go"), "").unwrap();
     assert_eq!(
         connected.map_err(|error| error.kind()),
         Err(ErrorKind::ConnectionRefused)
     );
     assert!(until("it exits", || voter.voter.process.try_wait().unwrap()).success());
+    assert!(
+        lab.path("cleaned").exists(),
+        "the connection outlived the job"
+    );
 }

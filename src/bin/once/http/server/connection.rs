@@ -4,6 +4,7 @@
 //! verified again for each.
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,6 +20,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, copy, sink};
 use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::capacity::Place;
@@ -40,6 +42,8 @@ pub(super) struct Connection {
     /// `None` if the port is plaintext only.
     pub(super) tls: Option<Arc<Tls>>,
     pub(super) is_persistent: bool,
+    /// Canceled when the port has closed.
+    pub(super) stop: CancellationToken,
 }
 
 impl Connection {
@@ -89,8 +93,14 @@ impl Connection {
             place: &self.place,
         });
         let service = service_fn(|request| self.respond(request, client_chain, &is_body_unread));
+        let mut serving = http.serve_connection(io, service);
         // A client that disconnects is not worth reporting.
-        let _ = http.serve_connection(io, service).await;
+        if self.stop.run_until_cancelled(&mut serving).await.is_none() {
+            // Each further request could leave work that the node's shutdown has to wait for.
+            Pin::new(&mut serving).graceful_shutdown();
+            let _ = (&mut serving).await;
+        }
+        drop(serving);
         if is_body_unread.load(Ordering::Relaxed) {
             // Closing with unread data resets the connection, which can destroy the error response.
             self.place.enter(Phase::Lingering);

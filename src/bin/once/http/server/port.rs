@@ -11,6 +11,7 @@ use futures::FutureExt;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::coop::{consume_budget, unconstrained};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::capacity::Capacity;
 use super::connection::Connection;
@@ -63,6 +64,7 @@ impl Port {
         self.listener.local_addr().ok()
     }
 
+    /// Serves until the future is dropped. Connections then close after their current request.
     pub(crate) async fn serve(
         &self,
         timeouts: Timeouts,
@@ -72,6 +74,8 @@ impl Port {
         // This builds each route once, instead of for every request.
         let routes = routes.with_state(());
         let capacity = Capacity::new(self.connections_max, timeouts, metrics);
+        let stop = CancellationToken::new();
+        let _stop_on_drop = stop.clone().drop_guard();
         loop {
             // Unconstrained, or a spent budget of this task would look like an empty backlog.
             let accepted = match unconstrained(self.listener.accept()).now_or_never() {
@@ -88,6 +92,7 @@ impl Port {
                         routes: routes.clone(),
                         tls: self.tls.clone(),
                         is_persistent: !timeouts.idle.is_zero(),
+                        stop: stop.child_token(),
                     };
                     tokio::spawn(connection.serve(stream));
                 }
