@@ -119,6 +119,7 @@ pub(super) async fn send_snapshot(
         return Err(to_error(&TransferError::Unresponsive));
     };
     state.retain_changes_since(position(&at));
+    tracing::info!(%to, "sending a snapshot to a lagging voter");
     let send = |send| exchange_page_request(links.clone(), to, send);
     let on_progress = || state.retain_changes_since(position(&at));
     let started_at = Instant::now();
@@ -133,6 +134,7 @@ pub(super) async fn send_snapshot(
         }
         return Err(to_error(&error));
     }
+    tracing::info!(%to, took = ?started_at.elapsed(), "the voter is installing the snapshot");
     let install = RaftRequest::Install {
         vote: from_raft_vote(&vote),
         at: position(&at),

@@ -2,7 +2,7 @@
 //!
 //! The follower requests a page, another voter reads it from a snapshot of its state, and the
 //! follower stages it until all have arrived. A transfer is incremental if the sender's change
-//! index reaches back far enough, and full otherwise.
+//! index reaches back far enough and the changes are a small part of the state, and full otherwise.
 //!
 //! Invariant: all staged pages come from one snapshot of one voter. Mixing snapshots could lose a
 //! change made between them.
@@ -23,6 +23,9 @@ use crate::engine::storage::LogPosition;
 
 /// The format version of an encoded page.
 const PAGE_VERSION: u8 = 1;
+
+/// So many changed rows take only seconds, and are always sent incrementally.
+pub(super) const CHEAP_CHANGES: u64 = 65_536;
 
 /// A follower's request for its next page.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -130,12 +133,15 @@ pub(super) struct SnapshotId {
 type Batches = ReadOnlyTable<u64, &'static [u8]>;
 
 /// Reads the page that `request` names. Returns `None` if the follower has all pages.
+///
+/// A follower that lacks more than `changes_max` changed rows gets all rows instead.
 pub(super) fn next_page(
     rows: &StoredRows,
     batches: &Batches,
     SnapshotId { source, at }: SnapshotId,
     request: &PageRequest,
     bytes_max: usize,
+    changes_max: Option<u64>,
 ) -> Result<Option<StatePage>, Error> {
     // The change index has been pruned before its oldest batch.
     let oldest = batches.first()?.map(|(version, _)| version.value());
@@ -156,7 +162,10 @@ pub(super) fn next_page(
             (false, snapshot.is_full, next.clone())
         }
         _ => {
-            let first_missing_batch = first_missing_batch.filter(is_retained);
+            let first_missing_batch = match (first_missing_batch.filter(is_retained), changes_max) {
+                (Some(batch), Some(max)) if has_more_changes(batches, batch, max)? => None,
+                (batch, _) => batch,
+            };
             let batch = first_missing_batch.unwrap_or(0);
             let key = Vec::new();
             (
@@ -183,6 +192,25 @@ pub(super) fn next_page(
         next,
         rows: page_rows,
     }))
+}
+
+/// Returns the number of changed rows beyond which a full snapshot is faster.
+///
+/// The follower appends the rows of a full snapshot in order. A changed row costs about four times
+/// as much, and at least a page of the file, because it lands at a random place.
+pub(super) fn changes_max(row_count: u64, file_bytes: u64) -> u64 {
+    (row_count / 4).max(file_bytes / 4096).max(CHEAP_CHANGES)
+}
+
+fn has_more_changes(batches: &Batches, first_batch: u64, max: u64) -> Result<bool, Error> {
+    let mut changes = 0;
+    for batch in batches.range(first_batch..)? {
+        changes += batch_keys(batch?.1.value())?.len() as u64;
+        if changes > max {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PageCursor>);

@@ -95,9 +95,21 @@ impl StateReader {
             source: self.shared.id,
             at,
         };
+        // What follows a transfer is always incremental, or the transfers might never get shorter.
+        let pinned = self.shared.oldest_pinned_version();
+        let follows_transfer = pinned.is_some() && pinned <= request.applied;
+        let changes_max = (!follows_transfer)
+            .then(|| pages::changes_max(self.stored.row_count, self.shared.file.bytes()));
         self.shared.guarded(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
-            pages::next_page(&self.stored, &batches, snapshot, request, bytes_max)
+            pages::next_page(
+                &self.stored,
+                &batches,
+                snapshot,
+                request,
+                bytes_max,
+                changes_max,
+            )
         })
     }
 }

@@ -44,6 +44,39 @@ fn install(from: &VoterState, to: &VoterState) -> Result<(), StorageError> {
 }
 
 #[test]
+fn follower_that_lacks_much_gets_all_rows_unless_it_has_just_received_a_snapshot() {
+    use super::super::pages::{CHEAP_CHANGES, changes_max};
+
+    let leader = start_with_memory(&SimDisk::new(1));
+    let at = |index| LogPosition { term: 1, index };
+    for (index, count) in [(1, 1), (2, 1), (3, CHEAP_CHANGES)] {
+        let mut rows = leader.write().unwrap();
+        for key in 0..count {
+            rows.put([index, key].map(u64::to_be_bytes).concat(), vec![7]);
+        }
+        rows.commit(at(index), None).unwrap();
+        leader.flush().unwrap();
+    }
+    let is_full = |applied| {
+        let request = PageRequest {
+            applied: Some(applied),
+            transfer: None,
+        };
+        let page = leader.read_stored().unwrap().next_page(&request, 200);
+        page.unwrap().unwrap().snapshot.is_full
+    };
+    assert!(is_full(1) && !is_full(2));
+    leader.retain_changes_since(at(3));
+    assert!(is_full(1));
+    leader.retain_changes_since(at(1));
+    assert!(!is_full(1));
+
+    // Many rows, or a few large ones, make a full snapshot expensive.
+    assert_eq!(changes_max(4_000_000, 1 << 30), 1_000_000);
+    assert_eq!(changes_max(100_000, 1 << 32), 1 << 20);
+}
+
+#[test]
 fn snapshot_replaces_unflushed_changes() {
     let mut rng = StdRng::seed_from_u64(2);
     let history = History::new(&mut rng, 100);
