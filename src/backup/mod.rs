@@ -140,7 +140,7 @@ pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError>
         // An interrupted transfer cannot be resumed, so each try starts over.
         let result = boxed_in_runtime(receive(network, file, &mut tried)).await;
         let voter = tried.get(tried_before);
-        let name = voter.and_then(|voter| network.name_of(*voter));
+        let name = voter.and_then(|(_, name)| name.as_ref());
         let with_name = |reason| {
             name.iter()
                 .fold(reason, |reason, name| format!("{name}: {reason}"))
@@ -167,26 +167,29 @@ pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError>
 }
 
 /// Writes one voter's backup to `file`, and returns whether it arrived completely. It prefers a
-/// voter that is not in `tried`, and adds its choice there.
+/// voter that is not in `tried`, and adds its choice there. That includes the name, which an
+/// observer knows only while it is connected.
 async fn receive(
     network: &Network,
     file: &File,
-    tried: &mut Vec<NodeId>,
+    tried: &mut Vec<(NodeId, Option<String>)>,
 ) -> Result<bool, BackupError> {
     let output = file.try_clone().map_err(BackupError::File)?;
     let client = network.client();
-    let has_alternative = tried.contains(&network.node_id()) && network.status().voters.len() > 1;
+    let earlier: Vec<NodeId> = tried.iter().map(|(voter, _)| *voter).collect();
+    let mut record = |voter| tried.push((voter, network.name_of(voter)));
+    let has_alternative = earlier.contains(&network.node_id()) && network.status().voters.len() > 1;
     if !has_alternative && let Some(pages) = client.local_backup().await {
-        tried.push(network.node_id());
+        record(network.node_id());
         let to_error = |error: StorageError| BackupError::Voter(error.to_string());
         let pages = pages.map_err(to_error)?;
         run_blocking(move || write_all(pages, output, to_error)).await?;
         return Ok(true);
     }
-    let Some((voter, mut stream)) = client.open_backup(tried).await? else {
+    let Some((voter, mut stream)) = client.open_backup(&earlier).await? else {
         return Ok(false);
     };
-    tried.push(voter);
+    record(voter);
     let mut writer = run_blocking(move || BackupWriter::new(output)).await?;
     while let Ok(Some(piece)) = stream.recv().await {
         let is_last = match BackupPiece::decode(&piece) {

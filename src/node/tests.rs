@@ -1,5 +1,6 @@
 //! End-to-end tests of nodes on a simulated network, with paused time.
 
+mod backups;
 mod clock_skew;
 mod disks;
 mod divergence;

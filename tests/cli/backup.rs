@@ -8,6 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::voter::Voter;
 use crate::support::once::Lab;
+use crate::support::ports::free_addr;
+use crate::support::wait::until;
 
 /// Writes cells as programs do.
 #[tokio::main(flavor = "current_thread")]
@@ -121,6 +123,20 @@ fn restored_backup_bootstraps_a_cluster_with_the_same_data() {
     // The backup lacks this task, so it runs again.
     lab.once("run after -- echo z >> out").expect(0);
     assert_eq!(lab.lines("out"), ["x", "y", "z"]);
+}
+
+/// After a restore, tickets list absent voters. A client waits longer for them than one try lasts.
+#[apply(test_case!)]
+fn status_finds_the_only_voter_of_three_within_a_short_timeout() {
+    let voter = Voter::start("true", "");
+    let lab = &voter.lab;
+    let voters = format!("{},b={},c={}", voter.voters, free_addr(), free_addr());
+    let ticket = lab.once(&format!("ticket --may admin {voters} --secret-file secret"));
+    lab.write_private("ticket", &ticket.expect(0));
+    // A busy machine can miss the timeout, but a single try always does.
+    until("the status is healthy", || {
+        (lab.once("--answer-within 6s status").code == Some(0)).then_some(())
+    });
 }
 
 #[apply(test_case!)]

@@ -36,7 +36,8 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
     }?;
     file.persist(&args.file)?;
     for warning in &saved.warnings {
-        console::note(common.json, &format!("the backup is saved, but {warning}"));
+        let text = format!("the backup is saved, but an earlier try failed: {warning}");
+        console::note(common.json, &text);
     }
     print_summary(common, &saved, "saved")
 }

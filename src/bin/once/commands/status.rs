@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_once::{BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth};
+use raft_once::{BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,7 +16,7 @@ use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::console;
 use crate::output::node_status::{StatusView, millis};
 use crate::store::TaskStore;
-use crate::store::cluster::Cluster;
+use crate::store::cluster::{Cluster, retry_while_offline};
 
 /// How long `status` waits for a quorum.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,10 @@ const DIVERGED_ERROR: &str = "this voter has diverged";
 /// tolerate another failure.
 pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
-    let response = timeout(STATUS_TIMEOUT, cluster.network.members()).await;
+    // One try can be shorter than the split-brain check of a restored voter's clients.
+    let list = || cluster.network.members();
+    let listing = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
+    let response = timeout(STATUS_TIMEOUT, listing).await;
     // Afterwards, each voter is either connected or has a known error.
     wait_for_connection_errors(cluster).await;
     let (mut members, mut status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
