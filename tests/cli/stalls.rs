@@ -112,6 +112,6 @@ fn stopping_voter_takes_no_more_requests_while_a_job_cleans_up() {
     assert!(until("it exits", || voter.voter.process.try_wait().unwrap()).success());
     assert!(
         lab.path("cleaned").exists(),
-        "the connection outlived the job"
+        "the connection stayed open for the job's whole grace period"
     );
 }

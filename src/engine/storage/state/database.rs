@@ -40,6 +40,7 @@ pub(super) struct StateDatabase {
     /// Serializes write transactions.
     writer: Mutex<WriterState>,
     pub(super) file: Arc<PageFile>,
+    pub(super) disk: Arc<dyn Disk>,
     /// The size of the file at the last free-space check.
     pub(super) last_checked_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
@@ -131,6 +132,7 @@ impl StateDatabase {
             last_checked_bytes: AtomicU64::new(0),
             health: Health::new(),
             id: disk.random_id(),
+            disk: disk.clone(),
             pinned_versions: Mutex::default(),
         })
     }

@@ -98,8 +98,11 @@ impl StateReader {
         // What follows a transfer is always incremental, or the transfers might never get shorter.
         let pinned = self.shared.oldest_pinned_version();
         let follows_transfer = pinned.is_some() && pinned <= request.applied;
-        let changes_max = (!follows_transfer)
-            .then(|| pages::changes_max(self.stored.row_count, self.shared.file.bytes()));
+        // A spool of all rows can be larger than the file, and must leave space free.
+        let file_bytes = self.shared.file.bytes();
+        let has_room = (self.shared.disk.free_bytes()).is_none_or(|free| free / 3 >= file_bytes);
+        let changes_max = (has_room && !follows_transfer)
+            .then(|| pages::changes_max(self.stored.row_count, file_bytes));
         self.shared.guarded(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
             pages::next_page(

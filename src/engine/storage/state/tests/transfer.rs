@@ -44,10 +44,11 @@ fn install(from: &VoterState, to: &VoterState) -> Result<(), StorageError> {
 }
 
 #[test]
-fn follower_that_lacks_much_gets_all_rows_unless_it_has_just_received_a_snapshot() {
+fn many_changes_are_sent_in_full_except_after_a_transfer_or_without_disk_space() {
     use super::super::pages::{CHEAP_CHANGES, changes_max};
 
-    let leader = start_with_memory(&SimDisk::new(1));
+    let disk = SimDisk::new(1);
+    let leader = start_with_memory(&disk);
     let at = |index| LogPosition { term: 1, index };
     for (index, count) in [(1, 1), (2, 1), (3, CHEAP_CHANGES)] {
         let mut rows = leader.write().unwrap();
@@ -66,6 +67,9 @@ fn follower_that_lacks_much_gets_all_rows_unless_it_has_just_received_a_snapshot
         page.unwrap().unwrap().snapshot.is_full
     };
     assert!(is_full(1) && !is_full(2));
+    disk.set_free_bytes(2 * leader.file_bytes());
+    assert!(!is_full(1));
+    disk.set_free_bytes(3 * leader.file_bytes());
     leader.retain_changes_since(at(3));
     assert!(is_full(1));
     leader.retain_changes_since(at(1));
