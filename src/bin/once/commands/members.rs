@@ -38,7 +38,9 @@ pub(crate) async fn members(
         && !args.yes
         && confirm::is_interactive()
     {
-        check_keeps_running_voters(&cluster.network.members().await?, args)?;
+        let list = || cluster.network.members();
+        let current = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
+        check_keeps_running_voters(&current.await?, args)?;
     }
     let changing = change_membership(cluster, &args.command);
     let notice = async {
