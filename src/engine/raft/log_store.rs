@@ -16,7 +16,7 @@ use super::types::{
     LogId, RaftEntry, RaftVote, Types, decode_entry, encode_entry, from_raft_vote, log_id,
     position, to_raft_vote,
 };
-use crate::engine::storage::{Log, LogPosition, StorageError};
+use crate::engine::storage::{Log, LogEntry, LogPosition, StorageError};
 
 #[derive(Clone)]
 pub(super) struct LogStore {
@@ -35,11 +35,9 @@ impl LogStore {
         &self,
         applied: Option<LogPosition>,
     ) -> Result<(), StorageError> {
-        let Some(applied) = applied.filter(|applied| self.log.purged() < Some(*applied)) else {
-            return Ok(());
-        };
-        let logged = self.log.read(applied.index, applied.index + 1, 0)?;
-        if logged.first().map(|entry| entry.at) != Some(applied) {
+        if let Some(applied) = applied
+            && !log_continues_from(&self.log, applied)?
+        {
             self.log.truncate_from(applied.index);
             self.log.purge(applied);
         }
@@ -67,6 +65,39 @@ impl LogStore {
         entries
             .collect::<Result<_, _>>()
             .map_err(|error| io::Error::other(error.to_string()))
+    }
+}
+
+/// Returns whether the entries after `applied` belong to the same history as the state.
+fn log_continues_from(log: &Log, applied: LogPosition) -> Result<bool, StorageError> {
+    if log.purged() >= Some(applied) {
+        return Ok(true);
+    }
+    let logged = log.read(applied.index, applied.index + 1, 0)?;
+    Ok(logged.first().map(|entry| entry.at) == Some(applied))
+}
+
+/// Visits, in batches, the entries after `applied` that Raft will find when it starts. Writes
+/// nothing, so it must skip what [`LogStore::reconcile_with_state`] will discard.
+pub(super) fn for_each_unapplied_batch(
+    log: &Log,
+    applied: Option<LogPosition>,
+    mut visit: impl FnMut(Vec<LogEntry>) -> io::Result<()>,
+) -> io::Result<()> {
+    if let Some(applied) = applied
+        && !log_continues_from(log, applied).map_err(io::Error::other)?
+    {
+        return Ok(());
+    }
+    let mut next = applied.map_or(0, |at| at.index + 1);
+    loop {
+        let entries = log.read(next, u64::MAX, APPLY_BATCH_BYTES);
+        let entries = entries.map_err(io::Error::other)?;
+        let Some(last) = entries.last() else {
+            return Ok(());
+        };
+        next = last.at.index + 1;
+        visit(entries)?;
     }
 }
 

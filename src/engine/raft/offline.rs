@@ -5,7 +5,7 @@ use std::sync::Weak;
 
 use tokio::sync::watch;
 
-use super::config::APPLY_BATCH_BYTES;
+use super::log_store::for_each_unapplied_batch;
 use super::state_store::{AppliedChange, ApplyListener, apply};
 use super::types::decode_entry;
 use crate::engine::storage::{Log, VoterState};
@@ -22,19 +22,9 @@ impl ApplyListener for NoopListener {
 /// because some of those may have been acknowledged. The result is not made durable.
 pub(crate) fn replay_entire_log(log: &Log, state: &VoterState) -> io::Result<()> {
     let at = state.applied().map_err(io::Error::other)?.at;
-    if log.last() <= at {
-        return Ok(());
-    }
     let listener = Weak::<NoopListener>::new() as Weak<dyn ApplyListener>;
     let (applied, _applied_rx) = watch::channel(0);
-    let mut next = at.map_or(0, |at| at.index + 1);
-    loop {
-        let entries = log.read(next, u64::MAX, APPLY_BATCH_BYTES);
-        let entries = entries.map_err(io::Error::other)?;
-        let Some(last) = entries.last() else {
-            return Ok(());
-        };
-        next = last.at.index + 1;
+    for_each_unapplied_batch(log, at, |entries| {
         let batch = entries.into_iter().map(|entry| {
             let entry = decode_entry(entry);
             let entry = entry.map_err(|error| io::Error::other(error.to_string()))?;
@@ -45,5 +35,6 @@ pub(crate) fn replay_entire_log(log: &Log, state: &VoterState) -> io::Result<()>
         }
         let batch = batch.collect::<io::Result<_>>()?;
         apply(state, &listener, &applied, batch, None)?;
-    }
+        Ok(())
+    })
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
-use super::config::APPLY_BATCH_BYTES;
+use super::log_store::for_each_unapplied_batch;
 use super::types::Members;
 use super::{OpenRaft, Raft};
 use crate::engine::storage::{Log, VoterState};
@@ -20,17 +20,21 @@ pub(crate) struct RaftStatus {
     pub(crate) stopped: Option<String>,
 }
 
-/// Reads the membership from a voter's disk before Raft starts. Falls back to the log, because a
-/// new cluster has not stored its membership in the state yet.
+/// Reads the membership with which Raft will start: the last one in the log, committed or not, or
+/// else the state's. The state's alone can be outdated, because the state is flushed lazily.
 pub(crate) fn stored_members(log: &Log, state: &VoterState) -> Members {
-    let applied = state.applied().ok();
-    let applied = applied.and_then(|applied| Members::decode(&applied.membership).ok());
-    let applied = applied.filter(|members| !members.voters.is_empty());
-    let logged = || {
-        let entries = log.read(0, u64::MAX, APPLY_BATCH_BYTES).ok()?;
-        entries.iter().rev().find_map(Members::from_entry)
+    // Read errors are ignored here, because they also keep Raft from starting.
+    let Ok(applied) = state.applied() else {
+        return Members::default();
     };
-    applied.or_else(logged).unwrap_or_default()
+    let mut members = Members::decode(&applied.membership).unwrap_or_default();
+    let _ = for_each_unapplied_batch(log, applied.at, |entries| {
+        if let Some(logged) = entries.iter().rev().find_map(Members::from_entry) {
+            members = logged;
+        }
+        Ok(())
+    });
+    members
 }
 
 /// Returns a status receiver and the task that updates it.

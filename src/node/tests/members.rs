@@ -79,6 +79,33 @@ async fn rolled_back_sole_voter_does_not_lead_beside_grown_cluster() {
     assert_eq!(cluster.write('c', "0", 9).await, 0);
 }
 
+/// The copy's state still lists three voters, and only its log makes it the sole voter.
+#[tokio::test(start_paused = true)]
+async fn copy_taken_right_after_shrinking_does_not_lead_beside_grown_cluster() {
+    let mut cluster = SimCluster::voters(1, "abc").await;
+    cluster.write('a', "first", 1).await;
+    let store = cluster.nodes[&'a'].node.store.as_ref().unwrap();
+    store.state.flush().unwrap();
+    cluster.set_voters("a").await.unwrap();
+    let copy = cluster.disks[&'a'].copy();
+    for name in "bc".chars() {
+        cluster.lose_disk(name);
+        cluster.start(name, "abc").await;
+    }
+    cluster.set_voters("abc").await.unwrap();
+    cluster.ready('b').await;
+    cluster.write('b', "second", 2).await;
+    sleep(Duration::from_secs(2)).await;
+
+    cluster.kill('a');
+    cluster.disks.insert('a', copy);
+    let restored = cluster.start('a', "abc").await;
+    sleep(Duration::from_secs(20)).await;
+    assert!(raft(&restored).is_none(), "the copy started Raft");
+    let failure = restored.status().failure.unwrap();
+    assert!(failure.contains("was rolled back"), "{failure}");
+}
+
 /// Unjoined voters are not members, so they know nothing that this disk lacks.
 #[tokio::test(start_paused = true)]
 async fn rolled_back_sole_voter_leads_while_others_are_unjoined() {

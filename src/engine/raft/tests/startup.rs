@@ -1,11 +1,12 @@
 //! Tests the recovery of a voter's disk before Raft starts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::stream;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, Membership};
 
+use super::super::config::APPLY_BATCH_BYTES;
 use super::super::types::{encode_entry, position};
 use super::super::{replay_entire_log, stored_members};
 use super::*;
@@ -24,21 +25,63 @@ async fn apply(disk: &Disk, entry: RaftEntry) {
     state.apply(entries).await.unwrap();
 }
 
-#[tokio::test(start_paused = true)]
-async fn membership_is_recovered_from_either_log_or_state() {
-    let id = NodeId::from_u64(7);
+/// Returns an entry that makes `id` the only voter.
+fn membership(index: u64, id: NodeId) -> RaftEntry {
     let member = Member {
         id,
         name: "a".into(),
         addr: "127.0.0.1:1".into(),
         key: PeerKey([7; 32]),
     };
-    let nodes = std::collections::BTreeMap::from([(7, member)]);
-    let members = Membership::new(vec![BTreeSet::from([7])], nodes).unwrap();
-    let entry = RaftEntry {
+    let nodes = BTreeMap::from([(id.as_u64(), member)]);
+    let members = Membership::new(vec![BTreeSet::from([id.as_u64()])], nodes).unwrap();
+    RaftEntry {
         payload: EntryPayload::Membership(members),
-        ..blank(0)
-    };
+        ..blank(index)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_logged_membership_overrides_that_of_the_state() {
+    let [applied, earlier, last] = [1, 2, 3].map(NodeId::from_u64);
+    // The large entries spread the log over three batches.
+    let entries = (0..12).map(|index| match index {
+        0 => membership(index, applied),
+        1 | 6 => membership(index, earlier),
+        7 => membership(index, last),
+        _ => RaftEntry {
+            payload: EntryPayload::Normal(Payload(vec![0; APPLY_BATCH_BYTES / 4].into())),
+            ..blank(index)
+        },
+    });
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    let entries = entries.map(|entry| encode_entry(&entry));
+    disk.log.append(entries.collect(), |_| ());
+    apply(&disk, membership(0, applied)).await;
+    assert!(stored_members(&disk.log, &disk.state).is_voter(last));
+}
+
+/// A deposed leader's entries can have a higher term than the committed entries that replace them.
+#[tokio::test(start_paused = true)]
+async fn log_that_conflicts_with_the_state_is_ignored() {
+    let [applied, overwritten] = [1, 2].map(NodeId::from_u64);
+    let entries = [blank(0), membership(1, overwritten)].map(|entry| RaftEntry {
+        log_id: at(2, entry.log_id.index()),
+        ..entry
+    });
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    let entries = entries.iter().map(encode_entry);
+    disk.log.append(entries.collect(), |_| ());
+    apply(&disk, membership(0, applied)).await;
+    assert!(stored_members(&disk.log, &disk.state).is_voter(applied));
+    replay_entire_log(&disk.log, &disk.state).unwrap();
+    assert_eq!(disk.state.applied().unwrap().at, Some(position(&at(1, 0))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn membership_is_recovered_from_either_log_or_state() {
+    let id = NodeId::from_u64(7);
+    let entry = membership(0, id);
     let disk = Disk::open(&SimDisk::new(1)).unwrap();
     disk.log.append(vec![encode_entry(&entry)], |_| ());
     assert!(stored_members(&disk.log, &disk.state).is_voter(id));
