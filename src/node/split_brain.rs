@@ -7,20 +7,21 @@
 //! - Other listed voters belong to another cluster, because each bootstrapped separately or a
 //!   backup was restored on each machine. The voter waits until an operator has chosen one cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::{
-    Links, set_closed_to_observers, wait_for_split_brain, wait_for_split_brain_resolution,
+    Links, set_closed_to_observers, vet_own_disk, wait_for_split_brain,
+    wait_for_split_brain_resolution,
 };
 use crate::engine::raft::{Members, Raft};
 use crate::id::NodeId;
 
-/// How long a sole voter waits for the other listed voters before it leads.
+/// How long a sole voter waits for the other listed voters before it leads, at the default timing.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn is_sole_voter(members: &Members, local_id: NodeId) -> bool {
@@ -34,7 +35,7 @@ pub(super) fn is_sole_voter(members: &Members, local_id: NodeId) -> bool {
 /// This must run before the voter writes anything, because new log records would make a rolled-back
 /// disk look current.
 pub(super) async fn check_before_start(
-    links: &Links,
+    links: &Arc<Links>,
     members: &Members,
     wait_tx: &watch::Sender<WaitReason>,
 ) {
@@ -46,15 +47,10 @@ pub(super) async fn check_before_start(
     }
     set_closed_to_observers(links, true);
     loop {
-        let all_connected = async {
-            let mut changes = links.changes();
-            let is_connected = |name: &String| links.peer_named(name).is_some();
-            while !others.iter().all(is_connected) && changes.changed().await.is_ok() {}
-        };
         let conflict = tokio::select! {
             biased;
             foreign_voters = wait_for_split_brain(links) => WaitReason::SplitBrain(foreign_voters),
-            _ = timeout(DISCOVERY_TIMEOUT, all_connected) => break,
+            () = vet_own_disk(links, &others, DISCOVERY_TIMEOUT) => break,
         };
         tracing::error!("{conflict}");
         wait_for_split_brain_resolution(links, wait_tx).await;

@@ -3,7 +3,8 @@
 //! It merges the configured voter list with the cluster's current membership, so a voter may have
 //! several candidate addresses and keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use tokio::sync::watch;
 
@@ -13,6 +14,7 @@ use super::resolver::Resolver;
 use super::retirement::Retirement;
 use crate::codec::{Decode, Encode};
 use crate::engine::transport::{Closed, PeerKey, TransportError};
+use crate::sync::lock;
 
 /// An address and key at which a voter may be reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -102,6 +104,8 @@ pub(super) struct Contacts {
     configured: Vec<Contact>,
     /// The voters of the current membership. Empty until this node has learned it.
     pub(super) members: watch::Sender<Vec<Contact>>,
+    /// The names of the other members: learners, and the outgoing voters of a joint configuration.
+    non_voters: Mutex<BTreeSet<String>>,
     /// Everything to dial: the configured voters plus all current members.
     pub(super) table: watch::Sender<ContactTable>,
     pub(super) resolver: Resolver,
@@ -113,6 +117,7 @@ impl Contacts {
             table: watch::Sender::new(build_table(&configured, Vec::new())),
             configured,
             members: watch::Sender::default(),
+            non_voters: Mutex::default(),
             resolver: Resolver::default(),
         }
     }
@@ -140,11 +145,19 @@ impl Contacts {
         }
     }
 
+    /// Returns the names of the [voters](Self::voters) and of those that are being added or removed.
+    pub(super) fn member_names(&self) -> BTreeSet<String> {
+        let mut names = lock(&self.non_voters).clone();
+        names.extend(self.voters().into_iter().map(|voter| voter.name));
+        names
+    }
+
     /// Replaces the known membership. The configured voters remain in the table.
     pub(super) fn set_members(&self, voters: &[Member], non_voters: &[Member]) {
         let mut members: Vec<_> = voters.iter().map(Contact::from_member).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.members.send_replace(members.clone());
+        *lock(&self.non_voters) = non_voters.iter().map(|it| it.name.clone()).collect();
         members.extend(non_voters.iter().map(Contact::from_member));
         let table = build_table(&self.configured, members);
         self.table

@@ -60,6 +60,7 @@ pub(crate) use split_brain::{
     knows_members, set_closed_to_observers, wait_for_link_or_refusal, wait_for_network_mismatch,
     wait_for_split_brain, wait_for_split_brain_resolution, wait_until_network_confirmed,
 };
+pub(crate) use vetting::vet_own_disk;
 
 use crate::clock::Clock;
 use crate::engine::transport::Transport;

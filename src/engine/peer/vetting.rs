@@ -16,10 +16,11 @@
 //! Invariant: a healthy disk is never refused. A number was fsynced before it was first sent, and is
 //! only compared with one that was read from that disk's log afterward.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -66,11 +67,11 @@ async fn vet(links: &Arc<Links>, link: &Link) -> Option<bool> {
     has_reached(links, link, expected).await
 }
 
-/// Queries the voters at neither end of `link`. The channel closes when all have responded. The
+/// Queries the members at neither end of `link`. The channel closes when all have responded. The
 /// queries outlive it, so that a late response still ends the link to a stale disk.
 fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<RecordNumbers> {
     let local_name = links.identity().borrow().name.clone();
-    let mut names: BTreeSet<String> = links.voters().into_iter().map(|it| it.name).collect();
+    let mut names = links.contacts.member_names();
     names.retain(|name| *name != local_name && Some(name.as_str()) != link.peer.name());
     let (tx, rx) = mpsc::unbounded_channel();
     for name in names {
@@ -83,6 +84,18 @@ fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<Re
         });
     }
     rx
+}
+
+/// Checks this voter's own disk against the named voters, and never returns if it is stale. They get
+/// `wait_min` to respond, or as long as a link's witnesses if that is longer.
+///
+/// A link alone proves nothing, because its acceptor registers it before the dialer has checked it.
+pub(crate) async fn vet_own_disk(links: &Arc<Links>, names: &[String], wait_min: Duration) {
+    let responses = join_all(names.iter().map(|name| consult(links, name)));
+    let _ = timeout(wait_min.max(links.config.witness_timeout), responses).await;
+    if links.retirement().is_some() {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Queries the named voter as soon as it is linked.

@@ -57,15 +57,7 @@ pub(super) async fn one_voter_and_two_unjoined() -> (SimCluster, SimDisk) {
 /// It is its own quorum, and would decide every cell a second time.
 #[tokio::test(start_paused = true)]
 async fn rolled_back_sole_voter_does_not_lead_beside_grown_cluster() {
-    let (mut cluster, copy) = one_voter_and_two_unjoined().await;
-    cluster.set_voters("abc").await.unwrap();
-    cluster.ready('b').await;
-    for value in 0..20 {
-        cluster.write('b', &value.to_string(), value).await;
-    }
-    sleep(Duration::from_secs(2)).await;
-    cluster.kill('a');
-    cluster.disks.insert('a', copy);
+    let mut cluster = grow_and_roll_back().await;
     // If each start wrote a few records, the disk would eventually look current.
     for _ in 0..30 {
         let restored = cluster.start('a', "abc").await;
@@ -77,6 +69,49 @@ async fn rolled_back_sole_voter_does_not_lead_beside_grown_cluster() {
         cluster.kill('a');
     }
     assert_eq!(cluster.write('c', "0", 9).await, 0);
+}
+
+/// Grows a cluster from `a` to three voters, and then kills `a` and rolls its disk back.
+async fn grow_and_roll_back() -> SimCluster {
+    let (mut cluster, copy) = one_voter_and_two_unjoined().await;
+    cluster.set_voters("abc").await.unwrap();
+    cluster.ready('b').await;
+    for value in 0..20 {
+        cluster.write('b', &value.to_string(), value).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    cluster.kill('a');
+    cluster.disks.insert('a', copy);
+    cluster
+}
+
+async fn assert_refused_before_raft_starts(restored: &Network) {
+    sleep(Duration::from_secs(20)).await;
+    assert!(raft(restored).is_none(), "the copy started Raft");
+    let failure = restored.status().failure.unwrap();
+    assert!(failure.contains("was rolled back"), "{failure}");
+}
+
+/// The copy accepts their connections before they, or its own connections, can refuse it.
+#[tokio::test(start_paused = true)]
+async fn rolled_back_sole_voter_does_not_trust_witnesses_that_dial_it() {
+    let mut cluster = grow_and_roll_back().await;
+    let delay = Duration::from_millis(50);
+    cluster.net.set_delay(delay, delay);
+    "bc".chars().for_each(|name| cluster.kill(name));
+    for name in "abc".chars() {
+        cluster.start(name, "abc").await;
+    }
+    assert_refused_before_raft_starts(cluster.node('a')).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rolled_back_sole_voter_waits_for_distant_witnesses() {
+    let mut cluster = grow_and_roll_back().await;
+    let delay = Duration::from_millis(600);
+    cluster.net.set_delay(delay, delay);
+    let settings = settings("abc").round_trip_ms(1_000);
+    assert_refused_before_raft_starts(&cluster.start_with('a', settings).await.unwrap()).await;
 }
 
 /// The copy's state still lists three voters, and only its log makes it the sole voter.
@@ -99,11 +134,7 @@ async fn copy_taken_right_after_shrinking_does_not_lead_beside_grown_cluster() {
 
     cluster.kill('a');
     cluster.disks.insert('a', copy);
-    let restored = cluster.start('a', "abc").await;
-    sleep(Duration::from_secs(20)).await;
-    assert!(raft(&restored).is_none(), "the copy started Raft");
-    let failure = restored.status().failure.unwrap();
-    assert!(failure.contains("was rolled back"), "{failure}");
+    assert_refused_before_raft_starts(&cluster.start('a', "abc").await).await;
 }
 
 /// Unjoined voters are not members, so they know nothing that this disk lacks.

@@ -18,6 +18,15 @@ fn id(n: u64) -> NodeId {
     NodeId::from_u64(n)
 }
 
+fn member(name: &str, n: u64) -> Member {
+    Member {
+        id: id(n),
+        name: name.into(),
+        addr: addr_of(name).to_string(),
+        key: key_of(name),
+    }
+}
+
 async fn wait_for_full_mesh(nodes: &[Arc<Links>]) {
     wait_until("all are linked", || {
         nodes
@@ -220,6 +229,22 @@ async fn unjoined_voter_is_linked_but_gets_no_requests() {
     assert_eq!(peer.voter.as_ref().unwrap().addr, addr_of("b").to_string());
 }
 
+/// During joint consensus, it may be the only one that remembers the last writes.
+#[tokio::test(start_paused = true)]
+async fn outgoing_voter_is_consulted_as_a_witness() {
+    let net = SimNet::new(1);
+    let [stale, witness, lagging] = voters_in(7);
+    witness.record_peer_synced(id(1), stale.synced() + 90);
+    net.set_latency(addr_of("b"), addr_of("c"), Duration::from_millis(30));
+    let _a = start_voter(&net, "a", &stale, "ac");
+    let _b = start_voter(&net, "b", &witness, "bc");
+    let c = start_voter(&net, "c", &lagging, "ac");
+    c.set_members(&[member("a", 1), member("c", 3)], &[member("b", 2)]);
+    wait_until("a is linked", || c.is_linked(id(1))).await;
+    assert!(c.call(id(1), Vec::new()).await.is_err());
+    assert_eq!(lagging.peer_synced(id(1)), witness.peer_synced(id(1)));
+}
+
 /// Log truncation is no rollback: Raft indexes can decrease, but record numbers never do.
 #[tokio::test(start_paused = true)]
 async fn rolled_back_disk_is_refused() {
@@ -383,13 +408,7 @@ async fn members_are_dialed_in_addition_to_configured_voters() {
     let b = start_voter(&net, "b", &disk_in("b", 2, Some(7)), "b");
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(a.peers().is_empty());
-    let member = Member {
-        id: id(2),
-        name: "b".into(),
-        addr: addr_of("b").to_string(),
-        key: key_of("b"),
-    };
-    a.set_members(&[member], &[]);
+    a.set_members(&[member("b", 2)], &[]);
     wait_until("they are linked", || {
         a.is_linked(id(2)) && b.is_linked(id(1))
     })
