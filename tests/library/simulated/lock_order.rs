@@ -127,6 +127,32 @@ async fn acquire_dropped_at_any_await_point_leaves_no_entry_or_lease() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn acquisition_whose_response_is_lost_is_released() {
+    let cluster = Cluster::start(2, 3).await;
+    let observer = cluster.observer(0).await;
+    let other = Leases::new(&cluster.voters[0], "locks");
+    let leases = Leases::new(&observer, "locks").ttl(Duration::from_secs(120));
+    // Keeps the session alive, whose end would free the lease too.
+    let unrelated = leases.acquire("unrelated").await.unwrap();
+    let addr = observer.local_addr();
+    for voter in &cluster.voters {
+        cluster.net.set_latency(voter.local_addr(), addr, ms(100));
+    }
+    let lose_response = async {
+        while other.holder("a").await.unwrap().is_none() {
+            sleep(ms(1)).await;
+        }
+        cluster.net.isolate(addr);
+    };
+    let (result, ()) = tokio::join!(leases.try_acquire("a"), lose_response);
+    assert!(result.is_err(), "{result:?}");
+    cluster.net.rejoin(addr);
+    sleep(Duration::from_secs(20)).await;
+    assert!(unrelated.is_held());
+    assert!(other.try_acquire("a").await.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiter_whose_entry_expired_rejoins_at_the_back() {
     let cluster = Cluster::start(3, 3).await;
     let (voter, observer) = (&cluster.voters[0], cluster.observer(0).await);
