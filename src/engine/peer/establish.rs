@@ -209,11 +209,17 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
             Err(_) => unresponsive(),
         };
         // The acceptor may already have registered the link, so send it the reason for closing.
-        let code = match last_error {
-            LinkError::Refused(Refusal::NotReady) => code::JOINED,
-            _ => code::REFUSED,
-        };
-        connection.close(code, &last_error.to_string());
+        let reason = last_error.to_string();
+        match last_error {
+            // A retired dialer was itself refused, so the number is not the acceptor's.
+            LinkError::Refused(Refusal::RolledBack { expected, .. })
+                if links.retirement().is_none() =>
+            {
+                vetting::refuse_stale_disk(&*connection, expected);
+            }
+            LinkError::Refused(Refusal::NotReady) => connection.close(code::JOINED, &reason),
+            _ => connection.close(code::REFUSED, &reason),
+        }
     }
     Err(match (resolve_error, last_error) {
         (Some(reason), LinkError::Unresponsive { addr }) => LinkError::Resolve { addr, reason },

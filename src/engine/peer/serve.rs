@@ -11,6 +11,7 @@ use super::bootstrap::messages;
 use super::link::registry::Links;
 use super::link::stream::FrameStream;
 use super::link::{Link, TRAILER_BYTES_MAX, code, kind};
+use super::vetting::check_refusal;
 use crate::codec::FRAME_BYTES_MAX;
 use crate::engine::transport::{Incoming, TransportError};
 
@@ -45,6 +46,7 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
         cancel.cancel();
     }
     let closed = link.connection.closed().await;
+    check_refusal(&links, &link, &closed);
     if !links.remove(&link) {
         return;
     }

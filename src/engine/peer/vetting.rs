@@ -28,6 +28,7 @@ use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
 use super::link::registry::Links;
 use super::link::{Link, code, kind};
 use super::retirement::Retirement;
+use crate::engine::transport::{Closed, Connection};
 use crate::id::NodeId;
 
 /// How long one request may take. It matches the handshake timeout.
@@ -36,6 +37,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The other voters get at least this many of the link's own round trips, because one that is as
 /// distant needs three to connect and respond.
 const ROUND_TRIPS: u32 = 4;
+
+/// The reason that goes with [`code::STALE_DISK`], followed by the number. It is part of the
+/// protocol, and is text because earlier releases log it.
+const STALE_DISK_REASON: &str = "the refused voter's disk is an old copy, which lacks record ";
 
 /// The highest synced record number that a voter remembers of each other voter.
 type RecordNumbers = BTreeMap<NodeId, u64>;
@@ -139,6 +144,27 @@ pub(super) fn is_own_disk_current(links: &Links, expected: u64) -> bool {
         links.retire(Retirement::OldCopy);
     }
     is_current
+}
+
+/// Closes a connection to a voter whose log lacks record `expected`, and tells it the number. It
+/// may never dial this voter, as a copy from before the cluster grew does not.
+pub(super) fn refuse_stale_disk(connection: &dyn Connection, expected: u64) {
+    connection.close(code::STALE_DISK, &format!("{STALE_DISK_REASON}{expected}"));
+}
+
+/// Retires this voter if the peer has closed `link` by [`refuse_stale_disk`], and its own log
+/// confirms the refusal.
+pub(super) fn check_refusal(links: &Links, link: &Link, closed: &Closed) {
+    if link.joins_voters()
+        && closed.by_peer
+        && closed.code == Some(code::STALE_DISK)
+        && let Some(Ok(expected)) = closed
+            .reason
+            .strip_prefix(STALE_DISK_REASON)
+            .map(str::parse)
+    {
+        is_own_disk_current(links, expected);
+    }
 }
 
 /// Returns whether the peer's log has reached record `expected`, or `None` if it does not respond.

@@ -114,6 +114,20 @@ async fn rolled_back_sole_voter_waits_for_distant_witnesses() {
     assert_refused_before_raft_starts(&cluster.start_with('a', settings).await.unwrap()).await;
 }
 
+/// A VM snapshot restores the old list too, so the copy dials nobody.
+#[tokio::test(start_paused = true)]
+async fn rolled_back_sole_voter_that_lists_only_itself_stops_when_a_witness_dials_it() {
+    let mut cluster = grow_and_roll_back().await;
+    let restored = cluster.start('a', "a").await;
+    timeout(Duration::from_secs(10), restored.stopped())
+        .await
+        .unwrap();
+    assert_eq!(cluster.write('c', "0", 9).await, 0);
+
+    "abc".chars().for_each(|name| cluster.kill(name));
+    assert_refused_before_raft_starts(&cluster.start('a', "a").await).await;
+}
+
 /// The copy's state still lists three voters, and only its log makes it the sole voter.
 #[tokio::test(start_paused = true)]
 async fn copy_taken_right_after_shrinking_does_not_lead_beside_grown_cluster() {
@@ -134,6 +148,9 @@ async fn copy_taken_right_after_shrinking_does_not_lead_beside_grown_cluster() {
 
     cluster.kill('a');
     cluster.disks.insert('a', copy);
+    // Without a delay, the refusal would overtake even an unguarded start.
+    let delay = Duration::from_millis(50);
+    cluster.net.set_delay(delay, delay);
     assert_refused_before_raft_starts(&cluster.start('a', "abc").await).await;
 }
 

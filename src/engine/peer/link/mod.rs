@@ -50,6 +50,8 @@ pub(super) mod code {
     pub(crate) const SHUTDOWN: u32 = 3;
     /// This node has joined a cluster, so its handshake information is stale.
     pub(crate) const JOINED: u32 = 4;
+    /// The dialer remembers a later state of the acceptor's disk. `Retirement` has 5 and 6.
+    pub(crate) const STALE_DISK: u32 = 7;
 }
 
 /// The largest frame trailer: the synced record number and the kind.

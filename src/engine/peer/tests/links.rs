@@ -8,6 +8,7 @@ use super::super::contacts::LinkError;
 use super::super::limits::VOTER_CLIENT_REQUESTS_MAX;
 use super::super::refusal::Refusal;
 use super::super::split_brain::wait_until_network_confirmed;
+use super::super::vetting::refuse_stale_disk;
 use super::*;
 
 fn voters_in(network: u8) -> [Disk; 3] {
@@ -227,6 +228,26 @@ async fn unjoined_voter_is_linked_but_gets_no_requests() {
     let peer = a.peer_named("b").unwrap();
     assert_eq!((peer.id, peer.network, peer.level), (id(2), None, 1));
     assert_eq!(peer.voter.as_ref().unwrap().addr, addr_of("b").to_string());
+}
+
+#[tokio::test(start_paused = true)]
+async fn dialer_retires_a_voter_only_if_it_is_a_witness_and_the_log_agrees() {
+    for (network, missing, is_retired) in
+        [(Some(7), 1, true), (Some(7), 0, false), (None, 1, false)]
+    {
+        let net = SimNet::new(1);
+        let disk = disk_in("a", 1, Some(7));
+        let a = start_voter(&net, "a", &disk, "a");
+        let b = start_voter(&net, "b", &disk_in("b", 2, network), "ab");
+        wait_until("they are linked", || b.is_linked(id(1))).await;
+        refuse_stale_disk(&*b.link(id(1)).unwrap().connection, disk.synced() + missing);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(
+            a.retirement().is_some(),
+            is_retired,
+            "{network:?} {missing}"
+        );
+    }
 }
 
 /// During joint consensus, it may be the only one that remembers the last writes.
