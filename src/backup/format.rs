@@ -39,6 +39,13 @@ pub(super) struct BackupWriter {
 impl BackupWriter {
     /// Truncates the file and writes the magic number.
     pub(super) fn new(mut file: File) -> Result<Self, BackupError> {
+        file.rewind().map_err(BackupError::File)?;
+        // The backup is read back afterward, so fail before a long transfer if that is impossible.
+        if let Err(error) = io::copy(&mut (&file).take(1), &mut io::sink()) {
+            let advice = "open it for reading too, which `File::create` does not";
+            let error = io::Error::new(error.kind(), format!("{error}; {advice}"));
+            return Err(BackupError::File(error));
+        }
         let result = file.set_len(0).and_then(|()| file.rewind());
         let result = result.and_then(|()| file.write_all(MAGIC));
         result.map_err(BackupError::File)?;

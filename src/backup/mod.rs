@@ -120,7 +120,8 @@ pub enum BackupError {
 debug_is_display!(BackupError);
 
 /// Saves everything that the cluster committed before this call, then verifies the file by reading
-/// it back. The file is overwritten, and is unusable after an error.
+/// it back. The file must therefore be open for reading and writing, as after [`File::create_new`]
+/// but not [`File::create`]. It is overwritten, and is unusable after an error.
 ///
 /// # Errors
 ///
@@ -205,7 +206,7 @@ async fn receive(
 }
 
 /// Saves the data of a stopped voter, for disaster recovery after quorum loss. The backup may
-/// include entries that were never acknowledged.
+/// include entries that were never acknowledged. The file must be open for reading and writing.
 ///
 /// # Errors
 ///

@@ -30,7 +30,7 @@ pub enum LeaseError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
-    #[error("this node was shut down; start a new one and open the leases there")]
+    #[error("this node was shut down or has failed; check its status, then start a new one")]
     NetworkDown,
 }
 

@@ -105,7 +105,8 @@ pub enum NetworkError {
     },
     /// The data directory is locked by another process, or by another node in this process. A node
     /// that has stopped by itself keeps the lock until [`shutdown`](super::Network::shutdown).
-    #[error("{} is in use by another node; stop that process, or call `shutdown` on that node",
+    #[error("the data directory {} is in use by another node; stop that process, or call \
+        `shutdown` on that node",
             dir.display())]
     DataDirInUse {
         /// The data directory.

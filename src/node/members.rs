@@ -41,7 +41,7 @@ pub enum MembersError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
-    #[error("this node was shut down; start a new one")]
+    #[error("this node was shut down or has failed; check its status, then start a new one")]
     NetworkDown,
     /// Quorum loss: most voters are running with an empty disk, so no leader can be elected to
     /// change the membership.

@@ -429,9 +429,10 @@ impl Network {
         boxed_in_runtime(self.node.shut_down()).await;
     }
 
-    /// Waits until this node has stopped because it was shut down, its disk failed, or the cluster
-    /// removed it. An observer also stops if its cluster was replaced, in which case start a new
-    /// node. [`status`](Self::status) gives the reason. This method is cancel safe.
+    /// Waits until this node has stopped because it was shut down, its disk failed, its history
+    /// diverged, or the cluster removed it. An observer also stops if its cluster was replaced, in
+    /// which case start a new node. [`status`](Self::status) gives the reason. This method is
+    /// cancel safe.
     pub async fn stopped(&self) {
         self.stop_token().cancelled().await;
     }

@@ -87,7 +87,7 @@ pub enum UpgradeError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
-    #[error("this node was shut down; start a new one")]
+    #[error("this node was shut down or has failed; check its status, then start a new one")]
     NetworkDown,
 }
 

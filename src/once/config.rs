@@ -61,7 +61,7 @@ impl OnceConfig {
     /// values, two winners, and no error.**
     ///
     /// Set a name for every cell that outlives one build of your program. Do so in the first
-    /// release, because adding a name later also opens a new cell.
+    /// release, because adding a name later also opens a new cell, unless it equals the default.
     ///
     /// </div>
     ///

@@ -12,7 +12,7 @@ use crate::lease::LeaseError;
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) const NETWORK_DOWN: &str =
-    "this node was shut down; start a new one and open the cell there";
+    "this node was shut down or has failed; check its status, then start a new one";
 
 pub(super) const INTERRUPTED: &str = "the initializer was stopped because its lease could not be \
     renewed: this node was paused, overloaded or without a quorum for at least 7 seconds; check \

@@ -68,7 +68,7 @@ pub enum TaskError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
-    #[error("this node was shut down; start a new one and open the tasks there")]
+    #[error("this node was shut down or has failed; check its status, then start a new one")]
     NetworkDown,
 }
 

@@ -417,6 +417,10 @@ async fn backup_restores_to_a_new_cluster_with_the_same_values() {
             .unwrap();
     };
     write("before").await;
+    let write_only = std::fs::File::create(data.with_extension("backup")).unwrap();
+    let error = backup::save(&network, &write_only).await.unwrap_err();
+    assert!(error.to_string().contains("for reading too"), "{error}");
+    assert_eq!(write_only.metadata().unwrap().len(), 0);
     let file = tempfile::tempfile().unwrap();
     let saved = finish("a backup", backup::save(&network, &file))
         .await
