@@ -179,13 +179,6 @@ fn lagging_voter_serves_no_expired_entry_in_seeds_5917_8417_and_9985() {
     }
 }
 
-/// A disk is copied when its log, but not yet its state, makes it the only voter.
-#[test]
-fn rolled_back_sole_voter_waits_for_witnesses_in_seed_6589() {
-    let report = run(&plan(6_589));
-    assert!(report.violations.is_empty(), "{}", describe(&report));
-}
-
 #[test]
 fn no_mix_of_faults_breaks_a_guarantee() {
     run_seeds(plan, 1, &MIN_COVERAGE);

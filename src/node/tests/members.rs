@@ -134,7 +134,7 @@ async fn copy_taken_right_after_shrinking_does_not_lead_beside_grown_cluster() {
     let mut cluster = SimCluster::voters(1, "abc").await;
     cluster.write('a', "first", 1).await;
     let store = cluster.nodes[&'a'].node.store.as_ref().unwrap();
-    store.state.flush().unwrap();
+    store.state.persist().unwrap();
     cluster.set_voters("a").await.unwrap();
     let copy = cluster.disks[&'a'].copy();
     for name in "bc".chars() {
@@ -148,7 +148,7 @@ async fn copy_taken_right_after_shrinking_does_not_lead_beside_grown_cluster() {
 
     cluster.kill('a');
     cluster.disks.insert('a', copy);
-    // Without a delay, the refusal would overtake even an unguarded start.
+    // Gives an unguarded voter time to start Raft before it is refused.
     let delay = Duration::from_millis(50);
     cluster.net.set_delay(delay, delay);
     assert_refused_before_raft_starts(&cluster.start('a', "abc").await).await;
