@@ -10,6 +10,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::{Value, json};
 
 use super::web::{JSON, Node, TOKEN, request};
+use crate::support::ports::free_port;
 use crate::support::wait::until;
 
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
@@ -34,8 +35,11 @@ impl Drop for Browser {
 impl Browser {
     pub(super) fn start(node: &Node, fragment: &str) -> Self {
         let log = node.lab.path("chromedriver.log");
+        // Not port 0: the driver needs the same port on both loopback addresses.
+        let port = free_port(&["127.0.0.1"]).unwrap();
         let driver = Command::new("chromedriver")
-            .args(["--port=0", &format!("--log-path={}", log.display())])
+            .arg(format!("--port={port}"))
+            .arg(format!("--log-path={}", log.display()))
             .stdout(std::fs::File::create(node.lab.path("chromedriver.out")).unwrap())
             .stderr(Stdio::null())
             .spawn();
@@ -43,18 +47,15 @@ impl Browser {
         // From here on, `Drop` kills the driver even if the test fails.
         let mut browser = Self {
             driver,
-            addr: ([127, 0, 0, 1], 0).into(),
+            addr: ([127, 0, 0, 1], port).into(),
             session: String::new(),
         };
-        let port: u16 = until("the driver prints its port", || {
+        until("the driver listens", || {
             let lines = node.lab.lines("chromedriver.out");
-            let mut lines = lines.iter();
-            let port = lines
-                .find_map(|line| line.split_once("successfully on port "))?
-                .1;
-            port.trim_end_matches('.').parse().ok()
+            lines
+                .into_iter()
+                .find(|line| line.contains("successfully on port"))
         });
-        browser.addr.set_port(port);
         let dir = node.lab.path("chromium");
         let args = [
             "--headless=new".into(),
