@@ -99,7 +99,9 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let network = Network::new("demo").await?;
 //! // With these two settings, a later release can move the type and add fields to it.
-//! let config = OnceConfig::new().type_name("orders.Genesis").encoding(Encoding::SelfDescribing);
+//! let config = OnceConfig::new()
+//!     .type_name("orders.Genesis")
+//!     .encoding(Encoding::SelfDescribing);
 //! let cell = Once::<Genesis>::writer_with_config(&network, "genesis", config);
 //!
 //! let mine = Genesis { chain: "main".into(), shards: 16 };

@@ -91,7 +91,9 @@ impl OnceConfig {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let network = Network::new("demo").await?;
-    /// let config = OnceConfig::new().type_name("orders.Genesis").encoding(Encoding::SelfDescribing);
+    /// let config = OnceConfig::new()
+    ///     .type_name("orders.Genesis")
+    ///     .encoding(Encoding::SelfDescribing);
     /// let old = Once::<Old>::writer_with_config(&network, "genesis", config.clone());
     /// old.write(Old { shards: 16 }).await?;
     ///

@@ -145,7 +145,7 @@ impl Contacts {
         }
     }
 
-    /// Returns the names of the [voters](Self::voters) and of those that are being added or removed.
+    /// Returns the names of the [voters](Self::voters) and of those being added or removed.
     pub(super) fn member_names(&self) -> BTreeSet<String> {
         let mut names = lock(&self.non_voters).clone();
         names.extend(self.voters().into_iter().map(|voter| voter.name));

@@ -13,8 +13,8 @@
 //! Either end suffices, so one of them may run a release without this module. A voter that does not
 //! respond in time is passed over, because a quorum must be able to restart without it.
 //!
-//! Invariant: a healthy disk is never refused. A number was fsynced before it was first sent, and is
-//! only compared with one that was read from that disk's log afterward.
+//! Invariant: a healthy disk is never refused. A number was fsynced before it was first sent, and
+//! is only compared with one that was read from that disk's log afterward.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,8 @@ const ROUND_TRIPS: u32 = 4;
 
 /// The reason that goes with [`code::STALE_DISK`], followed by the number. It is part of the
 /// protocol, and is text because earlier releases log it.
-const STALE_DISK_REASON: &str = "the refused voter's disk is an old copy, which lacks record ";
+pub(super) const STALE_DISK_REASON: &str =
+    "the refused voter's disk is an old copy, which lacks record ";
 
 /// The highest synced record number that a voter remembers of each other voter.
 type RecordNumbers = BTreeMap<NodeId, u64>;
@@ -91,8 +92,8 @@ fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<Re
     rx
 }
 
-/// Checks this voter's own disk against the named voters, and never returns if it is stale. They get
-/// `wait_min` to respond, or as long as a link's witnesses if that is longer.
+/// Checks this voter's own disk against the named voters, and never returns if it is stale. They
+/// get `wait_min` to respond, or as long as a link's witnesses if that is longer.
 ///
 /// A link alone proves nothing, because its acceptor registers it before the dialer has checked it.
 pub(crate) async fn vet_own_disk(links: &Arc<Links>, names: &[String], wait_min: Duration) {

@@ -9,8 +9,9 @@ use super::super::identity::{Identity, Member, NetworkProposal, ProposalRejectio
 use super::super::link::handshake::{
     Hello, PeerInfo, VoterInfo, Welcome, decode_response, encode_response,
 };
-use super::super::link::kind;
+use super::super::link::{code, kind};
 use super::super::refusal::Refusal;
+use super::super::vetting::STALE_DISK_REASON;
 use super::super::{Contact, Secret, Ticket, TicketScope};
 use crate::codec::released::{Line, check, hex, line};
 use crate::engine::transport::PeerKey;
@@ -231,6 +232,8 @@ fn peer_formats_match_released_bytes() {
     lines.extend(bootstrap_lines());
     lines.extend(ticket_lines());
     lines.push(kinds_line());
+    let refusal = format!("{} {STALE_DISK_REASON}9", code::STALE_DISK);
+    lines.push(("refusal of a stale disk".into(), refusal));
     let text = include_str!("../released.txt");
     check("src/engine/peer/released.txt", text, &lines);
 }
