@@ -132,6 +132,7 @@ fn record(raft: &Raft, corruption: Option<&StorageError>) {
 mod tests {
     use std::sync::Arc;
 
+    use super::super::tests::voters::{set, voter, voters};
     use super::*;
     use crate::engine::state_machine::RowsMut;
     use crate::engine::storage::{Disk, LogPosition, MemoryDisk, StateConfig};
@@ -161,5 +162,52 @@ mod tests {
         assert!(ends_pass(30));
         put(7, 15_000);
         assert!(!ends_pass(30));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn background_pass_reads_at_a_limited_rate() {
+        let started_at = Instant::now() + START_DELAY;
+        let (machines, [name]) = voters().await;
+        let raft = voter(&machines, name);
+        for slot in 0..20 {
+            let value = vec![slot; BYTES_PER_SECOND / 8];
+            raft.write(set(slot, value)).await.unwrap();
+        }
+        raft.state.persist().unwrap();
+        sleep(2 * START_DELAY).await;
+        let took = raft.last_verification().unwrap().at - started_at;
+        assert!((2..=3).contains(&took.as_secs()), "{took:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn corrupt_row_is_reported_in_the_background_and_before_a_backup() {
+        for is_backup in [false, true] {
+            let (machines, [name]) = voters().await;
+            let raft = voter(&machines, name);
+            raft.write(set(0, vec![7; 20_000])).await.unwrap();
+            sleep(2 * START_DELAY).await;
+            assert_eq!(raft.verify_rows().await, Ok(()));
+            assert!(!raft.last_verification().unwrap().is_corrupt);
+
+            let file = machines.disks[&name].open("state.pages").unwrap();
+            let mut page = [0; 4096];
+            for offset in (0..file.len().unwrap()).step_by(page.len()) {
+                file.read_at(offset, &mut page).unwrap();
+                if page == [7; 4096] {
+                    file.write_at(offset, &[8]).unwrap();
+                }
+            }
+            if is_backup {
+                let result = raft.verify_rows().await;
+                assert!(
+                    matches!(result, Err(StorageError::Corrupt(_))),
+                    "{result:?}"
+                );
+            } else {
+                sleep(PAUSE_MIN).await;
+            }
+            assert!(raft.last_verification().unwrap().is_corrupt);
+            assert_eq!(machines.node(name).status().metrics.state_corrupt, 1);
+        }
     }
 }

@@ -5,7 +5,7 @@ use super::super::tests::voters::{applied, set, voter, voters};
 use super::pipeline::{PAGE_BYTES, RESUME_TIMEOUT, WINDOW_BYTES_MAX};
 use super::*;
 use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
-use crate::node::tests::machines::SimCluster;
+use crate::node::tests::machines::{SimCluster, addr_of};
 use crate::sync::lock;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -77,6 +77,54 @@ async fn dead_follower_that_needs_a_snapshot_causes_no_flush() {
     }
     // These values are nearly 4% of the memtable.
     assert!(raft.state.pressure().percent() >= 3);
+}
+
+/// openraft would otherwise retry twice a second.
+#[tokio::test(start_paused = true)]
+async fn transfer_to_a_disconnected_follower_ends_only_when_it_connects() {
+    let (machines, [leader, follower, _]) = voters().await;
+    let id = voter(&machines, follower).local_id;
+    machines.net.cut(addr_of(leader), addr_of(follower));
+    while voter(&machines, leader).links.is_linked(id) {
+        sleep(SECOND).await;
+    }
+    let mut sent = send_state(&machines, leader, follower).await;
+    assert!(timeout(5 * SECOND, &mut sent).await.is_err());
+    machines.net.heal_all();
+    assert!(!timeout(60 * SECOND, sent).await.unwrap().unwrap());
+}
+
+/// The positions of both histories fit one log, so only the rows tell them apart.
+#[tokio::test(start_paused = true)]
+async fn snapshot_that_lacks_a_record_is_refused_and_then_compared_in_full() {
+    let (machines, [leader, name, _]) = voters().await;
+    let (leader, follower) = (voter(&machines, leader), voter(&machines, name));
+    sleep(SECOND).await;
+    let mut at = follower.state.persist().unwrap().at.unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(machines.disks[&name].copy());
+    leader.write(set(0, vec![7])).await.unwrap();
+    sleep(SECOND).await;
+
+    let fork = VoterState::open(&disk, StateConfig::default()).unwrap();
+    at.index += 100;
+    fork.write().unwrap().commit(at, None).unwrap();
+    let rows = fork.read_stored().unwrap();
+    let install = RaftRequest::Install {
+        vote: leader.log.vote().unwrap(),
+        at,
+        membership: leader.status().borrow().members.encode(),
+    };
+    for retirement in [None, Some(Retirement::Diverged)] {
+        let mut response = handle_request(follower, RaftRequest::NextPage).await;
+        while let RaftResponse::NextPage(request) = &response {
+            let page = rows.next_page(request, PAGE_BYTES).unwrap();
+            let next = page.map_or(install.clone(), |page| RaftRequest::Page(page.encode()));
+            response = handle_request(follower, next).await;
+        }
+        assert_eq!(response, RaftResponse::Unavailable);
+        assert_eq!(follower.links.retirement(), retirement);
+        assert!(applied(follower) < at.index);
+    }
 }
 
 /// Apply would stand still during that flush.
@@ -162,8 +210,7 @@ async fn pages_are_served_in_order_and_resent_after_loss() {
     }
 }
 
-/// The follower has already committed that far through its log, so openraft does not wait for its
-/// fsync.
+/// The follower has already committed that far through its log, so it installs nothing.
 #[tokio::test(start_paused = true)]
 async fn follower_acknowledges_snapshot_only_once_it_is_durable() {
     for disk_fails in [false, true] {
@@ -250,6 +297,9 @@ async fn transfer_over_a_long_link_takes_fewer_round_trips_than_pages() {
     send_pages(pages.unwrap(), request, || {}).await.unwrap();
     let round_trips = start.elapsed().div_duration_f32(2 * delay);
     assert!(round_trips < f32::from(PAGES) / 4.0, "{round_trips}");
+    // A page that waits for earlier ones counts only once toward the reported progress.
+    let received_pages = follower.state.received_bytes() / PAGE_BYTES as u64;
+    assert_eq!(received_pages, u64::from(PAGES));
     assert!(
         follower
             .state

@@ -6,6 +6,8 @@ use std::time::Duration;
 use futures::stream;
 use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -14,8 +16,9 @@ use super::super::config::APPLY_BATCH_BYTES;
 use super::super::state_store::apply;
 use super::voters::set;
 use super::*;
+use crate::engine::state_machine::expiring::{ExpiringClaim, ExpiringCommand, ExpiringStep};
 use crate::engine::state_machine::lease::{Acquire, LeaseCommand, LeaseStep, SessionId};
-use crate::engine::state_machine::{Command, Op};
+use crate::engine::state_machine::{Command, Op, generate};
 use crate::id::{GroupId, NodeId, Version};
 
 /// Records the changes of each commit.
@@ -120,14 +123,16 @@ async fn apply_with_a_full_memtable_resumes_when_the_flush_begins() {
     assert_eq!((has_waited, has_resumed), (true, true));
 }
 
-/// Applies three writes to one slot. Returns the committed changes and the number of unapplied
-/// entries.
-fn apply_three(time_limit: Option<Duration>) -> (Vec<AppliedChange>, usize) {
+/// Applies one batch. Returns the committed changes and the number of unapplied entries.
+fn apply_batch(
+    commands: impl IntoIterator<Item = Payload>,
+    time_limit: Option<Duration>,
+) -> (Vec<AppliedChange>, usize) {
     let disk = Disk::open(&SimDisk::new(1)).unwrap();
     let commits = Arc::new(Commits::default());
     let listener: Weak<dyn ApplyListener> = Arc::downgrade(&commits) as _;
-    let batch = (1..=3).map(|index| {
-        let payload = EntryPayload::Normal(set(0, vec![index as u8]));
+    let batch = (1..).zip(commands).map(|(index, command)| {
+        let payload = EntryPayload::Normal(command);
         let log_id = at(1, index);
         (RaftEntry { log_id, payload }, None)
     });
@@ -143,11 +148,62 @@ fn apply_three(time_limit: Option<Duration>) -> (Vec<AppliedChange>, usize) {
     (changes, remaining.unwrap().len())
 }
 
+/// Applies three writes to one slot.
+fn apply_three(time_limit: Option<Duration>) -> (Vec<AppliedChange>, usize) {
+    apply_batch((1..=3).map(|value| set(0, vec![value])), time_limit)
+}
+
 #[tokio::test(start_paused = true)]
 async fn losing_write_is_not_reported_as_decision() {
     let (changes, _) = apply_three(None);
     let decided = changes.into_iter().map(|change| change.decided);
     assert_eq!(decided.collect::<Vec<_>>(), [Some(vec![0]), None, None]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn losing_claim_of_an_expiring_entry_is_not_reported_as_decision() {
+    let claims = [1, 2].map(|seed| {
+        let op = Op::Expiring(ExpiringCommand {
+            now: Default::default(),
+            step: ExpiringStep::Claim(ExpiringClaim {
+                slot: vec![0],
+                proposal: generate::proposal(&mut StdRng::seed_from_u64(seed)),
+                ttl_ms: 60_000,
+                read_version: Version::ZERO,
+            }),
+        });
+        let group = GroupId::of_expiring_map("keys", "u32");
+        Payload(Command { group, op }.encode())
+    });
+    let (changes, _) = apply_batch(claims, None);
+    let decided = changes.into_iter().map(|change| change.decided);
+    assert_eq!(decided.collect::<Vec<_>>(), [Some(vec![0]), None]);
+}
+
+/// A subscriber that watches single names is woken only for these.
+#[tokio::test(start_paused = true)]
+async fn change_names_its_task_or_leases() {
+    let rng = &mut StdRng::seed_from_u64(1);
+    let mut task = generate::task::valid_command(rng, 1);
+    task.task = "task".into();
+    let session = generate::lease::session(rng);
+    let lease = |step| Op::Lease(LeaseCommand { session, step });
+    let acquire = LeaseStep::Acquire(Acquire {
+        name: "lease".into(),
+        claim: Default::default(),
+        holder: String::new(),
+        ttl_ms: 1_000,
+        read_version: Version::new(1),
+    });
+    let commands = [
+        (GroupId::of_tasks("tests"), Op::Task(task)),
+        (GroupId::of_leases("tests"), lease(acquire)),
+        (GroupId::of_leases("tests"), lease(LeaseStep::End)),
+    ];
+    let commands = commands.map(|(group, op)| Payload(Command { group, op }.encode()));
+    let (changes, _) = apply_batch(commands, None);
+    let names: Vec<_> = changes.into_iter().map(|change| change.names).collect();
+    assert_eq!(names, [["task"], ["lease"], ["lease"]]);
 }
 
 /// Applying inline delays heartbeats. This test uses the real clock, so that a command takes

@@ -14,6 +14,9 @@ use super::super::config::{
 use super::super::{Raft, RaftParts, Timing};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
+use crate::engine::state_machine::level::Raise;
+use crate::engine::state_machine::{Command, Op};
+use crate::id::GroupId;
 use crate::node::tests::machines::SimCluster;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -82,6 +85,46 @@ async fn snapshot_is_taken_before_the_memtable_is_full() {
     assert!(!raft.state.pressure().is_full());
     sleep(SECOND / 5).await;
     assert_eq!(durable(&raft), Some(applied(&raft)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_entries_trigger_a_snapshot_once_a_large_state_has_rested() {
+    let config = StateConfig {
+        memtable_bytes_max: 4_000,
+        ..StateConfig::default()
+    };
+    let (raft, _, _machines) = single_voter(config).await;
+    let writes = (0..=u8::MAX).map(|slot| raft.write(set(slot, vec![7])));
+    try_join_all(writes).await.unwrap();
+    sleep(IDLE_SNAPSHOT_DELAY + 3 * SECOND).await;
+    let before = durable(&raft);
+    raft.state.set_last_flush(SECOND);
+    // These claims lose, so they do not fill the memtable.
+    let losing = set(0, vec![7]);
+    for _ in 0..LOG_ENTRIES_KEPT / 1_000 {
+        let writes = (0..1_000).map(|_| raft.write(losing.clone()));
+        try_join_all(writes).await.unwrap();
+    }
+    sleep(SECOND).await;
+    assert!(raft.state.pressure().is_resting());
+    assert_eq!(durable(&raft), before);
+    sleep(4 * SECOND).await;
+    raft.write(losing).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(durable(&raft), Some(applied(&raft)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rows_migrate_without_a_restart_when_the_feature_level_rises() {
+    let (raft, _, _machines) = single_voter(StateConfig::default()).await;
+    let (group, op) = (GroupId::NETWORK, Op::Level(Raise(3)));
+    for command in [set(0, vec![7]), Payload(Command { group, op }.encode())] {
+        raft.write(command).await.unwrap();
+        raft.state.persist().unwrap();
+    }
+    assert!(raft.state.needs_maintenance());
+    sleep(2 * SECOND).await;
+    assert!(!raft.state.needs_maintenance());
 }
 
 #[tokio::test(start_paused = true)]
