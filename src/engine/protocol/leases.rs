@@ -85,3 +85,25 @@ impl ClaimHint {
         ClaimId(random)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_ids_carry_their_hint_and_stay_distinct() {
+        let reserves = ClaimHint::of_reservation(GroupId::of_map("map", "type"), 3);
+        for hint in [ClaimHint::None, ClaimHint::Waits, reserves] {
+            assert_eq!(ClaimHint::of(hint.claim_id([1; 16])), hint);
+            assert_ne!(hint.claim_id([1; 16]), hint.claim_id([2; 16]));
+        }
+    }
+
+    #[test]
+    fn cells_share_an_allowance_and_each_map_has_its_own() {
+        let cell = |name| ClaimHint::of_reservation(GroupId::of_once(name, "type"), 0);
+        let map = |name| ClaimHint::of_reservation(GroupId::of_map(name, "type"), 0);
+        assert_eq!(cell("a"), cell("b"));
+        assert_ne!(map("a"), map("b"));
+    }
+}

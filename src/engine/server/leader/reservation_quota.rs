@@ -91,3 +91,6 @@ impl ReservationQuota {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -395,4 +395,15 @@ mod tests {
             "expired versions accumulate"
         );
     }
+
+    impl super::super::VoterState {
+        /// Stalls or resumes apply by pretending that a very slow flush is running. The memtable
+        /// must not be empty. Unlike with held fsyncs, the voter can still append and vote.
+        pub(crate) fn stall_apply(&self, is_stalled: bool) {
+            lock(&self.shared.current).flushes = Flushes {
+                running: is_stalled.then(|| (Instant::now(), 0)),
+                last: is_stalled.then(|| (Instant::now(), Duration::from_secs(1 << 32))),
+            };
+        }
+    }
 }
