@@ -433,4 +433,38 @@ mod tests {
         let file = OpenFile(std::os::fd::OwnedFd::from(writer).into());
         assert!(file.sync().is_err());
     }
+
+    #[cfg(debug_assertions)]
+    #[test]
+    fn fsync_panics_only_on_a_thread_that_forbids_it() {
+        let file = OpenFile(tempfile::tempfile().unwrap());
+        let forbidden = || {
+            forbid_fsync_on_this_thread();
+            file.sync()
+        };
+        assert!(std::thread::scope(|scope| scope.spawn(forbidden).join()).is_err());
+        file.sync().unwrap();
+    }
+
+    #[test]
+    fn log_dir_is_created_only_with_the_first_segment() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DataDir::open(dir.path()).unwrap();
+        for (name, exists) in [("identity", false), ("log/1", true)] {
+            disk.open(name).unwrap();
+            assert_eq!(dir.path().join(LOG_DIR).exists(), exists);
+        }
+    }
+
+    /// A running voter may hold a lock file that cannot be opened.
+    #[cfg(unix)]
+    #[test]
+    fn read_only_open_accepts_a_missing_lock_file_but_not_an_unreadable_one() {
+        let dir = tempfile::tempdir().unwrap();
+        DataDir::open_read_only(dir.path()).unwrap();
+        // Unlike a mode, a link to itself also stops root.
+        std::os::unix::fs::symlink(LOCK, dir.path().join(LOCK)).unwrap();
+        let error = DataDir::open_read_only(dir.path()).err().unwrap();
+        assert!(matches!(error, OpenError::Io { .. }), "{error}");
+    }
 }

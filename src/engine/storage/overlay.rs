@@ -187,7 +187,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::engine::storage::MemoryDisk;
+    use crate::engine::storage::{DataDir, MemoryDisk};
 
     fn contents(disk: &dyn Disk) -> BTreeMap<String, Vec<u8>> {
         let read = |name: String| {
@@ -228,5 +228,13 @@ mod tests {
             }
             assert!(contents(&*base) == before, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn close_also_closes_the_base() {
+        let dir = tempfile::tempdir().unwrap();
+        let base = Arc::new(DataDir::open(dir.path()).unwrap());
+        Overlay::over(base.clone()).close();
+        assert!(base.open("state").is_err());
     }
 }

@@ -326,4 +326,23 @@ mod tests {
         entries.set_location(entry(2, 14).at, location());
         assert!(entries.headers[9].location.is_some());
     }
+
+    #[test]
+    fn bytes_after_an_index_are_those_that_its_purge_leaves() {
+        for index in 0..20 {
+            let mut purged = ten_entries();
+            purged.purge(index);
+            assert_eq!(ten_entries().bytes_after(index), purged.bytes(), "{index}");
+        }
+    }
+
+    #[test]
+    fn only_a_purge_of_nearly_all_entries_shrinks_the_index() {
+        let mut entries = LogEntries::new(0);
+        (0..1_000).for_each(|index| entries.push(&entry(1, index)));
+        entries.purge(500);
+        assert!(entries.headers.capacity() >= 1_000);
+        entries.purge(990);
+        assert!(entries.headers.capacity() < 100);
+    }
 }

@@ -278,4 +278,18 @@ mod tests {
         queue.push_waiter(Completion::new(|_| ()));
         assert!(!queue.take_batch().complete(&Ok(())));
     }
+
+    #[test]
+    fn probe_completes_after_an_earlier_flush() {
+        let (tx, rx) = std::sync::mpsc::channel();
+        let completion = |name: &'static str| {
+            let tx = tx.clone();
+            Completion::new(move |_| tx.send(name).unwrap())
+        };
+        let mut queue = BatchQueue::default();
+        queue.push_waiter(completion("flush"));
+        queue.push_probe(completion("probe"));
+        assert!(queue.take_batch().complete(&Ok(())));
+        assert_eq!(rx.try_iter().collect::<Vec<_>>(), ["flush", "probe"]);
+    }
 }

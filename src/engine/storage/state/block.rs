@@ -209,4 +209,11 @@ mod tests {
         }
         assert!(errors > 50, "{errors}");
     }
+
+    #[test]
+    fn length_of_more_than_28_bits_is_malformed() {
+        let length = |bytes: &[u8]| BlockReader::new(bytes).length();
+        assert_eq!(length(b"\xff\xff\xff\x7f"), Some((1 << 28) - 1));
+        assert_eq!(length(b"\x80\x80\x80\x80\x01"), None);
+    }
 }

@@ -400,4 +400,55 @@ mod tests {
         open(&disk).0.mark_initialized().unwrap();
         assert!(head_survives_sync(&mut disk, 2));
     }
+
+    #[test]
+    fn changed_page_with_the_same_checksum_is_written() {
+        // All messages that end with their own CRC have the same CRC.
+        let [old, new] = [7, 8].map(|byte| {
+            let body = [byte; PAGE_BYTES - 4];
+            [&body[..], &crc32fast::hash(&body).to_le_bytes()].concat()
+        });
+        assert!(page_checksums(&old).eq(page_checksums(&new)));
+        let disk = SimDisk::new(1);
+        let file = open(&disk);
+        file.write(PAGE_BYTES as u64, &old).unwrap();
+        file.write(PAGE_BYTES as u64, &new).unwrap();
+        assert!(disk.bytes(PAGES)[PAGE_BYTES..] == new);
+    }
+
+    #[derive(Debug)]
+    struct BadSectors;
+
+    impl DiskFile for BadSectors {
+        fn len(&self) -> io::Result<u64> {
+            Ok(u64::MAX)
+        }
+
+        fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+            Err(io::Error::from_raw_os_error(EIO))
+        }
+
+        fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn bad_sector_is_corruption_on_unix() {
+        let file = open(&SimDisk::new(1));
+        write(&file.0.files).as_mut().unwrap().pages = Arc::new(BadSectors);
+        let Err(BackendError::Io(error)) = file.read(PAGE_BYTES as u64, &mut [0; PAGE_BYTES])
+        else {
+            panic!("expected an I/O error");
+        };
+        assert_eq!(error.kind() == ErrorKind::InvalidData, cfg!(unix));
+    }
 }

@@ -361,3 +361,26 @@ async fn misdirected_write_is_detected() {
     });
     assert!(log.read(0, 1, usize::MAX).is_err());
 }
+
+#[tokio::test]
+async fn torn_tail_is_reported_only_by_the_start_that_drops_it() {
+    let disk = three_entries().await;
+    disk.flip_bit(&segment_name(1), 8 * (HEAD_BYTES + 3 * RECORD_BYTES - 1));
+    assert!(open(&disk).unwrap().had_torn_tail());
+    assert!(!open(&disk.kill()).unwrap().had_torn_tail());
+}
+
+#[tokio::test]
+async fn caller_can_refuse_a_missing_empty_or_used_log() {
+    let empty = SimDisk::new(1);
+    open(&empty).unwrap().close().await;
+    let used = three_entries().await;
+    for (disk, has_records) in [(SimDisk::new(1), false), (empty, false), (used, true)] {
+        let refuse = |log: LogSummary| {
+            assert_eq!(log.has_records, has_records);
+            Err(OpenError::OlderBuild)
+        };
+        let result = Log::open_if(Arc::new(disk), tiny_config(), LogWriterMode::Task, &refuse);
+        assert!(matches!(result, Err(OpenError::OlderBuild)));
+    }
+}

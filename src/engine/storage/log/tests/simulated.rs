@@ -236,3 +236,31 @@ async fn probes_share_one_fsync_and_leave_log_unchanged() {
     let recovered = open(&disk.cut_power()).unwrap();
     assert_eq!(read_all(&recovered), [entry(1, 0, "kept")]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn probe_result_expires_after_its_interval() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk).unwrap();
+    assert!(log.probe().await);
+    disk.fail_after_syncs(0);
+    for is_reused in [true, false] {
+        tokio::time::advance(PROBE_INTERVAL / 2).await;
+        assert_eq!(log.probe().await, is_reused);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_sequences_are_flushed_once_when_the_log_becomes_idle() {
+    let (disk, peer) = (SimDisk::new(1), NodeId::from_u64(1));
+    let log = open(&disk).unwrap();
+    tokio::spawn(log.run_idle_flush());
+    sleep(IDLE_CHECK_INTERVAL / 2).await;
+    append(&log, vec![entry(1, 0, "")]).await.unwrap();
+    // The second number results from the peer's own idle flush.
+    for sequence in [7, 8] {
+        log.record_peer_sequence(peer, sequence);
+        sleep(10 * IDLE_CHECK_INTERVAL).await;
+    }
+    let recovered = open(&disk.cut_power()).unwrap();
+    assert_eq!(recovered.peers(), BTreeMap::from([(peer, 7)]));
+}

@@ -122,3 +122,37 @@ fn filter_covers_snapshot_staged_and_installed_at_any_step() {
         assert_finds_all_rows(&follower.read().unwrap());
     }
 }
+
+#[test]
+fn key_filter_is_built_in_bounded_steps() {
+    let state = open_with(&SimDisk::new(1), 10);
+    churn(&state, 1, 50, 1);
+    state.flush().unwrap();
+    for _ in 0..5 {
+        assert!(state.needs_maintenance() && !state.has_key_filter());
+        assert_eq!(state.maintain(), Ok(true));
+    }
+    maintain(&state);
+    assert!(state.has_key_filter() && !state.needs_maintenance());
+    assert_eq!(state.maintain(), Ok(false));
+}
+
+#[test]
+fn rebuild_begins_once_most_keys_are_deleted_and_ends_despite_new_rows() {
+    let state = open_with(&SimDisk::new(1), 10);
+    churn(&state, 0, 90, 9);
+    state.flush().unwrap();
+    maintain(&state);
+    for (index, deleted, is_due) in [(1, 0..20, false), (2, 20..60, true)] {
+        let mut writer = state.write().unwrap();
+        deleted.for_each(|n| writer.delete(key(n)));
+        writer.commit(at(index), None).unwrap();
+        state.flush().unwrap();
+        assert_eq!(state.maintain(), Ok(is_due));
+    }
+    churn(&state, 3, 200, 9);
+    state.flush().unwrap();
+    // An abandoned filter would keep its memory and receive every new key.
+    assert!(!state.needs_maintenance());
+    assert_eq!(state.maintain(), Ok(true));
+}

@@ -36,9 +36,14 @@ async fn reader_never_fsyncs() {
 async fn large_flush_fsyncs_early() {
     let disk = SimDisk::new(1);
     let state = open(&disk).unwrap();
-    (1..=ROWS).for_each(|n| put(&state, n, &[n; 30_000]));
+    // redb also fsyncs when it doubles the file, so make room first.
+    (1..=150).for_each(|n| put(&state, n, &[n; 30_000]));
+    state.persist().unwrap();
+    let file_bytes = state.file_bytes();
+    (151..=230).for_each(|n| put(&state, n, &[n; 30_000]));
     disk.fail_after_syncs(0);
     assert!(state.flush().is_err());
+    assert_eq!(disk.open("state.pages").unwrap().len().unwrap(), file_bytes);
 }
 
 #[test]

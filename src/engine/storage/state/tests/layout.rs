@@ -277,5 +277,34 @@ fn single_inserts_leave_blocks_half_full() {
         writer.commit(next_position(&state), None).unwrap();
         state.flush().unwrap();
     }
-    assert!(entries(&state, tables::INDEX) <= 7);
+    assert!((4..=7).contains(&entries(&state, tables::INDEX)));
+}
+
+#[test]
+fn migration_step_moves_a_few_megabytes_of_large_rows() {
+    let state = start(&SimDisk::new(1)).unwrap();
+    let mut writer = state.write().unwrap();
+    (0..12).for_each(|n| writer.put(vec![n; 20], vec![n; 500_000]));
+    writer.commit(at(1), None).unwrap();
+    state.flush().unwrap();
+    raise(&state, &mut Model::new(), 3);
+    state.flush().unwrap();
+    let plain = entries(&state, tables::ROWS);
+    assert_eq!(state.shared.migrate(), Ok(true));
+    let moved = plain - entries(&state, tables::ROWS);
+    assert!((4..=10).contains(&moved), "{moved}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn maintenance_waits_for_a_stalled_disk_only_to_migrate() {
+    let disk = SimDisk::new(1);
+    let state = start(&disk).unwrap();
+    disk.hold_syncs();
+    for (level, waits) in [(2, false), (3, true)] {
+        raise(&state, &mut Model::new(), level);
+        state.flush().unwrap();
+        let timeout = std::time::Duration::from_secs(1);
+        let wait = tokio::time::timeout(timeout, state.before_maintenance());
+        assert_eq!(wait.await.is_err(), waits);
+    }
 }

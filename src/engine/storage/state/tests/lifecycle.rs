@@ -40,3 +40,55 @@ fn close_affects_all_handles_without_poisoning() {
     assert_eq!(reader.get(&[1]), Err(StorageError::Closed));
     assert_eq!(clone.shared.health.failure(), None);
 }
+
+#[test]
+fn operation_that_close_interrupts_does_not_poison() {
+    let state = open(&SimDisk::new(1)).unwrap();
+    let result = state.shared.write(Durability::Immediate, |_, _| {
+        state.close();
+        Ok(())
+    });
+    assert_eq!(result, Err(StorageError::Closed));
+    assert_eq!(state.shared.health.failure(), None);
+}
+
+#[test]
+fn panic_in_redb_is_reported_as_corruption() {
+    let state = open(&SimDisk::new(1)).unwrap();
+    let result: Result<(), _> = state.shared.guarded(|| panic!("on purpose"));
+    assert!(matches!(result, Err(StorageError::Corrupt(_))));
+}
+
+/// The state could otherwise be ahead of the durable log.
+#[test]
+fn drop_makes_no_commit_durable() {
+    let disk = SimDisk::new(1);
+    let state = open(&disk).unwrap();
+    put(&state, 1, b"value");
+    state.flush().unwrap();
+    drop(state);
+    assert_eq!(open(&disk.kill()).unwrap().applied().unwrap().at, None);
+}
+
+#[test]
+fn missing_files_are_refused_if_the_state_may_be_the_last_copy() {
+    let disk = SimDisk::new(1);
+    let state = open(&disk).unwrap();
+    put(&state, 1, b"value");
+    state.persist().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(disk.kill());
+    let check = |has_records, has_joined| {
+        let log = LogSummary {
+            has_records,
+            purged: None,
+        };
+        VoterState::check(&disk, log, has_joined).map_err(|error| error.to_string())
+    };
+    assert!(check(false, true).unwrap_err().contains("no log"));
+    disk.remove("state.head").unwrap();
+    assert!(check(false, true).unwrap_err().contains("state.head"));
+    check(true, true).expect("the log rebuilds the state");
+    check(false, false).expect("the creation was interrupted");
+    disk.remove("state.pages").unwrap();
+    check(false, true).expect("there are no pages to lose");
+}

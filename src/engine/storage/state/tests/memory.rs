@@ -87,3 +87,16 @@ fn commit_during_flush_is_retained() {
     memtable.drop_flushed(&frozen);
     assert!(memtable.get(&[1]).is_none() && memtable.get(&[2]).is_some());
 }
+
+/// In simulated time, a flush would take none.
+#[test]
+fn pacing_counts_all_stored_rows_but_times_only_large_flushes() {
+    let state = open(&SimDisk::new(1)).unwrap();
+    for (n, bytes, is_timed) in [(1, 5, false), (2, 5_000_000, true)] {
+        put(&state, n, &vec![n; bytes]);
+        state.flush().unwrap();
+        let pressure = state.pressure();
+        assert_eq!(pressure.stored_rows(), u64::from(n));
+        assert_eq!(!pressure.background_pause(1 << 30).is_zero(), is_timed);
+    }
+}

@@ -87,3 +87,18 @@ fn pages_that_a_crash_has_left_are_not_corruption() {
         assert_eq!(scrub(&state, usize::MAX), Ok(1), "seed {seed}");
     }
 }
+
+#[test]
+fn step_size_counts_keys_values_and_the_change_index() {
+    let state = open(&SimDisk::new(1)).unwrap();
+    for n in 1..=40 {
+        let mut writer = state.write().unwrap();
+        writer.put(vec![n; 1_000], vec![n; 1_000]);
+        writer.commit(at(n.into()), None).unwrap();
+        state.flush().unwrap();
+    }
+    state.persist().unwrap();
+    // Each of the three takes 40 kB.
+    let steps = scrub(&state, 10_000).unwrap();
+    assert!((11..=14).contains(&steps), "{steps}");
+}

@@ -422,3 +422,26 @@ fn rows_staged_before_restart_are_found() {
     install(&leader, &follower).unwrap();
     assert_eq!(follower.read().unwrap().get(&[1]), Ok(Some(vec![1; 11])));
 }
+
+#[test]
+fn transfer_resumes_unless_it_is_incremental_and_all_rows_are_needed() {
+    let leader = with_rows(9, 100).read_stored().unwrap();
+    for (row_count, is_full) in [(0, true), (2, false)] {
+        let follower = with_rows(row_count, 100);
+        let page_for = |request: PageRequest| leader.next_page(&request, 20).unwrap().unwrap();
+        let first = page_for(follower.next_page_request().unwrap());
+        follower.stage_page(&first).unwrap();
+        assert!(!page_for(follower.first_page_request(false).unwrap()).is_first);
+        let page = page_for(follower.first_page_request(true).unwrap());
+        assert!(page.snapshot.is_full);
+        assert_eq!(page.is_first, !is_full);
+    }
+}
+
+#[test]
+fn received_bytes_add_up_over_all_pages() {
+    let follower = with_rows(0, 100);
+    send(&with_rows(9, 100), &follower, 60);
+    // With its key and version a row takes 20 bytes.
+    assert_eq!(follower.received_bytes(), 180);
+}
