@@ -348,12 +348,18 @@ mod tests {
     fn requests_added_after_first_release_need_higher_level() {
         let (group, job) = (GroupId::of_jobs("jobs"), JobId::NONE);
         let jobs = |query| RequestBody::Jobs { group, query };
+        let key = WatchKey::new(GroupId::of_expiring_map("keys", "u8"), vec![1]);
+        let as_of = AsOf::Now;
+        let read = |query| RequestBody::Read { as_of, query };
         for (body, is_new) in [
             (RequestBody::Members(MembersRequest::List), false),
             (RequestBody::Members(MembersRequest::Levels), true),
             (RequestBody::Members(MembersRequest::RaiseLevel), true),
             (jobs(JobsQuery::Get { job }), false),
             (jobs(JobsQuery::Details { job }), true),
+            (read(StateQuery::Key(key.clone())), false),
+            (read(StateQuery::Entry(key.clone())), true),
+            (RequestBody::ExpireIfDue(key), true),
         ] {
             assert_eq!(body.min_level() > level::INITIAL, is_new, "{body:?}");
         }

@@ -354,4 +354,28 @@ mod tests {
         (0..10 * IN_FLIGHT_MAX).for_each(|_| drop(queue(&mut requests, 1, 1)));
         assert!(requests.waiting.len() <= IN_FLIGHT_MAX);
     }
+
+    #[test]
+    fn canceled_requests_do_not_pile_up_behind_live_ones() {
+        let mut requests = QueuedRequests::default();
+        let _callers = queue(&mut requests, 100, 1);
+        (0..10 * IN_FLIGHT_MAX).for_each(|_| drop(queue(&mut requests, 1, 1)));
+        assert!(requests.waiting.len() <= 2 * IN_FLIGHT_MAX);
+        assert_eq!(requests.take_batch().len(), 100);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frame_is_held_until_the_latest_hold_is_dropped() {
+        use futures::FutureExt;
+
+        let voter = Arc::<VoterQueue>::default();
+        let holds = [voter.start_hold(), voter.start_hold()];
+        let _callers = queue(&mut lock(&voter.requests), 2, 1);
+        let mut batch = Box::pin(voter.next_batch());
+        for hold in holds {
+            assert_eq!((&mut batch).now_or_never(), None);
+            drop(hold);
+        }
+        assert_eq!(batch.now_or_never().map(|batch| batch.len()), Some(2));
+    }
 }

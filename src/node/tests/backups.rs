@@ -1,4 +1,4 @@
-//! Tests of backups whose sender fails.
+//! Tests of which voter sends a backup, and of backups whose sender fails.
 
 use std::time::Duration;
 
@@ -31,4 +31,13 @@ async fn backup_starts_over_and_names_the_voter_that_died() {
     let saved = saved.unwrap();
     assert_eq!((saved.decided, saved.warnings.len()), (1, 1));
     assert!(saved.warnings[0].starts_with("a: "), "{:?}", saved.warnings);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sole_voter_backs_up_its_own_state() {
+    let cluster = SimCluster::voters(1, "a").await;
+    cluster.write('a', "cell", 1).await;
+    let file = tempfile::tempfile().unwrap();
+    let saved = backup::save(cluster.node('a'), &file).await.unwrap();
+    assert_eq!(saved.decided, 1);
 }

@@ -164,3 +164,16 @@ async fn observer_hedges_a_write_to_an_unresponsive_leader_after_one_ping() {
     let elapsed_ms = started_at.elapsed().as_millis();
     assert!((400..500).contains(&elapsed_ms), "{elapsed_ms} ms");
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_write_on_slow_links_is_sent_once() {
+    let net = SimNet::new(1);
+    let (nodes, observer) = voters_and_observer(&net).await;
+    net.set_bytes_per_ms(1_000);
+    let count = |node: &Network| node.client().metrics.snapshot().proposals_of_others;
+    let received = || nodes.iter().map(count).sum::<u64>();
+    let before = received();
+    let cell = Once::<String>::writer(&observer, "large");
+    assert!(cell.write("x".repeat(1_000_000)).await.is_ok());
+    assert_eq!(received(), before + 1);
+}

@@ -291,4 +291,12 @@ mod tests {
         feed.confirm(&keys, epoch);
         assert_eq!(feed.unconfirmed(9).0, keys);
     }
+
+    #[test]
+    fn removed_key_no_longer_counts_toward_the_limit_of_its_observer() {
+        let (watches, feed) = (Watches::new(9, Arc::default()), Feed::new(Some(2)));
+        watches.add(&feed, vec![slot(1), slot(2)]);
+        watches.remove(&feed, vec![slot(1)]);
+        assert_eq!(watches.add(&feed, vec![slot(3), slot(4)]), 1);
+    }
 }

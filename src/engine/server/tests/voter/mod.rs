@@ -1,7 +1,9 @@
 //! Fixtures for servers on a simulated network in paused time. There is no client, whose retries
 //! would hide a wrong response.
 
+mod bootstrap;
 mod disk_reads;
+mod health;
 mod leader;
 mod requests;
 mod serving;

@@ -6,11 +6,13 @@ use tokio::task::JoinHandle;
 
 use super::*;
 use crate::codec::AtMost;
-use crate::engine::peer::transfer_time;
-use crate::engine::protocol::{AsOf, HOPS_MAX, StateQuery};
+use crate::engine::peer::{client_requests_max, transfer_time};
+use crate::engine::protocol::{AsOf, HOPS_MAX, JobsQuery, StateQuery, TasksQuery};
 use crate::engine::server::request_batch::{IN_FLIGHT_MAX, NumberedFrames};
 use crate::engine::server::{RequestQueue, tickets};
 use crate::engine::state_machine::Reply;
+use crate::engine::state_machine::level::Raise;
+use crate::engine::state_machine::task::ClaimId;
 
 fn committed() -> Response {
     let (reply, leader) = (Reply::empty(Version::new(9)), id_of('b'));
@@ -24,7 +26,10 @@ fn hops_left(receiver: &FakeVoter) -> Vec<u8> {
 
 /// Sends a command of `bytes` bytes to voter `b`.
 fn send(voter: &Voter, bytes: usize) -> JoinHandle<Response> {
-    let body = RequestBody::Commit(vec![0; bytes].into());
+    send_body(voter, RequestBody::Commit(vec![0; bytes].into()))
+}
+
+fn send_body(voter: &Voter, body: RequestBody) -> JoinHandle<Response> {
     let request = Request::new(body, 0, Instant::now() + TEST_TIMEOUT);
     let requests = voter.server.requests.clone();
     tokio::spawn(async move { requests.send(id_of('b'), &request, None).await })
@@ -245,4 +250,92 @@ async fn batched_write_ends_when_the_leader_is_deposed() {
     contact.send_replace(LeaderContact::default());
     let response = timeout(STEP_TIMEOUT, write).await;
     assert_eq!(response.unwrap().unwrap(), Response::Indeterminate);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_heartbeats_and_read_indexes_are_sent_on_a_saturated_connection() {
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+    leader.respond_after(TEST_TIMEOUT, REDIRECT);
+    let tasks = |query| RequestBody::Tasks {
+        group: GroupId::of_tasks("shop"),
+        query,
+    };
+    let jobs = |query| RequestBody::Jobs {
+        group: GroupId::of_jobs("shop"),
+        query,
+    };
+    let _slow: Vec<_> = (0..client_requests_max(true))
+        .map(|_| send_body(&voter, tasks(TasksQuery::History)))
+        .collect();
+    sleep(STEP_TIMEOUT).await;
+    leader.respond_with(REDIRECT);
+    let (task, claim) = ("t".into(), ClaimId([1; 16]));
+    let (worker, programs) = ("host".into(), Vec::new());
+    for (body, is_sent) in [
+        (RequestBody::ReadIndex, true),
+        (tasks(TasksQuery::Renew { task, claim }), true),
+        (jobs(JobsQuery::WorkerHeartbeat { worker, programs }), true),
+        (tasks(TasksQuery::History), false),
+        (jobs(JobsQuery::History), false),
+    ] {
+        let response = timeout(STEP_TIMEOUT, send_body(&voter, body.clone())).await;
+        assert_eq!(response.is_ok(), is_sent, "{body:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_frame_of_many_responses_starts_a_hold() {
+    let [_leader, follower, _third] = Voter::network(&new_net()).await;
+    for (count, is_held) in [(1, false), (9, true)] {
+        let mut unpolled = Box::pin(send_frame(&follower, count, TEST_TIMEOUT));
+        assert!((&mut unpolled).now_or_never().is_none());
+        sleep(STEP_TIMEOUT).await;
+        assert_eq!(follower.server.requests.hold().is_some(), is_held);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_requests_do_not_count_toward_the_limit_of_a_stream() {
+    let net = new_net();
+    let [_leader] = Voter::network(&net).await;
+    let links = observer(&net, TicketScope::run(), LEVEL).await;
+    let mut stream = open(&links, StreamKind::Requests).await;
+    // Empty requests are refused, which is faster than committing commands.
+    let requests = (0..).zip(vec![Vec::new(); IN_FLIGHT_MAX]);
+    let frame = NumberedFrames(AtMost::new(requests.collect())).encode();
+    for _ in 0..2 {
+        stream.send(frame.clone()).await.unwrap();
+        assert_eq!(receive_ids(&mut stream).await.len(), IN_FLIGHT_MAX);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_command_of_the_local_client_is_refused() {
+    let [leader] = Voter::network(&new_net()).await;
+    let (group, op) = (GroupId::NETWORK, Op::Level(Raise(LEVEL)));
+    let command = Command { group, op };
+    let body = RequestBody::Commit(command.encode());
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let response = leader.server.handle_command(body, command, deadline).await;
+    assert!(matches!(response, Response::Refused { .. }), "{response:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_stale_read_of_an_applied_version_is_served_without_waiting() {
+    let [leader] = Voter::network(&new_net()).await;
+    let write = RequestBody::Commit(set(slot_key(1), 1).encode());
+    let Response::Committed { reply, .. } = leader.request(write).await else {
+        panic!("the write has failed");
+    };
+    sleep(Duration::from_millis(10)).await;
+    for (as_of, is_served) in [
+        (AsOf::AtLeast(reply.version), true),
+        (AsOf::AtLeast(Version::new(1_000)), false),
+        (AsOf::Now, false),
+    ] {
+        let query = StateQuery::Key(slot_key(1));
+        let read = RequestBody::Read { as_of, query };
+        let response = leader.server.read_in_memory(&read);
+        assert_eq!(response.is_some(), is_served, "{as_of:?}");
+    }
 }

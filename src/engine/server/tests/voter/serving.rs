@@ -138,3 +138,15 @@ async fn removal_is_not_ignored_just_because_its_entry_is_logged() {
     let (term, index) = members_at(&voter).unwrap();
     assert!(!voter.server.is_member_since(position(term, index)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_voter_can_open_an_append_stream() {
+    let net = new_net();
+    let (_voter, leader) = Voter::with_fake_leader(&net, LEVEL).await;
+    let operator = observer(&net, TicketScope::admin(), LEVEL).await;
+    for (links, stays_open) in [(&leader.links, true), (&operator, false)] {
+        let mut stream = open(links, StreamKind::Appends).await;
+        let end = timeout(STEP_TIMEOUT, stream.recv()).await;
+        assert_eq!(end.is_err(), stays_open, "{end:?}");
+    }
+}

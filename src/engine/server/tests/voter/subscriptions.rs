@@ -5,6 +5,7 @@ use crate::codec::AtMost;
 use crate::engine::protocol::{WatchRequest, WatchUpdate};
 use crate::engine::server::WatchSession;
 use crate::engine::state_machine::SLOT_BYTES_MAX;
+use crate::engine::state_machine::tests::expiring;
 
 /// Starts a caught-up voter with a fake leader.
 async fn caught_up_voter() -> (Voter, Arc<FakeVoter>) {
@@ -152,4 +153,15 @@ async fn watch_stream_survives_removal_and_ends_on_oversized_key() {
         let count = || voter.server.metrics.snapshot().subscriptions;
         wait_until(&format!("{expected} subscriptions"), || count() == expected).await;
     }
+}
+
+/// A subscriber would keep the record after the entry has expired.
+#[tokio::test(start_paused = true)]
+async fn subscriber_of_an_expiring_entry_gets_its_version_but_no_record() {
+    let (voter, _leader) = caught_up_voter().await;
+    voter.store(&expiring::command(0, expiring::claim(1, 1, 60_000, 0)));
+    let mut session = subscribe(&voter, &[WatchKey::new(expiring::map(), vec![1])]).await;
+    let update = next_update(&mut session).await;
+    assert_eq!(update.keys[0].state.version, Version::new(1));
+    assert_eq!(update.keys[0].state.record, None);
 }
