@@ -3,12 +3,14 @@
 mod apply;
 mod backlog;
 mod crash;
+mod history_check;
 mod leader;
 mod reads;
 pub(crate) mod released;
 mod single_voter;
 mod startup;
 mod suite;
+mod vote_requests;
 pub(super) mod voters;
 
 use std::sync::{Arc, Weak};

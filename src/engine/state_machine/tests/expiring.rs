@@ -233,3 +233,19 @@ fn permanent_and_expiring_writes_do_not_cross() {
         assert!(rows.is_empty(), "{crossing}");
     }
 }
+
+#[test]
+fn claim_needs_a_bounded_key_and_the_value_of_its_proposal_id() {
+    let is_valid = |key_bytes, value: u8| {
+        let ExpiringStep::Claim(mut claim) = claim(1, 10, TTL_MS, 0) else {
+            unreachable!("it is a claim");
+        };
+        claim.slot = vec![1; key_bytes];
+        claim.proposal.value = Arc::from([value]);
+        command(0, ExpiringStep::Claim(claim)).check().is_ok()
+    };
+    assert!(is_valid(SLOT_BYTES_MAX, 10));
+    assert!(!is_valid(SLOT_BYTES_MAX + 1, 10));
+    assert!(!is_valid(0, 10));
+    assert!(!is_valid(1, 11));
+}

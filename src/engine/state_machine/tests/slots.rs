@@ -338,3 +338,24 @@ fn corrupt_row_is_an_error_not_a_panic() {
     }
     assert!(errors > 20, "{errors}");
 }
+
+#[test]
+fn only_the_watch_key_of_one_lease_or_task_has_a_name() {
+    for group in [GroupId::of_leases("test"), GroupId::of_tasks("test")] {
+        assert_eq!(WatchKey::for_name(group, "x").name(), Some("x"));
+        assert_eq!(WatchKey::for_group(group).name(), None);
+    }
+    assert_eq!(WatchKey::for_name(generate::map(), "x").name(), None);
+}
+
+#[test]
+fn skipping_a_group_skips_no_record_of_the_adjacent_one() {
+    let key = |last_byte, slot: &[u8]| {
+        let mut group = [7; 32];
+        group[31] = last_byte;
+        rows::key(rows::RECORD, GroupId::from_bytes(group), slot)
+    };
+    let next = slots::RecordKind::after_group_of(&key(1, &[0]));
+    assert!(next > key(1, &[u8::MAX; SLOT_BYTES_MAX]));
+    assert!(next <= key(2, &[]));
+}

@@ -353,3 +353,34 @@ fn url_in_a_file_needs_level_3() {
     };
     assert_eq!(["http://chat/", "file:slack"].map(level_of), [2, 3]);
 }
+
+#[test]
+fn only_the_next_attempt_can_be_claimed_after_the_backoff() {
+    let (mut namespace, row) = failed();
+    assert!(namespace.claim(&row, 1, 1));
+    namespace.settle(&row, 1, retry(5_000));
+    namespace.now_ms += 5_000;
+    assert!(!namespace.claim(&row, 1, 1), "a late duplicate");
+    assert!(!namespace.claim(&row, 3, 3));
+    assert!(namespace.claim(&row, 2, 2));
+}
+
+#[test]
+fn discarded_notification_is_removed_and_suppresses_no_later_one() {
+    let (mut namespace, row) = failed();
+    let discard = NotifyStep::Discard { attempts: 0 };
+    assert_eq!(namespace.step(&row, 1, discard), None);
+    assert_eq!(namespace.queue(), []);
+    namespace.fail(row.job);
+    assert_eq!(namespace.queue().len(), 1);
+}
+
+#[test]
+fn old_release_worker_reports_a_later_failure_while_an_earlier_one_is_undelivered() {
+    let (mut namespace, row) = failed();
+    assert!(namespace.claim(&row, 1, 1));
+    namespace.settle(&row, 1, retry(5_000));
+    let slot = namespace.fail(row.job);
+    let report = JobStep::ClaimFailureReport { slot };
+    assert_eq!(namespace.apply(row.job, id(7), report), None);
+}

@@ -154,3 +154,25 @@ fn ticks_must_be_valid_and_skip_range_ordered() {
         assert_eq!(is_valid(JobStep::Skip(skipped)), expected);
     }
 }
+
+#[test]
+fn delivery_error_is_bounded() {
+    for (bytes, expected) in [(ERROR_BYTES_MAX, true), (ERROR_BYTES_MAX + 1, false)] {
+        let error = || "x".repeat(bytes);
+        let retry = DeliveryResult::Retry {
+            error: error(),
+            after_ms: 0,
+        };
+        for result in [retry, DeliveryResult::GiveUp { error: error() }] {
+            let notify = NotifyCommand {
+                kind: FailureKind::Failed,
+                queued_version: Version::ZERO,
+                step: NotifyStep::Settle {
+                    result,
+                    cooldown_ms: 0,
+                },
+            };
+            assert_eq!(is_valid(JobStep::Notify(notify)), expected);
+        }
+    }
+}

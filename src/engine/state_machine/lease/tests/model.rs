@@ -84,6 +84,7 @@ impl LeaseFixture {
             purged: totals(&self.state, namespace()).unwrap().purged,
         };
         assert_eq!(totals(&self.state, namespace()).unwrap(), counted);
+        assert_eq!(held_count(&self.state, namespace()), Ok(counted.held));
         assert_eq!(keys_in(SESSION_LEASE).count(), held.len());
         let sessions = sessions(&self.state, Vec::new()).unwrap().0.into_iter();
         let mut sessions: Vec<_> = sessions.map(|(_, session, _)| session).collect();
@@ -298,4 +299,33 @@ fn random_histories_match_reference_model() {
             fixture.check();
         }
     }
+}
+
+#[test]
+fn ttl_and_holder_name_are_bounded() {
+    let is_valid = |ttl_ms, holder_bytes| {
+        let mut command = LeaseFixture::default().acquire(session(1, 1), "x", 1);
+        if let LeaseStep::Acquire(request) = &mut command.step {
+            request.ttl_ms = ttl_ms;
+            request.holder = "h".repeat(holder_bytes);
+        }
+        command.check().is_ok()
+    };
+    assert!(is_valid(TTL_MS_MIN, 1));
+    assert!(is_valid(TTL_MS_MAX, 128));
+    assert!(!is_valid(TTL_MS_MIN - 1, 1));
+    assert!(!is_valid(TTL_MS_MAX + 1, 1));
+    assert!(!is_valid(TTL_MS_MIN, 129));
+}
+
+#[test]
+fn end_of_a_session_affects_exactly_its_leases() {
+    let (mut fixture, a, b) = (LeaseFixture::default(), session(1, 1), session(2, 1));
+    for (session, name) in [(a, "x"), (b, "y"), (a, "z")] {
+        fixture.apply(&fixture.acquire(session, name, 1));
+    }
+    fixture.check();
+    let (session, step) = (a, LeaseStep::End);
+    let affected = affected_by(&fixture.state, namespace(), &LeaseCommand { session, step });
+    assert_eq!(affected.unwrap(), ["x", "z"]);
 }

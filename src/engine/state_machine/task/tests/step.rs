@@ -459,3 +459,21 @@ fn created_task_is_pending_again_after_release() {
         Some(TaskPhase::Running)
     );
 }
+
+#[test]
+fn watched_version_is_never_zero_and_advances_with_each_change_including_removal() {
+    let watched = |fixture: &TaskFixture| changed_at(&fixture.state, namespace(), "t").unwrap();
+    let mut fixture = TaskFixture {
+        version: 5,
+        ..TaskFixture::default()
+    };
+    let mut versions = vec![Version::ZERO, watched(&fixture)];
+    fixture.claim(1, Policy::AtMostOnce);
+    versions.push(watched(&fixture));
+    fixture.finish(1, true);
+    versions.push(watched(&fixture));
+    fixture.now_ms += 100;
+    assert_eq!(fixture.submit(9, TaskStep::RemoveIfExpired).task, None);
+    versions.push(watched(&fixture));
+    assert!(versions.is_sorted_by(|a, b| a < b), "{versions:?}");
+}

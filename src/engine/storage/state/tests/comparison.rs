@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::engine::state_machine::Proposal;
+use crate::engine::state_machine::tests::expiring;
 use crate::id::{NodeId, ProposalId};
 
 /// A cell and the value that is proposed for it, or a change of some other row.
@@ -119,4 +120,44 @@ fn permanent_record_behind_an_expiring_map_is_compared() {
         let leader = replay(&[theirs, None, None], 3);
         assert_eq!(stage(&leader, &follower, true), (true, expected));
     }
+}
+
+#[test]
+fn expiring_record_may_differ_only_if_it_was_decided_after_the_followers_position() {
+    // The values are claimed for the same key, one second apart.
+    let history = |values: &[u8], ttl_ms| {
+        let state = replay(&[None; 5], 3);
+        for (value, index) in values.iter().zip(6..) {
+            let claim = expiring::claim(1, *value, ttl_ms, index - 1);
+            let command = expiring::command(index * 1_000, claim);
+            let mut writer = state.write().unwrap();
+            state_machine::apply(&mut writer, Version::new(index), &command).unwrap();
+            writer.commit(at(index), None).unwrap();
+        }
+        state
+    };
+    for (theirs, ttl_ms, expected) in [
+        ([1, 2], 1_000, Comparison::Agrees),
+        ([1, 2], 60_000, Comparison::Agrees),
+        ([2, 1], 60_000, Comparison::Differs),
+    ] {
+        let (follower, leader) = (history(&[1], ttl_ms), history(&theirs, ttl_ms));
+        assert_eq!(stage(&leader, &follower, false).1, expected, "{theirs:?}");
+    }
+}
+
+#[test]
+fn snapshot_begins_before_the_latest_permanent_record_unless_many_changes_followed_it() {
+    let follower = replay(&[Some((1, 1))], 1_024);
+    let base = || follower.first_page_request(false).unwrap().applied;
+    assert_eq!(base(), None);
+    for (index, rows) in [(2, 20_000_u16), (3, 1)] {
+        let mut writer = follower.write().unwrap();
+        for row in 0..rows {
+            writer.put([&[0], &row.to_be_bytes()[..]].concat(), vec![7]);
+        }
+        writer.commit(at(index), None).unwrap();
+        follower.flush().unwrap();
+    }
+    assert_eq!(base(), Some(2));
 }
