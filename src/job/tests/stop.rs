@@ -8,7 +8,7 @@ use super::cluster::{create, failed, jobs, start_cluster, tick};
 use super::hanging::{HangingWorkers, SECOND, apply, every, status};
 use crate::engine::state_machine::job::JobStep;
 use crate::engine::state_machine::task::ClaimId;
-use crate::node::tests::machines::SimCluster;
+use crate::node::tests::machines::{SimCluster, raft};
 
 const CLAIM: ClaimId = ClaimId([1; 16]);
 
@@ -165,4 +165,16 @@ async fn worker_ends_the_execution_of_a_job_that_is_gone() {
     deleted.await.unwrap();
     sleep(4 * SECOND).await;
     assert_eq!(workers.running(), 0);
+}
+
+/// The operator polls the job until its worker has stopped.
+#[tokio::test(start_paused = true)]
+async fn lookup_logs_nothing_while_a_stopped_execution_still_runs() {
+    let cluster = start_cluster(9).await;
+    let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
+    assert!(timeout(SECOND, jobs.stop(id)).await.is_err());
+    let leader = raft(cluster.node(cluster.leader().await)).unwrap();
+    let committed = leader.read_index().await.unwrap();
+    status(&jobs, id).await;
+    assert_eq!(leader.read_index().await, Some(committed));
 }

@@ -142,5 +142,5 @@ async fn clock_of_the_leader_does_not_move_the_cluster_time_and_its_skew_is_repo
         assert_eq!(warning.as_deref(), is_leader.then_some(expected));
     }
     let skew = |name| voters.node(name).status().metrics.clock_skew_seconds;
-    assert!(skew(leader) >= 44 && skew(others[0]) == 0);
+    assert!((44..=45).contains(&skew(leader)) && skew(others[0]) == 0);
 }

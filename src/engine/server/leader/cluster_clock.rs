@@ -406,4 +406,15 @@ mod tests {
         voters.isolate('a');
         assert_eq!(sync_clock(voters.server('a')).await, None);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_of_five_clocks_yield_no_bounds() {
+        let voters = TunedCluster::voters("abcde").await;
+        let server = voters.server('a');
+        let cluster_clock = &server.voter.get().unwrap().leader.clock;
+        "cde".chars().for_each(|name| voters.isolate(name));
+        *lock(&cluster_clock.last_readings) = None;
+        assert_eq!(sync_clock(server).await, None);
+        assert_eq!(cluster_clock.bounds(), None);
+    }
 }

@@ -207,3 +207,6 @@ async fn sweep(server: &Server) -> Option<Rest> {
 fn removal_bytes(key: &WatchKey) -> usize {
     250 + 3 * key.slot.len()
 }
+
+#[cfg(test)]
+mod tests;

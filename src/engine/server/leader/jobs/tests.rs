@@ -204,3 +204,52 @@ async fn rejected_failure_report_is_not_logged() {
     assert_eq!(commit(&voters, report).await, Err(JobRefusal::Ended));
     assert_eq!(voters.committed('a').await, before);
 }
+
+async fn notifications(voters: &TunedCluster, job: JobId) -> Option<NotificationPage> {
+    let (group, query) = (group(), JobsQuery::Notifications { from: job, to: job });
+    match voters
+        .request('a', RequestBody::Jobs { group, query })
+        .await
+    {
+        Response::Jobs(JobsResponse::Notifications(page)) => page,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Workers send their notifications directly only if the leader reports no queue.
+#[tokio::test(start_paused = true)]
+async fn notification_queue_exists_only_after_upgrade_is_finalized() {
+    let voters = TunedCluster::not_finalized().await;
+    let job = running_job(&voters).await;
+    assert_eq!(notifications(&voters, job).await, None);
+    voters.node('a').finalize_upgrade().await.unwrap();
+    assert!(notifications(&voters, job).await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn losing_and_early_claims_of_a_notification_are_not_logged() {
+    let voters = TunedCluster::voters("a").await;
+    let job = running_job(&voters).await;
+    let fail = JobStep::Fail {
+        slot: slot(),
+        failure: Failure::Exit(1),
+        retry: Retry::Never,
+    };
+    commit(&voters, command(job, 1, fail)).await.unwrap();
+    let page = notifications(&voters, job).await.unwrap();
+    let claim = |id, attempt| {
+        let notify = job::NotifyCommand {
+            kind: job::FailureKind::Failed,
+            queued_version: page.queued[0].row.queued_version,
+            step: NotifyStep::Claim { attempt },
+        };
+        command(job, id, JobStep::Notify(notify))
+    };
+    commit(&voters, claim(5, 1)).await.unwrap();
+    let before = voters.committed('a').await;
+    assert_eq!(commit(&voters, claim(6, 1)).await, Err(JobRefusal::Ended));
+    let early = voters.commit('a', claim(6, 2)).await;
+    let must_wait = matches!(early, Response::Jobs(JobsResponse::RetryAfter { .. }));
+    assert!(must_wait, "{early:?}");
+    assert_eq!(voters.committed('a').await, before);
+}

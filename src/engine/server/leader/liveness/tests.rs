@@ -256,3 +256,28 @@ async fn any_number_of_stored_sessions_expires_and_stays_expired() {
     tracker.expired_sessions(1, Vec::new());
     assert_eq!(lock(&tracker.0).sessions.len(), UNSTORED_SESSIONS_MAX);
 }
+
+#[tokio::test(start_paused = true)]
+async fn ended_sessions_count_toward_the_limit_of_unstored_ones() {
+    let tracker = LivenessTracker::default();
+    expired(&tracker, 1);
+    advance(TTL_MS).await;
+    assert_eq!(expired(&tracker, 1), [1, 2]);
+    tracker.expired_sessions(1, Vec::new());
+    for n in 0..UNSTORED_SESSIONS_MAX as u64 {
+        tracker.renew_session(1, GROUP, session(n + 10));
+    }
+    assert_eq!(lock(&tracker.0).sessions.len(), UNSTORED_SESSIONS_MAX);
+}
+
+/// An eviction scans the whole table, so frequent ones would stall the leader.
+#[tokio::test(start_paused = true)]
+async fn eviction_is_not_repeated_for_a_few_new_executors() {
+    let tracker = LivenessTracker::default();
+    let renew = |n: usize| tracker.record_heartbeat(1, attempt(&n.to_string(), 1), None);
+    (0..=EXECUTORS_BEFORE_EVICTION).for_each(renew);
+    advance(EXECUTOR_TTL.as_millis() as u64).await;
+    let count = EXECUTORS_BEFORE_EVICTION + 100;
+    (EXECUTORS_BEFORE_EVICTION..count).for_each(renew);
+    assert_eq!(lock(&tracker.0).executors.len(), count);
+}

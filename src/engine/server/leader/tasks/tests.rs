@@ -232,3 +232,59 @@ async fn executor_that_reports_keeps_its_task() {
         assert_eq!(response, Response::Tasks(TasksResponse::Renewed(true)));
     }
 }
+
+#[tokio::test]
+async fn lookup_of_a_live_task_writes_nothing() {
+    let leader = FakeBackend::running().await;
+    assert_eq!(leader.phase_after_get().await, Some(TaskPhase::Running));
+    assert_eq!(lock(&leader.0).applied, 1);
+}
+
+/// Sends a claim to voter `a`, and returns whether it holds the task afterward.
+async fn wins(voters: &TunedCluster, id: u8) -> bool {
+    // Expiring the previous attempt takes one more entry.
+    let seen = voters.committed('a').await + 1;
+    let response = voters.commit('a', to_command(claim(id, seen))).await;
+    let Response::Committed { reply, .. } = response else {
+        panic!("{response:?}");
+    };
+    reply.task.unwrap().task.unwrap().running_claim() == Some(ClaimId([id; 16]))
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_attempt_is_retried_only_after_its_backoff() {
+    let voters = TunedCluster::voters("a").await;
+    assert!(wins(&voters, 1).await);
+    voters.commit('a', to_command(failure())).await;
+    sleep(Duration::from_millis(400)).await;
+    let retry = to_command(claim(2, voters.committed('a').await));
+    let retry_after = Response::Tasks(TasksResponse::RetryAfter { wait_ms: 600 });
+    assert_eq!(voters.commit('a', retry).await, retry_after);
+    sleep(Duration::from_millis(600)).await;
+    assert!(wins(&voters, 2).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unresponsive_executor_is_replaced_without_backoff() {
+    let voters = TunedCluster::voters("a").await;
+    assert!(wins(&voters, 1).await);
+    assert!(!wins(&voters, 2).await);
+    sleep(LIVENESS_TIMEOUT).await;
+    assert!(wins(&voters, 3).await);
+}
+
+/// Another leader may have changed the task.
+#[tokio::test(start_paused = true)]
+async fn partitioned_leader_serves_no_lookup() {
+    let voters = TunedCluster::voters("abc").await;
+    let (leader, _) = voters.roles().await;
+    voters.isolate(leader);
+    let (group, query) = (group(), TasksQuery::Get { task: "t".into() });
+    let lookup = RequestBody::Tasks { group, query };
+    let response = voters.request(leader, lookup).await;
+    let is_inconclusive = matches!(
+        response,
+        Response::Indeterminate | Response::Redirect { .. }
+    );
+    assert!(is_inconclusive, "{response:?}");
+}

@@ -1,0 +1,68 @@
+//! Tests when the sweep runs, and what it assumes that a removal costs.
+
+use super::*;
+use crate::engine::state_machine::tests::expiring::{claim, command, map};
+use crate::engine::state_machine::{self, slots::SLOT_BYTES_MAX};
+use crate::map::OnceMap;
+use crate::node::tests::tuned::TunedCluster;
+
+fn leader(voters: &TunedCluster) -> &Leader {
+    &voters.server('a').voter.get().unwrap().leader
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_stamped_until_the_upgrade_is_finalized() {
+    let voters = TunedCluster::not_finalized().await;
+    let error = || stamp(leader(&voters), map(), claim(1, 10, 1_000, 0)).err();
+    assert_eq!(error(), Some(LeaderError::NotLeader));
+    voters.node('a').finalize_upgrade().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(error(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tombstone_of_the_last_entry_is_purged() {
+    let voters = TunedCluster::voters("a").await;
+    let write = command(0, claim(1, 10, 1_000, u64::MAX));
+    voters.commit('a', write).await;
+    let lifetime = || expiring::lifetime(&leader(&voters).rows().unwrap(), map(), &[1]).unwrap();
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(lifetime().expect("a tombstone").decided, None);
+    sleep(Duration::from_millis(expiring::TOMBSTONE_MS)).await;
+    assert_eq!(lifetime(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweep_does_not_run_without_expiring_entries() {
+    let voters = TunedCluster::voters("a").await;
+    // Every sweep resets this count.
+    let decided = &voters.server('a').sweep.decided;
+    decided.store(1, Ordering::Relaxed);
+    let permanent = OnceMap::<u32, u32>::writer(voters.node('a'), "permanent");
+    permanent.write(0, 0).await.unwrap();
+    sleep(5 * SWEEP_INTERVAL).await;
+    assert_eq!(decided.load(Ordering::Relaxed), 1);
+}
+
+/// With a lower estimate, a backlog of long keys would exceed the allowance for background writes.
+#[test]
+fn estimate_of_a_removal_covers_the_keys_that_it_deletes() {
+    for slot in [vec![1], vec![1; SLOT_BYTES_MAX]] {
+        let mut step = claim(1, 10, 1_000, 0);
+        if let ExpiringStep::Claim(claim) = &mut step {
+            claim.slot.clone_from(&slot);
+        }
+        let mut rows = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+        state_machine::apply(&mut rows, Version::new(1), &command(0, step)).unwrap();
+        let before = rows.clone();
+        let step = ExpiringStep::Expire(AtMost::new(vec![slot.clone()]));
+        state_machine::apply(&mut rows, Version::new(2), &command(u64::MAX, step)).unwrap();
+        let deleted = before.keys().filter(|key| !rows.contains_key(*key));
+        let bytes: usize = deleted.map(Vec::len).sum();
+        let estimate = removal_bytes(&WatchKey::new(map(), slot));
+        assert!(
+            (bytes..2 * bytes).contains(&estimate),
+            "{estimate} for {bytes}"
+        );
+    }
+}
