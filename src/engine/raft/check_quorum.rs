@@ -65,3 +65,6 @@ async fn quorum_responds(raft: &Weak<Raft>) -> bool {
     let responded = join_all(members.nodes.keys().map(ping)).await;
     members.is_quorum(|id| *id == local_id || responded.contains(&Some(*id)))
 }
+
+#[cfg(test)]
+mod tests;

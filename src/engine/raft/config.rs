@@ -159,4 +159,11 @@ mod tests {
             assert!(timing.to_openraft_config().validate().is_ok(), "{timing:?}");
         }
     }
+
+    /// Voters of earlier releases expect this rate.
+    #[test]
+    fn openraft_sends_a_heartbeat_every_four_round_trips() {
+        let config = Timing::for_round_trip_ms(150).to_openraft_config();
+        assert_eq!(config.heartbeat_interval, 600);
+    }
 }

@@ -101,4 +101,11 @@ mod tests {
         let without_wait = (0..100).take_while(|_| target_after(gathering, 64, 0).is_none());
         assert_eq!(without_wait.count() as u32, BACKOFF_ROUNDS - 1);
     }
+
+    #[test]
+    fn large_round_gets_more_time_up_to_a_limit() {
+        assert_eq!(round_timeout(1), BATCH_DELAY_MAX);
+        assert!(round_timeout(64) > BATCH_DELAY_MAX);
+        assert!(round_timeout(4_000) < Duration::from_millis(10));
+    }
 }

@@ -283,3 +283,6 @@ impl RaftNetworkV2<Types> for RaftPeer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -107,3 +107,35 @@ async fn submit(core: OpenRaft, batch: Vec<Proposal>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn proposal() -> Proposal {
+        Proposal::InTerm(Payload([1].into()), 1)
+    }
+
+    #[tokio::test]
+    async fn batch_waits_until_it_has_its_size_or_the_queue_closes() {
+        let ((sender, mut queue), mut batch) = (queue(), vec![proposal()]);
+        for is_full in [false, true] {
+            assert!(sender.try_send(proposal()).is_ok());
+            let filled = fill(&mut batch, &mut queue, 3).now_or_never();
+            assert_eq!(filled.is_some(), is_full);
+        }
+        drop(sender);
+        assert!(fill(&mut batch, &mut queue, 4).now_or_never().is_some());
+        assert_eq!(batch.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn batch_takes_all_queued_proposals_up_to_its_limit() {
+        let ((sender, mut queue), mut batch) = (queue(), vec![proposal(), proposal()]);
+        while sender.try_send(proposal()).is_ok() {}
+        fill(&mut batch, &mut queue, 3).await;
+        assert_eq!(batch.len(), QUEUED_MAX);
+    }
+}

@@ -244,4 +244,16 @@ mod tests {
         assert!(!is_quorum(&[&[1, 2, 3], &[3, 4, 5]], &[1, 2, 3]));
         assert!(!is_quorum(&[], &[1]));
     }
+
+    #[test]
+    fn blank_and_membership_entries_are_not_commands() {
+        let holds_command = |payload| {
+            let log_id = log_id(LogPosition { term: 1, index: 1 });
+            is_command(&encode_entry(&RaftEntry { log_id, payload }).payload)
+        };
+        assert!(holds_command(EntryPayload::Normal(Payload([1, 7].into()))));
+        assert!(!holds_command(EntryPayload::Blank));
+        let membership = Membership::default();
+        assert!(!holds_command(EntryPayload::Membership(membership)));
+    }
 }

@@ -120,3 +120,23 @@ async fn campaign_yields_only_to_a_higher_rank_and_only_once_per_term() {
     timer.on_pre_vote_granted(own, rank(5, 3));
     assert!(!timer.is_campaigning());
 }
+
+#[tokio::test(start_paused = true)]
+async fn pre_votes_are_repeated_within_one_lease() {
+    let timer = follower_timer();
+    timer.begin_round();
+    assert!((LEASE / 2..LEASE).contains(&remaining(&timer)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_is_undecided_until_it_has_a_winner_or_a_later_term_begins() {
+    let timer = follower_timer();
+    timer.on_vote(vote(2, false));
+    assert!(timer.is_undecided(2));
+    timer.on_vote(vote(3, false));
+    assert!(!timer.is_undecided(2));
+    timer.on_vote(vote(2, true));
+    assert!(timer.is_undecided(3), "an earlier term's winner ended it");
+    timer.on_append(vote(3, true));
+    assert!(!timer.is_undecided(3));
+}

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::super::append_stream::{AppendResult, AppendStream, IdleStream};
 use super::super::config::APPENDS_IN_FLIGHT_MAX;
+use super::super::election::suspect_leader;
 use super::super::replication_gate::ReplicationGate;
 use super::super::types::to_raft_vote;
 use super::super::{Raft, StreamKind, Timing};
@@ -61,6 +62,32 @@ async fn leadership_transfer_elects_another_voter() {
     assert!(!old.is_leader());
 }
 
+#[tokio::test(start_paused = true)]
+async fn leader_begins_no_term_without_a_quorum_after_a_failed_transfer() {
+    let (machines, [name, _, _]) = voters().await;
+    let leader = voter(&machines, name);
+    let before = term(leader);
+    machines.net.isolate(addr_of(name));
+    assert!(leader.transfer_leadership().await);
+    sleep(10 * SECOND).await;
+    // Any candidate's request causes this call.
+    suspect_leader(leader).await;
+    sleep(SECOND).await;
+    assert_eq!(term(leader), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_resume_after_a_transfer_to_a_dead_voter() {
+    let (mut machines, [name, successor, _]) = voters().await;
+    let dead = voter(&machines, successor).local_id;
+    machines.kill(successor);
+    let leader = voter(&machines, name);
+    assert!(leader.transfer_leadership_among(|id| id == dead).await);
+    // The leader refuses candidates until its last quorum is 5 s old.
+    sleep(6 * SECOND).await;
+    assert_eq!(machines.write(name, "second", 2).await, 2);
+}
+
 /// Writes would be blocked until the successor has the whole log.
 #[tokio::test(start_paused = true)]
 async fn leadership_is_not_transferred_to_lagging_voters() {
@@ -85,10 +112,22 @@ async fn partitioned_voter_rejoins_without_election() {
     let (machines, [leader, partitioned, _]) = voters().await;
     let before = term(voter(&machines, leader));
     machines.net.isolate(addr_of(partitioned));
-    sleep(3 * SECOND).await;
+    // Long enough for openraft's own election timer to expire too.
+    sleep(15 * SECOND).await;
     machines.net.heal_all();
     sleep(3 * SECOND).await;
     assert_eq!(term(voter(&machines, partitioned)), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_leader_begins_no_term_without_a_pre_vote() {
+    let (mut machines, [leader, _, _]) = voters().await;
+    let before = term(voter(&machines, leader));
+    machines.kill(leader);
+    machines.net.isolate(addr_of(leader));
+    machines.start(leader, "abc").await;
+    sleep(10 * SECOND).await;
+    assert_eq!(term(voter(&machines, leader)), before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,13 +151,15 @@ async fn leader_steps_aside_only_after_responses_are_lost_for_long() {
     assert!(drop_responses(5 * SECOND).await > before);
 }
 
-/// Sends a follower many requests, each with the entry after `prev`. Returns the first response
-/// and how many requests had been consumed by then. The follower rejects them because their term is
-/// stale.
-async fn first_response(gate: ReplicationGate, prev: u64) -> (AppendResult, usize) {
+/// Sends a follower many requests, each with a value of `bytes` in the entry after `prev`, at
+/// 2 Mbit/s. Returns the first response and how many requests had been consumed by then. The
+/// follower rejects them because their term is stale.
+async fn first_response(gate: ReplicationGate, prev: u64, bytes: usize) -> (AppendResult, usize) {
     let (machines, [leader, follower, _]) = voters().await;
     let delay = Duration::from_millis(10);
     machines.net.set_delay(delay, delay);
+    machines.net.set_bytes_per_ms(256);
+    let command = set(0, vec![7; bytes]);
     let (leader, to) = (
         voter(&machines, leader),
         voter(&machines, follower).local_id,
@@ -128,7 +169,7 @@ async fn first_response(gate: ReplicationGate, prev: u64) -> (AppendResult, usiz
     let consumed = AtomicUsize::new(0);
     let requests = stream::repeat_with(|| {
         consumed.fetch_add(1, Ordering::Relaxed);
-        let (log_id, payload) = (at(0, prev + 1), EntryPayload::Blank);
+        let (log_id, payload) = (at(0, prev + 1), EntryPayload::Normal(command.clone()));
         AppendEntriesRequest::<Types> {
             vote: to_raft_vote(Vote {
                 term: 0,
@@ -147,8 +188,14 @@ async fn first_response(gate: ReplicationGate, prev: u64) -> (AppendResult, usiz
 
 #[tokio::test(start_paused = true)]
 async fn appends_in_flight_are_bounded() {
-    let (_, consumed) = first_response(ReplicationGate::default(), 0).await;
+    let (_, consumed) = first_response(ReplicationGate::default(), 0, 1).await;
     assert_eq!(consumed, APPENDS_IN_FLIGHT_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_appends_do_not_time_out_on_a_slow_link() {
+    let (response, _) = first_response(ReplicationGate::default(), 0, 1_000_000).await;
+    assert!(response.is_ok(), "{response:?}");
 }
 
 /// openraft would retain them in the log for as long as they are being replicated.
@@ -156,6 +203,6 @@ async fn appends_in_flight_are_bounded() {
 async fn entries_that_are_to_be_purged_are_not_sent() {
     let gate = ReplicationGate::default();
     gate.set_min_index(5);
-    assert!(first_response(gate.clone(), 4).await.0.is_err());
-    assert!(first_response(gate, 5).await.0.is_ok());
+    assert!(first_response(gate.clone(), 4, 1).await.0.is_err());
+    assert!(first_response(gate, 5, 1).await.0.is_ok());
 }
