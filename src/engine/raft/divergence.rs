@@ -168,8 +168,10 @@ async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
         same_position.is_some_and(|(_, own_checksum)| own_checksum != checksum)
     };
     let is_shorter = theirs.last.map_or(0, |at| at.index) < committed;
-    // Only a leader must have every committed entry. It may have restarted since, and lost its tail.
-    let is_leader = theirs.leads_term == Some(other.term);
+    // Only a leader must have every committed entry. It may have restarted and lost its tail.
+    // It may also have been deposed without knowing it, while this call waited for another one, so
+    // read the vote again after the position.
+    let is_leader = theirs.leads_term == Some(other.term) && is_current(raft, other);
     if theirs.checksums.iter().any(differs) || (is_shorter && is_leader) {
         Err(Unconfirmed::Differs)
     } else if is_shorter {
@@ -181,9 +183,10 @@ async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
 
 /// Describes this voter's log from index `from` on. Returns `None` if the voter is stopping.
 pub(super) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
+    // Read the end before the vote, which changes before a later leader can truncate this log.
+    let (log, last) = (raft.log.clone(), raft.log.last());
     let leads_term = raft.log.vote().filter(|_| raft.is_leader());
     let leads_term = leads_term.map(|vote| vote.term);
-    let (log, last) = (raft.log.clone(), raft.log.last());
     let read = move || {
         let to = from.saturating_add(TAIL_ENTRIES_MAX as u64);
         let entries = log.read(from, to, TAIL_BYTES_MAX).ok()?;

@@ -12,7 +12,7 @@ use super::super::messages::{RaftRequest, send_request};
 use super::voters::{set, voter, voters};
 use crate::engine::peer::Retirement;
 use crate::engine::storage::{LogEntry, LogPosition, Vote};
-use crate::node::tests::machines::SimCluster;
+use crate::node::tests::machines::{SimCluster, addr_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -132,4 +132,31 @@ async fn comparison_delays_no_entries_because_it_begins_with_the_vote() {
         // The sender of a pre-vote is still a follower, whose log may change before it campaigns.
         assert_eq!(started_at.elapsed() >= delay, pre_vote);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_is_deposed_while_a_check_waits_retires_no_voter() {
+    let (machines, names) = idle_voters().await;
+    let [leader, follower, other] = names.map(|name| voter(&machines, name));
+    let (addrs, vote) = (names.map(addr_of), as_leader(leader, 0));
+    // This discards the result for the current leader.
+    assert!(check_entries(follower, as_leader(other, 1)).await);
+    // The first check times out, and the second waits behind it.
+    machines.net.drop_replies(addrs[0], addrs[1]);
+    let depose = async {
+        sleep(3 * SECOND).await;
+        machines.net.heal_all();
+        machines.net.set_latency(addrs[0], addrs[1], 4 * SECOND);
+        machines.write(names[0], "missed", 1).await;
+        machines.net.cut(addrs[0], addrs[2]);
+        sleep(SECOND * 19 / 10).await;
+        assert!(leader.is_leader());
+        assert!(follower.log.committed() > leader.log.last());
+    };
+    tokio::join!(
+        check_entries(follower, vote),
+        check_entries(follower, vote),
+        depose
+    );
+    assert!(!has_diverged(follower));
 }
