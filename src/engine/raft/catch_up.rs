@@ -260,8 +260,8 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                     .await
             };
             let installed = raft.runtime.spawn(raft.log_filter.run(install)).await;
-            // If this follower has already committed that far, openraft responds before the entries
-            // are durable here. The leader relies on their durability, so wait for the fsync.
+            // A follower that has already committed that far installs nothing, and the leader then
+            // relies on its entries. openraft waits for their fsync too, as of 0.10.2.
             return match installed {
                 Ok(Ok(response)) if flush_log(&raft.log).await => RaftResponse::Installed {
                     vote: from_raft_vote(&response.vote),

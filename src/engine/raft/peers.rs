@@ -138,7 +138,7 @@ impl RaftPeer {
 
     /// Fails unless this voter is campaigning. openraft cannot cancel a round of pre-votes, and it
     /// also starts rounds by its own timer. That timer stays on because it elects a single voter
-    /// without delay, and ends a leadership transfer that has failed.
+    /// without delay.
     fn check_campaigning(&self) -> RpcResult<()> {
         if self.election.is_campaigning() {
             Ok(())

@@ -47,7 +47,8 @@ pub(super) async fn run_scrubber(raft: Weak<Raft>) {
         match step(&raft, cursor).await {
             Ok(Some(next)) => {
                 cursor = next;
-                let at_rate = Duration::from_secs((step_bytes(&raft) / BYTES_PER_SECOND) as u64);
+                let seconds = step_bytes(&raft).div_ceil(BYTES_PER_SECOND);
+                let at_rate = Duration::from_secs(seconds as u64);
                 // Steps are much longer on a slow disk, or with redb's debug assertions.
                 delay = at_rate.max(PAUSE_FACTOR * step_started_at.elapsed());
                 continue;

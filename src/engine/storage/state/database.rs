@@ -187,7 +187,7 @@ impl StateDatabase {
         })
     }
 
-    /// Flushes the memtable to redb, without an fsync.
+    /// Flushes the memtable to redb, without making it durable.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         let is_empty = lock(&self.current).memtable.at.is_none();
         if is_empty {
