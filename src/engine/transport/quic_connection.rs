@@ -158,11 +158,12 @@ impl Connection for QuicConnection {
         let Ok(connection) = self.connection() else {
             return;
         };
+        // QUIC would overwrite the peer's reason, which may tell this voter to retire.
         if connection.close_reason().is_none() {
             // If a concurrent local close has set it first, that one wins.
             let _ = self.local_close.set(Closed::locally(code, reason));
+            connection.close(VarInt::from_u32(code), reason.as_bytes());
         }
-        connection.close(VarInt::from_u32(code), reason.as_bytes());
     }
 
     fn closed(&self) -> BoxFuture<'_, Closed> {

@@ -254,6 +254,18 @@ async fn close_reason_reaches_peer_and_all_waiters() {
 }
 
 #[tokio::test]
+async fn late_close_keeps_the_reason_of_the_peer() {
+    for_each_transport(|a, b| async move {
+        let (dialed, accepted) = connect(&*a, &*b).await;
+        dialed.close(7, "old copy");
+        let first = accepted.closed().await;
+        accepted.close(1, "not admitted");
+        assert_eq!(accepted.closed().await, first);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn dropped_connection_is_closed() {
     for_each_transport(|a, b| async move {
         let (dialed, accepted) = connect(&*a, &*b).await;
