@@ -9,6 +9,7 @@ mod failed_fsyncs;
 mod false_refusals;
 mod health;
 mod hostile;
+mod local_reads;
 pub(crate) mod machines;
 mod members;
 mod membership_races;

@@ -107,6 +107,14 @@ impl View {
         self.is_loading.wait().await;
     }
 
+    /// Loads this voter's state again, if an earlier load has finished without a record.
+    pub(super) fn reload(&self) {
+        let has_loaded = self.initial_load.is_completed() && !self.is_loading.is_set();
+        if has_loaded && self.record.get().is_none() {
+            self.start_load();
+        }
+    }
+
     fn start_load(&self) {
         let Some(server) = &self.context.server else {
             return;
