@@ -59,7 +59,7 @@ use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
 /// [`get_ref`](Self::get_ref), [`is_some`](Self::is_some), [`version`](Self::version), ...) may
 /// have to load the cell from disk. It blocks the calling thread for that one lookup. If the disk
 /// takes more than a second, the read behaves as if the cell were empty, and later reads do not
-/// wait until the disk responds again. A voter without a quorum may load an empty cell again.
+/// wait until the disk responds again.
 ///
 /// A read never waits for the disk on an observer, once the value is known, or while the cell is
 /// [online](When::online). To keep an async runtime responsive, first await

@@ -18,6 +18,7 @@ mod hedge;
 mod own_writes;
 mod pending_loads;
 mod probe;
+mod reload;
 mod response;
 mod subscriber;
 mod type_conflicts;
@@ -142,9 +143,10 @@ impl Client {
             is_connected: is_connected_tx,
             failed_rounds: 0,
         };
+        let reloading = reload::run_reloads(client.clone(), is_connected.clone());
         let probing = probe::run_write_probe(client.clone(), is_connected, can_write_tx);
         (client, async {
-            tokio::join!(subscriber.run(), probing);
+            tokio::join!(subscriber.run(), probing, reloading);
         })
     }
 

@@ -154,7 +154,6 @@ impl Subscriber {
     async fn receive_updates(&mut self, source: &mut Source, key_count: u32) -> Option<()> {
         let mut failover_at = None;
         let mut has_warned = false;
-        let mut is_isolated = false;
         let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
         let is_local = matches!(source, Source::Local(..));
@@ -178,11 +177,6 @@ impl Subscriber {
                     }
                     let is_connected = update.is_connected && update.leader.is_some();
                     self.is_connected.send_replace(is_connected);
-                    let was_isolated = is_isolated;
-                    is_isolated = is_local && !is_connected;
-                    if is_isolated && !was_isolated {
-                        self.reload(&self.client.views.offline_keys());
-                    }
                     // A local source is usable as long as it reaches the leader, even without a
                     // quorum.
                     let is_usable = is_connected || (is_local && update.leader.is_some());
@@ -209,9 +203,7 @@ impl Subscriber {
                 () = self.client.views.wait_for_changes(next_change_at) => {
                     let (added, removed) = self.client.views.take_changes();
                     type_conflicts::check_empty_cells(&self.client, &added);
-                    let unconfirmed = if is_isolated { added.clone() } else { Vec::new() };
                     source.update_subscriptions(added, removed).await?;
-                    self.reload(&unconfirmed);
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
                 () = sleep_until_set(resubscribe_at) => {
@@ -221,14 +213,6 @@ impl Subscriber {
                 () = &mut local_recovered => return None,
                 () = sleep_until_set(failover_at) => return None,
             }
-        }
-    }
-
-    /// Reads subscribed keys from this voter's own state. A session reports what was applied before
-    /// the subscription only after a read barrier, which needs a leader and a quorum.
-    fn reload(&self, keys: &[WatchKey]) {
-        for view in keys.iter().filter_map(|key| self.client.views.get(key)) {
-            view.reload();
         }
     }
 

@@ -107,14 +107,6 @@ impl View {
         self.is_loading.wait().await;
     }
 
-    /// Loads this voter's state again, if an earlier load has finished without a record.
-    pub(super) fn reload(&self) {
-        let has_loaded = self.initial_load.is_completed() && !self.is_loading.is_set();
-        if has_loaded && self.record.get().is_none() {
-            self.start_load();
-        }
-    }
-
     fn start_load(&self) {
         let Some(server) = &self.context.server else {
             return;
@@ -130,6 +122,20 @@ impl View {
             // A voter that cannot read its state is about to stop.
             Err(_) => {}
         }
+    }
+
+    /// Merges this voter's current state into the view. Call it on a thread that may block.
+    pub(super) fn load_from_disk(&self) {
+        if let Some(server) = &self.context.server
+            && let Ok(state) = server.key_state_blocking(&self.key)
+        {
+            self.observe(&state);
+        }
+    }
+
+    /// Returns whether the record is known, without loading it.
+    pub(super) fn has_record(&self) -> bool {
+        self.record.get().is_some()
     }
 
     pub(crate) fn record(&self) -> Option<&Arc<Record>> {
@@ -256,11 +262,8 @@ struct LoadGuard(Weak<View>);
 
 impl LoadGuard {
     fn run(self) {
-        if let Some(view) = self.0.upgrade()
-            && let Some(server) = &view.context.server
-            && let Ok(state) = server.key_state_blocking(&view.key)
-        {
-            view.observe(&state);
+        if let Some(view) = self.0.upgrade() {
+            view.load_from_disk();
         }
     }
 }

@@ -297,6 +297,13 @@ impl Views {
         offline.map(|(key, _)| key.clone()).collect()
     }
 
+    /// Returns the keys whose views have no record.
+    pub(super) fn undecided_keys(&self) -> Vec<WatchKey> {
+        let table = self.table();
+        let undecided = table.views.iter().filter(|(_, it)| !it.view.has_record());
+        undecided.map(|(key, _)| key.clone()).collect()
+    }
+
     pub(super) fn set_all_offline(&self) {
         self.for_each(|view| view.set_online(false));
     }

@@ -1,0 +1,46 @@
+//! Updates the views from this voter's own state while it has no quorum.
+//!
+//! An entry can be applied between a view's first load and its subscription. The watch reports it
+//! only after a read barrier, which needs a quorum, so a program could wait indefinitely for a value
+//! that is on its own disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::Client;
+use crate::engine::server::Server;
+
+/// Longer than an election at the default timing, which therefore costs no reads.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps each step short, because a shutdown cannot cancel one.
+const STEP_KEYS_MAX: usize = 256;
+
+/// Runs for the lifetime of a voter. Returns immediately on an observer.
+pub(super) async fn run_reloads(client: Arc<Client>, mut is_connected: watch::Receiver<bool>) {
+    let Some(server) = &client.server else { return };
+    let mut reloaded_at = None;
+    while is_connected.wait_for(|it| !it).await.is_ok() {
+        sleep(RELOAD_INTERVAL).await;
+        let Ok(applied) = server.state.applied() else {
+            return;
+        };
+        // A view that is opened later loads this state itself, so each state needs one pass.
+        if !*is_connected.borrow() && applied.at != reloaded_at {
+            reloaded_at = applied.at;
+            reload(&client, server).await;
+        }
+    }
+}
+
+async fn reload(client: &Client, server: &Server) {
+    for keys in client.views.undecided_keys().chunks(STEP_KEYS_MAX) {
+        let views = keys.iter().filter_map(|key| client.views.get(key));
+        let views: Vec<_> = views.collect();
+        let load = move || views.iter().for_each(|view| view.load_from_disk());
+        let _ = server.blocking.run(load).await;
+    }
+}
