@@ -47,8 +47,8 @@ pub(super) async fn run_scrubber(raft: Weak<Raft>) {
         match step(&raft, cursor).await {
             Ok(Some(next)) => {
                 cursor = next;
-                let seconds = step_bytes(&raft).div_ceil(BYTES_PER_SECOND);
-                let at_rate = Duration::from_secs(seconds as u64);
+                let seconds = step_bytes(&raft) as f64 / BYTES_PER_SECOND as f64;
+                let at_rate = Duration::from_secs_f64(seconds);
                 // Steps are much longer on a slow disk, or with redb's debug assertions.
                 delay = at_rate.max(PAUSE_FACTOR * step_started_at.elapsed());
                 continue;
