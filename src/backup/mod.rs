@@ -60,6 +60,9 @@ pub struct Backup {
     pub network: String,
     /// When the backup was taken, by the voter's wall clock. It includes everything committed
     /// earlier.
+    ///
+    /// After [`save_stopped`], it is only an upper bound: the time at which the voter's log files
+    /// were last modified. Compare such backups by their [`version`](Self::version).
     pub at: SystemTime,
     /// The version of the last change that it includes.
     pub version: Version,
@@ -206,7 +209,8 @@ async fn receive(
 }
 
 /// Saves the data of a stopped voter, for disaster recovery after quorum loss. The backup may
-/// include entries that were never acknowledged. The file must be open for reading and writing.
+/// include entries that were never acknowledged, and lacks those that this voter had not received.
+/// The file must be open for reading and writing.
 ///
 /// # Errors
 ///

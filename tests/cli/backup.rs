@@ -97,6 +97,17 @@ fn restored_backup_bootstraps_a_cluster_with_the_same_data() {
     let stopped = voter.lab.once("backup stopped --data-dir data").expect(0);
     let contents = "as of 2001-09-09T01:46:40Z: 201 decided values, 2 tasks, 1 jobs";
     assert!(stopped.contains(contents), "{stopped}");
+    // That time does not say what the voter has missed, so the messages name the version.
+    let summary = voter.lab.json("backup stopped --data-dir data --json");
+    let version = summary["version"].as_u64().unwrap();
+    for (args, message) in [
+        ("backup stopped --data-dir data", "ends at version"),
+        ("restore stopped --data-dir new", "changes after version"),
+    ] {
+        let output = voter.lab.once(args);
+        let expected = format!("{message} {version}");
+        assert!(output.err.contains(&expected), "{output:?}");
+    }
 
     let output = voter.lab.once("restore saved --data-dir data");
     assert!(

@@ -39,6 +39,14 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
         let text = format!("the backup is saved, but an earlier try failed: {warning}");
         console::note(common.json, &text);
     }
+    if args.data_dir.is_some() {
+        let text = format!(
+            "this voter's data ends at version {}. The backup's time is that of its files, and \
+             it may lack earlier changes: among several backups, restore the highest version",
+            saved.version
+        );
+        console::note(common.json, &text);
+    }
     print_summary(common, &saved, "saved")
 }
 
@@ -103,11 +111,10 @@ pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
     drop(dir);
     print_summary(common, &restored, "restored")?;
     let text = format!(
-        "changes after {} are lost, and {} jobs are paused. Start this voter with a new secret: \
-         with the old one, returning old voters take over and revoked tickets work again. Start \
-         the other voters with empty data directories, and add them with `once members set`",
-        console::format_time(restored.at),
-        restored.active_jobs
+        "changes after version {} are lost, and {} jobs are paused. Start this voter with a new \
+         secret: with the old one, returning old voters take over and revoked tickets work again. \
+         Start the other voters with empty data directories, and add them with `once members set`",
+        restored.version, restored.active_jobs
     );
     console::note(common.json, &text);
     Ok(0)
