@@ -121,7 +121,7 @@ pub enum ExclusiveError<T> {
     /// This node's ticket does not permit the write. The initializer did not run.
     #[error(transparent)]
     Denied(Denied),
-    /// Most voters reject this node, for example because of a wrong secret or a revoked ticket,
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket,
     /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
@@ -172,7 +172,7 @@ pub enum ReserveError {
     /// This node's ticket does not permit the write.
     #[error(transparent)]
     Denied(Denied),
-    /// Most voters reject this node, for example because of a wrong secret or a revoked ticket,
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket,
     /// or their feature level is too low for an expiring map. Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),

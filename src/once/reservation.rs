@@ -191,7 +191,7 @@ pub enum CommitError<T> {
     /// Another value has won, and cannot be decoded as a `T`.
     #[error(transparent)]
     Decode(DecodeError),
-    /// Most voters reject this node, for example because its ticket was revoked. A value that was in
+    /// The voters reject this node, for example because its ticket was revoked. A value that was in
     /// flight may still win.
     #[error("the voters reject this node: {0}")]
     Refused(String),

@@ -179,7 +179,7 @@ impl Task {
     /// during an outage if the task had already succeeded. (The disk has that success after the
     /// next write, at shutdown, or after ten idle seconds.) This stale read may miss a later reset.
     /// Otherwise the call waits for a quorum, for up to [`wait_at_most`](Self::wait_at_most). It
-    /// stops waiting if the voters reject this node's ticket.
+    /// stops waiting if the voters reject this node.
     ///
     /// # Errors
     ///

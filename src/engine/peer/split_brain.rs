@@ -21,6 +21,7 @@ use super::contacts::LinkError;
 use super::dial::wait_for_voter_link;
 use super::link::registry::Links;
 use super::refusal::Refusal;
+use super::retirement::Retirement;
 
 /// How long an observer that has reached a single-voter cluster waits for the other configured
 /// voters. It matches the handshake timeout.
@@ -34,7 +35,7 @@ pub(crate) fn set_closed_to_observers(links: &Links, is_closed: bool) {
 }
 
 /// Waits until a voter is linked, returning `None`, or until the configured voters permanently
-/// refuse this node, returning the reason.
+/// refuse this node or its disk, returning the reason.
 pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
     let mut others = links.configured_names();
     let quorum = others.len() / 2 + 1;
@@ -46,6 +47,8 @@ pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
     let refusal = tokio::select! {
         () = wait_for_voter_link(links) => None,
         refusal = refused => refusal,
+        // It keeps running, but no longer dials, and so collects no refusals.
+        cause @ Retirement::OldCopy = links.wait_for_retirement() => return Some(cause.to_string()),
     }?;
     let split_brain = || split_brain_message(links.outages.foreign_voters());
     Some(match refusal {

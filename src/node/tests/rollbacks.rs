@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::machines::{SimCluster, addr_of, raft};
-use crate::once::Once;
+use crate::{Once, OnceError};
 
 /// The roles in a cluster of three, one of whose disks is an old copy.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +84,25 @@ async fn refused_disk_stays_refused_without_its_witness() {
         let name = roles.restored.to_string();
         absent.replace_voter(&name).await.unwrap();
         assert_eq!(cluster.write(roles.restored, "k", 2).await, 1);
+    }
+}
+
+/// It keeps running, so only the error can end a program's retries.
+#[tokio::test(start_paused = true)]
+async fn refused_disk_fails_calls_that_would_wait_for_a_quorum() {
+    let (mut cluster, roles) = forget_a_write(1).await;
+    // The first call begins before the refusal, and the second start finds it on the disk.
+    for _ in 0..2 {
+        let node = cluster.start(roles.restored, "abc").await;
+        let cell = Once::<u64>::writer(&node, "k");
+        let reserved = timeout(Duration::from_secs(30), cell.reserve()).await;
+        let reserve_error = OnceError::from(reserved.unwrap().err().unwrap());
+        let claimed = cell.claim_pending(&mut 2.into()).await;
+        for error in [reserve_error, claimed.unwrap_err()] {
+            assert!(matches!(error, OnceError::Refused(_)), "{error}");
+            assert!(error.to_string().contains("is an old copy"), "{error}");
+        }
+        cluster.kill(roles.restored);
     }
 }
 
