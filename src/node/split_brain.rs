@@ -19,16 +19,9 @@ use crate::engine::peer::{
     wait_for_split_brain_resolution,
 };
 use crate::engine::raft::{Members, Raft};
-use crate::id::NodeId;
 
 /// How long a sole voter waits for the other listed voters before it leads, at the default timing.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-pub(super) fn is_sole_voter(members: &Members, local_id: NodeId) -> bool {
-    let mut configs = members.voters.iter();
-    !members.voters.is_empty()
-        && configs.all(|voters| voters.len() == 1 && voters.contains(&local_id))
-}
 
 /// Gives the other listed voters time to respond before a sole voter starts Raft.
 ///
@@ -42,7 +35,7 @@ pub(super) async fn check_before_start(
     let local_name = links.local_member().map(|member| member.name);
     let mut others = links.configured_names();
     others.retain(|name| Some(name) != local_name.as_ref());
-    if others.is_empty() || !is_sole_voter(members, links.local_id()) {
+    if others.is_empty() || !members.is_sole_voter(links.local_id()) {
         return;
     }
     set_closed_to_observers(links, true);
@@ -66,7 +59,7 @@ pub(super) async fn wait_for_fatal_conflict(links: &Links, raft: &Raft) -> Strin
         wait_for_split_brain(links).await;
         // A voter with other members needs their votes, so Raft already protects it.
         let mut status = raft.status();
-        let sole_voter = status.wait_for(|status| is_sole_voter(&status.members, links.local_id()));
+        let sole_voter = status.wait_for(|status| status.members.is_sole_voter(links.local_id()));
         if sole_voter.await.is_err() {
             // The Raft core has stopped, and the caller reports its error instead.
             std::future::pending::<()>().await;

@@ -186,7 +186,7 @@ impl Node {
         links.spawn(store.log.run_warnings());
         links.spawn(self.health.clone().run_polls(self.metrics.clone()));
         links.spawn(store.log.run_idle_flush());
-        let members = raft::stored_members(&store.log, &store.state);
+        let members = store.members_at_start.clone();
         if links.retirement().is_some() {
             // Close it before the program can read from it.
             store.state.close();
@@ -378,7 +378,7 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
             reason = run => return reason,
         };
         retirement::retire(cause, &store, &server, &wait_tx).await;
-        if !split_brain::is_sole_voter(&members, links.local_id()) {
+        if !members.is_sole_voter(links.local_id()) {
             retirement::stay_for_peers(cause).await;
         }
         cause.to_string()

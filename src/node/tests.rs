@@ -20,6 +20,7 @@ mod requests;
 mod rollbacks;
 mod secret_rotation;
 mod slow;
+mod sole_copies;
 mod split_brain;
 mod tickets;
 mod timing;

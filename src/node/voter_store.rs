@@ -12,12 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::NetworkError;
 use crate::codec;
 use crate::engine::peer::{Identity, Retirement, VoterStore};
-use crate::engine::raft::BlockingPool;
+use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::{
     AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, Overlay,
     StateConfig, VoterState,
@@ -66,9 +67,13 @@ pub(super) struct VoterName<'a> {
 pub(super) struct Store {
     pub(super) log: Log,
     pub(super) state: VoterState,
+    pub(super) members_at_start: Members,
+    /// The index of the last committed membership at the start. After a crash, the first
+    /// links are vetted before it has been applied again.
+    committed_members_index: Option<u64>,
     identity: Mutex<IdentityFile>,
     disk: Arc<dyn Disk>,
-    /// Runs the saves of the identity.
+    /// Runs the saves of the identity, and reads of the log.
     pub(super) blocking: BlockingPool,
 }
 
@@ -205,9 +210,14 @@ impl Store {
     }
 
     fn new(log: Log, state: VoterState, identity: IdentityFile, disk: Arc<dyn Disk>) -> Self {
+        let members_at_start = raft::stored_members(&log, &state);
+        let committed_members_index =
+            raft::committed_members_index(&log, &state, &members_at_start);
         Self {
             log,
             state,
+            members_at_start,
+            committed_members_index,
             identity: Mutex::new(identity),
             disk,
             blocking: BlockingPool::inline(),
@@ -277,6 +287,17 @@ impl VoterStore for Store {
 
     fn has_log(&self) -> bool {
         self.log.last().is_some() || self.log.vote().is_some()
+    }
+
+    fn members_index(&self) -> u64 {
+        let applied = raft::applied_members_index(&self.state);
+        applied.max(self.committed_members_index).unwrap_or(0)
+    }
+
+    fn leads_alone_before(&self, node: NodeId, index: u64) -> BoxFuture<'_, bool> {
+        let (log, state) = (self.log.clone(), self.state.clone());
+        let check = move || raft::leads_alone_before(&log, &state, node, index);
+        Box::pin(async { self.blocking.run(check).await.unwrap_or(false) })
     }
 }
 

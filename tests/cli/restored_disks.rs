@@ -87,3 +87,65 @@ fn diverged_voter_stops_is_reported_and_keeps_its_value() {
     });
     until_status_says(&cluster, 0, "all voters are up");
 }
+
+/// Grows a cluster from `a`, decides `k`, and gives the stopped `a` its disk from before both.
+fn cluster_with_copy_of_its_first_voter() -> Cluster {
+    let mut cluster = Cluster::prepare("");
+    serve_alone(&mut cluster);
+    decide(&cluster, "before", "0");
+    cluster.kill(A);
+    cluster.lab.script("cp -a data-a copy").expect(0);
+    [A, B, C].into_iter().for_each(|at| cluster.serve(at));
+    let grow = format!("members set {}", cluster.voters);
+    until("it has grown", || cluster.lab.once(&grow).code == Some(0));
+    assert_eq!(decide(&cluster, "k", "first"), "first");
+    until_status_says(&cluster, 0, "all voters are up");
+    cluster.kill(A);
+    let restore = "rm -r data-a && mv copy data-a";
+    cluster.lab.script(restore).expect(0);
+    cluster
+}
+
+/// Starts `a` with a list that names no other voter, so it dials nobody.
+fn serve_alone(cluster: &mut Cluster) {
+    let all = cluster.voters.clone();
+    cluster.voters.truncate(all.find(',').unwrap());
+    cluster.serve(A);
+    cluster.voters = all;
+}
+
+#[apply(test_case!)]
+fn copy_that_lists_only_itself_exits_when_a_witness_dials_it() {
+    let mut cluster = cluster_with_copy_of_its_first_voter();
+    serve_alone(&mut cluster);
+    assert_eq!(cluster.wait_for_exit(A, false), Some(69));
+    assert!(cluster.has_logged(A, "is an old copy"));
+    assert_eq!(decide(&cluster, "k", "second"), "first");
+}
+
+#[apply(test_case!)]
+fn copy_that_has_written_much_alone_exits_when_one_witness_returns() {
+    let mut cluster = cluster_with_copy_of_its_first_voter();
+    for at in [B, C] {
+        cluster.terminate(at);
+        cluster.wait_for_exit(at, false);
+    }
+    serve_alone(&mut cluster);
+    // With the full ticket, each command would wait for the other voters.
+    let first = cluster.voters.split(',').next().unwrap();
+    let ticket = format!("ticket --may admin --voters {first} --secret-file secret");
+    let ticket = cluster.lab.once(&ticket).expect(0);
+    cluster.lab.write_private("ticket-a", &ticket);
+    let full_ticket = cluster.lab.ticket.replace(cluster.lab.path("ticket-a"));
+    assert_eq!(decide(&cluster, "k", "second"), "second");
+    for n in 0..60 {
+        cluster.lab.once(&format!("cell more-{n} 0")).expect(0);
+    }
+    cluster.lab.ticket = full_ticket;
+
+    cluster.serve(B);
+    assert_eq!(cluster.wait_for_exit(A, false), Some(69));
+    assert!(cluster.has_logged(A, "this voter has diverged"));
+    cluster.serve(C);
+    assert_eq!(decide(&cluster, "k", "third"), "first");
+}

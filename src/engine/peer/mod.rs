@@ -96,6 +96,14 @@ pub(crate) trait VoterStore: Send + Sync + 'static {
     }
     /// Returns whether this voter's log holds a vote or an entry.
     fn has_log(&self) -> bool;
+    /// Returns the index of the last membership entry that this voter knows to be committed.
+    fn members_index(&self) -> u64 {
+        0
+    }
+    /// Returns whether this voter leads alone, by a membership entry from before that index.
+    fn leads_alone_before(&self, _local_id: NodeId, _index: u64) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// The log position of a membership entry. Ordered by term, then by index.

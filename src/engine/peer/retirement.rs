@@ -15,7 +15,7 @@ pub(crate) enum Retirement {
          data directory, start it, and run `once members replace`"
     )]
     OldCopy,
-    /// The voter's history differs from the leader's, after a rollback that was not detected.
+    /// The voter's history differs from a leader's, after a rollback that was not detected in time.
     #[error(
         "this voter has diverged: it decided other values than the Raft leader, because some \
          voter's disk was restored from a copy; keep its data directory, and see \

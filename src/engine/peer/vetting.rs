@@ -13,8 +13,8 @@
 //! Either end suffices, so one of them may run a release without this module. A voter that does not
 //! respond in time is passed over, because a quorum must be able to restart without it.
 //!
-//! Invariant: a healthy disk is never refused. A number was fsynced before it was first sent, and
-//! is only compared with one that was read from that disk's log afterward.
+//! Invariant: a healthy disk is never taken for an old copy. A number was fsynced before it was
+//! first sent, and is only compared with one that was read from that disk's log afterward.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -122,7 +122,11 @@ async fn consult(links: &Arc<Links>, name: &str) -> Option<RecordNumbers> {
 async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
     let request = link.request(kind::BOOTSTRAP, BootstrapRequest::RecordNumbers.encode());
     let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()?;
-    let Ok(BootstrapResponse::RecordNumbers(numbers)) = BootstrapResponse::decode(&response) else {
+    let Ok(BootstrapResponse::RecordNumbers {
+        numbers,
+        members_index,
+    }) = BootstrapResponse::decode(&response)
+    else {
         return Some(RecordNumbers::new());
     };
     for &(id, expected) in numbers.iter() {
@@ -135,7 +139,23 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
             });
         }
     }
+    check_own_membership(links, members_index).await;
     Some(numbers.iter().copied().collect())
+}
+
+/// Retires this voter if it is its own quorum, but lacks the committed membership entry at `index`.
+///
+/// A copy from before the cluster grew can write until its record number looks current, and may
+/// never hear from another leader. The check fails only if the cluster has two histories: a voter
+/// that can elect itself has every committed entry, and its log is read after the peer's.
+async fn check_own_membership(links: &Links, index: u64) {
+    if let Some(store) = links.store()
+        && store.members_index() < index
+        && store.leads_alone_before(links.local_id(), index).await
+    {
+        // Not `OldCopy`, whose remedy would delete what this voter has decided meanwhile.
+        links.retire(Retirement::Diverged);
+    }
 }
 
 /// Returns whether this voter's log has reached record `expected`, and retires the voter if not.

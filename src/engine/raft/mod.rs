@@ -38,6 +38,7 @@ mod snapshots;
 mod spooled;
 mod state_store;
 mod status;
+mod stored_members;
 #[cfg(test)]
 pub(crate) mod tests;
 mod types;
@@ -72,7 +73,10 @@ pub(crate) use offline::replay_entire_log;
 pub(crate) use runtime::seed_elections;
 pub(crate) use spooled::SpooledFrames;
 pub(crate) use state_store::{AppliedChange, ApplyListener};
-pub(crate) use status::{RaftStatus, stored_members};
+pub(crate) use status::RaftStatus;
+pub(crate) use stored_members::{
+    applied_members_index, committed_members_index, leads_alone_before, stored_members,
+};
 pub(crate) use types::{Members, Payload};
 
 use election::ElectionTimer;

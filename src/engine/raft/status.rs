@@ -5,10 +5,8 @@ use std::sync::{Arc, Weak};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
-use super::log_store::for_each_unapplied_batch;
 use super::types::Members;
 use super::{OpenRaft, Raft};
-use crate::engine::storage::{Log, VoterState};
 use crate::id::NodeId;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,23 +16,6 @@ pub(crate) struct RaftStatus {
     pub(crate) members: Arc<Members>,
     /// The reason why the core has stopped, if it has.
     pub(crate) stopped: Option<String>,
-}
-
-/// Reads the membership with which Raft will start: the last one in the log, committed or not, or
-/// else the state's. The state's alone can be outdated, because the state is flushed lazily.
-pub(crate) fn stored_members(log: &Log, state: &VoterState) -> Members {
-    // Read errors are ignored here, because they also keep Raft from starting.
-    let Ok(applied) = state.applied() else {
-        return Members::default();
-    };
-    let mut members = Members::decode(&applied.membership).unwrap_or_default();
-    let _ = for_each_unapplied_batch(log, applied.at, |entries| {
-        if let Some(logged) = entries.iter().rev().find_map(Members::from_entry) {
-            members = logged;
-        }
-        Ok(())
-    });
-    members
 }
 
 /// Returns a status receiver and the task that updates it.

@@ -85,6 +85,11 @@ impl Members {
         self.voters.iter().any(|voters| voters.contains(&node))
     }
 
+    /// Returns whether `node` is a quorum by itself.
+    pub(crate) fn is_sole_voter(&self, node: NodeId) -> bool {
+        self.is_voter(node) && self.voters.iter().flatten().all(|voter| *voter == node)
+    }
+
     /// Returns whether the nodes that match `includes` form a quorum. During joint consensus they
     /// must be a majority of both voter sets.
     pub(crate) fn is_quorum(&self, includes: impl Fn(&NodeId) -> bool) -> bool {
@@ -113,7 +118,9 @@ impl Members {
 
     /// Decodes the membership in a log entry. Returns `None` for other kinds of entries.
     pub(super) fn from_entry(entry: &LogEntry) -> Option<Self> {
-        codec::decode(MEMBERSHIP, &entry.payload).ok()
+        let members = codec::decode(MEMBERSHIP, &entry.payload).ok()?;
+        let at = Some(entry.at);
+        Some(Self { at, ..members })
     }
 
     fn from_openraft(at: Option<LogPosition>, membership: &Membership<u64, Member>) -> Self {

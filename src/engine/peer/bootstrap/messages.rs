@@ -47,7 +47,11 @@ pub(crate) enum BootstrapResponse {
     Rejected(ProposalRejection),
     /// The name of each unreachable voter, with the reason.
     Unreachable(AtMost<(String, String), VOTERS_MAX>),
-    RecordNumbers(AtMost<(NodeId, u64), RECORD_NUMBERS_MAX>),
+    RecordNumbers {
+        numbers: AtMost<(NodeId, u64), RECORD_NUMBERS_MAX>,
+        /// The index of the last membership entry that the voter knows to be committed.
+        members_index: u64,
+    },
 }
 
 /// The state that decides whether a voter can found a cluster.
@@ -117,7 +121,11 @@ async fn handle_voter_request(
         BootstrapRequest::RecordNumbers => {
             let numbers = links.store().into_iter().flat_map(|it| it.peers_synced());
             let numbers = AtMost::new(numbers.take(RECORD_NUMBERS_MAX).collect());
-            return BootstrapResponse::RecordNumbers(numbers);
+            let members_index = links.store().map_or(0, |store| store.members_index());
+            return BootstrapResponse::RecordNumbers {
+                numbers,
+                members_index,
+            };
         }
         BootstrapRequest::Unreachable => {
             return BootstrapResponse::Rejected(ProposalRejection::Retry);

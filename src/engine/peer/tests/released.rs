@@ -176,7 +176,13 @@ fn bootstrap_lines() -> Vec<Line> {
             BootstrapResponse::Rejected(ProposalRejection::AlreadyPromised),
         ),
         request("RecordNumbers", BootstrapRequest::RecordNumbers),
-        response("RecordNumbers", BootstrapResponse::RecordNumbers(numbers)),
+        response(
+            "RecordNumbers",
+            BootstrapResponse::RecordNumbers {
+                numbers,
+                members_index: 9,
+            },
+        ),
         identity_line("identity of a new disk", new),
         identity_line("identity that has agreed", agreed),
         identity_line("identity that was removed", removed),

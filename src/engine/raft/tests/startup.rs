@@ -8,9 +8,12 @@ use openraft::{EntryPayload, Membership};
 
 use super::super::config::APPLY_BATCH_BYTES;
 use super::super::types::{encode_entry, position};
-use super::super::{replay_entire_log, stored_members};
+use super::super::{
+    committed_members_index, leads_alone_before, replay_entire_log, stored_members,
+};
 use super::*;
 use crate::engine::peer::Member;
+use crate::engine::storage;
 use crate::engine::transport::PeerKey;
 use crate::id::NodeId;
 
@@ -59,6 +62,43 @@ async fn last_logged_membership_overrides_that_of_the_state() {
     disk.log.append(entries.collect(), |_| ());
     apply(&disk, membership(0, applied)).await;
     assert!(stored_members(&disk.log, &disk.state).is_voter(last));
+}
+
+/// Returns a disk whose log makes `first` the only voter at index 0, and `second` at index 2.
+fn disk_with_two_memberships(first: NodeId, second: NodeId) -> Disk {
+    let entries = [membership(0, first), blank(1), membership(2, second)];
+    let disk = Disk::open(&SimDisk::new(1)).unwrap();
+    disk.log
+        .append(entries.iter().map(encode_entry).collect(), |_| ());
+    disk
+}
+
+#[tokio::test(start_paused = true)]
+async fn committed_membership_is_found_behind_an_uncommitted_one() {
+    let disk = disk_with_two_memberships(NodeId::from_u64(1), NodeId::from_u64(2));
+    let latest = stored_members(&disk.log, &disk.state);
+    let index = || committed_members_index(&disk.log, &disk.state, &latest);
+    assert_eq!(index(), None);
+    for (committed, expected) in [(0, 0), (1, 0), (2, 2)] {
+        disk.log.save_committed(position(&at(1, committed)));
+        assert_eq!(index(), Some(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leading_alone_needs_the_own_vote_and_an_earlier_last_membership() {
+    let [former, sole] = [1, 2].map(NodeId::from_u64);
+    let disk = disk_with_two_memberships(former, sole);
+    let leads = |node, index| leads_alone_before(&disk.log, &disk.state, node, index);
+    let vote = |term, node| storage::Vote {
+        term,
+        node,
+        committed: true,
+    };
+    disk.log.save_vote(vote(1, former), |_| ());
+    assert!(!leads(former, 3) && !leads(sole, 3));
+    disk.log.save_vote(vote(2, sole), |_| ());
+    assert!(leads(sole, 3) && !leads(sole, 2));
 }
 
 /// A deposed leader's entries can have a higher term than the committed entries that replace them.

@@ -1,0 +1,67 @@
+//! Reads the membership from the log and the state, for checks that cannot wait for Raft to start.
+
+use std::io;
+
+use super::log_store::for_each_unapplied_batch;
+use super::types::Members;
+use crate::engine::storage::{Log, VoterState};
+use crate::id::NodeId;
+
+/// Reads the membership with which Raft will start: the last one in the log, committed or not, or
+/// else the state's. The state's alone can be outdated, because the state is flushed lazily.
+pub(crate) fn stored_members(log: &Log, state: &VoterState) -> Members {
+    // Read errors are ignored here, because they also keep Raft from starting.
+    read_latest(log, state, u64::MAX).unwrap_or_default()
+}
+
+/// Returns the index of the last committed membership entry, given the result of `stored_members`.
+pub(crate) fn committed_members_index(
+    log: &Log,
+    state: &VoterState,
+    latest: &Members,
+) -> Option<u64> {
+    let (index, committed) = (latest.at?.index, log.committed()?.index);
+    if index <= committed {
+        return Some(index);
+    }
+    Some(read_latest(log, state, committed).ok()?.at?.index)
+}
+
+/// Ignores the entries after `index_max`.
+fn read_latest(log: &Log, state: &VoterState, index_max: u64) -> io::Result<Members> {
+    let applied = state.applied().map_err(io::Error::other)?;
+    let mut members = Members::decode(&applied.membership).unwrap_or_default();
+    for_each_unapplied_batch(log, applied.at, |entries| {
+        let entries = entries.iter().filter(|entry| entry.at.index <= index_max);
+        if let Some(logged) = entries.rev().find_map(Members::from_entry) {
+            members = logged;
+        }
+        Ok(())
+    })?;
+    Ok(members)
+}
+
+/// Returns the index of the last membership entry that was applied. Never waits for the disk.
+pub(crate) fn applied_members_index(state: &VoterState) -> Option<u64> {
+    let members = Members::decode(&state.applied().ok()?.membership).ok()?;
+    Some(members.at?.index)
+}
+
+/// Returns whether `node` leads or campaigns as the only voter, by a membership from before
+/// `index`. Raft may be running. In doubt the result is `false`, because `true` retires the voter.
+pub(crate) fn leads_alone_before(log: &Log, state: &VoterState, node: NodeId, index: u64) -> bool {
+    // Another leader could truncate the log during the scan.
+    let has_own_vote = || log.vote().is_some_and(|vote| vote.node == node);
+    if !has_own_vote() {
+        return false;
+    }
+    let Ok(members) = read_latest(log, state, u64::MAX) else {
+        return false;
+    };
+    // An entry that was purged during the scan has been applied, so it is in the state now.
+    let is_complete = state.applied().is_ok_and(|applied| {
+        Members::decode(&applied.membership).unwrap_or_default().at <= members.at
+    });
+    let is_earlier = members.at.is_some_and(|at| at.index < index);
+    is_complete && is_earlier && members.is_sole_voter(node) && has_own_vote()
+}
