@@ -62,10 +62,14 @@ pub struct Backup {
     /// earlier.
     ///
     /// After [`save_stopped`], it is only an upper bound: the time at which the voter's log files
-    /// were last modified. Compare such backups by their [`version`](Self::version).
+    /// were last modified. Compare such backups by their [`term`](Self::term).
     pub at: SystemTime,
     /// The version of the last change that it includes.
     pub version: Version,
+    /// The Raft term of that change. Among the backups of a cluster, the one with the greatest
+    /// `(term, version)` has everything acknowledged that the others have. The version alone
+    /// misleads, because a deposed leader's log can be longer.
+    pub term: u64,
     /// The number of decided cells and map slots.
     pub decided: u64,
     /// The number of tasks.
@@ -87,6 +91,7 @@ impl From<BackupContents> for Backup {
             network: contents.head.network_name,
             at: UNIX_EPOCH.checked_add(created_at).unwrap_or(UNIX_EPOCH),
             version: Version::new(contents.head.at.index),
+            term: contents.head.at.term,
             decided: contents.decided,
             tasks: contents.tasks,
             jobs: contents.jobs,

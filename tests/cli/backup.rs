@@ -122,6 +122,8 @@ fn restored_backup_bootstraps_a_cluster_with_the_same_data() {
     let lab = &voter.lab;
     lab.once("run before -- echo x >> out").expect(0);
     assert_eq!(lab.lines("out"), ["x", "y"]);
+    let later = lab.json("backup later --json");
+    assert!(later["term"].as_u64().unwrap() > summary["term"].as_u64().unwrap());
     assert_eq!(lab.once("cells --json").expect(0).lines().count(), 201);
     assert!(lab.once("cells get cell-199").expect(0).contains("\\xc7"));
     let job = lab.json(&format!("jobs get {job}"));

@@ -41,9 +41,9 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
     }
     if args.data_dir.is_some() {
         let text = format!(
-            "this voter's data ends at version {}. The backup's time is that of its files, and \
-             it may lack earlier changes: among several backups, restore the highest version",
-            saved.version
+            "this voter's data ends at version {} in term {}, and may lack changes from before the \
+             backup's time. The newest backup has the highest term, and then the highest version",
+            saved.version, saved.term
         );
         console::note(common.json, &text);
     }
@@ -130,6 +130,7 @@ fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResu
         "cluster": name,
         "at": at,
         "version": backup.version.as_u64(),
+        "term": backup.term,
         "decided": decided,
         "tasks": tasks,
         "jobs": jobs,
