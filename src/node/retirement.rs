@@ -16,6 +16,10 @@ use crate::engine::server::Server;
 /// Long enough for every reachable voter to dial again, also one whose last attempt is timing out.
 const DIVERGED_LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A copy that is its own quorum accepts writes until a witness connects.
+pub(super) const SOLE_VOTER_ADVICE: &str =
+    "It may have accepted writes alone, so first save them with `once backup --data-dir`";
+
 /// Stores the verdict and stops Raft and all reads. The links are closed already.
 pub(super) async fn retire(
     cause: Retirement,

@@ -378,9 +378,10 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
             reason = run => return reason,
         };
         retirement::retire(cause, &store, &server, &wait_tx).await;
-        if !members.is_sole_voter(links.local_id()) {
-            retirement::stay_for_peers(cause).await;
+        if members.is_sole_voter(links.local_id()) {
+            return format!("{cause}. {}", retirement::SOLE_VOTER_ADVICE);
         }
+        retirement::stay_for_peers(cause).await;
         cause.to_string()
     };
     let reason = tokio::select! {

@@ -294,9 +294,9 @@ impl VoterStore for Store {
         applied.max(self.committed_members_index).unwrap_or(0)
     }
 
-    fn leads_alone_before(&self, node: NodeId, index: u64) -> BoxFuture<'_, bool> {
+    fn leads_alone_without(&self, node: NodeId, index: u64) -> BoxFuture<'_, bool> {
         let (log, state) = (self.log.clone(), self.state.clone());
-        let check = move || raft::leads_alone_before(&log, &state, node, index);
+        let check = move || raft::leads_alone_without(&log, &state, node, index);
         Box::pin(async { self.blocking.run(check).await.unwrap_or(false) })
     }
 }

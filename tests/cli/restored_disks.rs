@@ -120,6 +120,7 @@ fn copy_that_lists_only_itself_exits_when_a_witness_dials_it() {
     serve_alone(&mut cluster);
     assert_eq!(cluster.wait_for_exit(A, false), Some(69));
     assert!(cluster.has_logged(A, "is an old copy"));
+    assert!(cluster.has_logged(A, "may have accepted writes alone"));
     assert_eq!(decide(&cluster, "k", "second"), "first");
 }
 

@@ -100,8 +100,8 @@ pub(crate) trait VoterStore: Send + Sync + 'static {
     fn members_index(&self) -> u64 {
         0
     }
-    /// Returns whether this voter leads alone, by a membership entry from before that index.
-    fn leads_alone_before(&self, _local_id: NodeId, _index: u64) -> BoxFuture<'_, bool> {
+    /// Returns whether this voter leads alone, and has no membership entry at that index.
+    fn leads_alone_without(&self, _local_id: NodeId, _index: u64) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
 }

@@ -150,8 +150,8 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
 /// that can elect itself has every committed entry, and its log is read after the peer's.
 async fn check_own_membership(links: &Links, index: u64) {
     if let Some(store) = links.store()
-        && store.members_index() < index
-        && store.leads_alone_before(links.local_id(), index).await
+        && store.members_index() != index
+        && store.leads_alone_without(links.local_id(), index).await
     {
         // Not `OldCopy`, whose remedy would delete what this voter has decided meanwhile.
         links.retire(Retirement::Diverged);

@@ -75,7 +75,7 @@ pub(crate) use spooled::SpooledFrames;
 pub(crate) use state_store::{AppliedChange, ApplyListener};
 pub(crate) use status::RaftStatus;
 pub(crate) use stored_members::{
-    applied_members_index, committed_members_index, leads_alone_before, stored_members,
+    applied_members_index, committed_members_index, leads_alone_without, stored_members,
 };
 pub(crate) use types::{Members, Payload};
 

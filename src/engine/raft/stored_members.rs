@@ -47,9 +47,9 @@ pub(crate) fn applied_members_index(state: &VoterState) -> Option<u64> {
     Some(members.at?.index)
 }
 
-/// Returns whether `node` leads or campaigns as the only voter, by a membership from before
+/// Returns whether `node` leads or campaigns as the only voter, and has no membership entry at
 /// `index`. Raft may be running. In doubt the result is `false`, because `true` retires the voter.
-pub(crate) fn leads_alone_before(log: &Log, state: &VoterState, node: NodeId, index: u64) -> bool {
+pub(crate) fn leads_alone_without(log: &Log, state: &VoterState, node: NodeId, index: u64) -> bool {
     // Another leader could truncate the log during the scan.
     let has_own_vote = || log.vote().is_some_and(|vote| vote.node == node);
     if !has_own_vote() {
@@ -63,5 +63,14 @@ pub(crate) fn leads_alone_before(log: &Log, state: &VoterState, node: NodeId, in
         Members::decode(&applied.membership).unwrap_or_default().at <= members.at
     });
     let is_earlier = members.at.is_some_and(|at| at.index < index);
-    is_complete && is_earlier && members.is_sole_voter(node) && has_own_vote()
+    // A later membership proves nothing, because a new address or key writes one too.
+    let lacks_entry = is_earlier || has_committed_other_entry(log, index);
+    is_complete && lacks_entry && members.is_sole_voter(node) && has_own_vote()
+}
+
+/// Returns whether the log has a committed entry at `index` that is not a membership.
+fn has_committed_other_entry(log: &Log, index: u64) -> bool {
+    let is_other = |entry| Members::from_entry(&entry).is_none();
+    log.committed().is_some_and(|at| at.index >= index)
+        && (log.read(index, index + 1, 0)).is_ok_and(|entries| entries.into_iter().any(is_other))
 }

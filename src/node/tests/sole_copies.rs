@@ -205,6 +205,32 @@ async fn copy_that_has_outrun_its_witnesses_stops_although_it_was_replaced() {
     assert_eq!(cluster.write('c', "0", 9).await, 0);
 }
 
+/// The new address gives the copy a membership that is later than the cluster's, and lacks the
+/// others. The slow link makes its notice of their removal overtake the vetting.
+#[tokio::test(start_paused = true)]
+async fn copy_that_has_moved_does_not_remove_its_witnesses() {
+    let mut cluster = grow_and_roll_back().await;
+    "bc".chars().for_each(|name| cluster.kill(name));
+    outrun_witnesses(&mut cluster, "abc").await;
+    cluster.kill('a');
+    cluster.net.heal_all();
+    let moved = [('a', 'd'), ('b', 'b'), ('c', 'c')];
+    let moved = moved.map(|(name, machine)| (name, addr_of(machine).to_string()));
+    let copy = cluster
+        .start_with('a', settings("abc").voters(moved))
+        .await
+        .unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert!(copy.node.store.as_ref().unwrap().members_index() > 100);
+
+    let latency = Duration::from_millis(300);
+    cluster.net.set_latency(addr_of('d'), addr_of('b'), latency);
+    cluster.start('b', "abc").await;
+    assert_stops_as_diverged(&copy).await;
+    cluster.start('c', "abc").await;
+    assert_eq!(cluster.write('c', "0", 9).await, 0);
+}
+
 /// Its disk is slow, so the others hold membership entries that it loses or has not applied.
 #[tokio::test(start_paused = true)]
 async fn power_cut_while_the_cluster_grows_retires_nobody() {

@@ -311,6 +311,8 @@ pub(crate) async fn notify_removed(
 
 async fn notify(links: &Links, voter: NodeId, request: BootstrapRequest) -> Result<(), CallError> {
     let link = links.link(voter).ok_or(CallError::NoLink(voter))?;
+    // Vetting may reveal that this leader is an old copy, which would remove the real members.
+    link.wait_until_vetted().await?;
     let response = link.request(kind::BOOTSTRAP, request.encode()).await;
     match response.map(|bytes| BootstrapResponse::decode(&bytes)) {
         Ok(Ok(BootstrapResponse::Rejected(_))) => Err(CallError::NotJoined(voter)),

@@ -9,7 +9,7 @@ use openraft::{EntryPayload, Membership};
 use super::super::config::APPLY_BATCH_BYTES;
 use super::super::types::{encode_entry, position};
 use super::super::{
-    committed_members_index, leads_alone_before, replay_entire_log, stored_members,
+    committed_members_index, leads_alone_without, replay_entire_log, stored_members,
 };
 use super::*;
 use crate::engine::peer::Member;
@@ -86,10 +86,10 @@ async fn committed_membership_is_found_behind_an_uncommitted_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leading_alone_needs_the_own_vote_and_an_earlier_last_membership() {
+async fn leading_alone_needs_the_own_vote_and_proof_that_the_entry_is_missing() {
     let [former, sole] = [1, 2].map(NodeId::from_u64);
     let disk = disk_with_two_memberships(former, sole);
-    let leads = |node, index| leads_alone_before(&disk.log, &disk.state, node, index);
+    let leads = |node, index| leads_alone_without(&disk.log, &disk.state, node, index);
     let vote = |term, node| storage::Vote {
         term,
         node,
@@ -99,6 +99,11 @@ async fn leading_alone_needs_the_own_vote_and_an_earlier_last_membership() {
     assert!(!leads(former, 3) && !leads(sole, 3));
     disk.log.save_vote(vote(2, sole), |_| ());
     assert!(leads(sole, 3) && !leads(sole, 2));
+    assert!(!leads(sole, 1));
+    disk.log.save_committed(position(&at(1, 1)));
+    assert!(leads(sole, 1) && !leads(sole, 0));
+    disk.log.purge(position(&at(1, 1)));
+    assert!(!leads(sole, 1));
 }
 
 /// A deposed leader's entries can have a higher term than the committed entries that replace them.
