@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::machines::{SimCluster, addr_of, raft, settings};
 use super::members::one_voter_and_two_unjoined;
 use crate::engine::peer::VoterStore;
-use crate::engine::raft::applied_members_index;
+use crate::engine::raft::{applied_members_index, stored_members};
 use crate::engine::storage::LogConfig;
 use crate::node::voter_store::{DataLocation, Store, VoterName};
 use crate::{Network, Once};
@@ -231,21 +231,40 @@ async fn copy_that_has_moved_does_not_remove_its_witnesses() {
     assert_eq!(cluster.write('c', "0", 9).await, 0);
 }
 
-/// Its disk is slow, so the others hold membership entries that it loses or has not applied.
+/// A leader replicates beside its own fsync, so a witness can hold a membership that it has lost.
 #[tokio::test(start_paused = true)]
 async fn power_cut_while_the_cluster_grows_retires_nobody() {
-    for cut_at_ms in (0..400).step_by(15) {
+    let members = |node: &Network| {
+        let store = node.node.store.as_ref().unwrap();
+        stored_members(&store.log, &store.state)
+    };
+    let mut losses = 0;
+    for writes in 0..8 {
         let (mut cluster, _) = one_voter_and_two_unjoined().await;
-        cluster.disks[&'a'].set_sync_ms(30, 30);
-        let _ = timeout(Duration::from_millis(cut_at_ms), cluster.set_voters("abc")).await;
+        cluster.disks[&'a'].set_sync_ms(100, 120);
+        // Each fsync draws a random number, which varies what the power cut keeps.
+        for cell in 0..writes {
+            cluster.write('a', &cell.to_string(), cell).await;
+        }
+        let is_joint = async {
+            while members(cluster.node('b')).voters.len() < 2 {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::select! {
+            result = cluster.set_voters("abc") => panic!("too late: {result:?}"),
+            () = is_joint => sleep(Duration::from_millis(10)).await,
+        }
         "abc".chars().for_each(|name| cluster.cut_power(name));
-        for name in "abc".chars() {
+        for name in "bca".chars() {
             cluster.start(name, "abc").await;
         }
+        losses += u32::from(members(cluster.node('a')).at < members(cluster.node('b')).at);
         sleep(Duration::from_secs(3)).await;
         for node in cluster.nodes.values() {
-            assert_eq!(node.node.links.retirement(), None, "{cut_at_ms} ms");
+            assert_eq!(node.node.links.retirement(), None, "{writes}");
         }
         cluster.write('a', "k", 1).await;
     }
+    assert!(losses > 0);
 }
