@@ -106,7 +106,7 @@ fn cluster_with_copy_of_its_first_voter() -> Cluster {
     cluster
 }
 
-/// Starts `a` with a list that names no other voter, so it dials nobody.
+/// Starts `a` with a list that names only itself, so it dials no other voter.
 fn serve_alone(cluster: &mut Cluster) {
     let all = cluster.voters.clone();
     cluster.voters.truncate(all.find(',').unwrap());

@@ -72,7 +72,7 @@ async fn rolled_back_sole_voter_waits_for_distant_witnesses() {
     assert_refused_before_raft_starts(&cluster.start_with('a', settings).await.unwrap()).await;
 }
 
-/// A VM snapshot restores the old list too, so the copy dials nobody.
+/// A VM snapshot restores the old list too, so the copy dials no other voter.
 #[tokio::test(start_paused = true)]
 async fn rolled_back_sole_voter_that_lists_only_itself_stops_when_a_witness_dials_it() {
     let mut cluster = grow_and_roll_back().await;
@@ -233,7 +233,7 @@ async fn copy_that_has_moved_does_not_remove_its_witnesses() {
 
 /// A leader replicates beside its own fsync, so a witness can hold a membership that it has lost.
 #[tokio::test(start_paused = true)]
-async fn power_cut_while_the_cluster_grows_retires_nobody() {
+async fn power_cut_while_the_cluster_grows_retires_no_voter() {
     let members = |node: &Network| {
         let store = node.node.store.as_ref().unwrap();
         stored_members(&store.log, &store.state)
