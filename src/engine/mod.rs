@@ -8,9 +8,11 @@
 //! peer                 authentication, bootstrap and the connections between nodes
 //! transport, storage   QUIC and the disk, each with a simulated implementation
 //! state_machine        the deterministic rules for cells, tasks, jobs and leases
+//! context              a node's tasks, randomness and shutdown signal
 //! ```
 
 pub(crate) mod client;
+pub(crate) mod context;
 pub(crate) mod peer;
 pub(crate) mod protocol;
 pub(crate) mod raft;

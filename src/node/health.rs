@@ -139,7 +139,7 @@ impl HealthMonitor {
             // being replicated do not make one count as behind.
             let round = self.collect(committed, false).await;
             committed = round.committed;
-            let local = self.latest().remove(&self.links.local_id());
+            let local = self.latest().remove(&self.links.local.id());
             metrics.lag_entries.set(local.map_or(0, |local| local.lag));
             for time in &round.response_times {
                 metrics.round_trip_us.record(*time);
@@ -168,7 +168,7 @@ impl HealthMonitor {
         let (responses, local_report) = tokio::join!(responses, local_report);
 
         let mut reports =
-            BTreeMap::from_iter(local_report.map(|report| (self.links.local_id(), report)));
+            BTreeMap::from_iter(local_report.map(|report| (self.links.local.id(), report)));
         let mut response_times = Vec::new();
         for (voter, elapsed, report) in responses.into_iter().flatten() {
             response_times.push(elapsed);

@@ -266,7 +266,7 @@ impl Network {
     /// Returns this node's ID. A voter's ID is tied to its data directory, whereas an observer gets
     /// a new one at each start.
     pub fn node_id(&self) -> NodeId {
-        self.node.links.local_id()
+        self.node.links.local.id()
     }
 
     /// Returns the address that this node is bound to.
@@ -442,7 +442,7 @@ impl Network {
     #[cfg(feature = "jobs")]
     #[doc(hidden)]
     pub fn network_id(&self) -> Option<NetworkId> {
-        self.node.links.identity().borrow().network
+        self.node.links.local.identity().borrow().network
     }
 
     #[doc(hidden)]
@@ -452,12 +452,12 @@ impl Network {
 
     /// Returns the token that is canceled when the node has stopped.
     pub(crate) fn stop_token(&self) -> &CancellationToken {
-        self.node.links.shutdown_token()
+        self.node.links.context.shutdown_token()
     }
 
     /// Spawns a task that is canceled when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.node.links.spawn(task);
+        self.node.links.context.spawn(task);
     }
 
     /// Spawns a task that finishes or undoes work, and that a graceful shutdown therefore waits
@@ -514,11 +514,16 @@ impl Network {
     /// Generates the ID of a new proposal of `value`.
     pub(crate) fn proposal_id(&self, value: &[u8]) -> ProposalId {
         let links = &self.node.links;
-        ProposalId::new(links.random(), links.local_id(), self.node.boot_id, value)
+        ProposalId::new(
+            links.context.random(),
+            links.local.id(),
+            self.node.boot_id,
+            value,
+        )
     }
 
     pub(crate) fn random_id(&self) -> [u8; 16] {
-        self.node.links.random()
+        self.node.links.context.random()
     }
 
     #[doc(hidden)]

@@ -32,10 +32,10 @@ pub(super) async fn check_before_start(
     members: &Members,
     wait_tx: &watch::Sender<WaitReason>,
 ) {
-    let local_name = links.local_member().map(|member| member.name);
+    let local_name = links.local.member().map(|member| member.name);
     let mut others = links.configured_names();
     others.retain(|name| Some(name) != local_name.as_ref());
-    if others.is_empty() || !members.is_sole_voter(links.local_id()) {
+    if others.is_empty() || !members.is_sole_voter(links.local.id()) {
         return;
     }
     set_closed_to_observers(links, true);
@@ -59,7 +59,7 @@ pub(super) async fn wait_for_fatal_conflict(links: &Links, raft: &Raft) -> Strin
         wait_for_split_brain(links).await;
         // A voter with other members needs their votes, so Raft already protects it.
         let mut status = raft.status();
-        let sole_voter = status.wait_for(|status| status.members.is_sole_voter(links.local_id()));
+        let sole_voter = status.wait_for(|status| status.members.is_sole_voter(links.local.id()));
         if sole_voter.await.is_err() {
             // The Raft core has stopped, and the caller reports its error instead.
             std::future::pending::<()>().await;

@@ -146,9 +146,9 @@ impl Node {
             links.set_handler(server);
         }
         let (client, subscriber_task) = Client::new(links.clone(), server.clone(), metrics.clone());
-        links.spawn(subscriber_task);
+        links.context.spawn(subscriber_task);
         let node = Arc::new(Self {
-            boot_id: links.random(),
+            boot_id: links.context.random(),
             network: config.network,
             links: links.clone(),
             client,
@@ -172,31 +172,37 @@ impl Node {
             has_stopped: tokio::sync::Mutex::new(false),
         });
         if let Some(dir) = data_dir {
-            links.spawn(voter_store::run_data_dir_check(dir));
+            links.context.spawn(voter_store::run_data_dir_check(dir));
         }
         match &node.store {
             Some(voter_store) => node.spawn_voter(voter_store, config.timing),
-            None => links.spawn(run_observer(Arc::downgrade(&node), links.clone())),
+            None => links
+                .context
+                .spawn(run_observer(Arc::downgrade(&node), links.clone())),
         }
         Ok(node)
     }
 
     fn spawn_voter(self: &Arc<Self>, store: &Store, timing: Timing) {
         let links = &self.links;
-        links.spawn(store.log.run_warnings());
-        links.spawn(self.health.clone().run_polls(self.metrics.clone()));
-        links.spawn(store.log.run_idle_flush());
+        links.context.spawn(store.log.run_warnings());
+        links
+            .context
+            .spawn(self.health.clone().run_polls(self.metrics.clone()));
+        links.context.spawn(store.log.run_idle_flush());
         let members = store.members_at_start.clone();
-        if links.retirement().is_some() {
+        if links.local.retirement().is_some() {
             // Close it before the program can read from it.
             store.state.close();
         }
-        links.spawn(run_voter(Arc::downgrade(self), members, timing));
+        links
+            .context
+            .spawn(run_voter(Arc::downgrade(self), members, timing));
     }
 
     /// Returns this node's ticket, updated with the current voters.
     pub(super) fn ticket(&self) -> Ticket {
-        let network = self.links.identity().borrow().network;
+        let network = self.links.local.identity().borrow().network;
         let current = Ticket {
             id: network.or(self.ticket.id),
             voters: self.links.voters(),
@@ -229,7 +235,7 @@ impl Node {
         let member = members.and_then(|members| members.nodes.get(&id).cloned());
         let peer = || self.links.peer(id);
         // Programs open tasks and leases right after the start, before the membership is loaded.
-        let local = || self.links.local_member().filter(|local| local.id == id);
+        let local = || self.links.local.member().filter(|local| local.id == id);
         let member = member.or_else(|| peer()?.voter.clone()).or_else(local);
         member.map(|member| member.name)
     }
@@ -243,7 +249,7 @@ impl Node {
     pub(super) async fn wait_until_writable(&self) -> bool {
         let mut can_write = self.client.can_write();
         let can_write = can_write.wait_for(|can_write| *can_write);
-        let stop_token = self.links.shutdown_token();
+        let stop_token = self.links.context.shutdown_token();
         let can_write = stop_token.run_until_cancelled(can_write).await;
         can_write.is_some_and(|can_write| can_write.is_ok())
     }
@@ -252,7 +258,7 @@ impl Node {
     pub(super) async fn wait_until_accepted(&self) -> Option<String> {
         tokio::select! {
             biased;
-            () = self.links.shutdown_token().cancelled() => self.failure(),
+            () = self.links.context.shutdown_token().cancelled() => self.failure(),
             refusal = peer::wait_for_link_or_refusal(&self.links) => refusal,
         }
     }
@@ -262,13 +268,13 @@ impl Node {
         if self.has_stopped.try_lock().map_or(true, |stopped| *stopped) {
             return;
         }
-        if self.links.identity().borrow().is_removed {
+        if self.links.local.identity().borrow().is_removed {
             tracing::info!(reason, "this node is stopping");
         } else {
             tracing::error!(reason, "this node is stopping");
         }
         *lock(&self.failure) = Some(reason);
-        self.links.shutdown_token().cancel();
+        self.links.context.shutdown_token().cancel();
         // Close the connections, or peers would keep waiting for responses. Spawn rather than
         // await, because closing waits for the calling task.
         let links = self.links.clone();
@@ -293,7 +299,11 @@ impl Node {
             return;
         }
         let drain = self.drain.run(&self.client);
-        self.links.shutdown_token().run_until_cancelled(drain).await;
+        self.links
+            .context
+            .shutdown_token()
+            .run_until_cancelled(drain)
+            .await;
         if let Some(raft) = self.server.as_ref().and_then(|server| server.raft()) {
             let _ = wait_for_disk(deadline, raft.stop()).await;
         }
@@ -374,11 +384,11 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
     let run_until_retired = async {
         let cause = tokio::select! {
             biased;
-            cause = links.wait_for_retirement() => cause,
+            cause = links.local.wait_for_retirement() => cause,
             reason = run => return reason,
         };
         retirement::retire(cause, &store, &server, &wait_tx).await;
-        if members.is_sole_voter(links.local_id()) {
+        if members.is_sole_voter(links.local.id()) {
             return format!("{cause}. {}", retirement::SOLE_VOTER_ADVICE);
         }
         retirement::stay_for_peers(cause).await;
@@ -410,7 +420,7 @@ async fn run_raft(
     // The first links are vetted while Raft starts, and the configured list may be outdated.
     publish_members(links, members);
     let started = Raft::start(raft::RaftParts {
-        local_id: links.local_id(),
+        local_id: links.local.id(),
         timing,
         log: store.log.clone(),
         state: store.state.clone(),
@@ -443,7 +453,7 @@ async fn run_raft(
             }
         }
     };
-    let mut identity = links.identity();
+    let mut identity = links.local.identity();
     tokio::select! {
         biased;
         error = raft.wait_until_stopped() => error.to_string(),
@@ -466,7 +476,7 @@ fn publish_members(links: &Links, members: &Members) {
 /// Stops all background work if the last handle is dropped without a shutdown.
 impl Drop for Node {
     fn drop(&mut self) {
-        self.links.shutdown_token().cancel();
+        self.links.context.shutdown_token().cancel();
         let links = self.links.clone();
         // Close the connections explicitly, so that peers need not wait for a timeout.
         let close = async move { links.close("the program has dropped the node").await };

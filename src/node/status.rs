@@ -239,7 +239,7 @@ pub(super) fn snapshot_without_cells(node: &Node) -> NetworkStatus {
         .server
         .as_ref()
         .map(|server| *server.leader_contact().borrow());
-    let identity = links.identity().borrow().clone();
+    let identity = links.local.identity().borrow().clone();
     let has_lost_quorum = has_quorum_lost_data(links);
     let health = node.health.latest();
     let mut contacts = links.voters();
@@ -272,7 +272,7 @@ pub(super) fn snapshot_without_cells(node: &Node) -> NetworkStatus {
     };
     NetworkStatus {
         network: node.network.clone(),
-        node_id: links.local_id(),
+        node_id: links.local.id(),
         role: match node.server {
             Some(_) => Role::Voter,
             None => Role::Observer,

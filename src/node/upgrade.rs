@@ -173,7 +173,7 @@ async fn request(
 /// Returns the feature levels that the voters advertised in their handshakes.
 fn status_from_handshakes(network: &Network) -> UpgradeStatus {
     let links = &network.node.links;
-    let local_name = links.local_member().map(|member| member.name);
+    let local_name = links.local.member().map(|member| member.name);
     let voters = links.voters().into_iter().map(|voter| {
         let level = if local_name.as_ref() == Some(&voter.name) {
             Some(LEVEL)

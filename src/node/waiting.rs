@@ -52,7 +52,7 @@ pub(super) async fn wait_for_refusal(network: &Network) -> String {
 }
 
 pub(super) async fn back_off(network: &Network, backoff: &mut Backoff) {
-    let mut delay = network.node.links.next_jittered(backoff);
+    let mut delay = network.node.links.context.next_jittered(backoff);
     let mut can_write = network.client().can_write();
     let sleeper = network.node.waiters.sleepers.clone();
     if !*can_write.borrow_and_update() {

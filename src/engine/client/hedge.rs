@@ -51,7 +51,7 @@ impl Hedging {
 
     /// Waits until a request that went to `voter` at `sent_at` should be hedged.
     pub(super) async fn wait(&self, voter: NodeId, body: &RequestBody, sent_at: Instant) {
-        if voter == self.links.local_id() {
+        if voter == self.links.local.id() {
             return sleep(STEP_TIMEOUT).await;
         }
         let mut waiting_since = sent_at;
@@ -89,7 +89,7 @@ impl Hedging {
         pings.insert(voter, Ping { sent_at, result });
         drop(pings);
         let links = self.links.clone();
-        self.links.spawn(async move {
+        self.links.context.spawn(async move {
             let ping = timeout(PING_TIMEOUT, is_responsive(&links, voter).boxed()).await;
             tx.send_replace(Some(ping == Ok(true)));
         });

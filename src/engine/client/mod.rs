@@ -118,13 +118,13 @@ impl Client {
         let (is_connected_tx, is_connected) = watch::channel(false);
         let (can_write_tx, can_write) = watch::channel(false);
         let requests = server.as_ref().map(|server| server.requests().clone());
-        let admission = Admission::new(links.clone(), metrics.clone());
+        let admission = Admission::new(links.context.clone(), server.is_some(), metrics.clone());
         let client = Arc::new(Self {
             hedging: Hedging::new(links.clone()),
             requests: requests.unwrap_or_else(|| RequestQueue::new(links.clone())),
             views: Views::new(ViewContext {
                 server: server.clone(),
-                shutdown: links.shutdown_token().clone(),
+                shutdown: links.context.shutdown_token().clone(),
                 admission: Some(admission.clone()),
                 ..ViewContext::default()
             }),
@@ -453,7 +453,7 @@ impl Client {
                 match next {
                     Some(voter) => self.hedging.wait(voter, body, sent_at).await,
                     None => {
-                        let delay = self.links.next_jittered(&mut backoff);
+                        let delay = self.links.context.next_jittered(&mut backoff);
                         self.wait_for_next_round(body, delay).await;
                     }
                 }
@@ -543,7 +543,7 @@ impl Client {
 
     /// Returns the voters to try in one round: the local one, then the leader, then the others.
     async fn candidate_voters(&self, body: &RequestBody) -> Result<Vec<NodeId>, RequestError> {
-        let local_id = self.links.local_id();
+        let local_id = self.links.local.id();
         if self.forwards_to_leader(body) {
             return Ok(vec![local_id]);
         }
@@ -583,7 +583,7 @@ impl Client {
         let local = self
             .server
             .as_ref()
-            .filter(|_| voter == self.links.local_id());
+            .filter(|_| voter == self.links.local.id());
         match (local, command) {
             (Some(server), Some(decoded)) => {
                 Box::pin(server.handle_command(body.clone(), decoded, deadline)).await
@@ -610,7 +610,7 @@ impl Client {
     #[cfg(feature = "cli")]
     pub async fn ping_node_thread(&self) {
         let (tx, rx) = tokio::sync::oneshot::channel();
-        self.links.spawn(async move { _ = tx.send(()) });
+        self.links.context.spawn(async move { _ = tx.send(()) });
         let _ = rx.await;
     }
 
@@ -655,7 +655,7 @@ impl Client {
         let connecting = async { while !has_untried() && changes.changed().await.is_ok() {} };
         let _ = timeout(FIRST_ATTEMPT_TIMEOUT, connecting).await;
         let mut voters = self.links.linked_voters();
-        voters.sort_by_cached_key(|voter| (tried.contains(voter), self.links.random()));
+        voters.sort_by_cached_key(|voter| (tried.contains(voter), self.links.context.random()));
         for voter in voters {
             let open = async {
                 let mut stream = self.links.open(voter).await.ok()?;

@@ -125,7 +125,7 @@ impl Subscriber {
     /// Returns the connected voters in an order that differs per node, which spreads the load.
     fn voters(&self) -> Vec<NodeId> {
         let mut voters = self.client.links.linked_voters();
-        let local_id = self.client.links.local_id().as_u64();
+        let local_id = self.client.links.local.id().as_u64();
         // Multiplicative (Fibonacci) hashing of both IDs gives each node its own stable order.
         voters.sort_by_key(|voter| (voter.as_u64() ^ local_id).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         voters

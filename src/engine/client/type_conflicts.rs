@@ -47,7 +47,7 @@ pub(super) fn check_empty_cells(client: &Arc<Client>, keys: &[WatchKey]) {
         return;
     }
     let task_client = client.clone();
-    client.links.spawn(async move {
+    client.links.context.spawn(async move {
         sleep(EMPTY_CELL_CHECK_DELAY).await;
         for view in cells {
             if let Some(view) = view.upgrade() {

@@ -31,7 +31,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Collects the broken links reported by every linked voter, and by this node if it is a voter.
 pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
     let local = links
-        .local_member()
+        .local
+        .member()
         .map(|local| (local.name, unreachable_voters(links)));
     let peers = links.peers().into_iter();
     let requests = peers

@@ -37,14 +37,14 @@ const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// all immediately; an observer staggers them.
 pub(super) async fn run_dialer(links: Arc<Links>) {
     let mut contacts_rx = links.contacts.table.subscribe();
-    let mut dialed = BTreeSet::from([links.identity().borrow().name.clone()]);
+    let mut dialed = BTreeSet::from([links.local.identity().borrow().name.clone()]);
     loop {
         let mut new_voters: Vec<_> = contacts_rx.borrow_and_update().keys().cloned().collect();
         new_voters.retain(|name| dialed.insert(name.clone()));
-        new_voters.sort_by_cached_key(|_| links.random());
+        new_voters.sort_by_cached_key(|_| links.context.random());
         for name in new_voters {
-            links.spawn(run_redial_loop(links.clone(), name));
-            if !links.is_voter() {
+            links.context.spawn(run_redial_loop(links.clone(), name));
+            if !links.local.is_voter() {
                 wait_for_next_dial().await;
             }
         }
@@ -83,7 +83,9 @@ pub(crate) async fn link_voter(
         let contact = Contact { name, addr, key };
         let task_links = links.clone();
         let (tx, rx) = oneshot::channel();
-        links.spawn(async move { drop(tx.send(establish::dial(&task_links, &contact).await)) });
+        links
+            .context
+            .spawn(async move { drop(tx.send(establish::dial(&task_links, &contact).await)) });
         last_error = match timeout(DIAL_TIMEOUT, rx).await {
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(error))) => error,
@@ -110,16 +112,16 @@ pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
 /// Keeps the voter called `name` linked, redialing whenever the link is lost.
 async fn run_redial_loop(links: Arc<Links>, name: String) {
     let mut changes = links.changes();
-    let mut identity = links.identity();
+    let mut identity = links.local.identity();
     let mut redials = links.redials.subscribe();
-    let dials_second = links.is_voter() && links.identity().borrow().name > name;
-    let initial_backoff = if links.is_voter() {
+    let dials_second = links.local.is_voter() && links.local.identity().borrow().name > name;
+    let initial_backoff = if links.local.is_voter() {
         VOTER_BACKOFF
     } else {
         OBSERVER_BACKOFF
     };
     let mut backoff = initial_backoff.clone();
-    while links.retirement().is_none() {
+    while links.local.retirement().is_none() {
         changes.mark_unchanged();
         identity.mark_unchanged();
         redials.mark_unchanged();
@@ -151,7 +153,7 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         let elapsed_ms = started_at.elapsed().as_millis() as u64;
         backoff.raise_to(Duration::from_millis(elapsed_ms));
         let backoff_ms = backoff.next_delay().as_millis() as u64;
-        let delay = links.jittered(if is_permanent {
+        let delay = links.context.jittered(if is_permanent {
             REFUSED_BACKOFF_MS
         } else {
             backoff_ms

@@ -51,7 +51,7 @@ pub(super) async fn run_acceptor(links: Arc<Links>) {
         let is_voter = links.contacts.is_voter_key(connection.remote_key());
         let pending = links.handshake_pools[usize::from(is_voter)].acquire();
         let task_links = links.clone();
-        links.spawn(async move {
+        links.context.spawn(async move {
             let accepting = async {
                 let reason = match timeout(HELLO_TIMEOUT, accept(&task_links, &connection)).await {
                     Ok(Ok(())) => return true,
@@ -113,10 +113,10 @@ async fn handle_hello(
 ) -> Result<Welcome, Refusal> {
     let (hello, keys) = authenticate(links, hello, binding)?;
     // Only voters accept connections.
-    if !links.is_voter() {
+    if !links.local.is_voter() {
         return Err(Refusal::NotAVoter);
     }
-    if let Some(cause) = links.retirement() {
+    if let Some(cause) = links.local.retirement() {
         // Earlier releases could not decode a new refusal, but they show why a connection closed.
         connection.close(cause.close_code(), &cause.to_string());
         return Err(Refusal::NotReady);
@@ -138,7 +138,7 @@ async fn handle_hello(
     {
         return Err(refusal);
     }
-    let local_info = links.local_info();
+    let local_info = links.local.info();
     let kind = hello.kind;
     let advertised_network = local_info.network;
     let mut peer = validate_peer(links, hello.info, connection.remote_key()).await?;
@@ -213,7 +213,7 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
         match last_error {
             // A retired dialer was itself refused, so the number is not the acceptor's.
             LinkError::Refused(Refusal::RolledBack { expected, .. })
-                if links.retirement().is_none() =>
+                if links.local.retirement().is_none() =>
             {
                 vetting::refuse_stale_disk(&*connection, expected);
             }
@@ -258,7 +258,7 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         dialer: links.config.transport.local_key().0,
         acceptor: connection.remote_key().0,
     };
-    let local_info = links.local_info();
+    let local_info = links.local.info();
     let advertised_network = local_info.network;
     let keys = links.keys.first().ok_or(Refusal::NotAVoter)?;
     let hello = Hello::new(keys, &binding, local_info).ok_or(Refusal::NotAVoter)?;
@@ -285,7 +285,7 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         links,
         peer,
         connection,
-        links.local_id(),
+        links.local.id(),
         advertised_network,
     )?;
     // Only the dialer records the peer's number during the handshake, because the peer has already
@@ -310,7 +310,10 @@ async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Resu
         scope: None,
     };
     if let Some(voter) = info.voter {
-        let expected = links.store().map_or(0, |store| store.peer_synced(voter.id));
+        let expected = links
+            .local
+            .store()
+            .map_or(0, |store| store.peer_synced(voter.id));
         // The same process may have reported a higher number on the link that this one replaces,
         // which is no rollback. A VM restored from a memory snapshot also keeps its incarnation,
         // but loses that link first.
@@ -319,7 +322,7 @@ async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Resu
             let actual = voter.synced;
             return Err(Refusal::RolledBack { actual, expected });
         }
-        if voter.id == links.local_id() || has_live_duplicate(links, voter.id, incarnation).await {
+        if voter.id == links.local.id() || has_live_duplicate(links, voter.id, incarnation).await {
             return Err(Refusal::Duplicate);
         }
         peer.id = voter.id;
@@ -354,6 +357,7 @@ fn store_for(
     advertised_network: Option<NetworkId>,
 ) -> Option<Arc<dyn VoterStore>> {
     links
+        .local
         .store()
         .filter(|_| peer.is_voter() && advertised_network.is_some())
 }
@@ -375,7 +379,7 @@ fn establish_link(
         connection: connection.clone(),
         dialer,
         advertised_network,
-        client_permits: Semaphore::new(client_requests_max(links.is_voter())),
+        client_permits: Semaphore::new(client_requests_max(links.local.is_voter())),
         heartbeat_permits: Semaphore::new(HEARTBEAT_STREAMS),
     });
     // `add` runs the checks that need the link table: the cluster ID, the feature level and the
@@ -390,14 +394,16 @@ fn establish_link(
         }
         return Err(refusal);
     }
-    if links.is_voter() && link.peer.is_voter() {
-        links.spawn(serve::run_sync_reports(link.clone()));
+    if links.local.is_voter() && link.peer.is_voter() {
+        links.context.spawn(serve::run_sync_reports(link.clone()));
     }
     if link.joins_voters() {
-        links.spawn(vetting::run(links.clone(), link.clone()));
+        links
+            .context
+            .spawn(vetting::run(links.clone(), link.clone()));
     }
     if let Some(scope) = &link.peer.scope {
-        links.spawn(serve::close_on_ticket_expiry(
+        links.context.spawn(serve::close_on_ticket_expiry(
             links.clone(),
             link.clone(),
             scope.clone(),
@@ -412,7 +418,7 @@ fn establish_link(
             handler.on_ticket_used(scope);
         }
     }
-    links.spawn(serve::run(links.clone(), link));
+    links.context.spawn(serve::run(links.clone(), link));
     Ok(())
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod fuzzing;
 mod identity;
 mod limits;
 mod link;
+mod local;
 mod lookup;
 mod refusal;
 mod resolver;
@@ -185,15 +186,17 @@ pub(crate) struct Config {
 /// Starts accepting and dialing on the current runtime.
 pub(crate) fn start(config: Config) -> Arc<Links> {
     let links = Arc::new(Links::new(config));
-    links.spawn(establish::run_acceptor(links.clone()));
-    links.spawn(dial::run_dialer(links.clone()));
-    if links.is_voter() {
-        links.spawn(link::rebind::run_rebind_loop(links.clone()));
+    links.context.spawn(establish::run_acceptor(links.clone()));
+    links.context.spawn(dial::run_dialer(links.clone()));
+    if links.local.is_voter() {
+        links
+            .context
+            .spawn(link::rebind::run_rebind_loop(links.clone()));
     }
     // A runtime drops its tasks when it shuts down. This guard then cancels the token, so handles
     // that outlive the runtime see the shutdown.
-    let guard = links.shutdown_token().clone().drop_guard();
-    links.spawn(async move {
+    let guard = links.context.shutdown_token().clone().drop_guard();
+    links.context.spawn(async move {
         let _guard = guard;
         std::future::pending::<()>().await;
     });

@@ -32,7 +32,7 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
         let task_links = links.clone();
         let link = link.clone();
         let cancel = cancel.clone();
-        links.spawn(async move {
+        links.context.spawn(async move {
             let serving = handle_incoming(&task_links, &link, incoming);
             if let Some(Err(error)) = cancel.run_until_cancelled(serving).await {
                 record_error(&task_links, &error);
@@ -127,7 +127,7 @@ async fn handle_incoming(
         _ => {
             // Reset the stream if no handler is installed yet or either end has not joined the
             // cluster.
-            let are_both_joined = link.are_both_joined(links.is_voter());
+            let are_both_joined = link.are_both_joined(links.local.is_voter());
             let handler = links
                 .handler()
                 .filter(|_| are_both_joined)

@@ -39,7 +39,7 @@ pub(crate) fn set_closed_to_observers(links: &Links, is_closed: bool) {
 pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
     let mut others = links.configured_names();
     let quorum = others.len() / 2 + 1;
-    others.retain(|name| !links.is_voter() || *name != links.identity().borrow().name);
+    others.retain(|name| !links.local.is_voter() || *name != links.local.identity().borrow().name);
     let was_accepted = knows_members(links);
     let refused = links
         .outages
@@ -48,7 +48,7 @@ pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
         () = wait_for_voter_link(links) => None,
         refusal = refused => refusal,
         // It keeps running, but no longer dials, and so collects no refusals.
-        cause @ Retirement::OldCopy = links.wait_for_retirement() => return Some(cause.to_string()),
+        cause @ Retirement::OldCopy = links.local.wait_for_retirement() => return Some(cause.to_string()),
     }?;
     let split_brain = || split_brain_message(links.outages.foreign_voters());
     Some(match refusal {
@@ -173,7 +173,7 @@ pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
 /// cluster has a single voter while a configured voter belongs to another.
 fn network_mismatch(links: &Links) -> Option<String> {
     // An observer without a cluster may still find one.
-    links.identity().borrow().network?;
+    links.local.identity().borrow().network?;
     let moved = links.outages.foreign_voters();
     let voters = links.voters().into_iter().map(|voter| voter.name);
     let voters: BTreeSet<String> = voters.collect();

@@ -48,7 +48,7 @@ type RecordNumbers = BTreeMap<NodeId, u64>;
 
 /// Opens `link` for requests, or closes it.
 pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
-    if vet(&links, &link).await == Some(true) && links.retirement().is_none() {
+    if vet(&links, &link).await == Some(true) && links.local.retirement().is_none() {
         let _ = link.vetted.set(());
     } else {
         let reason = "the check for a rolled-back disk did not finish";
@@ -76,13 +76,13 @@ async fn vet(links: &Arc<Links>, link: &Link) -> Option<bool> {
 /// Queries the members at neither end of `link`. The channel closes when all have responded. The
 /// queries outlive it, so that a late response still ends the link to a stale disk.
 fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<RecordNumbers> {
-    let local_name = links.identity().borrow().name.clone();
+    let local_name = links.local.identity().borrow().name.clone();
     let mut names = links.contacts.member_names();
     names.retain(|name| *name != local_name && Some(name.as_str()) != link.peer.name());
     let (tx, rx) = mpsc::unbounded_channel();
     for name in names {
         let (task_links, tx) = (links.clone(), tx.clone());
-        links.spawn(async move {
+        links.context.spawn(async move {
             if let Ok(Some(numbers)) = timeout(RESPONSE_TIMEOUT, consult(&task_links, &name)).await
             {
                 let _ = tx.send(numbers);
@@ -99,7 +99,7 @@ fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<Re
 pub(crate) async fn vet_own_disk(links: &Arc<Links>, names: &[String], wait_min: Duration) {
     let responses = join_all(names.iter().map(|name| consult(links, name)));
     let _ = timeout(wait_min.max(links.config.witness_timeout), responses).await;
-    if links.retirement().is_some() {
+    if links.local.retirement().is_some() {
         std::future::pending::<()>().await;
     }
 }
@@ -130,11 +130,11 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
         return Some(RecordNumbers::new());
     };
     for &(id, expected) in numbers.iter() {
-        if id == links.local_id() {
+        if id == links.local.id() {
             is_own_disk_current(links, expected);
         } else if let Some(other) = links.link(id).filter(|other| other.joins_voters()) {
             let task_links = links.clone();
-            links.spawn(async move {
+            links.context.spawn(async move {
                 has_reached(&task_links, &other, expected).await;
             });
         }
@@ -149,9 +149,9 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
 /// never hear from another leader. The check fails only if the cluster has two histories: a voter
 /// that can elect itself has every committed entry, and its log is read after the peer's.
 async fn check_own_membership(links: &Links, index: u64) {
-    if let Some(store) = links.store()
+    if let Some(store) = links.local.store()
         && store.members_index() != index
-        && store.leads_alone_without(links.local_id(), index).await
+        && store.leads_alone_without(links.local.id(), index).await
     {
         // Not `OldCopy`, whose remedy would delete what this voter has decided meanwhile.
         links.retire(Retirement::Diverged);
@@ -160,7 +160,10 @@ async fn check_own_membership(links: &Links, index: u64) {
 
 /// Returns whether this voter's log has reached record `expected`, and retires the voter if not.
 pub(super) fn is_own_disk_current(links: &Links, expected: u64) -> bool {
-    let is_current = links.store().is_none_or(|store| store.synced() >= expected);
+    let is_current = links
+        .local
+        .store()
+        .is_none_or(|store| store.synced() >= expected);
     if !is_current {
         links.retire(Retirement::OldCopy);
     }
@@ -198,7 +201,10 @@ async fn has_reached(links: &Links, link: &Link, expected: u64) -> Option<bool> 
     }
     let has_reached = link.sync_tracker.max_received() >= expected;
     if !has_reached {
-        links.store()?.record_peer_synced(link.peer.id, expected);
+        links
+            .local
+            .store()?
+            .record_peer_synced(link.peer.id, expected);
         let reason = "another voter remembers a later state of this disk";
         link.connection.close(code::REFUSED, reason);
     }

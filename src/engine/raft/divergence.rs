@@ -116,7 +116,7 @@ pub(super) fn check_positions(
         tracing::error!(?own, ?theirs, "the leader's log lacks a committed entry");
         raft.links.retire(Retirement::Diverged);
     }
-    raft.links.retirement().is_none()
+    raft.links.local.retirement().is_none()
 }
 
 /// Compares this voter's log with that of `leader`, unless it has already. Returns whether this
@@ -136,7 +136,7 @@ pub(super) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
 /// Begins the comparison with a candidate, so that its first entries need not wait for it.
 pub(super) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
     let task_raft = raft.clone();
-    raft.links.spawn(async move {
+    raft.links.context.spawn(async move {
         let _ = compare_once(&task_raft, candidate).await;
     });
 }

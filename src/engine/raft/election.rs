@@ -288,7 +288,7 @@ fn probe_leader(raft: &Raft) {
     };
     let links = raft.links.clone();
     let timer = raft.election.clone();
-    raft.links.spawn(async move {
+    raft.links.context.spawn(async move {
         if is_responsive(&links, last.leader).await {
             timer.learn_pause(&mut lock(&timer.state), last.at.elapsed());
         }

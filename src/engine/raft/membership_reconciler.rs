@@ -112,7 +112,7 @@ async fn reconcile(raft: &Raft, members: &Members) {
 fn changed_members(raft: &Raft, members: &Members) -> BTreeMap<u64, Member> {
     let peers = raft.links.peers().into_iter();
     let advertised = peers.filter_map(|peer| peer.voter.clone());
-    let advertised = advertised.chain(raft.links.local_member());
+    let advertised = advertised.chain(raft.links.local.member());
     let has_changed = |member: &Member| {
         let recorded = members.nodes.get(&member.id);
         recorded.is_some_and(|recorded| recorded != member)

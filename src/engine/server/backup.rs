@@ -138,7 +138,7 @@ pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, 
         return Some(Err(corruption));
     }
     let reader = server.raft()?.read_stored().await?;
-    let identity = server.links.identity().borrow().clone();
+    let identity = server.links.local.identity().borrow().clone();
     BackupPages::new(reader, &identity, server.clock.now_ms()).transpose()
 }
 

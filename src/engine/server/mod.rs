@@ -143,7 +143,7 @@ impl Server {
         job_rules: JobRules,
     ) -> Arc<Self> {
         let server = Self {
-            local_id: links.local_id(),
+            local_id: links.local.id(),
             requests: RequestQueue::new(links.clone()),
             links,
             disk_reads: DiskReads::new(state.clone(), blocking.clone()),
@@ -211,16 +211,21 @@ impl Server {
             self.voter.set(voter).is_ok(),
             "a voter joins a cluster only once"
         );
-        self.links.spawn(read_task);
+        self.links.context.spawn(read_task);
         self.links
+            .context
             .spawn(leader::cluster_clock::run_clock_sync(Arc::downgrade(self)));
         self.links
+            .context
             .spawn(leader::liveness_monitor::run_liveness_monitor(
                 Arc::downgrade(self),
             ));
         self.links
+            .context
             .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
-        self.links.spawn(expiry::run_sweep(Arc::downgrade(self)));
+        self.links
+            .context
+            .spawn(expiry::run_sweep(Arc::downgrade(self)));
         let links = self.links.clone();
         let contact = self.leader_contact.clone();
         let contact_task = leader_contact::run_contact_monitor(
@@ -230,10 +235,11 @@ impl Server {
             contact,
             self.metrics.clone(),
         );
-        self.links.spawn(contact_task);
-        let network = self.links.identity().borrow().network;
+        self.links.context.spawn(contact_task);
+        let network = self.links.local.identity().borrow().network;
         if let Some(level) = network.and_then(|id| id.founding_level()) {
             self.links
+                .context
                 .spawn(leader::members::finish_bootstrap(self.clone(), level));
         }
     }

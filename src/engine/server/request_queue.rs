@@ -150,7 +150,7 @@ impl RequestQueue {
         if let Some(stream) = new_stream {
             // Spawn after unlocking: a runtime that has shut down drops the stream immediately, and
             // its `Drop` takes the lock.
-            self.links.spawn(stream.run());
+            self.links.context.spawn(stream.run());
         }
     }
 }

@@ -76,7 +76,7 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
     };
     let this = server.clone();
     let scope = scope.clone();
-    server.links.spawn(async move {
+    server.links.context.spawn(async move {
         // An observer connects to all voters concurrently, so prefer the leader to avoid duplicate
         // proposals.
         for check in 0..CHECKS_MAX {
@@ -98,7 +98,7 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
 
 async fn commit_use(server: &Server, scope: &TicketScope) -> bool {
     let value = scope.encode();
-    let random = server.links.random();
+    let random = server.links.context.random();
     let op = Op::Set {
         slot: used_slot(scope.ticket_name()),
         proposal: Proposal {

@@ -262,7 +262,7 @@ async fn power_cut_while_the_cluster_grows_retires_no_voter() {
         losses += u32::from(members(cluster.node('a')).at < members(cluster.node('b')).at);
         sleep(Duration::from_secs(3)).await;
         for node in cluster.nodes.values() {
-            assert_eq!(node.node.links.retirement(), None, "{writes}");
+            assert_eq!(node.node.links.local.retirement(), None, "{writes}");
         }
         cluster.write('a', "k", 1).await;
     }

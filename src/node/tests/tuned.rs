@@ -52,7 +52,7 @@ impl TunedCluster {
         cluster.0.disks.insert('a', SimDisk::new(1));
         cluster.disk('a').set_sync_ms(100, 100);
         cluster.start('a', "a", |node| node).await;
-        let mut identity = cluster.node('a').node.links.identity();
+        let mut identity = cluster.node('a').node.links.local.identity();
         let joined = identity.wait_for(|identity| identity.network.is_some());
         let mut identity = joined.await.unwrap().clone();
         cluster.0.kill('a');

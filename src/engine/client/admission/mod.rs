@@ -43,7 +43,7 @@ use scheduler::{Priority, Scheduler};
 use spawner::Spawner;
 
 use super::error::RequestError;
-use crate::engine::peer::Links;
+use crate::engine::context::Context;
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
@@ -67,7 +67,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Admission {
     state: Mutex<State>,
     spawner: Spawner,
-    links: Arc<Links>,
+    context: Arc<Context>,
     metrics: Arc<NodeMetrics>,
 }
 
@@ -136,8 +136,12 @@ impl Drop for Permit {
 }
 
 impl Admission {
-    pub(super) fn new(links: Arc<Links>, metrics: Arc<NodeMetrics>) -> Arc<Self> {
-        let scheduler = Scheduler::new(links.is_voter());
+    pub(super) fn new(
+        context: Arc<Context>,
+        is_voter: bool,
+        metrics: Arc<NodeMetrics>,
+    ) -> Arc<Self> {
+        let scheduler = Scheduler::new(is_voter);
         metrics.admission_window.set(scheduler.window() as u64);
         let state = State {
             scheduler,
@@ -148,8 +152,8 @@ impl Admission {
         };
         Arc::new(Self {
             state: Mutex::new(state),
-            spawner: Spawner::new(links.clone()),
-            links,
+            spawner: Spawner::new(context.clone()),
+            context,
             metrics,
         })
     }
@@ -234,7 +238,7 @@ impl Admission {
             return Ok(output);
         }
         // A runtime that is gone drops each task immediately, and callers retry without a backoff.
-        let shutdown = self.links.shutdown_token();
+        let shutdown = self.context.shutdown_token();
         Box::pin(shutdown.run_until_cancelled(sleep_until(deadline))).await;
         Err(RequestError::Offline)
     }
@@ -254,7 +258,7 @@ impl Admission {
     ) -> Result<T, RequestError> {
         let timeout = request.timeout;
         let Some(entry) = self.enqueue(lane, priority, request) else {
-            sleep(self.links.jittered(REFUSAL_DELAY_MS)).await;
+            sleep(self.context.jittered(REFUSAL_DELAY_MS)).await;
             return Err(match priority {
                 Priority::Waiting => RequestError::Overloaded,
                 _ => RequestError::Offline,
@@ -333,7 +337,7 @@ impl Admission {
                 self.permit(next.lane, next.priority, weight, deadline, caller_has_left);
             permit.queued_at = next.queued_at;
             if deadline > now {
-                self.links.spawn((request.start)(permit));
+                self.context.spawn((request.start)(permit));
             } else {
                 drop((request.start, permit));
             }

@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
 
-use crate::engine::peer::Links;
+use crate::engine::context::Context;
 use crate::sync::lock;
 
 type Arrived = Arc<Mutex<Vec<BoxFuture<'static, ()>>>>;
 
 pub(super) struct Spawner {
-    links: Arc<Links>,
+    context: Arc<Context>,
     arrived: Arrived,
 }
 
@@ -22,9 +22,9 @@ pub(super) struct Spawner {
 struct Batch(Option<Arrived>);
 
 impl Spawner {
-    pub(super) fn new(links: Arc<Links>) -> Self {
+    pub(super) fn new(context: Arc<Context>) -> Self {
         let arrived = Arc::default();
-        Self { links, arrived }
+        Self { context, arrived }
     }
 
     pub(super) fn spawn(&self, task: BoxFuture<'static, ()>) {
@@ -34,8 +34,14 @@ impl Spawner {
             return;
         }
         drop(arrived);
-        let (links, mut batch) = (self.links.clone(), Batch(Some(self.arrived.clone())));
-        (self.links).spawn(async move { batch.take().into_iter().for_each(|it| links.spawn(it)) });
+
+        let context = self.context.clone();
+        let mut batch = Batch(Some(self.arrived.clone()));
+        self.context.spawn(async move {
+            for task in batch.take() {
+                context.spawn(task);
+            }
+        });
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct BootstrapState {
 versioned!(VERSION: BootstrapRequest, BootstrapResponse);
 
 pub(crate) fn local_state(links: &Links) -> BootstrapState {
-    let identity = links.identity();
+    let identity = links.local.identity();
     let identity = identity.borrow();
     BootstrapState {
         configured: links.contacts.configured_names(),
@@ -78,12 +78,12 @@ pub(crate) fn local_state(links: &Links) -> BootstrapState {
 }
 
 fn has_log(links: &Links, identity: &Identity) -> bool {
-    identity.network.is_some() || links.store().is_some_and(|store| store.has_log())
+    identity.network.is_some() || links.local.store().is_some_and(|store| store.has_log())
 }
 
 /// Returns the voters that this node cannot reach, each with the reason.
 pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
-    let local_name = links.identity().borrow().name.clone();
+    let local_name = links.local.identity().borrow().name.clone();
     let names: BTreeSet<_> = links.voters().into_iter().map(|voter| voter.name).collect();
     let others = names.into_iter().filter(|name| *name != local_name);
     let unreachable = others.filter(|name| links.peer_named(name).is_none());
@@ -101,7 +101,7 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
         Ok(BootstrapRequest::Unreachable) => {
             BootstrapResponse::Unreachable(AtMost::new(unreachable_voters(links)))
         }
-        Ok(request) if links.is_voter() && peer.is_voter() => {
+        Ok(request) if links.local.is_voter() && peer.is_voter() => {
             handle_voter_request(links, peer, request).await
         }
         _ => BootstrapResponse::Rejected(ProposalRejection::Retry),
@@ -119,9 +119,13 @@ async fn handle_voter_request(
     let result = match request {
         BootstrapRequest::State => return BootstrapResponse::State(local_state(links)),
         BootstrapRequest::RecordNumbers => {
-            let numbers = links.store().into_iter().flat_map(|it| it.peers_synced());
+            let numbers = links
+                .local
+                .store()
+                .into_iter()
+                .flat_map(|it| it.peers_synced());
             let numbers = AtMost::new(numbers.take(RECORD_NUMBERS_MAX).collect());
-            let members_index = links.store().map_or(0, |store| store.members_index());
+            let members_index = links.local.store().map_or(0, |store| store.members_index());
             return BootstrapResponse::RecordNumbers {
                 numbers,
                 members_index,

@@ -79,13 +79,13 @@ pub(crate) async fn run(
     wait_tx: &watch::Sender<WaitReason>,
 ) -> Result<BootstrapOutcome, BootstrapError> {
     let mut changes = links.changes();
-    let mut identity_rx = links.identity();
+    let mut identity_rx = links.local.identity();
     let started_at = Instant::now();
     let mut last_logged = WaitReason::Nothing;
     loop {
         changes.mark_unchanged();
         let identity = identity_rx.borrow_and_update().clone();
-        let has_log = links.store().is_some_and(|store| store.has_log());
+        let has_log = links.local.store().is_some_and(|store| store.has_log());
         if let Some(network) = identity.network {
             wait_tx.send_replace(WaitReason::Nothing);
             let initialize = initial_membership(&identity).filter(|_| !has_log);
@@ -109,7 +109,7 @@ pub(crate) async fn run(
             last_logged = reason.clone();
         }
         wait_tx.send_if_modified(|current| std::mem::replace(current, reason.clone()) != reason);
-        let retry_delay = links.jittered(RETRY_INTERVAL_MS);
+        let retry_delay = links.context.jittered(RETRY_INTERVAL_MS);
         let _ = timeout(retry_delay, async {
             tokio::select! {
                 _ = changes.changed() => {}
@@ -148,7 +148,7 @@ async fn try_bootstrap(
         let observe = move |identity: &mut Identity| identity.observe_joined_peer(id, network);
         links.update_identity(observe).await?;
     }
-    if links.identity().borrow().network.is_some() {
+    if links.local.identity().borrow().network.is_some() {
         return Ok(None);
     }
     // Include peers that are not in the configured list: the list may be outdated and the cluster
@@ -233,12 +233,12 @@ async fn propose(
     local: &Identity,
     others: Vec<(Arc<Peer>, Option<NetworkId>)>,
 ) -> Result<Vec<(String, MissingReason)>, BootstrapError> {
-    let local_member = links.local_member();
+    let local_member = links.local.member();
     let members = others.iter().filter_map(|(peer, _)| peer.voter.clone());
     let levels = others.iter().map(|(peer, _)| peer.level);
     let level = levels.fold(links.config.level, u32::min);
     let proposal = NetworkProposal {
-        network: NetworkId::founded_at(level, links.random()),
+        network: NetworkId::founded_at(level, links.context.random()),
         members: local_member.into_iter().chain(members).collect(),
     };
     let local_previous = local.proposal().map(|previous| previous.network);

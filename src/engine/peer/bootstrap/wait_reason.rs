@@ -93,13 +93,13 @@ pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
         peer.is_some_and(|peer| peer.network.is_none() && !is_bootstrapping(links, &peer))
     };
     let empty_count = names.iter().filter(has_empty_disk).count();
-    links.identity().borrow().network.is_some() && 2 * empty_count > names.len()
+    links.local.identity().borrow().network.is_some() && 2 * empty_count > names.len()
 }
 
 /// Returns whether `peer` agreed to found this cluster and has yet to learn that the bootstrap
 /// succeeded. A voter's ID belongs to its data directory, so one that lost its disk does not match.
 pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
-    let identity = links.identity().borrow().clone();
+    let identity = links.local.identity().borrow().clone();
     let mut founders = identity
         .proposal()
         .into_iter()

@@ -18,7 +18,7 @@ const CHECK_INTERVAL_MS: u64 = 2_000;
 pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
     let transport = &links.config.transport;
     loop {
-        tokio::time::sleep(links.jittered(CHECK_INTERVAL_MS)).await;
+        tokio::time::sleep(links.context.jittered(CHECK_INTERVAL_MS)).await;
         match transport.rebind_due() {
             RebindDue::No => continue,
             RebindDue::WhenIdle if !is_idle(&links) => continue,
@@ -41,7 +41,7 @@ pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
 /// Returns whether every other voter is linked, so that the cluster can spare this one, and no
 /// handshake is in progress.
 fn is_idle(links: &Links) -> bool {
-    let local_name = links.identity().borrow().name.clone();
+    let local_name = links.local.identity().borrow().name.clone();
     let mut voters = links.voters().into_iter().map(|voter| voter.name);
     let all_linked = voters.all(|name| name == local_name || links.peer_named(&name).is_some());
     all_linked && links.handshake_pools.iter().all(|pool| pool.len() == 0)

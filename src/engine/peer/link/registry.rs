@@ -1,7 +1,7 @@
-//! The link table: this node's connections, and the identity that it advertises on them.
+//! The table of this node's links.
 //!
 //! Invariants: at most one link is registered per peer, no link leads to a node of another cluster,
-//! and a voter's identity is durable before any peer sees it.
+//! and no link advertises an outdated cluster ID of this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,24 +9,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
-use rand::rngs::StdRng;
-use rand::{Rng, RngExt, SeedableRng};
-use tokio::sync::{SetOnce, oneshot, watch};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio::sync::{oneshot, watch};
 
-use super::handshake::{PeerInfo, VoterInfo};
 use super::outages::Outages;
 use super::split_brain_guard::SplitBrainGuard;
 use super::stream::FrameStream;
 use super::{CallError, Link, Peer, code, kind};
-use crate::backoff::Backoff;
+use crate::engine::context::Context;
 use crate::engine::peer::auth::proof::ProofKeys;
 use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
+use crate::engine::peer::local::LocalNode;
 use crate::engine::peer::refusal::Refusal;
-use crate::engine::peer::{Access, Config, Handler, Retirement, VoterStore};
+use crate::engine::peer::{Access, Config, Handler, Retirement};
 use crate::engine::transport::{BytePool, HandshakePool, PeerKey};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -35,29 +31,20 @@ use crate::sync::lock;
 /// complete.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// How long shutdown waits for background tasks.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_000);
-
 /// The most concurrent handshakes in each of the two pools. When a pool is full, a new
 /// connection evicts the oldest.
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 
-/// The shared state of the peer layer: this node's identity, its links, and the tasks that maintain
-/// them.
+/// This node's links, and what it needs to establish more.
 pub(crate) struct Links {
     pub(crate) config: Config,
+    pub(crate) context: Arc<Context>,
+    pub(crate) local: LocalNode,
     /// Every accepted set of keys. This node authenticates itself with the first.
     pub(crate) keys: Vec<ProofKeys>,
-    identity: watch::Sender<Identity>,
-    /// Serializes changing and saving the identity.
-    identity_lock: Mutex<()>,
-    /// A random number that identifies this process start.
-    incarnation: u64,
     pub(in crate::engine::peer) contacts: Contacts,
     pub(crate) outages: Outages,
     pub(crate) split_brain: SplitBrainGuard,
-    /// Set once this voter has left the cluster permanently. It has no links from then on.
-    retirement: SetOnce<Retirement>,
     /// Notified when every voter that is not linked should be dialed without delay.
     pub(in crate::engine::peer) redials: watch::Sender<()>,
     table: Mutex<LinkTable>,
@@ -66,51 +53,32 @@ pub(crate) struct Links {
     handler: OnceLock<Weak<dyn Handler>>,
     /// The feature level that a voter must support to be linked.
     required_level: AtomicU32,
-    rng: Mutex<StdRng>,
     /// The memory that observers can borrow beyond their own shares.
     pub(crate) observer_pool: Arc<BytePool>,
     /// The handshakes in progress: index 0 for unauthenticated peers, index 1 for holders of
     /// a voter's TLS key.
     pub(crate) handshake_pools: [Arc<HandshakePool>; 2],
-    runtime: tokio::runtime::Handle,
-    pub(crate) tasks: TaskTracker,
-    shutdown: CancellationToken,
 }
 
 type LinkTable = BTreeMap<NodeId, Arc<Link>>;
 
 impl Links {
     pub(crate) fn new(mut config: Config) -> Self {
-        let mut rng = StdRng::from_seed(config.rng_seed);
-        let key = config.transport.local_key();
-        let identity = match &config.voter {
-            Some(voter) => voter.identity.clone(),
-            None => Identity {
-                network: config.network_id,
-                ..Identity::with_id(&config.network, "", NodeId::of_key(&key.0))
-            },
-        };
-        let keys = config.access.proof_keys(&config.network);
+        let context = Context::new(config.rng_seed);
         Self {
-            keys,
-            identity: watch::Sender::new(identity),
-            identity_lock: Mutex::default(),
-            incarnation: rng.random(),
+            local: LocalNode::new(&config, context.random_u64()),
+            context,
+            keys: config.access.proof_keys(&config.network),
             contacts: Contacts::new(std::mem::take(&mut config.voters)),
             outages: Outages::default(),
             split_brain: SplitBrainGuard::default(),
-            retirement: SetOnce::new_with(config.voter.as_ref().and_then(|it| it.retirement)),
             redials: watch::Sender::new(()),
             table: Mutex::default(),
             changes_tx: watch::Sender::new(0),
             handler: OnceLock::new(),
             required_level: AtomicU32::new(0),
-            rng: Mutex::new(rng),
             observer_pool: BytePool::new(OBSERVER_POOL_BYTES_MAX),
             handshake_pools: [(); 2].map(|()| HandshakePool::new(HANDSHAKES_MAX)),
-            runtime: tokio::runtime::Handle::current(),
-            tasks: TaskTracker::new(),
-            shutdown: CancellationToken::new(),
             config,
         }
     }
@@ -119,50 +87,7 @@ impl Links {
         lock(&self.table)
     }
 
-    // Local identity.
-
-    pub(crate) fn local_id(&self) -> NodeId {
-        self.identity.borrow().id
-    }
-
-    pub(crate) fn identity(&self) -> watch::Receiver<Identity> {
-        self.identity.subscribe()
-    }
-
-    pub(crate) fn is_voter(&self) -> bool {
-        self.config.voter.is_some()
-    }
-
-    pub(crate) fn store(&self) -> Option<Arc<dyn VoterStore>> {
-        self.config.voter.as_ref().map(|voter| voter.store.clone())
-    }
-
-    /// Returns this node's current handshake information.
-    pub(crate) fn local_info(&self) -> PeerInfo {
-        let identity = self.identity.borrow();
-        PeerInfo {
-            network: identity.network,
-            incarnation: self.incarnation,
-            level: self.config.level,
-            voter: self.config.voter.as_ref().map(|voter| VoterInfo {
-                id: identity.id,
-                name: identity.name.clone(),
-                addr: voter.addr.clone(),
-                synced: voter.store.synced(),
-            }),
-        }
-    }
-
-    /// Returns this node's membership record, or `None` on an observer.
-    pub(crate) fn local_member(&self) -> Option<Member> {
-        let info = self.local_info().voter?;
-        Some(Member {
-            id: info.id,
-            name: info.name,
-            addr: info.addr,
-            key: self.config.transport.local_key(),
-        })
-    }
+    // Changes of this node that close links.
 
     /// Applies `change` to the identity. A voter saves the result before publishing it. When a
     /// voter joins a cluster, its links are closed because they advertised none.
@@ -174,50 +99,42 @@ impl Links {
         self: &Arc<Self>,
         change: impl FnOnce(&mut Identity) -> T + Send + 'static,
     ) -> io::Result<T> {
-        let (links, (tx, rx)) = (self.clone(), oneshot::channel());
-        let update = move || drop(tx.send(links.update_identity_blocking(change)));
-        match &self.config.voter {
-            Some(voter) => voter.store.spawn_blocking(Box::new(update)),
+        let links = self.clone();
+        let (tx, rx) = oneshot::channel();
+        let update = move || {
+            let publish = |identity| links.publish_identity(identity);
+            let _ = tx.send(links.local.update_blocking(change, publish));
+        };
+
+        match self.local.store() {
+            Some(store) => store.spawn_blocking(Box::new(update)),
             None => update(),
         }
         rx.await.map_err(io::Error::other)?
     }
 
-    fn update_identity_blocking<T>(
-        &self,
-        change: impl FnOnce(&mut Identity) -> T,
-    ) -> io::Result<T> {
-        let _guard = lock(&self.identity_lock);
-        let mut identity = self.identity.borrow().clone();
-        let result = change(&mut identity);
-        if identity == *self.identity.borrow() {
-            return Ok(result);
-        }
-        if let Some(voter) = &self.config.voter {
-            voter.store.save_identity(&identity)?;
-        }
-        // Publish under the table lock, so that no link with the old identity can be added
-        // afterward.
+    fn publish_identity(&self, identity: Identity) {
         let mut table = self.table();
-        let has_joined = identity.network != self.identity.borrow().network;
-        self.identity.send_replace(identity);
-        let closed = if has_joined && self.is_voter() {
+        let has_joined = identity.network != self.local.identity().borrow().network;
+        self.local.set_identity(identity);
+
+        let closed = if has_joined && self.local.is_voter() {
             self.take_all(&mut table)
         } else {
             Vec::new()
         };
         drop(table);
+
         for link in closed {
             link.connection
                 .close(code::JOINED, "this node joined a cluster");
         }
-        Ok(result)
     }
 
     /// Takes this voter out of the cluster permanently, and tells its peers why.
     pub(crate) fn retire(&self, cause: Retirement) {
         // Set it before taking the links, so that one that is added concurrently sees it.
-        if self.retirement.set(cause).is_ok() {
+        if self.local.set_retired(cause) {
             self.publish_diverged();
             let links = self.take_all(&mut self.table());
             for link in links {
@@ -225,14 +142,6 @@ impl Links {
                     .close(cause.close_code(), &cause.to_string());
             }
         }
-    }
-
-    pub(crate) fn retirement(&self) -> Option<Retirement> {
-        self.retirement.get().copied()
-    }
-
-    pub(crate) async fn wait_for_retirement(&self) -> Retirement {
-        *self.retirement.wait().await
     }
 
     /// Derives the TLS public keys that the named voter may have. Empty without the secret.
@@ -309,7 +218,7 @@ impl Links {
     pub(crate) fn linked_voters(&self) -> Vec<NodeId> {
         let table = self.table();
         let links = table.values().filter(|link| link.peer.is_voter());
-        let joined = links.filter(|link| link.are_both_joined(self.is_voter()));
+        let joined = links.filter(|link| link.are_both_joined(self.local.is_voter()));
         joined.map(|link| link.peer.id).collect()
     }
 
@@ -324,7 +233,7 @@ impl Links {
 
     /// Returns why the named voter is not linked.
     pub(crate) fn link_error(&self, name: &str) -> Option<LinkError> {
-        if let Some(cause) = self.retirement() {
+        if let Some(cause) = self.local.retirement() {
             return Some(LinkError::Retired(cause));
         }
         let stalled = self.contacts.stalled_lookup(name);
@@ -345,7 +254,7 @@ impl Links {
     fn publish_diverged(&self) {
         let names: BTreeSet<String> = self.voters().into_iter().map(|it| it.name).collect();
         let causes = names.iter().map(|name| self.outages.retirement(name));
-        let causes = causes.chain([self.retirement()]);
+        let causes = causes.chain([self.local.retirement()]);
         let diverged = causes.filter(|cause| *cause == Some(Retirement::Diverged));
         let gauge = &self.config.metrics.diverged_voters;
         gauge.set(diverged.count() as u64);
@@ -388,7 +297,7 @@ impl Links {
             .link(to)
             .filter(|link| link.peer.is_voter())
             .ok_or(CallError::NoLink(to))?;
-        if link.are_both_joined(self.is_voter()) {
+        if link.are_both_joined(self.local.is_voter()) {
             Ok(link)
         } else {
             Err(CallError::NotJoined(to))
@@ -474,7 +383,7 @@ impl Links {
             // Only a duplicate link to the same voter process lingers. Requests to a dead process
             // are lost anyway, and an observer could accumulate lingering links.
             let linger = LINGER_TIMEOUT * u32::from(is_same_process(&displaced));
-            self.spawn(async move {
+            self.context.spawn(async move {
                 tokio::time::sleep(linger).await;
                 let connection = &displaced.connection;
                 connection.close(code::REPLACED, "replaced by another link");
@@ -491,10 +400,12 @@ impl Links {
     /// Runs the checks of a new link that need the table lock. An observer without a cluster adopts
     /// the peer's here.
     fn check_in_table(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
-        let network = self.identity.borrow().network;
+        let identity = self.local.identity().borrow().clone();
+        let network = identity.network;
         // This voter may have stopped, retired or joined a cluster during the handshake.
-        let has_left = self.shutdown.is_cancelled() || self.retirement.initialized();
-        if has_left || (self.is_voter() && network != link.advertised_network) {
+        let has_stopped = self.context.shutdown_token().is_cancelled();
+        let has_left = has_stopped || self.local.retirement().is_some();
+        if has_left || (self.local.is_voter() && network != link.advertised_network) {
             return Err(Refusal::NotReady);
         }
         let level = self.required_level.load(Ordering::SeqCst);
@@ -504,11 +415,13 @@ impl Links {
         {
             return Err(Refusal::NetworkMismatch { ours, theirs });
         }
-        if !self.is_voter() && network.is_none() {
+        if !self.local.is_voter() && network.is_none() {
             self.outages.clear_network_mismatches();
             // An observer stays with the first cluster that it reaches.
-            self.identity
-                .send_modify(|identity| identity.network = link.peer.network);
+            self.local.set_identity(Identity {
+                network: link.peer.network,
+                ..identity
+            });
         }
         // An observer that replaces its own link does not count against the limit.
         let observers = table.values().filter(|other| !other.peer.is_voter());
@@ -554,53 +467,16 @@ impl Links {
         links
     }
 
-    // Randomness, tasks and shutdown.
-
-    pub(crate) fn random(&self) -> [u8; 16] {
-        let mut bytes = [0; 16];
-        lock(&self.rng).fill_bytes(&mut bytes);
-        bytes
-    }
-
-    /// Returns a random delay between `ms` and twice `ms`, so that nodes do not retry in lockstep.
-    pub(crate) fn jittered(&self, ms: u64) -> Duration {
-        let mut rng = lock(&self.rng);
-        Duration::from_millis(ms + rng.random_range(0..=ms))
-    }
-
-    /// Advances `backoff`, and returns a random delay between half of its delay and all of it.
-    pub(crate) fn next_jittered(&self, backoff: &mut Backoff) -> Duration {
-        self.jittered(backoff.next_delay().as_millis() as u64 / 2)
-    }
-
-    /// Spawns a task that is canceled on shutdown.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let shutdown = self.shutdown.clone();
-        let task = async move {
-            shutdown.run_until_cancelled(task).await;
-        };
-        self.tasks.spawn_on(task, &self.runtime);
-    }
-
-    /// Returns the token that is canceled on shutdown.
-    pub(crate) fn shutdown_token(&self) -> &CancellationToken {
-        &self.shutdown
-    }
-
     /// Closes all links, sending `reason` to the peers, and then closes the transport.
     pub(crate) async fn close(&self, reason: &str) {
-        self.shutdown.cancel();
+        self.context.shutdown_token().cancel();
+
         let links = self.take_all(&mut self.table());
         for link in links {
             link.connection.close(code::SHUTDOWN, reason);
         }
-        self.tasks.close();
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait())
-            .await
-            .is_err()
-        {
-            tracing::warn!("timed out waiting for connection tasks to stop");
-        }
+
+        self.context.wait_for_tasks().await;
         self.config.transport.close().await;
     }
 }

@@ -57,7 +57,7 @@ impl RunningVoter {
     /// Simulates a crash: the process sends nothing further.
     fn kill(self, net: &SimNet, addr: SocketAddr) {
         net.kill(addr);
-        self.links.shutdown_token().cancel();
+        self.links.context.shutdown_token().cancel();
         self.task.abort();
     }
 }
@@ -82,7 +82,7 @@ async fn voters_agree_although_each_response_takes_over_a_second() {
 async fn single_voter_bootstraps_alone() {
     let (net, disk) = (SimNet::new(1), Disk::default());
     let a = RunningVoter::start(&net, "a", &disk, "a");
-    let local_id = a.links.local_id();
+    let local_id = a.links.local.id();
     let outcome = a.wait_for_bootstrap().await;
     let Some(InitialMembership {
         members,
@@ -187,7 +187,7 @@ async fn proposal_for_another_list_is_rejected() {
     let net = SimNet::new(1);
     let a = start_voter(&net, "a", &disk_in("a", 1, None), "abd");
     let b = start_voter(&net, "b", &disk_in("b", 2, None), "abc");
-    wait_until("they are linked", || a.is_linked(b.local_id())).await;
+    wait_until("they are linked", || a.is_linked(b.local.id())).await;
     let member = |id, name: &str| Member {
         id: NodeId::from_u64(id),
         name: name.into(),
@@ -203,7 +203,7 @@ async fn proposal_for_another_list_is_rejected() {
             proposal,
             previous: None,
         };
-        let link = a.link(b.local_id()).unwrap();
+        let link = a.link(b.local.id()).unwrap();
         let response = link.request(kind::BOOTSTRAP, request.encode()).await;
         BootstrapResponse::decode(&response.unwrap()).unwrap()
     };
@@ -261,7 +261,7 @@ async fn unjoined_voter_waits_for_invitation() {
         member(b.peer_named("a").unwrap()),
         member(a.peer_named("c").unwrap()),
     ];
-    let id = unjoined.links.local_id();
+    let id = unjoined.links.local.id();
     // This invitation does not include the disk.
     let refused = invite(&a, id, members[..1].to_vec()).await;
     assert_eq!(refused, Err(CallError::NotJoined(id)));

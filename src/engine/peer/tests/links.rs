@@ -243,7 +243,7 @@ async fn dialer_retires_a_voter_only_if_it_is_a_witness_and_the_log_agrees() {
         refuse_stale_disk(&*b.link(id(1)).unwrap().connection, disk.synced() + missing);
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(
-            a.retirement().is_some(),
+            a.local.retirement().is_some(),
             is_retired,
             "{network:?} {missing}"
         );
@@ -333,7 +333,7 @@ async fn voter_restored_from_vm_snapshot_is_refused() {
     wait_until("the links are lost", || nodes[1].peers().is_empty()).await;
     net.heal_all();
     wait_until("b is refused", || {
-        nodes[1].retirement() == Some(Retirement::OldCopy)
+        nodes[1].local.retirement() == Some(Retirement::OldCopy)
     })
     .await;
 }
@@ -393,13 +393,13 @@ async fn observer_stays_with_first_network() {
     let response = observer.call(id(1), b"x".to_vec()).await.unwrap();
     assert_eq!(
         response,
-        format!("observer {} (run) x", observer.local_id()).into_bytes()
+        format!("observer {} (run) x", observer.local.id()).into_bytes()
     );
     assert_eq!(
-        observer.identity().borrow().network,
+        observer.local.identity().borrow().network,
         Some(NetworkId([7; 16]))
     );
-    assert_eq!(a.call(observer.local_id(), Vec::new()).await.ok(), None);
+    assert_eq!(a.call(observer.local.id(), Vec::new()).await.ok(), None);
     let b = start_voter(&net, "b", &disk_in("b", 2, Some(8)), "b");
     wait_until("the other cluster is refused", || {
         let error = observer.link_error("b");
@@ -447,7 +447,7 @@ async fn duplicated_hello_is_not_treated_as_request() {
     let a = start_voter(&net, "a", &disks[0], "ab");
     let b = start_voter(&net, "b", &disks[1], "ab");
     wait_until("a link", || {
-        a.is_linked(b.local_id()) && b.is_linked(a.local_id())
+        a.is_linked(b.local.id()) && b.is_linked(a.local.id())
     })
     .await;
     let has_peer_number = |disk: &Disk| disk.with(|data| !data.peers.is_empty());

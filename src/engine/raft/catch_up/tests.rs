@@ -122,7 +122,7 @@ async fn snapshot_that_lacks_a_record_is_refused_and_then_compared_in_full() {
             response = handle_request(follower, next).await;
         }
         assert_eq!(response, RaftResponse::Unavailable);
-        assert_eq!(follower.links.retirement(), retirement);
+        assert_eq!(follower.links.local.retirement(), retirement);
         assert!(applied(follower) < at.index);
     }
 }

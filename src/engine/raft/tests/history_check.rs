@@ -47,7 +47,7 @@ fn append(raft: &Raft, value: u8) -> LogPosition {
 }
 
 fn has_diverged(raft: &Raft) -> bool {
-    raft.links.retirement() == Some(Retirement::Diverged)
+    raft.links.local.retirement() == Some(Retirement::Diverged)
 }
 
 #[tokio::test(start_paused = true)]

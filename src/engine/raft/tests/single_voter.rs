@@ -29,7 +29,7 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
     let sim = SimDisk::new(1);
     let disk: Arc<dyn crate::engine::storage::Disk> = Arc::new(sim.clone());
     let parts = RaftParts {
-        local_id: links.local_id(),
+        local_id: links.local.id(),
         timing: Timing::default(),
         log: Log::open(disk.clone(), LogConfig::default(), LogWriterMode::Task).unwrap(),
         state: VoterState::open(&disk, config).unwrap(),
@@ -38,7 +38,7 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
         blocking: BlockingPool::inline(),
     };
     let raft = Raft::start(parts).await.unwrap();
-    let members = vec![links.local_member().unwrap()];
+    let members = vec![links.local.member().unwrap()];
     raft.initialize(members).await.unwrap();
     sleep(2 * SECOND).await;
     (raft, sim, machines)

@@ -142,7 +142,7 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
 /// Describes why a connected member lags, if it does. `once` recognizes the first words.
 fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Option<String> {
     if let Some(free_mib) = leader.raft.lacks_space_for(member) {
-        let name = leader.links.identity().borrow().name.clone();
+        let name = leader.links.local.identity().borrow().name.clone();
         return Some(format!(
             "it cannot catch up: the leader {name} has not enough disk space for a copy of its \
              state ({free_mib} MiB were left); free some space on {name}, which retries every \

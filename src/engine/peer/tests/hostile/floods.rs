@@ -89,7 +89,7 @@ async fn connection_flood_does_not_block_authenticated_peers() {
     let raw = victim.observer([2; 32]).await;
     assert!(!raw.is_closed());
     let b = start(config(voter_seed("b"), "b", 2, &[("a", victim.addr())]).await);
-    let victim_id = victim.links.local_id();
+    let victim_id = victim.links.local.id();
     for _ in 0..3 {
         wait_until("b is linked", || b.linked_voters() == [victim_id]).await;
         let dials_before = flood.dial_count.load(Ordering::Relaxed);
@@ -246,7 +246,7 @@ async fn observer_link_limit_is_enforced() {
     let observers: Vec<_> = (0..5)
         .map(|_| start(tests::observer_config(&net, "a")))
         .collect();
-    let linked = |observer: &&Arc<Links>| observer.is_linked(voter.local_id());
+    let linked = |observer: &&Arc<Links>| observer.is_linked(voter.local.id());
     wait_until("three observers are linked", || {
         observers.iter().filter(linked).count() == 3
     })
@@ -263,7 +263,7 @@ async fn observer_link_limit_is_enforced() {
     config.access = tests::ticket_access(TicketScope::admin());
     let operator = start(config);
     wait_until("the operator is linked", || {
-        operator.is_linked(voter.local_id())
+        operator.is_linked(voter.local.id())
     })
     .await;
     operator.close("done").await;

@@ -71,7 +71,7 @@ impl Victim {
         let links = start(config);
         links.set_handler(echo());
         tokio::task::yield_now().await;
-        let idle_tasks = links.tasks.len();
+        let idle_tasks = links.context.task_count();
         Self { links, idle_tasks }
     }
 
@@ -126,7 +126,7 @@ impl Victim {
             self.pending_handshakes() == [0, 0]
                 && self.links.peers().is_empty()
                 && self.links.observer_pool.used() == 0
-                && self.links.tasks.len() <= self.idle_tasks
+                && self.links.context.task_count() <= self.idle_tasks
         })
         .await;
     }
@@ -145,7 +145,7 @@ impl Victim {
     }
 
     async fn assert_serves(&self, honest: &Links) {
-        let victim_id = self.links.local_id();
+        let victim_id = self.links.local.id();
         wait_until("an honest node is linked", || {
             honest.linked_voters() == [victim_id]
         })
@@ -244,7 +244,7 @@ async fn links_can_be_used_from_another_runtime() {
     let victim = Victim::new().await;
     let honest = victim.start_honest_observer().await;
     victim.assert_serves(&honest).await;
-    let (links, victim_id) = (honest.clone(), victim.links.local_id());
+    let (links, victim_id) = (honest.clone(), victim.links.local.id());
     let thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.unwrap().block_on(async {
