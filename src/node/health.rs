@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::peer::Links;
+use crate::engine::peer::{Links, Purpose};
 use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
 use crate::engine::server::{
     FullHealthReport, FullHealthRequest, HealthReport, HealthRequest, PROBE_TIMEOUT, Server,
@@ -207,13 +207,12 @@ impl HealthMonitor {
         request: HealthRequest,
     ) -> Option<(NodeId, Duration, Option<FullHealthReport>)> {
         let request_timeout = TRANSIT_TIMEOUT + PROBE_TIMEOUT * u32::from(request.probe);
-        let call = async |frame| {
-            let response = timeout(request_timeout, self.links.call(voter, frame)).await;
-            response.ok()?.ok()
-        };
-        // The wait of a new link is no part of its round trip.
-        let vetted = timeout(request_timeout, self.links.wait_until_vetted(voter));
-        vetted.await.ok()?;
+
+        // The checks of a new link are no part of its round trip.
+        let link = self.links.voter_link(voter, Purpose::Requests);
+        let link = timeout(request_timeout, link).await.ok()?.ok()?;
+        let call = async |frame| timeout(request_timeout, link.call(frame)).await.ok()?.ok();
+
         let sent_at = Instant::now();
         let response = call(FullHealthRequest(request).encode()).await?;
         let elapsed = sent_at.elapsed();

@@ -60,9 +60,7 @@ use views::Views;
 use write::FirstAttempt;
 
 use crate::backoff::Backoff;
-use crate::engine::peer::{
-    Denied, FrameStream, Links, Permission, wait_for_voter_link, wait_until_network_confirmed,
-};
+use crate::engine::peer::{Denied, FrameStream, Links, Permission, wait_for_voter_link};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, MembersRequest, Request, RequestBody, Response, StateQuery,
 };
@@ -489,11 +487,6 @@ impl Client {
                     if let RequestBody::Commit(_) = body {
                         self.record_commit(voter, &response);
                     }
-                    // Split-brain guard: an observer trusts no response until its cluster is
-                    // confirmed.
-                    if self.server.is_none() {
-                        wait_until_network_confirmed(&self.links).await;
-                    }
                     return Ok(response);
                 }
             }
@@ -549,11 +542,6 @@ impl Client {
         }
         if self.server.is_none() {
             wait_for_voter_link(&self.links).await;
-            // Split-brain guard: the voters may belong to separate clusters by mistake. Send no
-            // write, and trust no response, until the cluster is confirmed.
-            if matches!(body, RequestBody::Commit(_) | RequestBody::Members(_)) {
-                wait_until_network_confirmed(&self.links).await;
-            }
         }
         let mut voters = self.links.linked_voters();
         if body.min_level() > level::INITIAL && !voters.is_empty() {
@@ -639,12 +627,6 @@ impl Client {
     ) -> Result<Option<(NodeId, FrameStream)>, Denied> {
         if let Some(scope) = self.links.access().scope() {
             scope.allows_everywhere(Permission::Admin)?;
-        }
-        if timeout(STEP_TIMEOUT, wait_until_network_confirmed(&self.links))
-            .await
-            .is_err()
-        {
-            return Ok(None);
         }
         // An observer dials its voters one after another, so the next may not be connected yet.
         let mut changes = self.links.changes();

@@ -10,9 +10,7 @@ use tokio::time::Instant;
 
 use super::{Client, type_conflicts};
 use crate::codec::AtMost;
-use crate::engine::peer::{
-    FrameStream, knows_members, wait_for_voter_link, wait_until_network_confirmed,
-};
+use crate::engine::peer::{FrameStream, Purpose, confirm_members, wait_for_voter_link};
 use crate::engine::protocol::{FRAME_KEYS_MAX, WatchRequest, WatchUpdate};
 use crate::engine::raft::StreamKind;
 use crate::engine::server::{Server, WatchSession};
@@ -108,7 +106,8 @@ impl Subscriber {
                 wait_for_voter_link(&self.client.links).await;
             }
             for voter in self.voters() {
-                if let Ok(mut stream) = self.client.links.open(voter).await
+                if let Ok(link) = self.client.links.voter_link(voter, Purpose::Watch).await
+                    && let Ok(mut stream) = link.open().await
                     && stream.send(StreamKind::Watch.encode()).await.is_ok()
                 {
                     tracing::debug!(%voter, "subscribed to another voter");
@@ -169,8 +168,9 @@ impl Subscriber {
                 update = source.next() => {
                     let update = update?;
                     // A voter learns the membership from its own log instead.
-                    if self.client.server.is_none() {
-                        self.apply_members(&update).await?;
+                    let is_observer = self.client.server.is_none();
+                    if is_observer && !confirm_members(&self.client.links, &update.voters).await {
+                        return None;
                     }
                     if !update.is_connected {
                         self.client.views.set_all_offline();
@@ -214,18 +214,6 @@ impl Subscriber {
                 () = sleep_until_set(failover_at) => return None,
             }
         }
-    }
-
-    /// Records the voters in `update`, then waits for the split-brain guard. Returns `None` if the
-    /// source is still starting and does not know the membership.
-    async fn apply_members(&self, update: &WatchUpdate) -> Option<()> {
-        if !update.voters.is_empty() {
-            self.client.links.set_members(&update.voters, &[]);
-        } else if !knows_members(&self.client.links) {
-            return None;
-        }
-        wait_until_network_confirmed(&self.client.links).await;
-        Some(())
     }
 
     fn failover_timeout(&self, key_count: u32) -> Duration {

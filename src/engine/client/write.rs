@@ -33,7 +33,7 @@ pub(super) async fn write(
 ) -> Result<Response, RequestError> {
     let (body, deadline) = (&RequestBody::Commit(command.encode()), permit.deadline);
     client.authorize(body, Some(&command))?;
-    // This is pending until a voter is linked and the split-brain guard has passed.
+    // This is pending until a voter is linked.
     let round = client.candidate_voters(body).now_or_never();
     let round = round.and_then(Result::ok).unwrap_or_default();
     let Some(&voter) = round.first() else {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse, unreachable_voters};
 use super::bootstrap::send_request;
+use super::control::{ControlRequest, ControlResponse, unreachable_voters};
 use super::link::registry::Links;
 
 /// A report that one voter cannot reach another.
@@ -21,7 +21,7 @@ pub struct BrokenLink {
     pub reason: String,
 }
 
-/// The feature level from which voters understand `BootstrapRequest::Unreachable`.
+/// The feature level from which voters understand `ControlRequest::Unreachable`.
 const REQUIRED_LEVEL: u32 = 2;
 
 /// How long each voter has to respond. It is short because a killed voter stays linked for a while,
@@ -39,10 +39,10 @@ pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
         .filter(|peer| peer.level >= REQUIRED_LEVEL)
         .filter_map(|peer| {
             let name = peer.name()?.to_owned();
-            let response = send_request(links, peer.id, BootstrapRequest::Unreachable);
+            let response = send_request(links, peer.id, ControlRequest::Unreachable);
             Some(async move {
                 match timeout(RESPONSE_TIMEOUT, response).await.ok()? {
-                    Some(BootstrapResponse::Unreachable(unreachable)) => {
+                    Some(ControlResponse::Unreachable(unreachable)) => {
                         Some((name, unreachable.into_vec()))
                     }
                     _ => None,

@@ -26,7 +26,7 @@ use super::link::registry::Links;
 use super::link::stream::SyncTracker;
 use super::link::{Link, Peer, code};
 use super::refusal::Refusal;
-use super::{VoterStore, serve, vetting};
+use super::{VoterStore, rollback, serve};
 use crate::engine::transport::{Connection, NO_ADDRESS, PeerKey, TransportError};
 use crate::id::{NetworkId, NodeId};
 
@@ -215,7 +215,7 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
             LinkError::Refused(Refusal::RolledBack { expected, .. })
                 if links.local.retirement().is_none() =>
             {
-                vetting::refuse_stale_disk(&*connection, expected);
+                rollback::refuse_stale_disk(&*connection, expected);
             }
             LinkError::Refused(Refusal::NotReady) => connection.close(code::JOINED, &reason),
             _ => connection.close(code::REFUSED, &reason),
@@ -270,7 +270,7 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
     // This may be a false alarm: a frame on another link can overtake the hello and report a higher
     // record number. Only the local log can confirm a rollback.
     if let Err(Refusal::RolledBack { expected, .. }) = response
-        && vetting::is_own_disk_current(links, expected)
+        && rollback::is_own_disk_current(links, expected)
     {
         return Err(Refusal::NotReady.into());
     }
@@ -310,18 +310,7 @@ async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Resu
         scope: None,
     };
     if let Some(voter) = info.voter {
-        let expected = links
-            .local
-            .store()
-            .map_or(0, |store| store.peer_synced(voter.id));
-        // The same process may have reported a higher number on the link that this one replaces,
-        // which is no rollback. A VM restored from a memory snapshot also keeps its incarnation,
-        // but loses that link first.
-        let is_same_process = |link: Arc<Link>| link.peer.incarnation == incarnation;
-        if voter.synced < expected && !links.link(voter.id).is_some_and(is_same_process) {
-            let actual = voter.synced;
-            return Err(Refusal::RolledBack { actual, expected });
-        }
+        rollback::check_peer_disk(links, &voter, incarnation)?;
         if voter.id == links.local.id() || has_live_duplicate(links, voter.id, incarnation).await {
             return Err(Refusal::Duplicate);
         }
@@ -395,12 +384,14 @@ fn establish_link(
         return Err(refusal);
     }
     if links.local.is_voter() && link.peer.is_voter() {
-        links.context.spawn(serve::run_sync_reports(link.clone()));
+        links
+            .context
+            .spawn(rollback::run_sync_reports(link.clone()));
     }
     if link.joins_voters() {
         links
             .context
-            .spawn(vetting::run(links.clone(), link.clone()));
+            .spawn(rollback::run_vetting(links.clone(), link.clone()));
     }
     if let Some(scope) = &link.peer.scope {
         links.context.spawn(serve::close_on_ticket_expiry(

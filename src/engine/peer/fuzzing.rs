@@ -4,7 +4,7 @@
 use super::auth::proof::{ChannelBinding, ConnectionSide, ProofKeys, ProofKind};
 use super::auth::secret::Secret;
 use super::auth::ticket::{self, Ticket};
-use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
+use super::control::{ControlRequest, ControlResponse};
 use super::identity::Identity;
 use super::link::handshake::{HELLO_VERSION, Hello, Welcome, decode_response, encode_response};
 use super::refusal::Refusal;
@@ -105,8 +105,8 @@ fn assert_has_message(refusal: &Refusal) {
 /// Decodes the input as a bootstrap message and as a saved identity, then exercises the proposal
 /// rules.
 pub(crate) fn identity(bytes: &[u8]) {
-    let _ = BootstrapResponse::decode(bytes);
-    if let Ok(BootstrapRequest::Propose { proposal, previous }) = BootstrapRequest::decode(bytes) {
+    let _ = ControlResponse::decode(bytes);
+    if let Ok(ControlRequest::Propose { proposal, previous }) = ControlRequest::decode(bytes) {
         let id = proposal
             .members
             .first()
@@ -239,7 +239,7 @@ pub(crate) mod samples {
         identity.accept(proposal(), None).unwrap();
         let proposal = proposal();
         let previous = None;
-        let propose = BootstrapRequest::Propose { proposal, previous };
+        let propose = ControlRequest::Propose { proposal, previous };
         let secret = Secret::try_from("correct horse battery").unwrap();
         let ticket = Ticket::new("n", &secret, TicketScope::run(), contacts("abc"));
         vec![

@@ -1,7 +1,7 @@
 //! The peer layer: authentication, node identity, bootstrap, and the links between nodes.
 //!
 //! ```text
-//! start -> dial, admit, vet -> Links -> call, open -> the peer's serve -> its Handler
+//! start -> dial, establish -> Links -> requests -> the peer's serve -> its Handler
 //! bootstrap::run: waits until this voter has joined a cluster
 //! ```
 //!
@@ -12,6 +12,7 @@ mod auth;
 pub(crate) mod bootstrap;
 mod broken_links;
 mod contacts;
+mod control;
 mod dial;
 mod establish;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
@@ -22,13 +23,14 @@ mod link;
 mod local;
 mod lookup;
 mod refusal;
+mod requests;
 mod resolver;
 mod retirement;
+mod rollback;
 mod serve;
 mod split_brain;
 #[cfg(test)]
 mod tests;
-mod vetting;
 pub(crate) mod voter_list;
 
 use std::collections::BTreeMap;
@@ -56,12 +58,13 @@ pub(crate) use link::stream::{FrameReceiver, FrameSender, FrameStream};
 pub(crate) use link::{CallError, Peer};
 pub(crate) use lookup::lookup;
 pub(crate) use refusal::Refusal;
+pub(crate) use requests::Purpose;
 pub(crate) use retirement::Retirement;
+pub(crate) use rollback::vet_own_disk;
 pub(crate) use split_brain::{
-    knows_members, set_closed_to_observers, wait_for_link_or_refusal, wait_for_network_mismatch,
-    wait_for_split_brain, wait_for_split_brain_resolution, wait_until_network_confirmed,
+    confirm_members, set_closed_to_observers, wait_for_link_or_refusal, wait_for_network_mismatch,
+    wait_for_split_brain, wait_for_split_brain_resolution,
 };
-pub(crate) use vetting::vet_own_disk;
 
 use crate::clock::Clock;
 use crate::engine::transport::Transport;

@@ -7,11 +7,12 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::auth::scope::TicketScope;
-use super::bootstrap::messages;
+use super::control;
 use super::link::registry::Links;
 use super::link::stream::FrameStream;
 use super::link::{Link, TRAILER_BYTES_MAX, code, kind};
-use super::vetting::check_refusal;
+use super::requests::Purpose;
+use super::rollback::check_refusal;
 use crate::codec::FRAME_BYTES_MAX;
 use crate::engine::transport::{Incoming, TransportError};
 
@@ -21,9 +22,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(10_000);
 
 /// The longest time between checks of a ticket's expiry.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-
-/// How often an otherwise idle link reports that this voter's log has grown.
-const SYNC_REPORT_INTERVAL: Duration = Duration::from_millis(1_000);
 
 /// Serves the peer until the connection ends.
 pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
@@ -65,25 +63,6 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
     }
 }
 
-/// Pings the peer whenever this voter's log has grown and no other frame has reported it. Followers
-/// rarely talk to each other, and one with a stale number would form a quorum with a rolled-back
-/// disk.
-pub(super) async fn run_sync_reports(link: Arc<Link>) {
-    let report = async {
-        loop {
-            tokio::time::sleep(SYNC_REPORT_INTERVAL).await;
-            if link.sync_tracker.has_unreported() {
-                // The transport closes an unresponsive link, so the result can be ignored.
-                let _ = timeout(READ_TIMEOUT, link.request(kind::PING, Vec::new())).await;
-            }
-        }
-    };
-    tokio::select! {
-        _ = link.connection.closed() => {}
-        () = report => {}
-    }
-}
-
 /// Closes the link of an observer when its ticket expires.
 pub(super) async fn close_on_ticket_expiry(links: Arc<Links>, link: Arc<Link>, scope: TicketScope) {
     let expiry = async {
@@ -105,7 +84,7 @@ pub(super) async fn close_on_ticket_expiry(links: Arc<Links>, link: Arc<Link>, s
 /// Reads one request or stream opening, dispatches it by its kind, and sends the reply.
 async fn handle_incoming(
     links: &Arc<Links>,
-    link: &Link,
+    link: &Arc<Link>,
     mut incoming: Incoming,
 ) -> Result<(), TransportError> {
     let read = incoming.read(FRAME_BYTES_MAX + TRAILER_BYTES_MAX, Some(&link.budget));
@@ -122,7 +101,7 @@ async fn handle_incoming(
     let charge = charge.filter(|_| !is_voter);
     let mut reply = match kind {
         kind::PING => Vec::new(),
-        kind::BOOTSTRAP => messages::handle_request(links, &link.peer, &frame).await,
+        kind::CONTROL => control::handle_request(links, &link.peer, &frame).await,
         // A request or a stream.
         _ => {
             // Reset the stream if no handler is installed yet or either end has not joined the
@@ -132,7 +111,7 @@ async fn handle_incoming(
                 .handler()
                 .filter(|_| are_both_joined)
                 .ok_or(TransportError::Reset)?;
-            link.wait_until_vetted().await?;
+            links.checked(link.clone(), Purpose::Requests).await?;
             if kind == kind::STREAM {
                 let stream = incoming.into_stream()?;
                 let stream =

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use super::bootstrap::wait_reason::{SPLIT_BRAIN_ADVICE, WaitReason};
 use super::contacts::LinkError;
 use super::dial::wait_for_voter_link;
+use super::identity::Member;
 use super::link::registry::Links;
 use super::refusal::Refusal;
 use super::retirement::Retirement;
@@ -103,8 +104,22 @@ pub(crate) async fn wait_for_split_brain_resolution(
 }
 
 /// Returns whether this node has learned the cluster's membership.
-pub(crate) fn knows_members(links: &Links) -> bool {
+pub(super) fn knows_members(links: &Links) -> bool {
     !links.contacts.members.borrow().is_empty()
+}
+
+/// Records the `voters` of an observer's watch update, which are empty unless they have changed, and
+/// waits for the split-brain guard. Returns `false` if the update's sender is still starting and does
+/// not know the membership.
+pub(crate) async fn confirm_members(links: &Links, voters: &[Member]) -> bool {
+    if !voters.is_empty() {
+        links.set_members(voters, &[]);
+    } else if !knows_members(links) {
+        return false;
+    }
+
+    wait_until_network_confirmed(links).await;
+    true
 }
 
 /// Split-brain guard for observers. Several voters prove a joint bootstrap. A single voter may be
@@ -114,7 +129,7 @@ pub(crate) fn knows_members(links: &Links) -> bool {
 /// # Cancel safety
 ///
 /// Cancel safe. The timeout keeps running if a caller gives up.
-pub(crate) async fn wait_until_network_confirmed(links: &Links) {
+pub(super) async fn wait_until_network_confirmed(links: &Links) {
     let confirmed = &links.split_brain.network_confirmed;
     // Boxed, because this is part of every request's future.
     confirmed

@@ -31,8 +31,8 @@ use super::types::{
     Members, RaftVote, Snapshot, SnapshotData, SnapshotMeta, Types, from_raft_vote, log_id,
     position, to_raft_vote,
 };
-use super::{Raft, divergence};
-use crate::engine::peer::{Links, Retirement};
+use super::{Raft, history};
+use crate::engine::peer::Links;
 use crate::engine::storage::{
     Comparison, Log, LogPosition, PageRequest, SpoolError, StatePage, Vote, VoterState,
 };
@@ -287,16 +287,12 @@ async fn may_install(raft: &Raft, leader: Vote, at: LogPosition) -> bool {
         return false;
     };
     // openraft installs nothing from an earlier leader, and responds with its own vote.
-    if !divergence::is_current(raft, leader) {
+    if !history::is_current(raft, leader) {
         return true;
     }
     let needs_all_rows = &raft.incoming_pages.needs_all_rows;
     needs_all_rows.store(comparison == Comparison::NeedsAllRows, Ordering::Relaxed);
-    if comparison == Comparison::Differs {
-        tracing::error!("the leader's snapshot has other records than this voter's state");
-        raft.links.retire(Retirement::Diverged);
-    }
-    divergence::check_positions(raft, leader, [at].into_iter()) && comparison == Comparison::Agrees
+    history::check_snapshot(raft, leader, at, comparison)
 }
 
 /// Waits until the log is durable. Returns `false` if the disk has failed.

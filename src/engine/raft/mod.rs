@@ -15,13 +15,13 @@ mod blocking;
 mod catch_up;
 mod check_quorum;
 mod config;
-mod divergence;
 mod election;
 mod first_append;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
 mod gathering;
 mod heartbeat;
+mod history;
 mod log_filter;
 mod log_store;
 mod members;
@@ -38,7 +38,6 @@ mod snapshots;
 mod spooled;
 mod state_store;
 mod status;
-mod stored_members;
 #[cfg(test)]
 pub(crate) mod tests;
 mod types;
@@ -65,6 +64,10 @@ use crate::sync::lock;
 
 pub(crate) use blocking::BlockingPool;
 pub(crate) use config::Timing;
+pub(crate) use history::{
+    applied_members_index, committed_members_index, is_member_since, leads_alone_without,
+    stored_members,
+};
 pub(crate) use members::ChangeError;
 pub use members::MembersRefused;
 pub(crate) use messages::{FRAME as RAFT_FRAME, StreamKind};
@@ -74,9 +77,6 @@ pub(crate) use runtime::seed_elections;
 pub(crate) use spooled::SpooledFrames;
 pub(crate) use state_store::{AppliedChange, ApplyListener};
 pub(crate) use status::RaftStatus;
-pub(crate) use stored_members::{
-    applied_members_index, committed_members_index, leads_alone_without, stored_members,
-};
 pub(crate) use types::{Members, Payload};
 
 use election::ElectionTimer;
@@ -111,7 +111,7 @@ pub(crate) struct Raft {
     membership_lock: tokio::sync::Mutex<()>,
     incoming_pages: Arc<catch_up::IncomingPages>,
     blocked_transfers: catch_up::BlockedTransfers,
-    history: divergence::HistoryCheck,
+    history: history::HistoryCheck,
     last_verification: Mutex<Option<scrubber::Verification>>,
     /// Canceled when the core has stopped.
     core_stopped: CancellationToken,
@@ -216,7 +216,7 @@ impl Raft {
             membership_lock: tokio::sync::Mutex::default(),
             incoming_pages: Arc::default(),
             blocked_transfers,
-            history: divergence::HistoryCheck::new(stored.at),
+            history: history::HistoryCheck::new(stored.at),
             last_verification: Mutex::default(),
             core_stopped: CancellationToken::new(),
             log_filter,

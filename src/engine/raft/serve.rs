@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::config::LOG_BYTES_KEPT;
 use super::messages::{Append, Appended, RaftRequest, RaftResponse};
 use super::types::{Types, decode_entry, from_raft_vote, log_id, position, to_raft_vote};
-use super::{Raft, catch_up, divergence, election};
+use super::{Raft, catch_up, election, history};
 use crate::engine::peer::{FrameReceiver, FrameSender, FrameStream};
 use crate::engine::storage::LogEntry;
 
@@ -35,8 +35,8 @@ pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> Ra
                 }
                 election::suspect_leader(raft).await;
             }
-            if !pre_vote && divergence::is_current(raft, vote) {
-                divergence::prepare_for(raft, vote);
+            if !pre_vote && history::is_current(raft, vote) {
+                history::prepare_for(raft, vote);
             }
             // The wire format does not name the leader that requested the transfer. openraft waives
             // its lease only for the leader that this voter follows, so name that one.
@@ -73,7 +73,7 @@ pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> Ra
             RaftResponse::Transferred(matches!(response, Ok(Ok(()))))
         }
         RaftRequest::Tail { from } => {
-            let tail = divergence::read_tail(raft, from).await;
+            let tail = history::read_tail(raft, from).await;
             tail.map_or(RaftResponse::Unavailable, RaftResponse::Tail)
         }
         request => catch_up::handle_request(raft, request).await,
@@ -84,11 +84,11 @@ pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> Ra
 pub(super) async fn serve_appends(raft: &Arc<Raft>, stream: FrameStream) {
     let (mut tx, mut rx) = stream.split();
     if let Some(Ok(first)) = rx.next().await.map(|frame| Append::decode(&frame)) {
-        if let Some(vote) = divergence::outbid_rival(raft, first.vote) {
+        if let Some(vote) = history::outbid_rival(raft, first.vote) {
             let _ = tx.send(Appended::HigherVote(vote).encode()).await;
         } else {
             raft.election.on_append(first.vote);
-            if divergence::check_entries(raft, first.vote).await {
+            if history::check_entries(raft, first.vote).await {
                 append(raft, first, rx, &mut tx).await;
             }
         }
@@ -115,7 +115,7 @@ async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut F
             let append = append?;
             wait_for_apply(&voter, &append).await;
             let positions = append.entries.iter().map(|(at, _)| *at).chain(append.prev);
-            let fits = divergence::check_positions(&*voter.upgrade()?, leader, positions);
+            let fits = history::check_positions(&*voter.upgrade()?, leader, positions);
             decode_append(append).filter(|_| fits)
         }
     });

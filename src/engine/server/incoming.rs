@@ -15,7 +15,7 @@ use crate::engine::peer::{
     FrameStream, Handler, MembershipPosition, Peer, Permission, TicketScope,
 };
 use crate::engine::protocol::{FRAME, WatchRequest};
-use crate::engine::raft::{RAFT_FRAME, StreamKind};
+use crate::engine::raft::{RAFT_FRAME, StreamKind, is_member_since};
 use crate::engine::state_machine::{SLOT_BYTES_MAX, WatchKey};
 use crate::engine::transport::TransportError;
 
@@ -83,20 +83,7 @@ impl Handler for Server {
 
     fn is_member_since(&self, at: MembershipPosition) -> bool {
         // A starting voter does not know its membership yet.
-        let Some(raft) = self.raft() else { return true };
-        let members = raft.status().borrow().members.clone();
-        // A stopping voter does not know either, and a removal is permanent.
-        let Ok(applied) = self.state.applied().map(|applied| applied.at) else {
-            return true;
-        };
-        let Some(members_at) = members.at else {
-            return applied.is_some();
-        };
-        // If this voter has applied its own entry at the index of the claimed removal, the two logs
-        // have diverged and no longer belong to one cluster.
-        let is_newer = (members_at.term, members_at.index) > (at.term, at.index);
-        let has_diverged = applied.is_some_and(|applied| applied.index >= at.index);
-        (is_newer || has_diverged) && members.nodes.contains_key(&self.local_id)
+        self.raft().is_none_or(|raft| is_member_since(raft, at))
     }
 
     fn is_revoked(&self, ticket: &str) -> Option<bool> {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use crate::codec::AtMost;
-use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer};
+use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer, Purpose};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::StreamKind;
 use crate::engine::state_machine::{Command, Proposal, Record, Reply, level};
@@ -115,7 +115,10 @@ impl RequestQueue {
             // A ReadIndex stands for all of a voter's reads, so it must not wait behind them either.
             let is_heartbeat =
                 request.body.is_heartbeat() || request.body == RequestBody::ReadIndex;
-            let call = self.links.call_for_client(to, frame, is_heartbeat);
+            let call = async {
+                let link = self.links.voter_link(to, Purpose::Requests).await?;
+                link.call_for_client(frame, is_heartbeat).await
+            };
             Box::pin(call).await.ok()
         };
         // The voter may have executed the request even though no response arrived.

@@ -14,7 +14,6 @@
 //! Every step is durable before any peer learns of it. After a crash a voter resumes from its saved
 //! identity, and a new proposal replaces one that no voter has joined.
 
-pub(crate) mod messages;
 pub(crate) mod wait_reason;
 
 use std::io;
@@ -26,11 +25,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::MembershipPosition;
+use super::control::{self, BootstrapState, ControlRequest, ControlResponse};
 use super::identity::{Identity, Member, NetworkProposal};
 use super::link::registry::Links;
 use super::link::{CallError, Peer, kind};
+use super::requests::Purpose;
 use crate::id::{NetworkId, NodeId};
-use messages::{BootstrapRequest, BootstrapResponse, BootstrapState};
 use wait_reason::{MissingReason, WaitReason, not_linked_reason};
 
 /// How long a response may take. Accepting a proposal costs two fsyncs, and each retry is a new
@@ -177,7 +177,7 @@ async fn try_bootstrap(
     let configured = links.contacts.configured_names();
     let others = configured.iter().filter(|name| **name != local.name);
     let requests = others.map(|name| async move {
-        let response = query_state(links, name, &messages::local_state(links)).await;
+        let response = query_state(links, name, &control::local_state(links)).await;
         response.map_err(|missing| (name.clone(), missing))
     });
     let mut ready = Vec::new();
@@ -212,16 +212,16 @@ async fn query_state(
     let peer = links
         .peer_named(name)
         .ok_or_else(|| not_linked_reason(links, name))?;
-    match send_request(links, peer.id, BootstrapRequest::State).await {
-        Some(BootstrapResponse::State(peer_state))
+    match send_request(links, peer.id, ControlRequest::State).await {
+        Some(ControlResponse::State(peer_state))
             if peer_state.configured != local_state.configured =>
         {
             Err(MissingReason::ListMismatch(peer_state.configured))
         }
-        Some(BootstrapResponse::State(peer_state)) if peer_state.has_log => {
+        Some(ControlResponse::State(peer_state)) if peer_state.has_log => {
             Err(MissingReason::HasLog)
         }
-        Some(BootstrapResponse::State(peer_state)) => Ok((peer, peer_state.accepted)),
+        Some(ControlResponse::State(peer_state)) => Ok((peer, peer_state.accepted)),
         _ => Err(MissingReason::Unresponsive),
     }
 }
@@ -253,12 +253,12 @@ async fn propose(
             let reason = match send_request(
                 links,
                 peer.id,
-                BootstrapRequest::Propose { proposal, previous },
+                ControlRequest::Propose { proposal, previous },
             )
             .await
             {
-                Some(BootstrapResponse::Accepted) => return None,
-                Some(BootstrapResponse::Rejected(reason)) => MissingReason::Rejected(reason),
+                Some(ControlResponse::Accepted) => return None,
+                Some(ControlResponse::Rejected(reason)) => MissingReason::Rejected(reason),
                 _ => MissingReason::Unresponsive,
             };
             Some((peer.name().unwrap_or_default().to_owned(), reason))
@@ -276,15 +276,15 @@ async fn propose(
 pub(super) async fn send_request(
     links: &Links,
     voter: NodeId,
-    request: BootstrapRequest,
-) -> Option<BootstrapResponse> {
+    request: ControlRequest,
+) -> Option<ControlResponse> {
     let link = links.link(voter)?;
     let response = timeout(
         RESPONSE_TIMEOUT,
-        link.request(kind::BOOTSTRAP, request.encode()),
+        link.request(kind::CONTROL, request.encode()),
     )
     .await;
-    BootstrapResponse::decode(&response.ok()?.ok()?).ok()
+    ControlResponse::decode(&response.ok()?.ok()?).ok()
 }
 
 /// Notifies an unjoined voter, or one that missed the bootstrap, that it is a member of this
@@ -295,7 +295,7 @@ pub(crate) async fn invite(
     voter: NodeId,
     members: Vec<Member>,
 ) -> Result<(), CallError> {
-    notify(links, voter, BootstrapRequest::Invite { members }).await
+    notify(links, voter, ControlRequest::Invite { members }).await
 }
 
 /// Notifies a voter that it has been removed. Call this only after the removal is committed.
@@ -306,16 +306,18 @@ pub(crate) async fn notify_removed(
     members_at: MembershipPosition,
 ) -> Result<(), CallError> {
     let members_at = (members_at.term, members_at.index);
-    notify(links, voter, BootstrapRequest::Removed { members_at }).await
+    notify(links, voter, ControlRequest::Removed { members_at }).await
 }
 
-async fn notify(links: &Links, voter: NodeId, request: BootstrapRequest) -> Result<(), CallError> {
+async fn notify(links: &Links, voter: NodeId, request: ControlRequest) -> Result<(), CallError> {
     let link = links.link(voter).ok_or(CallError::NoLink(voter))?;
-    // Vetting may reveal that this leader is an old copy, which would remove the real members.
-    link.wait_until_vetted().await?;
-    let response = link.request(kind::BOOTSTRAP, request.encode()).await;
-    match response.map(|bytes| BootstrapResponse::decode(&bytes)) {
-        Ok(Ok(BootstrapResponse::Rejected(_))) => Err(CallError::NotJoined(voter)),
+
+    // The checks may reveal that this leader is an old copy, which would remove the real members.
+    let link = links.checked(link, Purpose::Requests).await?;
+    let response = link.notify(&request).await;
+
+    match response.map(|bytes| ControlResponse::decode(&bytes)) {
+        Ok(Ok(ControlResponse::Rejected(_))) => Err(CallError::NotJoined(voter)),
         // A voter that joins closes its links, so a lost response counts as success.
         _ => Ok(()),
     }

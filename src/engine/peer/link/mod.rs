@@ -37,8 +37,8 @@ pub(super) mod kind {
     pub(crate) const REQUEST: u8 = 1;
     /// The first frame of a long stream for the peer's `Handler`.
     pub(crate) const STREAM: u8 = 2;
-    /// A bootstrap request, with one reply.
-    pub(crate) const BOOTSTRAP: u8 = 3;
+    /// A request of the peer layer itself, with one reply: see `control`.
+    pub(crate) const CONTROL: u8 = 3;
     /// A liveness probe, with an empty reply.
     pub(crate) const PING: u8 = 4;
 }
@@ -134,7 +134,7 @@ pub(super) struct Link {
     /// The cluster ID that this node advertised in the handshake.
     pub(super) advertised_network: Option<NetworkId>,
     pub(super) sync_tracker: Arc<SyncTracker>,
-    /// Set once the link may carry requests and streams: see `vetting`.
+    /// Set once the link may carry requests and streams: see `rollback::vetting`.
     pub(super) vetted: SetOnce<()>,
     /// Bounds the memory that the peer can consume on this node.
     pub(super) budget: Arc<Budget>,
@@ -147,7 +147,7 @@ pub(super) struct Link {
 
 impl Link {
     /// Returns whether both ends have joined the cluster. Until they have, the link carries only
-    /// bootstrap requests and pings. An observer always counts as joined.
+    /// control requests and pings. An observer always counts as joined.
     pub(super) fn are_both_joined(&self, local_is_voter: bool) -> bool {
         // The IDs need no comparison, because the handshake refuses nodes of different clusters.
         let peer_has_joined = !self.peer.is_voter() || self.peer.network.is_some();
@@ -158,22 +158,6 @@ impl Link {
     /// Returns whether both ends are voters of the cluster. Only such a link is vetted.
     pub(super) fn joins_voters(&self) -> bool {
         self.sync_tracker.is_tracking() && self.peer.network.is_some()
-    }
-
-    /// Waits until the link may carry requests and streams. Fails if it closes first.
-    pub(super) async fn wait_until_vetted(&self) -> Result<(), TransportError> {
-        if !self.joins_voters() || self.vetted.initialized() {
-            return Ok(());
-        }
-        // Boxed, because this is part of every request's future.
-        Box::pin(async {
-            tokio::select! {
-                biased;
-                _ = self.vetted.wait() => Ok(()),
-                closed = self.connection.closed() => Err(closed.into()),
-            }
-        })
-        .await
     }
 
     /// Raises the connection's flow-control limits from those of an unauthenticated peer.
@@ -194,9 +178,6 @@ impl Link {
         kind: u8,
         mut frame: Vec<u8>,
     ) -> Result<Vec<u8>, TransportError> {
-        if kind == kind::REQUEST {
-            self.wait_until_vetted().await?;
-        }
         self.sync_tracker.append_trailer(&mut frame);
         frame.push(kind);
         let reply_bytes_max = if self.peer.is_voter() {
@@ -214,7 +195,6 @@ impl Link {
 
     /// Opens a long-lived stream. Its first frame is empty apart from the trailer.
     pub(super) async fn open(&self) -> Result<FrameStream, TransportError> {
-        self.wait_until_vetted().await?;
         let mut stream = self.connection.open().await?;
         let mut first_frame = Vec::with_capacity(TRAILER_BYTES_MAX);
         self.sync_tracker.append_trailer(&mut first_frame);

@@ -13,8 +13,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::outages::Outages;
 use super::split_brain_guard::SplitBrainGuard;
-use super::stream::FrameStream;
-use super::{CallError, Link, Peer, code, kind};
+use super::{Link, Peer, code};
 use crate::engine::context::Context;
 use crate::engine::peer::auth::proof::ProofKeys;
 use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
@@ -277,7 +276,7 @@ impl Links {
         self.publish_diverged();
     }
 
-    // Requests and streams.
+    // Incoming requests and streams.
 
     /// Installs the handler for incoming requests and streams. Only a weak reference is kept.
     pub(crate) fn set_handler<H: Handler>(&self, handler: &Arc<H>) {
@@ -288,68 +287,6 @@ impl Links {
 
     pub(crate) fn handler(&self) -> Option<Arc<dyn Handler>> {
         self.handler.get()?.upgrade()
-    }
-
-    /// Returns the link to a voter, provided that both ends have joined the cluster.
-    fn voter_link(&self, to: NodeId) -> Result<Arc<Link>, CallError> {
-        // Never use a link to an observer, which could respond in place of a voter.
-        let link = self
-            .link(to)
-            .filter(|link| link.peer.is_voter())
-            .ok_or(CallError::NoLink(to))?;
-        if link.are_both_joined(self.local.is_voter()) {
-            Ok(link)
-        } else {
-            Err(CallError::NotJoined(to))
-        }
-    }
-
-    /// Waits until a request to the given voter would be sent or fail without delay.
-    pub(crate) async fn wait_until_vetted(&self, voter: NodeId) {
-        if let Some(link) = self.link(voter) {
-            let _ = link.wait_until_vetted().await;
-        }
-    }
-
-    /// Sends a request to the given voter and returns the reply, without a timeout. The future may
-    /// run on any runtime, and dropping it cancels only this request.
-    pub(crate) fn call(
-        &self,
-        to: NodeId,
-        frame: Vec<u8>,
-    ) -> impl Future<Output = Result<Vec<u8>, CallError>> + Send + 'static {
-        let link = self.voter_link(to);
-        async move { Ok(link?.request(kind::REQUEST, frame).await?) }
-    }
-
-    /// Sends a client's request to the given voter, first waiting while too many are in flight on
-    /// that link.
-    pub(crate) fn call_for_client(
-        &self,
-        to: NodeId,
-        frame: Vec<u8>,
-        is_heartbeat: bool,
-    ) -> impl Future<Output = Result<Vec<u8>, CallError>> + Send + 'static {
-        let link = self.voter_link(to);
-        async move {
-            let link = link?;
-            // This cannot fail, because the semaphores are never closed.
-            let _permit = tokio::select! {
-                biased;
-                permit = link.client_permits.acquire() => permit,
-                permit = link.heartbeat_permits.acquire(), if is_heartbeat => permit,
-            };
-            Ok(link.request(kind::REQUEST, frame).await?)
-        }
-    }
-
-    /// Opens a long-lived stream to the given voter.
-    pub(crate) fn open(
-        &self,
-        to: NodeId,
-    ) -> impl Future<Output = Result<FrameStream, CallError>> + Send + 'static {
-        let link = self.voter_link(to);
-        async move { Ok(link?.open().await?) }
     }
 
     // Adding and removing links.

@@ -6,9 +6,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
 use super::super::bootstrap::wait_reason::{MissingReason, WaitReason};
 use super::super::bootstrap::{BootstrapError, BootstrapOutcome, InitialMembership, invite, run};
+use super::super::control::{ControlRequest, ControlResponse};
 use super::super::identity::{NetworkProposal, ProposalRejection};
 use super::super::link::kind;
 use super::*;
@@ -199,19 +199,19 @@ async fn proposal_for_another_list_is_rejected() {
             network: NetworkId([1; 16]),
             members: vec![member(1, "a"), member(2, "b"), member(3, last)],
         };
-        let request = BootstrapRequest::Propose {
+        let request = ControlRequest::Propose {
             proposal,
             previous: None,
         };
         let link = a.link(b.local.id()).unwrap();
-        let response = link.request(kind::BOOTSTRAP, request.encode()).await;
-        BootstrapResponse::decode(&response.unwrap()).unwrap()
+        let response = link.request(kind::CONTROL, request.encode()).await;
+        ControlResponse::decode(&response.unwrap()).unwrap()
     };
     assert_eq!(
         propose("d").await,
-        BootstrapResponse::Rejected(ProposalRejection::Retry)
+        ControlResponse::Rejected(ProposalRejection::Retry)
     );
-    assert_eq!(propose("c").await, BootstrapResponse::Accepted);
+    assert_eq!(propose("c").await, ControlResponse::Accepted);
 }
 
 /// Every proposal costs a write, so retrying without a delay would use up `saves_left`.

@@ -7,8 +7,8 @@ use futures::StreamExt;
 use super::super::contacts::LinkError;
 use super::super::limits::VOTER_CLIENT_REQUESTS_MAX;
 use super::super::refusal::Refusal;
+use super::super::rollback::refuse_stale_disk;
 use super::super::split_brain::wait_until_network_confirmed;
-use super::super::vetting::refuse_stale_disk;
 use super::*;
 
 fn voters_in(network: u8) -> [Disk; 3] {

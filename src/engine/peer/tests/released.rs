@@ -4,14 +4,14 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::super::auth::proof::{ChannelBinding, ProofKeys, ProofKind};
-use super::super::bootstrap::messages::{BootstrapRequest, BootstrapResponse, BootstrapState};
+use super::super::control::{BootstrapState, ControlRequest, ControlResponse};
 use super::super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use super::super::link::handshake::{
     Hello, PeerInfo, VoterInfo, Welcome, decode_response, encode_response,
 };
 use super::super::link::{code, kind};
 use super::super::refusal::Refusal;
-use super::super::vetting::STALE_DISK_REASON;
+use super::super::rollback::STALE_DISK_REASON;
 use super::super::{Contact, Secret, Ticket, TicketScope};
 use crate::codec::released::{Line, check, hex, line};
 use crate::engine::transport::PeerKey;
@@ -126,8 +126,8 @@ fn bootstrap_lines() -> Vec<Line> {
         line(
             &name,
             &request,
-            BootstrapRequest::encode,
-            BootstrapRequest::decode,
+            ControlRequest::encode,
+            ControlRequest::decode,
         )
     };
     let response = |name: &str, response| {
@@ -135,8 +135,8 @@ fn bootstrap_lines() -> Vec<Line> {
         line(
             &name,
             &response,
-            BootstrapResponse::encode,
-            BootstrapResponse::decode,
+            ControlResponse::encode,
+            ControlResponse::decode,
         )
     };
     let identity_line =
@@ -156,29 +156,29 @@ fn bootstrap_lines() -> Vec<Line> {
     removed.is_removed = true;
     let numbers = crate::codec::AtMost::new(vec![(NodeId::from_u64(300), 7)]);
     vec![
-        request("Standing", BootstrapRequest::State),
-        request("Propose", BootstrapRequest::Propose { proposal, previous }),
-        request("Invite", BootstrapRequest::Invite { members }),
+        request("Standing", ControlRequest::State),
+        request("Propose", ControlRequest::Propose { proposal, previous }),
+        request("Invite", ControlRequest::Invite { members }),
         request(
             "Removed",
-            BootstrapRequest::Removed {
+            ControlRequest::Removed {
                 members_at: (3, 300),
             },
         ),
-        response("Standing", BootstrapResponse::State(state)),
-        response("Yes", BootstrapResponse::Accepted),
+        response("Standing", ControlResponse::State(state)),
+        response("Yes", ControlResponse::Accepted),
         response(
             "No, NotNow",
-            BootstrapResponse::Rejected(ProposalRejection::Retry),
+            ControlResponse::Rejected(ProposalRejection::Retry),
         ),
         response(
             "No, Bound",
-            BootstrapResponse::Rejected(ProposalRejection::AlreadyPromised),
+            ControlResponse::Rejected(ProposalRejection::AlreadyPromised),
         ),
-        request("RecordNumbers", BootstrapRequest::RecordNumbers),
+        request("RecordNumbers", ControlRequest::RecordNumbers),
         response(
             "RecordNumbers",
-            BootstrapResponse::RecordNumbers {
+            ControlResponse::RecordNumbers {
                 numbers,
                 members_index: 9,
             },
@@ -226,7 +226,7 @@ fn kinds_line() -> Line {
         kind::HELLO,
         kind::REQUEST,
         kind::STREAM,
-        kind::BOOTSTRAP,
+        kind::CONTROL,
         kind::PING,
     ];
     ("kinds of frames".into(), hex(&kinds))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::Raft;
-use super::super::divergence::{check_entries, check_positions, is_current, outbid_rival};
+use super::super::history::{check_entries, check_positions, is_current, outbid_rival};
 use super::super::messages::{RaftRequest, send_request};
 use super::voters::{set, voter, voters};
 use crate::engine::peer::Retirement;

@@ -208,7 +208,7 @@ async fn malformed_frames_are_reset_and_link_survives() {
     // Bootstrap requests from an observer are always rejected.
     for request in [&[][..], b"x", &[1, 0]] {
         let response = raw
-            .request(&with_trailer(request, kind::BOOTSTRAP))
+            .request(&with_trailer(request, kind::CONTROL))
             .await
             .unwrap();
         assert_eq!(response[..3], [1, 2, 0], "{request:?}");

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::log_store::for_each_unapplied_batch;
-use super::types::Members;
+use crate::engine::raft::log_store::for_each_unapplied_batch;
+use crate::engine::raft::types::Members;
 use crate::engine::storage::{Log, VoterState};
 use crate::id::NodeId;
 

@@ -1,28 +1,28 @@
 //! Detects a leader whose history differs from what this voter has committed, and retires the voter.
 //!
-//! Raft rules that out, unless a rolled-back disk has voted before any voter could refuse it. It
-//! then no longer holds that a leader has every committed entry, that a term has one leader, or that
-//! a position identifies an entry. openraft relies on all three, so they are checked before it sees
-//! a message:
+//! After an old copy has voted, it no longer holds that a leader has every committed entry, that a
+//! term has one leader, or that a position identifies an entry. openraft relies on all three, so they
+//! are checked before it sees a message:
 //!
 //! - Every position that the leader names must fit this voter's last committed one.
 //! - Once for each leader, the entries around that one are compared by their checksums.
 //! - A second leader of one term is answered with the next term, which forces an election.
 //!
-//! A snapshot's rows are compared in `catch_up`. A leader of an earlier release has no checksums, so
-//! only its positions and rows are checked.
+//! A leader of an earlier release has no checksums, so only its positions and snapshots are checked.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::OnceCell;
 
-use super::Raft;
-use super::config::RPC_TIMEOUT;
-use super::messages::{LogTail, RaftRequest, RaftResponse, TAIL_ENTRIES_MAX, send_request};
-use super::types::is_command;
 use crate::codec::AtMost;
 use crate::engine::peer::Retirement;
+use crate::engine::raft::Raft;
+use crate::engine::raft::config::RPC_TIMEOUT;
+use crate::engine::raft::messages::{
+    LogTail, RaftRequest, RaftResponse, TAIL_ENTRIES_MAX, send_request,
+};
+use crate::engine::raft::types::is_command;
 use crate::engine::storage::{LogEntry, LogPosition, Vote};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -35,13 +35,13 @@ const COMMITTED_ENTRIES: u64 = 8;
 const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A leader's term, ID and process. A disk that is rolled back can win the same term again.
-type Reign = (u64, NodeId, u64);
+type LeaderEpoch = (u64, NodeId, u64);
 
-pub(super) struct HistoryCheck {
+pub(in crate::engine::raft) struct HistoryCheck {
     /// The state's position at startup. After a crash it can be ahead of the log's commit record.
     applied_at_start: Option<LogPosition>,
     /// The latest leader or candidate. The cell is set once its log has agreed with this one.
-    compared: Mutex<Option<(Reign, Arc<OnceCell<()>>)>>,
+    compared: Mutex<Option<(LeaderEpoch, Arc<OnceCell<()>>)>>,
 }
 
 /// Why a comparison has not confirmed the other voter's log.
@@ -52,17 +52,17 @@ enum Unconfirmed {
 }
 
 impl HistoryCheck {
-    pub(super) fn new(applied_at_start: Option<LogPosition>) -> Self {
+    pub(in crate::engine::raft) fn new(applied_at_start: Option<LogPosition>) -> Self {
         Self {
             applied_at_start,
             compared: Mutex::default(),
         }
     }
 
-    fn cell_for(&self, reign: Reign) -> Arc<OnceCell<()>> {
+    fn cell_for(&self, epoch: LeaderEpoch) -> Arc<OnceCell<()>> {
         let mut compared = lock(&self.compared);
-        compared.take_if(|(latest, _)| *latest != reign);
-        let (_, cell) = compared.get_or_insert_with(|| (reign, Arc::default()));
+        compared.take_if(|(latest, _)| *latest != epoch);
+        let (_, cell) = compared.get_or_insert_with(|| (epoch, Arc::default()));
         cell.clone()
     }
 }
@@ -73,7 +73,7 @@ fn committed(raft: &Raft) -> Option<LogPosition> {
 }
 
 /// Returns whether openraft would follow `leader`. An earlier one may lack committed entries.
-pub(super) fn is_current(raft: &Raft, leader: Vote) -> bool {
+pub(in crate::engine::raft) fn is_current(raft: &Raft, leader: Vote) -> bool {
     let is_superseded = |own: Vote| own.term > leader.term || are_rivals(own, leader);
     !raft.log.vote().is_some_and(is_superseded)
 }
@@ -84,7 +84,7 @@ fn are_rivals(a: Vote, b: Vote) -> bool {
 
 /// If this voter follows another leader of the same term, returns a vote that deposes `leader`.
 /// Otherwise the two would reject each other indefinitely, and never compare their logs.
-pub(super) fn outbid_rival(raft: &Raft, leader: Vote) -> Option<Vote> {
+pub(in crate::engine::raft) fn outbid_rival(raft: &Raft, leader: Vote) -> Option<Vote> {
     let own = raft.log.vote().filter(|own| are_rivals(*own, leader))?;
     Some(Vote {
         term: own.term + 1,
@@ -103,7 +103,7 @@ fn fit_one_log(a: LogPosition, b: LogPosition) -> bool {
 }
 
 /// Checks positions in the log of `leader`. Returns `false` if this voter has retired.
-pub(super) fn check_positions(
+pub(in crate::engine::raft) fn check_positions(
     raft: &Raft,
     leader: Vote,
     mut positions: impl Iterator<Item = LogPosition>,
@@ -121,7 +121,7 @@ pub(super) fn check_positions(
 
 /// Compares this voter's log with that of `leader`, unless it has already. Returns whether this
 /// voter may accept its entries.
-pub(super) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
+pub(in crate::engine::raft) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
     if !is_current(raft, leader) {
         return true;
     }
@@ -134,7 +134,7 @@ pub(super) async fn check_entries(raft: &Raft, leader: Vote) -> bool {
 }
 
 /// Begins the comparison with a candidate, so that its first entries need not wait for it.
-pub(super) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
+pub(in crate::engine::raft) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
     let task_raft = raft.clone();
     raft.links.context.spawn(async move {
         let _ = compare_once(&task_raft, candidate).await;
@@ -143,8 +143,8 @@ pub(super) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
 
 async fn compare_once(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
     let peer = raft.links.peer(other.node).ok_or(Unconfirmed::Unknown)?;
-    let reign = (other.term, other.node, peer.incarnation);
-    let cell = raft.history.cell_for(reign);
+    let epoch = (other.term, other.node, peer.incarnation);
+    let cell = raft.history.cell_for(epoch);
     let result = cell.get_or_try_init(|| compare(raft, other)).await;
     result.copied()
 }
@@ -182,7 +182,7 @@ async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
 }
 
 /// Describes this voter's log from index `from` on. Returns `None` if the voter is stopping.
-pub(super) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
+pub(in crate::engine::raft) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
     // Read the end before the vote, which changes before a later leader can truncate this log.
     let (log, last) = (raft.log.clone(), raft.log.last());
     let leads_term = raft.log.vote().filter(|_| raft.is_leader());

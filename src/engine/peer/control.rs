@@ -1,4 +1,5 @@
-//! Bootstrap messages and their handler.
+//! The peer layer's own requests, and their handler: bootstrap, notices of membership changes, and
+//! questions about other voters. They need no `Handler`, so they work before Raft has started.
 //!
 //! Only voters may send these requests, except for `Unreachable`, which any linked node may send.
 
@@ -20,7 +21,7 @@ const VERSION: u8 = 1;
 const RECORD_NUMBERS_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum BootstrapRequest {
+pub(crate) enum ControlRequest {
     /// Requests the voter's `BootstrapState`.
     State,
     /// Proposes a cluster. It is accepted only if `previous` is still the voter's current proposal.
@@ -41,7 +42,7 @@ pub(crate) enum BootstrapRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum BootstrapResponse {
+pub(crate) enum ControlResponse {
     State(BootstrapState),
     Accepted,
     Rejected(ProposalRejection),
@@ -65,7 +66,7 @@ pub(crate) struct BootstrapState {
     pub(crate) has_log: bool,
 }
 
-versioned!(VERSION: BootstrapRequest, BootstrapResponse);
+versioned!(VERSION: ControlRequest, ControlResponse);
 
 pub(crate) fn local_state(links: &Links) -> BootstrapState {
     let identity = links.local.identity();
@@ -97,14 +98,14 @@ pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
 
 /// Handles an encoded request. A malformed or unauthorized one is rejected.
 pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u8]) -> Vec<u8> {
-    let response = match BootstrapRequest::decode(request) {
-        Ok(BootstrapRequest::Unreachable) => {
-            BootstrapResponse::Unreachable(AtMost::new(unreachable_voters(links)))
+    let response = match ControlRequest::decode(request) {
+        Ok(ControlRequest::Unreachable) => {
+            ControlResponse::Unreachable(AtMost::new(unreachable_voters(links)))
         }
         Ok(request) if links.local.is_voter() && peer.is_voter() => {
             handle_voter_request(links, peer, request).await
         }
-        _ => BootstrapResponse::Rejected(ProposalRejection::Retry),
+        _ => ControlResponse::Rejected(ProposalRejection::Retry),
     };
     response.encode()
 }
@@ -112,13 +113,13 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
 async fn handle_voter_request(
     links: &Arc<Links>,
     peer: &Peer,
-    request: BootstrapRequest,
-) -> BootstrapResponse {
+    request: ControlRequest,
+) -> ControlResponse {
     let rejection = Err(ProposalRejection::Retry);
     let (shared, peer_network) = (links.clone(), peer.network);
     let result = match request {
-        BootstrapRequest::State => return BootstrapResponse::State(local_state(links)),
-        BootstrapRequest::RecordNumbers => {
+        ControlRequest::State => return ControlResponse::State(local_state(links)),
+        ControlRequest::RecordNumbers => {
             let numbers = links
                 .local
                 .store()
@@ -126,15 +127,15 @@ async fn handle_voter_request(
                 .flat_map(|it| it.peers_synced());
             let numbers = AtMost::new(numbers.take(RECORD_NUMBERS_MAX).collect());
             let members_index = links.local.store().map_or(0, |store| store.members_index());
-            return BootstrapResponse::RecordNumbers {
+            return ControlResponse::RecordNumbers {
                 numbers,
                 members_index,
             };
         }
-        BootstrapRequest::Unreachable => {
-            return BootstrapResponse::Rejected(ProposalRejection::Retry);
+        ControlRequest::Unreachable => {
+            return ControlResponse::Rejected(ProposalRejection::Retry);
         }
-        BootstrapRequest::Propose { proposal, previous } => {
+        ControlRequest::Propose { proposal, previous } => {
             let names = proposal.members.iter().map(|member| &member.name);
             let matches_configured = names.eq(&links.contacts.configured_names());
             let update = links.update_identity(move |identity| {
@@ -146,7 +147,7 @@ async fn handle_voter_request(
             });
             update.await
         }
-        BootstrapRequest::Invite { members } => {
+        ControlRequest::Invite { members } => {
             let update = links.update_identity(move |identity| {
                 let is_member = members.iter().any(|member| member.id == identity.id);
                 let network = peer_network
@@ -166,7 +167,7 @@ async fn handle_voter_request(
             });
             update.await
         }
-        BootstrapRequest::Removed { members_at } => {
+        ControlRequest::Removed { members_at } => {
             let update = links.update_identity(move |identity| {
                 let is_same_network =
                     identity.network.is_some() && identity.network == peer_network;
@@ -183,11 +184,11 @@ async fn handle_voter_request(
         }
     };
     match result {
-        Ok(Ok(())) => BootstrapResponse::Accepted,
-        Ok(Err(reason)) => BootstrapResponse::Rejected(reason),
+        Ok(Ok(())) => ControlResponse::Accepted,
+        Ok(Err(reason)) => ControlResponse::Rejected(reason),
         Err(error) => {
             tracing::error!(%error, "cannot save this voter's identity");
-            BootstrapResponse::Rejected(ProposalRejection::Retry)
+            ControlResponse::Rejected(ProposalRejection::Retry)
         }
     }
 }

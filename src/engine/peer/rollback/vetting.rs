@@ -12,9 +12,6 @@
 //!
 //! Either end suffices, so one of them may run a release without this module. A voter that does not
 //! respond in time is passed over, because a quorum must be able to restart without it.
-//!
-//! Invariant: a healthy disk is never taken for an old copy. A number was fsynced before it was
-//! first sent, and is only compared with one that was read from that disk's log afterward.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,11 +21,10 @@ use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::bootstrap::messages::{BootstrapRequest, BootstrapResponse};
-use super::link::registry::Links;
-use super::link::{Link, code, kind};
-use super::retirement::Retirement;
-use crate::engine::transport::{Closed, Connection};
+use super::own_disk::{check_own_membership, is_own_disk_current};
+use crate::engine::peer::control::{ControlRequest, ControlResponse};
+use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::link::{Link, code, kind};
 use crate::id::NodeId;
 
 /// How long one request may take. It matches the handshake timeout.
@@ -38,16 +34,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// distant needs three to connect and respond.
 const ROUND_TRIPS: u32 = 4;
 
-/// The reason that goes with [`code::STALE_DISK`], followed by the number. It is part of the
-/// protocol, and is text because earlier releases log it.
-pub(super) const STALE_DISK_REASON: &str =
-    "the refused voter's disk is an old copy, which lacks record ";
-
 /// The highest synced record number that a voter remembers of each other voter.
 type RecordNumbers = BTreeMap<NodeId, u64>;
 
 /// Opens `link` for requests, or closes it.
-pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
+pub(in crate::engine::peer) async fn run_vetting(links: Arc<Links>, link: Arc<Link>) {
     if vet(&links, &link).await == Some(true) && links.local.retirement().is_none() {
         let _ = link.vetted.set(());
     } else {
@@ -120,12 +111,12 @@ async fn consult(links: &Arc<Links>, name: &str) -> Option<RecordNumbers> {
 /// Requests the numbers that the peer remembers, and checks this voter and all linked ones against
 /// them. An earlier release responds without numbers.
 async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
-    let request = link.request(kind::BOOTSTRAP, BootstrapRequest::RecordNumbers.encode());
+    let request = link.request(kind::CONTROL, ControlRequest::RecordNumbers.encode());
     let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()?;
-    let Ok(BootstrapResponse::RecordNumbers {
+    let Ok(ControlResponse::RecordNumbers {
         numbers,
         members_index,
-    }) = BootstrapResponse::decode(&response)
+    }) = ControlResponse::decode(&response)
     else {
         return Some(RecordNumbers::new());
     };
@@ -141,54 +132,6 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
     }
     check_own_membership(links, members_index).await;
     Some(numbers.iter().copied().collect())
-}
-
-/// Retires this voter if it is its own quorum, but lacks the committed membership entry at `index`.
-///
-/// A copy from before the cluster grew can write until its record number looks current, and may
-/// never hear from another leader. The check fails only if the cluster has two histories: a voter
-/// that can elect itself has every committed entry, and its log is read after the peer's.
-async fn check_own_membership(links: &Links, index: u64) {
-    if let Some(store) = links.local.store()
-        && store.members_index() != index
-        && store.leads_alone_without(links.local.id(), index).await
-    {
-        // Not `OldCopy`, whose remedy would delete what this voter has decided meanwhile.
-        links.retire(Retirement::Diverged);
-    }
-}
-
-/// Returns whether this voter's log has reached record `expected`, and retires the voter if not.
-pub(super) fn is_own_disk_current(links: &Links, expected: u64) -> bool {
-    let is_current = links
-        .local
-        .store()
-        .is_none_or(|store| store.synced() >= expected);
-    if !is_current {
-        links.retire(Retirement::OldCopy);
-    }
-    is_current
-}
-
-/// Closes a connection to a voter whose log lacks record `expected`, and tells it the number. It
-/// may never dial this voter, as a copy from before the cluster grew does not.
-pub(super) fn refuse_stale_disk(connection: &dyn Connection, expected: u64) {
-    connection.close(code::STALE_DISK, &format!("{STALE_DISK_REASON}{expected}"));
-}
-
-/// Retires this voter if the peer has closed `link` by [`refuse_stale_disk`], and its own log
-/// confirms the refusal.
-pub(super) fn check_refusal(links: &Links, link: &Link, closed: &Closed) {
-    if link.joins_voters()
-        && closed.by_peer
-        && closed.code == Some(code::STALE_DISK)
-        && let Some(Ok(expected)) = closed
-            .reason
-            .strip_prefix(STALE_DISK_REASON)
-            .map(str::parse)
-    {
-        is_own_disk_current(links, expected);
-    }
 }
 
 /// Returns whether the peer's log has reached record `expected`, or `None` if it does not respond.

@@ -1,0 +1,59 @@
+//! Refuses an old copy in the handshake, and tells it the record number that it lacks.
+//!
+//! An acceptor sends the number in `Refusal::RolledBack`. A dialer has no further message in the
+//! handshake, so it sends the number as the reason for closing the connection.
+
+use super::own_disk::is_own_disk_current;
+use crate::engine::peer::link::handshake::VoterInfo;
+use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::link::{Link, code};
+use crate::engine::peer::refusal::Refusal;
+use crate::engine::transport::{Closed, Connection};
+
+/// The reason that goes with [`code::STALE_DISK`], followed by the number. It is part of the
+/// protocol, and is text because earlier releases log it.
+pub(in crate::engine::peer) const STALE_DISK_REASON: &str =
+    "the refused voter's disk is an old copy, which lacks record ";
+
+/// Refuses a voter that presents a lower record number than this one remembers of it.
+pub(in crate::engine::peer) fn check_peer_disk(
+    links: &Links,
+    voter: &VoterInfo,
+    incarnation: u64,
+) -> Result<(), Refusal> {
+    let store = links.local.store();
+    let expected = store.map_or(0, |store| store.peer_synced(voter.id));
+
+    // The same process may have reported a higher number on the link that this one replaces, which
+    // is no rollback. A VM restored from a memory snapshot also keeps its incarnation, but loses
+    // that link first.
+    let old_link = links.link(voter.id);
+    let is_same_process = old_link.is_some_and(|link| link.peer.incarnation == incarnation);
+
+    if voter.synced < expected && !is_same_process {
+        let actual = voter.synced;
+        return Err(Refusal::RolledBack { actual, expected });
+    }
+    Ok(())
+}
+
+/// Closes a connection to a voter whose log lacks record `expected`, and tells it the number. It
+/// may never dial this voter, as a copy from before the cluster grew does not.
+pub(in crate::engine::peer) fn refuse_stale_disk(connection: &dyn Connection, expected: u64) {
+    connection.close(code::STALE_DISK, &format!("{STALE_DISK_REASON}{expected}"));
+}
+
+/// Retires this voter if the peer has closed `link` by [`refuse_stale_disk`], and its own log
+/// confirms the refusal.
+pub(in crate::engine::peer) fn check_refusal(links: &Links, link: &Link, closed: &Closed) {
+    if link.joins_voters()
+        && closed.by_peer
+        && closed.code == Some(code::STALE_DISK)
+        && let Some(Ok(expected)) = closed
+            .reason
+            .strip_prefix(STALE_DISK_REASON)
+            .map(str::parse)
+    {
+        is_own_disk_current(links, expected);
+    }
+}

@@ -1,0 +1,25 @@
+//! Checks a notice that this voter was removed. An old copy that leads alone announces removals
+//! from its own history, and a removal is permanent.
+
+use crate::engine::peer::MembershipPosition;
+use crate::engine::raft::Raft;
+
+/// Returns whether this voter is still a member although a peer announces its removal by the
+/// membership entry at `at`.
+pub(crate) fn is_member_since(raft: &Raft, at: MembershipPosition) -> bool {
+    let members = raft.status().borrow().members.clone();
+
+    // A stopping voter cannot tell.
+    let Ok(applied) = raft.state.applied().map(|applied| applied.at) else {
+        return true;
+    };
+    let Some(members_at) = members.at else {
+        return applied.is_some();
+    };
+
+    // If this voter has applied its own entry at the index of the claimed removal, the two logs
+    // have diverged and no longer belong to one cluster.
+    let is_newer = (members_at.term, members_at.index) > (at.term, at.index);
+    let has_diverged = applied.is_some_and(|applied| applied.index >= at.index);
+    (is_newer || has_diverged) && members.nodes.contains_key(&raft.local_id)
+}

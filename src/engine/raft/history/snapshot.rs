@@ -1,0 +1,22 @@
+//! Checks that a leader's snapshot continues this voter's history before it replaces the state.
+
+use super::leader::check_positions;
+use crate::engine::peer::Retirement;
+use crate::engine::raft::Raft;
+use crate::engine::storage::{Comparison, LogPosition, Vote};
+
+/// Returns whether the current `leader`'s snapshot at `at` may be installed, given how its rows
+/// compare with this voter's. Retires the voter if the two have diverged.
+pub(in crate::engine::raft) fn check_snapshot(
+    raft: &Raft,
+    leader: Vote,
+    at: LogPosition,
+    comparison: Comparison,
+) -> bool {
+    if comparison == Comparison::Differs {
+        tracing::error!("the leader's snapshot has other records than this voter's state");
+        raft.links.retire(Retirement::Diverged);
+    }
+
+    check_positions(raft, leader, [at].into_iter()) && comparison == Comparison::Agrees
+}
