@@ -110,6 +110,10 @@ pub enum EncodeError {
          deserializes what it serializes"
     )]
     Unreadable(String),
+    /// The message of a `LeaseError::Invalid` that was converted into a `OnceError`.
+    #[doc(hidden)]
+    #[error("{0}")]
+    LeaseArgument(String),
 }
 
 debug_is_display!(EncodeError);

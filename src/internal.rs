@@ -45,6 +45,12 @@ pub use crate::engine::state_machine::task::{
     ACTOR_BYTES_MAX, REASON_BYTES_MAX, TASKS_MAX, check_name,
 };
 
+// Why a node cannot serve, or a request has failed.
+pub use crate::engine::node_state::{OfflineCause, RequestError};
+pub use crate::engine::peer::Diagnosis;
+pub use crate::engine::peer::reported_fault::ReportedFault;
+pub use crate::node::readiness::check_readiness;
+
 // Joining a cluster, and waiting for a lock in it.
 pub use crate::engine::transport::RelayUrl;
 pub use crate::lease::queue::LeaseQueue;

@@ -161,7 +161,7 @@ fn response(rng: &mut StdRng) -> Vec<u8> {
             });
             let update = WatchUpdate {
                 leader: Some(leader),
-                is_connected: true,
+                reaches_quorum: true,
                 refused: 0,
                 voters: AtMost::new(Vec::new()),
                 keys: AtMost::new(keys),

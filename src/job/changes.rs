@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 
 use super::client::JobsClient;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{JobsResponse, Response, StateQuery};
 use crate::engine::state_machine::job::{self, JobRow};
 use crate::id::Version;

@@ -16,7 +16,8 @@ use super::document::{self, JobDocument};
 use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
 use crate::backoff::Backoff;
-use crate::engine::client::{JobStepResponse, RequestError};
+use crate::engine::client::JobStepResponse;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, RequestBody,
 };
@@ -119,7 +120,7 @@ impl JobsClient {
                 observed,
                 workers,
             }),
-            _ => Err(RequestError::Offline),
+            _ => Err(RequestError::NO_RESPONSE),
         }
     }
 
@@ -141,9 +142,9 @@ impl JobsClient {
         }
         match self.query(JobsQuery::Details { job }).await {
             Ok(JobsResponse::Details(details)) => Ok(*details),
-            Err(RequestError::Offline) if self.has_level_1_voters() => Ok(JobDetails::default()),
+            Err(RequestError::Offline(_)) if self.has_level_1_voters() => Ok(JobDetails::default()),
             Err(error) => Err(error),
-            Ok(_) => Err(RequestError::Offline),
+            Ok(_) => Err(RequestError::NO_RESPONSE),
         }
     }
 
@@ -161,9 +162,9 @@ impl JobsClient {
             let page = match self.query(JobsQuery::Notifications { from, to }).await {
                 Ok(JobsResponse::Notifications(Some(page))) => page,
                 Ok(JobsResponse::Notifications(None)) => break,
-                Err(RequestError::Offline) if is_unsupported() => break,
+                Err(RequestError::Offline(_)) if is_unsupported() => break,
                 Err(error) => return Err(error),
-                Ok(_) => return Err(RequestError::Offline),
+                Ok(_) => return Err(RequestError::NO_RESPONSE),
             };
             queued.extend(page.queued);
             match page.next {
@@ -192,7 +193,7 @@ impl JobsClient {
     pub(super) async fn history(&self) -> Result<Vec<HistoryRow>, RequestError> {
         match self.query(JobsQuery::History).await? {
             JobsResponse::History(history) => Ok(history),
-            _ => Err(RequestError::Offline),
+            _ => Err(RequestError::NO_RESPONSE),
         }
     }
 
@@ -222,7 +223,7 @@ impl JobsClient {
     pub(super) async fn commit(&self, command: JobCommand) -> Result<JobReply, RequestError> {
         match self.propose(command).await? {
             StepResponse::Committed(reply) => Ok(*reply),
-            StepResponse::NotYet { .. } => Err(RequestError::Offline),
+            StepResponse::NotYet { .. } => Err(RequestError::NO_RESPONSE),
         }
     }
 
@@ -234,7 +235,7 @@ impl JobsClient {
                 reply
                     .job
                     .map(StepResponse::Committed)
-                    .ok_or(RequestError::Offline)
+                    .ok_or(RequestError::NO_RESPONSE)
             }
             JobStepResponse::RetryAfter { wait_ms } => Ok(StepResponse::NotYet { wait_ms }),
         }

@@ -1,7 +1,7 @@
 //! The error type of job operations.
 
 use super::new_job::JobError;
-use crate::engine::client::impl_from_request_error;
+use crate::engine::node_state::impl_from_request_error;
 use crate::engine::peer::Denied;
 use crate::engine::state_machine::job::JobRefusal;
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::client::JobsClient;
 use super::plan::DEFAULT_START_WITHIN_MS;
 use crate::clock::Clock;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::peer::Denied;
 use crate::engine::protocol::{JobWorkers, JobsQuery, JobsResponse};
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;

@@ -16,7 +16,7 @@ use super::client::{JobsClient, retry_while_offline};
 use super::delivery::{self, DeliveryError};
 use super::failure_report::{FailureReport, Incident};
 use super::{JobId, JobsError};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::NotificationPage;
 use crate::engine::state_machine::job::{
     Action, FailureKind, JobRefusal, JobRow, JobStep, REPORT_INTERVAL_MS, failure_of,

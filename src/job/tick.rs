@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::client::{JobsClient, StepResponse};
 use super::outcome::AttemptResult;
 use super::{JobId, JobsError, Slot};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::job::{
     self as machine, ExecutionRow, JobReply, JobRow, JobStep, SkippedTicks,

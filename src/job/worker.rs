@@ -29,7 +29,7 @@ use super::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms}
 use super::schedule::Schedule;
 use super::watchdog::{Blockage, Watchdog};
 use super::{JobId, JobsError, Slot};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
     ExecutionRow, FailureKind, JobRow, Marker, REPORT_INTERVAL_MS, SkipReason,

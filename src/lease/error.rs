@@ -1,6 +1,6 @@
 //! The error type of lease operations.
 
-use crate::engine::client::impl_from_request_error;
+use crate::engine::node_state::impl_from_request_error;
 use crate::engine::peer::Denied;
 
 /// Error returned when a lease operation failed or its outcome is unknown.
@@ -40,7 +40,7 @@ impl LeaseError {
     /// Returns whether the same call may succeed later. Back off before you retry after `Full`.
     ///
     /// `Offline` does not show whether the voters reject this node permanently, as they do after
-    /// its ticket is revoked, so bound the retries. [`Network::status`](crate::Network::status) has
+    /// its ticket is revoked, so bound the retries. [`Network::state`](crate::Network::state) has
     /// the cause.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Offline | Self::Full)

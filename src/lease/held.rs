@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::LeaseError;
 use super::session::Session;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
+use crate::engine::node_state::State;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep};
 use crate::engine::state_machine::task::ClaimId;
@@ -64,12 +65,13 @@ impl Lease {
     /// Panics in a tokio runtime that was built without `enable_time`.
     pub async fn lost(&self) {
         let state = &self.session.state;
+        let node_state = state.subscription.network().state_cell();
         // The node's runtime may be stalled, so this future has its own timer.
         if self.is_held() {
             tokio::select! {
                 () = state.wait_for_end() => {}
                 () = state.wait_for_expiry() => {}
-                () = state.subscription.network().drain().grace_ended().cancelled() => {}
+                _ = node_state.wait_until(State::has_grace_ended) => {}
             }
         }
     }

@@ -121,7 +121,8 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::engine::client::{LeasePageResponse, RequestError};
+use crate::engine::client::LeasePageResponse;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, ClaimHint, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};

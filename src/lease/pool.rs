@@ -17,6 +17,7 @@ use super::acquire::Acquisition;
 use super::session::Session;
 use super::{Lease, LeaseError, Leases};
 use crate::engine::client::Call;
+use crate::engine::node_state::State;
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::lease::LeaseStep;
 use crate::executor::timeout;
@@ -104,8 +105,8 @@ impl LeasePool {
     /// session meanwhile.
     async fn end_session(self, session: Arc<Session>) {
         let network = self.0.subscription().network();
-        let retired = session.retired.cancelled();
-        let _ = timeout(LINGER, network.drain().begun().run_until_cancelled(retired)).await;
+        let stopping = network.state_cell().wait_until(State::is_stopping);
+        let _ = timeout(LINGER, session.retired.run_until_cancelled(stopping)).await;
         session.retired.cancel();
         let (state, unused) = (session.state.clone(), session.unused.clone());
         drop(session);

@@ -13,7 +13,8 @@ use std::ops::ControlFlow;
 
 use super::{Holder, Lease, LeaseError, Leases, RECHECK_INTERVAL, acquire, watch};
 use crate::backoff::Backoff;
-use crate::engine::client::{Call, RequestError};
+use crate::engine::client::Call;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, ClaimHint};
 use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
 use crate::id::Version;

@@ -22,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::LeaseOptions;
 use crate::backoff::Backoff;
-use crate::engine::client::{RenewResponse, RequestError};
+use crate::engine::client::RenewResponse;
+use crate::engine::node_state::{RequestError, State};
 use crate::engine::protocol::{LeasesQuery, RequestBody};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep, SessionId};
@@ -151,8 +152,15 @@ impl SessionState {
     /// Returns whether the program may rely on the session's leases right now. After the grace
     /// period of a shutdown it may not, but the renewals continue for the values in flight.
     pub(super) fn is_alive(&self) -> bool {
-        let drain = self.subscription.network().drain();
-        self.is_before_deadline() && !self.has_ended() && !drain.grace_ended().is_cancelled()
+        self.is_before_deadline() && !self.has_ended() && !self.has_grace_ended()
+    }
+
+    fn has_grace_ended(&self) -> bool {
+        self.subscription
+            .network()
+            .state_cell()
+            .get()
+            .has_grace_ended()
     }
 
     fn is_before_deadline(&self) -> bool {
@@ -179,8 +187,7 @@ impl SessionState {
 
     /// Logs and counts the held leases once, if the session has expired. A shutdown is no loss.
     fn report_loss(&self) {
-        let drain = self.subscription.network().drain();
-        if self.is_alive() || drain.grace_ended().is_cancelled() || self.subscription.is_down() {
+        if self.is_alive() || self.has_grace_ended() {
             return;
         }
         let lost = std::mem::take(&mut *lock(&self.held));
@@ -292,7 +299,7 @@ impl SessionState {
         // The leader also rejects a session that holds no lease. It may have done so between a
         // release and an acquisition, in which case the rejection proves nothing.
         if !is_alive && self.confirmed.load(Ordering::Relaxed) != confirmed {
-            return Err(RequestError::Offline);
+            return Err(RequestError::NO_RESPONSE);
         }
         Ok(is_alive)
     }
@@ -317,7 +324,7 @@ impl SessionState {
             session: self.id,
             step,
         };
-        while let Err(RequestError::Offline) =
+        while let Err(RequestError::Offline(_)) =
             self.subscription.propose(Op::Lease(command.clone())).await
         {
             if self.has_ended() && started_at.elapsed() >= self.ttl {
@@ -334,20 +341,20 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
     // End the session even if this task is dropped at shutdown.
     let _ended = state.ended.clone().drop_guard();
     let network = state.subscription.network().clone();
-    let freeing = network.drain().freeing();
+    let freeing = || network.state_cell().wait_until(State::is_freeing_leases);
     tokio::select! {
         biased;
         () = unused.cancelled() => return,
         () = state.wait_for_end() => {}
         () = state.wait_for_expiry() => {}
         () = state.run_renewals(sent_at) => {}
-        () = freeing.cancelled() => {}
+        _ = freeing() => {}
     }
     state.end();
     state.report_loss();
     tokio::select! {
         () = unused.cancelled() => {}
-        () = freeing.cancelled() => {}
+        _ = freeing() => {}
         // The leader has expired the session by now.
         () = sleep(state.ttl) => return,
     }

@@ -24,7 +24,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
 use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;

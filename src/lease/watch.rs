@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 
 use super::{LeaseError, Leases, WATCH_POLL_INTERVAL};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow};
 use crate::id::Version;

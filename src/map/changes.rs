@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::key::{MapKey, decode_key};
 use super::read_value;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{Response, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::id::Version;

@@ -18,6 +18,7 @@ use crate::engine::state_machine::{Record, SlotKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::node::drain::Activity;
+use crate::once::ProposalError;
 use crate::once::{
     BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, OnceError, Pending,
     READER, ReadError, Reserve, ReserveError, SlotMap, SlotWriter, WRITER, When, exclusive, init,
@@ -474,7 +475,7 @@ where
                     .claim(&mut pending)
                     .await
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(ProposalError::Encoding(error)),
         };
         match outcome {
             Ok(outcome) => {

@@ -7,17 +7,20 @@
 //! 4. **Commit** the values, outcomes and releases, for as long as the cluster makes progress.
 //! 5. **Free the leases** that the program still holds.
 //!
+//! The node's state shows the step to everything that must react to it.
+//!
 //! Invariant: step 5 never overtakes a value or an initializer or action that is still running, so
 //! it is skipped if one remains. The leases then expire, like those of a node that has crashed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::engine::client::{Call, Client};
+use crate::engine::node_state::{DrainStep, Event, StateCell};
 
 pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(1);
 
@@ -71,20 +74,16 @@ impl Origin {
 
 pub(crate) struct Drain {
     pub(super) grace: Duration,
-    begun: CancellationToken,
-    grace_ended: CancellationToken,
-    freeing: CancellationToken,
+    state: Arc<StateCell>,
     /// By [`Activity`].
     trackers: [TaskTracker; 4],
 }
 
 impl Drain {
-    pub(super) fn new(grace: Duration) -> Self {
+    pub(super) fn new(grace: Duration, state: Arc<StateCell>) -> Self {
         Self {
             grace,
-            begun: CancellationToken::new(),
-            grace_ended: CancellationToken::new(),
-            freeing: CancellationToken::new(),
+            state,
             trackers: Default::default(),
         }
     }
@@ -96,47 +95,34 @@ impl Drain {
 
     /// Works like [`track`](Self::track), unless a shutdown refuses a call of this origin.
     pub(crate) fn accept(&self, activity: Activity, origin: Origin) -> Option<TaskTrackerToken> {
-        // A shutdown cancels first and then counts, so either it sees the guard or this sees it.
+        // A shutdown changes the state and then counts, so either it sees the guard or this sees it.
         let guard = self.track(activity);
         self.accepts(origin).then_some(guard)
     }
 
     pub(crate) fn accepts(&self, origin: Origin) -> bool {
-        let may_be_begun = || match origin {
+        let state = self.state.get();
+        let is_part_of_begun_work = match origin {
             Origin::Nested => true,
             Origin::Unknown => self.count(Activity::Reservation) > 0,
             Origin::New => false,
         };
-        !self.begun.is_cancelled() || (may_be_begun() && !self.grace_ended.is_cancelled())
+        state.accepts_work(is_part_of_begun_work)
     }
 
-    /// Returns the token that is canceled in step 1.
-    pub(crate) fn begun(&self) -> &CancellationToken {
-        &self.begun
-    }
-
-    /// Returns the token that is canceled in step 3.
-    pub(crate) fn grace_ended(&self) -> &CancellationToken {
-        &self.grace_ended
-    }
-
-    /// Returns the token that is canceled in step 5.
-    pub(crate) fn freeing(&self) -> &CancellationToken {
-        &self.freeing
-    }
-
+    /// Takes steps 2 to 5. The caller has taken the first.
     pub(super) async fn run(&self, client: &Client) {
-        self.begun.cancel();
         self.trackers.iter().for_each(|tracker| _ = tracker.close());
         // Work that ends early leaves the rest of its second to an election.
         let has_work = WORK.iter().any(|activity| self.count(*activity) > 0);
         let stalls_from = Instant::now() + self.grace.min(DEFAULT_GRACE) * u32::from(has_work);
         let _ = timeout(self.grace, self.wait_for(&WORK)).await;
-        self.grace_ended.cancel();
+
+        self.state.report(Event::Drain(DrainStep::Committing));
         tokio::select! {
             biased;
             () = self.finish() => {}
-            () = wait_for_stall(client, stalls_from.max(Instant::now())) => {}
+            () = wait_for_stall(client, &self.state, stalls_from.max(Instant::now())) => {}
             () = sleep(FINISH_TIMEOUT) => {}
         }
         let [running, reservations] = WORK.map(|activity| self.count(activity));
@@ -153,7 +139,7 @@ impl Drain {
         let _ = timeout(HANDOVER_TIMEOUT, self.wait_for(&WORK)).await;
         self.wait_for(&[Activity::Cleanup]).await;
         if self.count(Activity::Closure) == 0 {
-            self.freeing.cancel();
+            self.state.report(Event::Drain(DrainStep::Freeing));
             self.wait_for(&[Activity::Session, Activity::Cleanup]).await;
         }
     }
@@ -171,10 +157,9 @@ impl Drain {
 }
 
 /// Waits until no command has had a response for too long, counting from no earlier than `from`.
-async fn wait_for_stall(client: &Client, from: Instant) {
+async fn wait_for_stall(client: &Client, state: &StateCell, from: Instant) {
     loop {
-        let has_quorum = *client.can_write().borrow();
-        let stall_timeout = if has_quorum {
+        let stall_timeout = if state.get().has_quorum() {
             STALL_TIMEOUT
         } else {
             OUTAGE_TIMEOUT

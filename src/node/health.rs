@@ -131,7 +131,7 @@ impl HealthMonitor {
         let Some(server) = &self.server else { return };
         // An earlier poll would find no connections, and leave the first interval without data.
         let mut leader_contact = server.leader_contact();
-        let connected = leader_contact.wait_for(|contact| contact.is_connected);
+        let connected = leader_contact.wait_for(|contact| contact.reaches_quorum);
         let _ = timeout(POLL_INTERVAL, connected).await;
         let mut committed = 0;
         loop {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{FromResponse, MembersResponse, RequestError, impl_from_request_error};
+use crate::engine::client::{FromResponse, MembersResponse};
+use crate::engine::node_state::{RequestError, impl_from_request_error};
 use crate::engine::peer::bootstrap::wait_reason::{QUORUM_LOSS_ADVICE, has_quorum_lost_data};
 use crate::engine::peer::{Denied, VoterListError};
 use crate::engine::protocol::{MemberStatus, MembersRequest, RequestBody};

@@ -5,7 +5,7 @@
 //! Network -> Client, Links, Server
 //! ```
 //!
-//! Start reading at [`start::Node::start`].
+//! Start reading at [`start::Node::start`]. `engine::node_state` says why a call waits or fails.
 
 mod addresses;
 mod builder;
@@ -14,10 +14,15 @@ mod error;
 mod health;
 pub(crate) mod join;
 mod members;
+mod monitor;
+#[cfg(any(test, feature = "cli"))]
+pub(crate) mod readiness;
 pub(crate) mod restore;
 mod retirement;
+mod retries;
 mod split_brain;
 mod start;
+mod state;
 mod status;
 pub(crate) mod stopped;
 #[cfg(test)]
@@ -26,7 +31,6 @@ mod thread;
 mod tickets;
 mod upgrade;
 mod voter_store;
-mod waiting;
 
 use std::any::Any;
 use std::borrow::Borrow;
@@ -34,15 +38,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{FutureExt, Stream};
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
 use crate::clock::Clock;
 use crate::codec::AtMost;
 use crate::engine::client::Client;
+use crate::engine::node_state::StateCell;
 use crate::engine::peer::voter_list::VoterList;
-use crate::engine::peer::{self, BrokenLink, Secret, Ticket, TicketScope};
+use crate::engine::peer::{self, BrokenLink, Diagnosis, Secret, Ticket, TicketScope};
 use crate::engine::protocol::MembersRequest;
 use crate::executor::boxed_in_runtime;
 #[cfg(feature = "jobs")]
@@ -56,6 +61,7 @@ pub use builder::NetworkBuilder;
 pub use error::NetworkError;
 pub use health::VoterHealth;
 pub use members::MembersError;
+pub use state::NodeState;
 pub use status::{CellStatus, NetworkStatus, Role, VoterStatus};
 pub use tickets::{TicketRefused, TicketStatus, TicketsError};
 pub use upgrade::{UpgradeError, UpgradeStatus};
@@ -153,7 +159,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if no port can be bound, or the relay's settings are invalid. If the voters are down
-    /// or reject the ticket, the node keeps retrying and [`status`](Self::status) shows the cause.
+    /// or reject the ticket, the node keeps retrying and [`state`](Self::state) shows the cause.
     ///
     /// # Cancel safety
     ///
@@ -187,13 +193,17 @@ impl Network {
         self.node.wait_until_accepted().await
     }
 
-    /// Returns whether most voters reject this node permanently, so that retrying is pointless.
+    /// Returns why retrying is pointless, if the voters reject this node or it has failed.
     #[doc(hidden)]
-    pub fn is_refused(&self) -> bool {
-        self.wait_until_accepted()
-            .now_or_never()
-            .flatten()
-            .is_some()
+    pub fn permanent_fault(&self) -> Option<String> {
+        let fault = self.node.state.get().permanent_fault()?;
+        Some(fault.to_string())
+    }
+
+    /// Describes the voters that this node cannot use, or that are slow.
+    #[doc(hidden)]
+    pub fn diagnose(&self) -> Diagnosis {
+        self.node.diagnose()
     }
 
     /// Returns the name of the cluster.
@@ -274,21 +284,58 @@ impl Network {
         self.node.local_addr()
     }
 
-    /// Waits until this node can write, and returns `true`, or returns `false` if it shuts down
-    /// first. After a second, it logs what the node is waiting for.
+    /// Waits until this node is [serving](NodeState::Serving), and returns `true`. Returns `false`
+    /// once a shutdown has begun or the node has failed. While it waits, [`state`](Self::state)
+    /// gives the cause, and so does the log after five seconds.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
     #[must_use = "`false` means that the node was shut down"]
     pub async fn ready(&self) -> bool {
-        waiting::wait_until_ready(self).await
+        let state = &self.node.state;
+        let settled = state.wait_until(|state| state.is_ready() || state.is_stopping());
+        settled.await.is_ready()
     }
 
-    /// Returns `true` if this node can currently write, which needs a reachable quorum with a
-    /// leader. [`ready`](Self::ready) waits for that. A node that cannot write can still read.
+    /// Returns `true` if this node is [serving](NodeState::Serving): it reaches a quorum with a
+    /// leader, and is not shutting down. [`ready`](Self::ready) waits for that. A node that cannot
+    /// write can still read.
     pub fn can_write(&self) -> bool {
-        self.node.wait_until_writable().now_or_never() == Some(true)
+        self.node.state.get().is_ready()
+    }
+
+    /// Returns whether this node can serve calls, and why not. This sends no request and never
+    /// waits for the disk, so it suits a health check.
+    pub fn state(&self) -> NodeState {
+        NodeState::new(self.node.state.get(), || self.node.diagnose().reason())
+    }
+
+    /// Returns a stream of this node's [`state`](Self::state): first the current one, then each
+    /// change to another variant. It ends after [`Stopped`](NodeState::Stopped).
+    ///
+    /// The stream queues nothing, so a slow consumer can miss a brief state but always gets the
+    /// latest. It does not keep the node running.
+    ///
+    /// ```
+    /// use futures::StreamExt;
+    /// use raft_once::Network;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let network = Network::new("demo").await?;
+    /// let mut states = network.watch_state();
+    /// let logger = tokio::spawn(async move {
+    ///     while let Some(state) = states.next().await {
+    ///         println!("{state}");
+    ///     }
+    /// });
+    ///
+    /// network.shutdown().await;
+    /// logger.await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn watch_state(&self) -> impl Stream<Item = NodeState> + Send + Unpin + use<> {
+        state::watch(&self.node)
     }
 
     /// Returns this node's view of the voters and its cells. See also [`NetworkStatus::probe`].
@@ -405,7 +452,8 @@ impl Network {
 
     /// Shuts this node down gracefully, in this order:
     ///
-    /// 1. New locks, reservations, initializers and actions fail with `NetworkDown`.
+    /// 1. The node is [draining](NodeState::Draining): [`ready`](Self::ready) returns `false`, and
+    ///    new locks, reservations, initializers and actions fail with `NetworkDown`.
     /// 2. Running initializers, actions and [`Reservation`](crate::Reservation)s get the
     ///    [grace period](NetworkBuilder::shutdown_grace), one second by default, to finish. They
     ///    keep their locks, and calls inside an initializer or an action still work. So do all
@@ -431,7 +479,7 @@ impl Network {
 
     /// Waits until this node has stopped because it was shut down, its disk failed, its history
     /// diverged, or the cluster removed it. An observer also stops if its cluster was replaced, in
-    /// which case start a new node. [`status`](Self::status) gives the reason. This method is
+    /// which case start a new node. [`state`](Self::state) gives the reason. This method is
     /// cancel safe.
     pub async fn stopped(&self) {
         self.stop_token().cancelled().await;
@@ -450,14 +498,14 @@ impl Network {
         &self.node.client
     }
 
-    /// Returns the token that is canceled when the node has stopped.
+    /// Returns the token that the state cancels when the node has stopped.
     pub(crate) fn stop_token(&self) -> &CancellationToken {
-        self.node.links.context.shutdown_token()
+        self.node.context.shutdown_token()
     }
 
     /// Spawns a task that is canceled when the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.node.links.context.spawn(task);
+        self.node.context.spawn(task);
     }
 
     /// Spawns a task that finishes or undoes work, and that a graceful shutdown therefore waits
@@ -471,24 +519,13 @@ impl Network {
         &self.node.drain
     }
 
-    /// Returns why most voters reject this node permanently, if they do.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        waiting::refusal(&self.node)
-    }
-
-    /// Makes this node log why it cannot write, until the returned guard is dropped.
-    pub(crate) fn join_waiters(&self) -> impl Send + Sync + use<> {
-        waiting::join_waiters(self)
-    }
-
-    /// Waits until a quorum of voters rejects this node permanently, and returns the reason.
-    pub(crate) async fn wait_for_refusal(&self) -> String {
-        waiting::wait_for_refusal(self).await
+    pub(crate) fn state_cell(&self) -> &StateCell {
+        &self.node.state
     }
 
     /// Sleeps for the next delay of `backoff`, or until this node can write again.
     pub(crate) async fn back_off(&self, backoff: &mut Backoff) {
-        waiting::back_off(self, backoff).await;
+        retries::back_off(&self.node, backoff).await;
     }
 
     /// Returns the leases that this node's exclusive initializers share, calling `open` if none is
@@ -523,7 +560,7 @@ impl Network {
     }
 
     pub(crate) fn random_id(&self) -> [u8; 16] {
-        self.node.links.context.random()
+        self.node.context.random()
     }
 
     #[doc(hidden)]

@@ -6,11 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::voter_store::Store;
 use crate::engine::peer::Retirement;
-use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::server::Server;
 
 /// Long enough for every reachable voter to dial again, also one whose last attempt is timing out.
@@ -21,15 +18,9 @@ pub(super) const SOLE_VOTER_ADVICE: &str =
     "It may have accepted writes alone, so first save them with `once backup --data-dir`";
 
 /// Stores the verdict and stops Raft and all reads. The links are closed already.
-pub(super) async fn retire(
-    cause: Retirement,
-    store: &Arc<Store>,
-    server: &Server,
-    wait_tx: &watch::Sender<WaitReason>,
-) {
-    let reason = WaitReason::Retired(cause);
-    tracing::error!("{reason}");
-    wait_tx.send_replace(reason);
+pub(super) async fn retire(cause: Retirement, store: &Arc<Store>, server: &Server) {
+    tracing::error!("{cause}");
+
     let task_store = store.clone();
     // A failure poisons the log, which stops the voter.
     let save = store.blocking.run(move || match task_store.retirement() {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::sync::watch;
 
+use crate::engine::node_state::{Event, StateCell};
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::{
     Links, set_closed_to_observers, vet_own_disk, wait_for_split_brain,
@@ -27,11 +27,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// This must run before the voter writes anything, because new log records would make a rolled-back
 /// disk look current.
-pub(super) async fn check_before_start(
-    links: &Arc<Links>,
-    members: &Members,
-    wait_tx: &watch::Sender<WaitReason>,
-) {
+pub(super) async fn check_before_start(links: &Arc<Links>, members: &Members, state: &StateCell) {
     let local_name = links.local.member().map(|member| member.name);
     let mut others = links.configured_names();
     others.retain(|name| Some(name) != local_name.as_ref());
@@ -46,8 +42,9 @@ pub(super) async fn check_before_start(
             () = vet_own_disk(links, &others, DISCOVERY_TIMEOUT) => break,
         };
         tracing::error!("{conflict}");
-        wait_for_split_brain_resolution(links, wait_tx).await;
-        wait_tx.send_replace(WaitReason::Nothing);
+        let report = |reason| _ = state.report(Event::Startup(reason));
+        wait_for_split_brain_resolution(links, report).await;
+        report(WaitReason::Nothing);
     }
     set_closed_to_observers(links, false);
 }

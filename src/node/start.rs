@@ -8,17 +8,19 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, Timeout, timeout_at};
+use tokio_util::task::TaskTracker;
 
 use super::drain::Drain;
 use super::health::HealthMonitor;
 use super::thread::NodeThread;
 use super::voter_store::{DataLocation, Store, VoterName};
-use super::{NetworkError, retirement, split_brain, voter_store};
+use super::{NetworkError, monitor, retirement, split_brain, voter_store};
 use crate::clock::Clock;
 use crate::engine::client::{Client, View};
-use crate::engine::peer::bootstrap::wait_reason::WaitReason;
+use crate::engine::context::Context;
+use crate::engine::node_state::{DrainStep, Event, State, StateCell, StopCause};
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
 use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterConfig, VoterStore};
 use crate::engine::raft::{self, Members, Raft, Timing};
@@ -29,7 +31,6 @@ use crate::engine::transport::Transport;
 use crate::id::NodeId;
 use crate::limits::{JobRules, Limits};
 use crate::metrics::NodeMetrics;
-use crate::sync::lock;
 
 /// Bounds a shutdown, beyond its grace period. By default the sum is below a container's usual 30
 /// s.
@@ -65,7 +66,9 @@ pub(super) struct NodeConfig {
 /// The components of a running node, shared by all its `Network` handles.
 pub(crate) struct Node {
     pub(super) network: String,
+    pub(super) context: Arc<Context>,
     pub(super) links: Arc<Links>,
+    pub(super) state: Arc<StateCell>,
     pub(super) client: Arc<Client>,
     pub(super) server: Option<Arc<Server>>,
     pub(super) health: Arc<HealthMonitor>,
@@ -77,30 +80,17 @@ pub(crate) struct Node {
     pub(super) job_rules: JobRules,
     /// The random ID of this incarnation, which is part of every proposal ID.
     pub(super) boot_id: [u8; 16],
-    /// What keeps this voter from joining or leading its cluster.
-    pub(super) wait_tx: watch::Sender<WaitReason>,
     pub(super) drain: Drain,
     /// The leases of the reservations, whose type belongs to a higher layer.
     pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
-    pub(super) waiters: Waiters,
+    /// Only counts them: see `retries`.
+    pub(super) calls_in_backoff: TaskTracker,
     ticket: Ticket,
     pub(super) store: Option<Arc<Store>>,
     transport: Arc<dyn Transport>,
     thread: NodeThread,
-    failure: Mutex<Option<String>>,
-    has_stopped: tokio::sync::Mutex<bool>,
-}
-
-/// The state that the calls which wait for a quorum share: see `waiting`.
-#[derive(Default)]
-pub(super) struct Waiters {
-    /// Has one receiver for each waiting call, and exists while the polling task runs. Its value is
-    /// why the voters reject this node, if they do.
-    pub(super) refusal: Mutex<Option<watch::Sender<Option<String>>>>,
-    /// Each call that is in a backoff holds a clone.
-    pub(super) sleepers: Arc<()>,
-    /// The reason that was logged, until the recovery is.
-    pub(super) logged_reason: Mutex<Option<String>>,
+    /// Makes concurrent calls of `shutdown` share one run of `stop`.
+    stop_once: OnceCell<()>,
 }
 
 impl Node {
@@ -115,6 +105,7 @@ impl Node {
             Some((_, DataLocation::Dir(dir))) => Some(dir.clone()),
             _ => None,
         };
+
         let links = peer::start(peer::Config {
             network: config.network.clone(),
             network_id: config.ticket.id,
@@ -129,27 +120,32 @@ impl Node {
             clock: config.clock.clone(),
             rng_seed: config.rng_seed,
         });
+        let node_state = StateCell::new(links.clone());
         let server = store.as_ref().map(|store| {
-            let state = store.state.clone();
-            let clock = config.clock.clone();
-            Server::new(
+            let server = Server::new(
                 links.clone(),
-                state,
+                store.state.clone(),
                 config.thread.blocking(),
                 config.limits,
                 metrics.clone(),
-                clock,
+                config.clock.clone(),
                 config.job_rules.clone(),
-            )
+            );
+            links.set_handler(&server);
+            server
         });
-        if let Some(server) = &server {
-            links.set_handler(server);
-        }
-        let (client, subscriber_task) = Client::new(links.clone(), server.clone(), metrics.clone());
+        let (client, subscriber_task) = Client::new(
+            links.clone(),
+            node_state.clone(),
+            server.clone(),
+            metrics.clone(),
+        );
         links.context.spawn(subscriber_task);
+
         let node = Arc::new(Self {
             boot_id: links.context.random(),
             network: config.network,
+            context: links.context.clone(),
             links: links.clone(),
             client,
             health: HealthMonitor::new(links.clone(), server.clone()),
@@ -160,17 +156,18 @@ impl Node {
             clock: config.clock,
             #[cfg(feature = "jobs")]
             job_rules: config.job_rules,
-            wait_tx: watch::Sender::new(WaitReason::Nothing),
-            drain: Drain::new(config.shutdown_grace),
+            drain: Drain::new(config.shutdown_grace, node_state.clone()),
+            state: node_state,
             initializer_leases: Mutex::default(),
-            waiters: Waiters::default(),
+            calls_in_backoff: TaskTracker::new(),
             ticket: config.ticket,
             store,
             transport: config.transport,
             thread: config.thread,
-            failure: Mutex::default(),
-            has_stopped: tokio::sync::Mutex::new(false),
+            stop_once: OnceCell::new(),
         });
+
+        monitor::spawn(&node);
         if let Some(dir) = data_dir {
             links.context.spawn(voter_store::run_data_dir_check(dir));
         }
@@ -240,41 +237,35 @@ impl Node {
         member.map(|member| member.name)
     }
 
-    /// Returns why the node stopped by itself, if it did.
-    pub(super) fn failure(&self) -> Option<String> {
-        lock(&self.failure).clone()
-    }
-
-    /// Waits until the node can write. Returns `false` if it stops first.
-    pub(super) async fn wait_until_writable(&self) -> bool {
-        let mut can_write = self.client.can_write();
-        let can_write = can_write.wait_for(|can_write| *can_write);
-        let stop_token = self.links.context.shutdown_token();
-        let can_write = stop_token.run_until_cancelled(can_write).await;
-        can_write.is_some_and(|can_write| can_write.is_ok())
-    }
-
     /// Waits until a voter is connected, or returns the reason why none ever will be.
     pub(super) async fn wait_until_accepted(&self) -> Option<String> {
+        let is_final = |state: &State| state.refusal().is_some() || state.has_stopped();
         tokio::select! {
             biased;
-            () = self.links.context.shutdown_token().cancelled() => self.failure(),
-            refusal = peer::wait_for_link_or_refusal(&self.links) => refusal,
+            state = self.state.wait_until(is_final) => Some(state.permanent_fault()?.to_string()),
+            () = peer::wait_for_voter_link(&self.links) => None,
         }
     }
 
     /// Stops the node after a fatal condition. Does nothing during or after a shutdown.
     fn fail(&self, reason: String) {
-        if self.has_stopped.try_lock().map_or(true, |stopped| *stopped) {
+        if self.state.get().is_stopping() {
             return;
         }
+
+        // Log first, because a program may exit as soon as it sees the state.
         if self.links.local.identity().borrow().is_removed {
             tracing::info!(reason, "this node is stopping");
         } else {
             tracing::error!(reason, "this node is stopping");
         }
-        *lock(&self.failure) = Some(reason);
-        self.links.context.shutdown_token().cancel();
+        if !self
+            .state
+            .report(Event::Stop(StopCause::Failed(reason.into())))
+        {
+            return;
+        }
+
         // Close the connections, or peers would keep waiting for responses. Spawn rather than
         // await, because closing waits for the calling task.
         let links = self.links.clone();
@@ -283,10 +274,14 @@ impl Node {
 
     pub(super) async fn shut_down(self: &Arc<Self>) {
         let deadline = Instant::now() + self.drain.grace + SHUTDOWN_TIMEOUT;
+        self.state.report(Event::Drain(DrainStep::Grace));
+
         let node = self.clone();
-        (self.thread)
-            .run_to_end(async move { node.stop(deadline).await })
-            .await;
+        let stop = async move {
+            node.stop_once.get_or_init(|| node.stop(deadline)).await;
+        };
+        self.thread.run_to_end(stop).await;
+
         // A hung disk can keep the thread from exiting.
         let _ = wait_for_disk(deadline, self.thread.close()).await;
     }
@@ -294,22 +289,22 @@ impl Node {
     /// Stops the components in order: the program's work (see `drain`), leadership, Raft,
     /// connections, socket, disk.
     async fn stop(&self, deadline: Instant) {
-        let mut has_stopped = self.has_stopped.lock().await;
-        if *has_stopped {
-            return;
-        }
+        // A node that has failed has nothing left to drain.
         let drain = self.drain.run(&self.client);
-        self.links
-            .context
+        self.context
             .shutdown_token()
             .run_until_cancelled(drain)
             .await;
+
         if let Some(raft) = self.server.as_ref().and_then(|server| server.raft()) {
             let _ = wait_for_disk(deadline, raft.stop()).await;
         }
         // Load every view before the disk closes, so that handles stay readable after shutdown.
         self.client.for_each_view(View::load_blocking);
+
+        self.state.report(Event::Stop(StopCause::ShutDown));
         self.links.close("the node shuts down").await;
+
         if let Some(store) = &self.store
             && wait_for_disk(deadline, store.close()).await.is_err()
         {
@@ -318,7 +313,6 @@ impl Node {
                  exits"
             );
         }
-        *has_stopped = true;
     }
 }
 
@@ -370,13 +364,13 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
         return;
     };
     let links = strong.links.clone();
-    let wait_tx = strong.wait_tx.clone();
+    let state = strong.state.clone();
     // Release the strong reference, or a node without handles would never be dropped.
     drop(strong);
     let run = async {
-        match bootstrap::run(&links, &wait_tx).await {
+        match bootstrap::run(&links, |reason| _ = state.report(Event::Startup(reason))).await {
             Ok(outcome) => {
-                run_raft(outcome, &members, &links, &store, &server, &wait_tx, timing).await
+                run_raft(outcome, &members, &links, &store, &server, &state, timing).await
             }
             Err(error) => error.to_string(),
         }
@@ -387,7 +381,7 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
             cause = links.local.wait_for_retirement() => cause,
             reason = run => return reason,
         };
-        retirement::retire(cause, &store, &server, &wait_tx).await;
+        retirement::retire(cause, &store, &server).await;
         if members.is_sole_voter(links.local.id()) {
             return format!("{cause}. {}", retirement::SOLE_VOTER_ADVICE);
         }
@@ -413,10 +407,10 @@ async fn run_raft(
     links: &Arc<Links>,
     store: &Store,
     server: &Arc<Server>,
-    wait_tx: &watch::Sender<WaitReason>,
+    state: &StateCell,
     timing: Timing,
 ) -> String {
-    split_brain::check_before_start(links, members, wait_tx).await;
+    split_brain::check_before_start(links, members, state).await;
     // The first links are vetted while Raft starts, and the configured list may be outdated.
     publish_members(links, members);
     let started = Raft::start(raft::RaftParts {
@@ -476,7 +470,8 @@ fn publish_members(links: &Links, members: &Members) {
 /// Stops all background work if the last handle is dropped without a shutdown.
 impl Drop for Node {
     fn drop(&mut self) {
-        self.links.context.shutdown_token().cancel();
+        self.state.report(Event::Stop(StopCause::Dropped));
+
         let links = self.links.clone();
         // Close the connections explicitly, so that peers need not wait for a timeout.
         let close = async move { links.close("the program has dropped the node").await };

@@ -8,12 +8,9 @@ use tokio::time::Instant;
 use super::health::VoterHealth;
 use super::start::Node;
 use super::{MembersError, Network};
-use crate::engine::client::{FromResponse, ReadIndexResponse, RequestError};
-use crate::engine::peer::bootstrap::wait_reason::{
-    QUORUM_LOSS_ADVICE, WaitReason, has_quorum_lost_data, is_bootstrapping, observer_wait_reason,
-    unjoined_advice,
-};
-use crate::engine::peer::{Links, Peer};
+use crate::engine::client::{FromResponse, ReadIndexResponse};
+use crate::engine::node_state::RequestError;
+use crate::engine::peer::{Diagnosis, Presence};
 use crate::engine::protocol::RequestBody;
 use crate::executor::boxed_in_runtime;
 use crate::id::{GroupId, NodeId, Version};
@@ -145,7 +142,7 @@ impl NetworkStatus {
             network
                 .node
                 .health
-                .collect(committed.unwrap_or(0), true)
+                .collect(committed.clone().unwrap_or(0), true)
                 .await;
             committed
         };
@@ -163,41 +160,6 @@ impl NetworkStatus {
         network.node.health.collect(0, probe).await;
         network.status()
     }
-
-    /// Explains why this node cannot write yet.
-    #[doc(hidden)]
-    pub fn reason(&self) -> String {
-        match self.missing() {
-            text if text.is_empty() => {
-                self.with_delays("all voters are connected, but no leader has responded yet")
-            }
-            text => text,
-        }
-    }
-
-    /// Appends to `symptom` the voters that are behind, or whose links or disks are slow.
-    #[doc(hidden)]
-    pub fn with_delays(&self, symptom: &str) -> String {
-        let delays = self.voters.iter().filter_map(|voter| {
-            let delays: Vec<_> = voter.health?.delays().collect();
-            (!delays.is_empty()).then(|| format!("; {}: {}", voter.name, delays.join(", ")))
-        });
-        format!("{symptom}{}", delays.collect::<String>())
-    }
-
-    /// Describes what this node is waiting for, or else the voters that it cannot reach and why.
-    #[doc(hidden)]
-    pub fn missing(&self) -> String {
-        if !self.waiting_for.is_empty() {
-            return self.waiting_for.clone();
-        }
-        let missing = self.voters.iter().filter(|voter| !voter.linked);
-        let missing = missing.map(|voter| match &voter.error {
-            Some(error) => format!("{}: {error}", voter.name),
-            None => format!("{}: not connected", voter.name),
-        });
-        missing.collect::<Vec<_>>().join("; ")
-    }
 }
 
 impl fmt::Debug for Network {
@@ -210,66 +172,57 @@ impl fmt::Debug for Network {
     }
 }
 
-/// Explains a voter that is connected but not part of the cluster.
-fn describe_unjoined(links: &Links, peer: &Peer, name: &str) -> String {
-    if is_bootstrapping(links, peer) {
-        "it is still joining the cluster".into()
-    } else if has_quorum_lost_data(links) {
-        "its data directory is empty".into()
-    } else {
-        format!("its data directory is empty; {}", unjoined_advice(name))
+impl Node {
+    /// Describes the voters that this node cannot use, or that are slow. Unlike `snapshot`, this
+    /// takes constant time and never waits for the disk.
+    pub(super) fn diagnose(&self) -> Diagnosis {
+        let mut diagnosis = self.state.diagnose();
+        let health = self.health.latest();
+
+        let delays = diagnosis.voters.iter().filter_map(|voter| {
+            let delays: Vec<_> = health.get(&voter.node_id?)?.delays().collect();
+            (!delays.is_empty()).then(|| format!("; {}: {}", voter.name, delays.join(", ")))
+        });
+        diagnosis.delays = delays.collect();
+        diagnosis
+    }
+
+    /// Implements [`NetworkStatus::is_connected`].
+    pub(super) fn is_connected(&self) -> bool {
+        // The server no longer updates its contact once the node has stopped.
+        if self.state.get().has_stopped() {
+            return false;
+        }
+
+        match &self.server {
+            Some(server) => server.leader_contact().borrow().reaches_quorum,
+            None => !self.links.linked_voters().is_empty(),
+        }
+    }
+
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        let raft = self.server.as_ref().and_then(|server| server.raft());
+        let leader = raft.and_then(|raft| raft.status().borrow().leader);
+        leader.or_else(|| self.client.last_known_leader())
     }
 }
 
 pub(super) fn snapshot(node: &Node) -> NetworkStatus {
-    NetworkStatus {
-        cells: open_cells(node),
-        ..snapshot_without_cells(node)
-    }
-}
-
-/// Unlike `snapshot`, this takes constant time and never waits for the disk.
-pub(super) fn snapshot_without_cells(node: &Node) -> NetworkStatus {
     let links = &node.links;
     let raft = node.server.as_ref().and_then(|server| server.raft());
-    let raft_status = raft
-        .map(|raft| raft.status().borrow().clone())
-        .unwrap_or_default();
-    let leader_contact = node
-        .server
-        .as_ref()
-        .map(|server| *server.leader_contact().borrow());
-    let identity = links.local.identity().borrow().clone();
-    let has_lost_quorum = has_quorum_lost_data(links);
+    let is_removed = links.local.identity().borrow().is_removed;
+
+    let diagnosis = node.state.diagnose();
     let health = node.health.latest();
-    let mut contacts = links.voters();
-    // During a secret rotation, each voter is listed once per key.
-    contacts.sort_by(|left, right| left.name.cmp(&right.name));
-    contacts.dedup_by(|left, right| left.name == right.name);
-    let voters = contacts.into_iter().map(|contact| {
-        let is_local = contact.name == identity.name;
-        let peer = links.peer_named(&contact.name);
-        let is_unjoined =
-            identity.network.is_some() && peer.as_ref().is_some_and(|p| p.network.is_none());
-        let link_error = links.link_error(&contact.name);
-        let local_id = is_local.then_some(identity.id);
-        let node_id = local_id.or(peer.as_ref().map(|peer| peer.id));
-        VoterStatus {
-            node_id,
-            health: node_id.and_then(|id| health.get(&id).copied()),
-            linked: is_local || (peer.is_some() && !is_unjoined),
-            error: match peer.filter(|_| is_unjoined) {
-                Some(peer) => Some(describe_unjoined(links, &peer, &contact.name)),
-                None => link_error.map(|link_error| link_error.to_string()),
-            },
-            name: contact.name,
-            addr: contact.addr,
-        }
+    let voters = diagnosis.voters.into_iter().map(|voter| VoterStatus {
+        name: voter.name,
+        node_id: voter.node_id,
+        addr: voter.addr,
+        linked: voter.presence == Presence::Linked,
+        error: voter.error,
+        health: voter.node_id.and_then(|id| health.get(&id).copied()),
     });
-    let wait_reason = match node.server {
-        Some(_) => node.wait_tx.borrow().clone(),
-        None => observer_wait_reason(links),
-    };
+
     NetworkStatus {
         network: node.network.clone(),
         node_id: links.local.id(),
@@ -278,26 +231,17 @@ pub(super) fn snapshot_without_cells(node: &Node) -> NetworkStatus {
             None => Role::Observer,
         },
         local_addr: node.local_addr(),
-        is_connected: match leader_contact {
-            Some(contact) => contact.is_connected,
-            None => !links.linked_voters().is_empty(),
-        },
-        waiting_for: match wait_reason {
-            WaitReason::Nothing if has_lost_quorum => QUORUM_LOSS_ADVICE.into(),
-            WaitReason::Nothing => String::new(),
-            reason => reason.to_string(),
-        },
+        is_connected: node.is_connected(),
+        waiting_for: diagnosis.waiting_for,
         last_refusal: node.client.last_refusal(),
         overload: node.client.overload(),
-        failure: node.failure(),
-        removed: identity.is_removed,
+        failure: node.state.get().failure().map(|reason| reason.to_string()),
+        removed: is_removed,
         voters: voters.collect(),
         observers: links.peers().iter().filter(|peer| !peer.is_voter()).count(),
-        leader: raft_status
-            .leader
-            .or_else(|| node.client.last_known_leader()),
-        term: raft_status.term,
-        cells: Vec::new(),
+        leader: node.leader(),
+        term: raft.map_or(0, |raft| raft.status().borrow().term),
+        cells: open_cells(node),
         metrics: node.metrics.snapshot(),
         limits: node.limits,
     }

@@ -7,9 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{
-    CommitResponse, FromResponse, RequestError, SlotsResponse, impl_from_request_error,
-};
+use crate::engine::client::{CommitResponse, FromResponse, SlotsResponse};
+use crate::engine::node_state::{RequestError, impl_from_request_error};
 use crate::engine::peer::{
     Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_presented_ticket,
 };

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Network;
-use crate::engine::client::{FromResponse, RequestError, impl_from_request_error};
+use crate::engine::client::FromResponse;
+use crate::engine::node_state::{RequestError, impl_from_request_error};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::{Levels, MembersRequest, RequestBody};
 use crate::engine::state_machine::level::{INITIAL, LEVEL};

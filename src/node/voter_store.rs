@@ -319,3 +319,19 @@ pub(super) async fn run_data_dir_check(dir: PathBuf) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Golden bytes: a directory that 0.1.4 has refused must stay refused, with the same cause.
+    #[test]
+    fn verdict_precedes_the_identity_in_its_file() {
+        let identity = Identity::new("orders", "b", [7; 8]);
+        for (cause, code) in [(Retirement::OldCopy, 0), (Retirement::Diverged, 1)] {
+            let stored = [&[2, code], &identity.encode()[1..]].concat();
+            let decoded = codec::decode(RETIRED_VERSION, &stored);
+            assert_eq!(decoded, Ok((cause, identity.clone())));
+        }
+    }
+}

@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, decode_value};
-use crate::engine::client::{RequestError, View};
+use crate::engine::client::View;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId};

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::engine::node_state::OfflineCause;
 use crate::engine::state_machine::{CellName, Op, Proposal, WatchKey};
 use crate::id::{ProposalId, Version};
 
@@ -74,24 +75,7 @@ pub struct Pending<T> {
     value: T,
     bound: Option<Arc<BoundProposal>>,
     /// Why the claim that returned this has failed.
-    pub(super) cause: OfflineCause,
-}
-
-/// What [`ClaimError::Offline`](crate::ClaimError::Offline) stands for.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum OfflineCause {
-    #[error(
-        "no majority of the voters confirmed the claim in time; it may still win: call claim() \
-         again with the returned Pending (Network::status shows an outage or an overload)"
-    )]
-    NoQuorum,
-    #[error(
-        "this node is overloaded; the claim may still win: call claim() again with the returned \
-         Pending"
-    )]
-    Overloaded,
-    #[error("the voters reject this node: {0}")]
-    Refused(String),
+    pub(crate) cause: OfflineCause,
 }
 
 /// A proposal bound to one slot. It keeps the encoded value so that all retries send identical
@@ -160,7 +144,7 @@ impl<T> From<T> for Pending<T> {
         Self {
             value,
             bound: None,
-            cause: OfflineCause::NoQuorum,
+            cause: OfflineCause::NoResponse,
         }
     }
 }

@@ -3,7 +3,8 @@
 
 use tokio::time::Instant;
 
-use crate::engine::client::{CommitResponse, RequestError};
+use crate::engine::client::CommitResponse;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::KeyState;
 use crate::engine::state_machine::{Op, Reply, WatchKey};
 use crate::subscription::Subscription;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use crate::codec::{DecodeError, EncodeError};
 
-use super::claim::{OfflineCause, Pending};
-use crate::engine::client::impl_from_request_error;
+use super::claim::Pending;
+use crate::engine::node_state::{OfflineCause, RequestError, impl_from_request_error};
 use crate::engine::peer::Denied;
 use crate::lease::LeaseError;
 
@@ -49,7 +49,7 @@ pub enum Error<T> {
 pub enum ClaimError<T> {
     /// No quorum confirmed the claim within the write timeout. The claim **may still win**: call
     /// [`claim`](crate::Once::claim) with this [`Pending`] to learn the result.
-    #[error("{}", .0.cause)]
+    #[error("{}", describe_unconfirmed_claim(&.0.cause))]
     Offline(Pending<T>),
     /// No quorum confirmed in time that the cell is empty, so the initializer did not run. Returned
     /// only by [`get_or_init`](crate::Once::get_or_init) and
@@ -74,6 +74,50 @@ pub enum ClaimError<T> {
     /// The node was shut down. A claim that was in flight may still win.
     #[error("{}", NETWORK_DOWN)]
     NetworkDown,
+}
+
+fn describe_unconfirmed_claim(cause: &OfflineCause) -> String {
+    match cause {
+        OfflineCause::NoResponse => {
+            "no majority of the voters confirmed the claim in time; it may \
+            still win: call claim() again with the returned Pending (Network::status shows an \
+            outage or an overload)"
+                .into()
+        }
+        OfflineCause::Overloaded => "this node is overloaded; the claim may still win: call \
+            claim() again with the returned Pending"
+            .into(),
+        OfflineCause::Bootstrapping(reason) => {
+            format!("{reason}; call claim() again with the returned Pending")
+        }
+        OfflineCause::Refused(reason) => format!("the voters reject this node: {reason}"),
+    }
+}
+
+/// Why a proposal has no outcome. Each call converts this into its own public error.
+pub(crate) enum ProposalError {
+    Encoding(EncodeError),
+    Request(RequestError),
+}
+
+impl ProposalError {
+    /// Converts the error, and returns the proposal or its value to the caller.
+    pub(crate) fn into_claim_error<T>(self, mut pending: Pending<T>) -> ClaimError<T> {
+        let error = match self {
+            Self::Encoding(cause) => return ClaimError::Encoding(pending.into_value(), cause),
+            Self::Request(error) => error,
+        };
+
+        pending.cause = match error {
+            RequestError::Offline(cause) => cause,
+            RequestError::QueueFull => OfflineCause::Overloaded,
+            RequestError::Denied(denied) => {
+                return ClaimError::Denied(Some(pending.into_value()), denied);
+            }
+            RequestError::NetworkDown => return ClaimError::NetworkDown,
+        };
+        ClaimError::Offline(pending)
+    }
 }
 
 /// Error returned by [`get_or_try_init`](crate::Once::get_or_try_init).
@@ -190,7 +234,20 @@ pub enum ReserveError {
 
 debug_is_display!(ReserveError);
 
-impl_from_request_error!(ReserveError, Full);
+#[doc(hidden)]
+impl From<RequestError> for ReserveError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Offline(OfflineCause::Refused(reason)) => {
+                Self::Refused(reason.to_string())
+            }
+            RequestError::Offline(_) => Self::Offline,
+            RequestError::QueueFull => Self::Full,
+            RequestError::Denied(denied) => Self::Denied(denied),
+            RequestError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}
 
 impl ReserveError {
     /// Returns whether the same call may succeed later.
@@ -259,7 +316,7 @@ impl<T> Error<T> {
 
 impl ReadError {
     /// Returns whether the same call may succeed later. `Offline` does not show whether the voters
-    /// reject this node permanently, so bound the retries.
+    /// reject this node permanently, but [`Network::state`](crate::Network::state) does.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Offline)
     }

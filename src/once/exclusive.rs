@@ -35,8 +35,7 @@ where
     let result = tokio::select! {
         biased;
         () = grant.locks.lease.lost() => {
-            let grace_ended = network.drain().grace_ended();
-            let error = if grace_ended.is_cancelled() || subscription.is_down() {
+            let error = if network.state_cell().get().has_grace_ended() {
                 ExclusiveError::NetworkDown
             } else {
                 ExclusiveError::Interrupted
@@ -52,7 +51,8 @@ where
             let mut decision = grant.slot.cached_decision();
             drop(grant);
             // A cell's handle is subscribed, whereas the holder of a key is not.
-            if let Some(map) = map.filter(|map| map.expiring.is_none() && network.can_write()) {
+            let has_quorum = network.state_cell().get().has_quorum();
+            if let Some(map) = map.filter(|map| map.expiring.is_none() && has_quorum) {
                 decision = decision.or(map.read(slot, map.monotonic()).await.unwrap_or(None));
             }
             return decision.ok_or(ExclusiveError::Init(cause));

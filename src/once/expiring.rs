@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::commit::commit_until;
-use crate::engine::client::{ReadIndexResponse, RequestError, has_level, known_level};
+use crate::engine::client::{ReadIndexResponse, has_level, known_level};
+use crate::engine::node_state::{OfflineCause, RequestError};
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
 use crate::engine::state_machine::expiring::{
     self, EntryState, ExpiringClaim, ExpiringCommand, ExpiringStep, TimeBounds,
@@ -70,7 +71,8 @@ impl ExpiringSlots {
     ) -> Result<Reply, RequestError> {
         let deadline = self.map.deadline();
         if !self.is_supported(deadline).await? {
-            return Err(RequestError::Refused);
+            let cause = OfflineCause::Refused(NEEDS_UPGRADE.into());
+            return Err(RequestError::Offline(cause));
         }
         self.map.view().load().await;
         loop {
@@ -88,7 +90,7 @@ impl ExpiringSlots {
                 return Ok(reply);
             }
             if Instant::now() >= deadline {
-                return Err(RequestError::Offline);
+                return Err(RequestError::NO_RESPONSE);
             }
         }
     }

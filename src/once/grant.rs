@@ -10,7 +10,8 @@ use tracing::Instrument;
 
 use super::slot::{self, OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
-use crate::engine::client::{Call, RequestError};
+use crate::engine::client::Call;
+use crate::engine::node_state::RequestError;
 use crate::engine::state_machine::{Op, Proposal, Record};
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, RELEASE_DELAY};
@@ -108,6 +109,6 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
     tokio::select! {
         biased;
         result = retry => result,
-        reason = network.wait_for_refusal() => Err(Uncommitted::Refused(reason)),
+        reason = network.state_cell().wait_for_refusal() => Err(Uncommitted::Refused(reason)),
     }
 }

@@ -50,7 +50,7 @@ pub use once_error::OnceError;
 pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
-pub(crate) use error::BoxError;
+pub(crate) use error::{BoxError, ProposalError};
 pub(crate) use slot::SlotWriter;
 pub(crate) use slot_map::SlotMap;
 

@@ -3,17 +3,16 @@
 
 use std::fmt;
 
-use super::claim::{OfflineCause, Pending};
 use super::error::{
-    BoxError, ClaimError, Error, ExclusiveError, INTERRUPTED, InitError, NETWORK_DOWN, ReadError,
-    ReserveError, write_causes,
+    BoxError, ClaimError, Error, ExclusiveError, INTERRUPTED, InitError, NETWORK_DOWN,
+    ProposalError, ReadError, ReserveError, write_causes,
 };
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::{OfflineCause, RequestError};
 use crate::engine::peer::Denied;
-use crate::node::Network;
+use crate::lease::LeaseError;
 
-/// Any error of a cell or a map, by its cause. Returned by
+/// Any error of a cell, a map or a lease, by its cause. Returned by
 /// [`claim_pending`](crate::Once::claim_pending) and [`release`](crate::Reservation::release).
 ///
 /// The errors of all other calls convert into it, without the value that they may contain:
@@ -29,8 +28,9 @@ use crate::node::Network;
 /// }
 /// ```
 ///
-/// [`Error::Offline`], [`ReadError::Offline`] and [`ClaimError::Unreached`] do not record their
-/// cause, and always become [`NoQuorum`](Self::NoQuorum).
+/// [`Error::Offline`], [`ReadError::Offline`], [`ClaimError::Unreached`] and [`LeaseError::Offline`]
+/// have no room for a cause, and always become [`NoQuorum`](Self::NoQuorum). If you retry them
+/// indefinitely, stop when [`Network::state`](crate::Network::state) is `Refused`.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum OnceError {
@@ -45,8 +45,8 @@ pub enum OnceError {
     /// still win.
     #[error("this node is overloaded; a proposed value may still win: try again with fewer calls")]
     Overloaded,
-    /// There is no room for another reservation, or 100,000 calls wait for admission on this node.
-    #[error("there are too many reservations or waiting calls; try again later")]
+    /// There is no room for another reservation or lease, or 100,000 calls wait for admission on this node.
+    #[error("there are too many reservations, leases or waiting calls; try again later")]
     Full,
     /// The voters reject this node, for example because of a wrong secret or a revoked ticket, or
     /// their feature level is too low for an expiring map. Retrying does not help, but an earlier
@@ -56,7 +56,8 @@ pub enum OnceError {
     /// This node's ticket does not permit the call.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The key or the value cannot be encoded, or is too large. Nothing was sent.
+    /// The key or the value cannot be encoded or is too large, or the name or the TTL of a lease is
+    /// invalid. Nothing was sent.
     #[error(transparent)]
     Encoding(#[from] EncodeError),
     /// The slot is decided, but its value cannot be decoded.
@@ -75,38 +76,34 @@ pub enum OnceError {
 
 impl OnceError {
     /// Returns whether the same call may succeed later, and may be repeated without further checks.
-    /// Such an error is returned only after a delay, so a loop needs no backoff.
+    /// Such an error is returned only after a delay, so a loop needs no backoff, except after a
+    /// lease's `Full`.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::NoQuorum | Self::Overloaded | Self::Full)
     }
 
-    /// Finds out why a request of this node has just failed.
-    pub(super) fn of_request(error: RequestError, network: &Network) -> Self {
-        let client = network.client();
-        match error {
-            RequestError::Denied(denied) => Self::Denied(denied),
-            RequestError::NetworkDown => Self::NetworkDown,
-            RequestError::Overloaded => Self::Overloaded,
-            RequestError::Refused => Self::Refused(client.last_refusal().unwrap_or_default()),
-            RequestError::Offline if !network.can_write() => {
-                network.refusal().map_or(Self::NoQuorum, Self::Refused)
-            }
-            RequestError::Offline if client.overload().is_some() => Self::Overloaded,
-            RequestError::Offline => Self::NoQuorum,
+    fn of_cause(cause: OfflineCause) -> Self {
+        match cause {
+            OfflineCause::NoResponse | OfflineCause::Bootstrapping(_) => Self::NoQuorum,
+            OfflineCause::Overloaded => Self::Overloaded,
+            OfflineCause::Refused(reason) => Self::Refused(reason.to_string()),
         }
     }
 
-    /// Converts the failure of a proposal, and returns that proposal or its value to the caller.
-    pub(crate) fn into_claim_error<T>(self, mut pending: Pending<T>) -> ClaimError<T> {
-        pending.cause = match self {
-            Self::Denied(denied) => return ClaimError::Denied(Some(pending.into_value()), denied),
-            Self::Encoding(cause) => return ClaimError::Encoding(pending.into_value(), cause),
-            Self::NetworkDown => return ClaimError::NetworkDown,
-            Self::Refused(reason) => OfflineCause::Refused(reason),
-            Self::Overloaded => OfflineCause::Overloaded,
-            _ => OfflineCause::NoQuorum,
-        };
-        ClaimError::Offline(pending)
+    pub(super) fn of_request(error: RequestError) -> Self {
+        match error {
+            RequestError::Offline(cause) => Self::of_cause(cause),
+            RequestError::QueueFull => Self::Overloaded,
+            RequestError::Denied(denied) => Self::Denied(denied),
+            RequestError::NetworkDown => Self::NetworkDown,
+        }
+    }
+
+    pub(super) fn of_proposal(error: ProposalError) -> Self {
+        match error {
+            ProposalError::Encoding(cause) => Self::Encoding(cause),
+            ProposalError::Request(error) => Self::of_request(error),
+        }
     }
 }
 
@@ -124,11 +121,7 @@ impl fmt::Debug for OnceError {
 impl<T> From<ClaimError<T>> for OnceError {
     fn from(error: ClaimError<T>) -> Self {
         match error {
-            ClaimError::Offline(pending) => match pending.cause {
-                OfflineCause::NoQuorum => Self::NoQuorum,
-                OfflineCause::Overloaded => Self::Overloaded,
-                OfflineCause::Refused(reason) => Self::Refused(reason),
-            },
+            ClaimError::Offline(pending) => Self::of_cause(pending.cause),
             ClaimError::Unreached => Self::NoQuorum,
             ClaimError::Encoding(_, cause) => Self::Encoding(cause),
             ClaimError::Denied(_, denied) => Self::Denied(denied),
@@ -197,6 +190,18 @@ impl From<ReadError> for OnceError {
             ReadError::Key(cause) => Self::Encoding(cause),
             ReadError::Denied(denied) => Self::Denied(denied),
             ReadError::NetworkDown => Self::NetworkDown,
+        }
+    }
+}
+
+impl From<LeaseError> for OnceError {
+    fn from(error: LeaseError) -> Self {
+        match error {
+            LeaseError::Invalid(reason) => Self::Encoding(EncodeError::LeaseArgument(reason)),
+            LeaseError::Offline => Self::NoQuorum,
+            LeaseError::Full => Self::Full,
+            LeaseError::Denied(denied) => Self::Denied(denied),
+            LeaseError::NetworkDown => Self::NetworkDown,
         }
     }
 }

@@ -11,8 +11,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::expiring::ExpiringSlots;
-use super::{OnceConfig, Pending, SlotMap, SlotWriter};
-use crate::engine::client::{FromResponse, RequestError};
+use super::{OnceConfig, Pending, ProposalError, SlotMap, SlotWriter};
+use crate::engine::client::FromResponse;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::id::{GroupId, ProposalId, StoreId, Version};
@@ -183,8 +184,11 @@ impl RawSlot {
             config: &OnceConfig::new(),
             map,
         };
-        let outcome = writer.claim(&mut pending).await;
-        Ok(RawValue(outcome.map_err(|_| RequestError::Offline)?.record))
+        match writer.claim(&mut pending).await {
+            Ok(outcome) => Ok(RawValue(outcome.record)),
+            Err(ProposalError::Request(error)) => Err(error),
+            Err(ProposalError::Encoding(_)) => unreachable!("a bound proposal is already encoded"),
+        }
     }
 
     fn expiring(&self) -> Option<&ExpiringSlots> {

@@ -92,13 +92,10 @@ impl<T> Reservation<T> {
     pub fn release(self) -> impl Future<Output = Result<(), OnceError>> + Send + use<T> {
         let grant = *self.grant;
         async move {
-            let (span, network) = (
-                grant.slot.writer().span(),
-                grant.slot.subscription.network(),
-            );
+            let span = grant.slot.writer().span();
             let released = grant.locks.lease.propose_release().instrument(span).await;
             drop((grant.locks.local, grant.work));
-            released.map_err(|error| OnceError::of_request(error, network))
+            released.map_err(OnceError::of_request)
         }
     }
 

@@ -26,13 +26,13 @@ use super::expiring::{ExpiringSlots, NEEDS_UPGRADE};
 use super::grant::{Grant, Locks};
 use super::slot::{OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
-use crate::engine::client::{Call, RequestError};
+use crate::engine::client::Call;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, WatchKey};
 use crate::executor::timeout;
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, Target};
-use crate::node::Network;
 use crate::node::drain::{Activity, Origin};
 use crate::subscription::Subscription;
 
@@ -78,7 +78,7 @@ pub(crate) async fn reserve(
             biased;
             record = decision => Ok(Break(record)),
             locked = lock(&slot, &pool, &on_wait) => locked,
-            reason = network.wait_for_refusal() => Err(ReserveError::Refused(reason)),
+            reason = network.state_cell().wait_for_refusal() => Err(ReserveError::Refused(reason)),
         };
         grant(slot, pool, locked, activity)
     };
@@ -99,7 +99,7 @@ pub(crate) async fn try_reserve(
         let locked = tokio::select! {
             biased;
             locked = try_lock(&slot, &pool) => locked.transpose(),
-            reason = network.wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
+            reason = network.state_cell().wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
         };
         (locked.map(|result| grant(slot, pool, result, Activity::Reservation))).transpose()
     };
@@ -108,13 +108,7 @@ pub(crate) async fn try_reserve(
         Call::bounded(call.instrument(span)),
     )
     .await;
-    match result.unwrap_or(Err(ReserveError::Offline)) {
-        // The first read may have taken all the time.
-        Err(ReserveError::Offline) if !network.can_write() => {
-            Err((network.refusal()).map_or(ReserveError::Offline, ReserveError::Refused))
-        }
-        other => other,
-    }
+    result.unwrap_or_else(|_| Err(network.client().timeout_error().into()))
 }
 
 /// Reads the slot without a quorum, and opens its view if it is undecided.
@@ -179,7 +173,7 @@ async fn lock(
     let subscription = &slot.subscription;
     let (network, view) = (subscription.network(), subscription.view());
     let contending = view.contending.clone().try_lock_owned().ok();
-    if contending.is_none() || !network.can_write() {
+    if contending.is_none() || !network.state_cell().get().has_quorum() {
         on_wait();
         Call::restart();
     }
@@ -189,7 +183,7 @@ async fn lock(
     };
     let target = target(slot);
     loop {
-        wait_until_ready(network).await?;
+        network.state_cell().wait_for_quorum().await?;
         let lease = (pool.acquire(&target, on_wait).await).map_err(ReserveError::of_lease)?;
         // Locked after the lease, so that plain `get_or_init` never waits for another node's lease.
         let initializing = view.initializing.clone().lock_owned();
@@ -200,7 +194,7 @@ async fn lock(
                 let local = [initializing, contending];
                 return Ok(Continue(Locks { lease, local }));
             }
-            Err(RequestError::Offline) => Call::restart(),
+            Err(RequestError::Offline(_)) => Call::restart(),
             Err(error) => return Err(error.into()),
         }
     }
@@ -223,7 +217,7 @@ async fn try_lock(
     }
     let target = target(slot);
     // During an outage this sends nothing, so it leaves no acquisition to be released.
-    wait_until_ready(network).await?;
+    network.state_cell().wait_for_quorum().await?;
     if let Ok(contending) = view.contending.clone().try_lock_owned()
         && let Some(lease) = (pool.try_acquire(&target).await).map_err(ReserveError::of_lease)?
         && let Ok(initializing) = view.initializing.clone().try_lock_owned()
@@ -253,15 +247,9 @@ async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record
     let version = writer.expiring().map(ExpiringSlots::version);
     let as_of = AsOf::AtLeast(lease.token().max(version.unwrap_or_default()));
     match writer.read_decision(as_of).await? {
-        None if !lease.is_held() => Err(RequestError::Offline),
+        None if !lease.is_held() => Err(RequestError::NO_RESPONSE),
         record => Ok(record),
     }
-}
-
-/// Waits until the node can write, and logs what it is waiting for.
-async fn wait_until_ready(network: &Network) -> Result<(), ReserveError> {
-    let is_ready = network.ready().await;
-    is_ready.then_some(()).ok_or(ReserveError::NetworkDown)
 }
 
 /// Fails if the cluster could not store the holder's value. Waits through an outage.
@@ -275,7 +263,7 @@ async fn check_supported(slot: &OwnedSlot) -> Result<(), ReserveError> {
         match expiring.is_supported(subscription.deadline()).await {
             Ok(true) => return Ok(()),
             Ok(false) => return Err(ReserveError::Refused(NEEDS_UPGRADE.into())),
-            Err(RequestError::Offline) => subscription.network().back_off(&mut backoff).await,
+            Err(RequestError::Offline(_)) => subscription.network().back_off(&mut backoff).await,
             Err(error) => return Err(error.into()),
         }
     }

@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 use tracing::{Instrument, Span};
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::{RequestError, TypeCheck};
+use crate::engine::client::TypeCheck;
+use crate::engine::node_state::{OfflineCause, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
 use crate::id::Version;
@@ -18,7 +19,7 @@ use crate::id::Version;
 use super::claim::{Claim, Pending};
 use super::commit::commit_until;
 use super::config::OnceConfig;
-use super::error::Error;
+use super::error::{Error, ProposalError};
 use super::expiring::ExpiringSlots;
 use super::once_error::OnceError;
 use super::slot_map::SlotMap;
@@ -147,7 +148,7 @@ impl SlotWriter<'_> {
     pub(crate) async fn claim<T: Serialize + DeserializeOwned>(
         &self,
         pending: &mut Pending<T>,
-    ) -> Result<ProposalOutcome, OnceError> {
+    ) -> Result<ProposalOutcome, ProposalError> {
         let metrics = &self.subscription.network().client().metrics;
         let outcome = self.submit(pending).await;
         match &outcome {
@@ -156,7 +157,10 @@ impl SlotWriter<'_> {
                 metrics.claims_won.increment();
             }
             Ok(_) => metrics.claims_lost.increment(),
-            Err(OnceError::NoQuorum | OnceError::Overloaded) => metrics.claims_offline.increment(),
+            Err(ProposalError::Request(RequestError::Offline(OfflineCause::Refused(_)))) => {}
+            Err(ProposalError::Request(RequestError::Offline(_) | RequestError::QueueFull)) => {
+                metrics.claims_offline.increment();
+            }
             Err(_) => {}
         }
         outcome
@@ -168,16 +172,13 @@ impl SlotWriter<'_> {
         &self,
         pending: &mut Pending<T>,
     ) -> Result<ProposalOutcome, OnceError> {
-        let network = self.subscription.network();
-        let has_quorum = *network.client().can_write().borrow();
-        if !has_quorum
-            && let Some(reason) = network.refusal()
-            && !self.subscription.is_down()
+        let state = self.subscription.network().state_cell().get();
+        if let Some(reason) = state.refusal()
             && self.cached_record().is_none()
         {
-            return Err(OnceError::Refused(reason));
+            return Err(OnceError::Refused(reason.to_string()));
         }
-        self.claim(pending).await
+        self.claim(pending).await.map_err(OnceError::of_proposal)
     }
 
     /// Submits a proposal and returns the slot's decision. The proposal has won exactly if the
@@ -188,12 +189,13 @@ impl SlotWriter<'_> {
     pub(crate) async fn submit<T: Serialize + DeserializeOwned>(
         &self,
         pending: &mut Pending<T>,
-    ) -> Result<ProposalOutcome, OnceError> {
+    ) -> Result<ProposalOutcome, ProposalError> {
         if self.subscription.is_down() {
-            return Err(OnceError::NetworkDown);
+            return Err(ProposalError::Request(RequestError::NetworkDown));
         }
         let key = WatchKey::new(self.subscription.group(), self.slot.clone());
-        let bound = pending.bind_to(&key, |value| self.new_proposal(value))?;
+        let bound = pending.bind_to(&key, |value| self.new_proposal(value));
+        let bound = bound.map_err(ProposalError::Encoding)?;
         self.load_view().await;
         let result = match self.cached_record() {
             Some(record) => Ok(Some(record.clone())),
@@ -209,10 +211,10 @@ impl SlotWriter<'_> {
             }
             // The state machine always replies with a record, so treat its absence as an unknown
             // outcome.
-            (None, Ok(None)) => RequestError::Offline,
+            (None, Ok(None)) => RequestError::NO_RESPONSE,
             (None, Err(error)) => error,
         };
-        Err(OnceError::of_request(error, self.subscription.network()))
+        Err(ProposalError::Request(error))
     }
 
     /// Returns the store ID of the cell or map, for the log.

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::handle::{Handle, is_slot, open};
 use super::records::{ExpiringRecords, HeldLeases, Reservations, StartedTask, StreamProgress};
+use super::states::checked;
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};
 use crate::{Claim, ClaimError, Error, Network, OnceError, Pending, ReadError};
@@ -151,7 +152,7 @@ impl Client {
 
     async fn read_cached(&self, handle: &Handle, cell: u32) {
         let op = self.begin(cell, Call::Read);
-        let outcome = read_outcome(handle, handle.read().await);
+        let outcome = read_outcome(&self.network, handle, handle.read().await);
         self.end(op, outcome);
     }
 
@@ -182,7 +183,12 @@ impl Client {
         } else {
             None
         };
-        let execution = execute(handle, call, self.rng.random_range(1..=CLAIMS_MAX));
+        let execution = execute(
+            &self.network,
+            handle,
+            call,
+            self.rng.random_range(1..=CLAIMS_MAX),
+        );
         let outcome = match cancel_after {
             Some(cancel_after) => timeout(cancel_after, execution).await.unwrap_or_else(|_| {
                 lock_state(&self.state).canceled_calls += 1;
@@ -194,18 +200,20 @@ impl Client {
     }
 }
 
-async fn execute(handle: &Handle, call: Call, claims: u32) -> Outcome {
+async fn execute(network: &Network, handle: &Handle, call: Call, claims: u32) -> Outcome {
     match call {
-        Call::Write(value) => match handle.write(value).await {
+        Call::Write(value) => match checked(network, handle.write(value).await) {
             Ok(version) => Outcome::Acknowledged { version },
             Err(Error::Offline(_) | Error::NetworkDown) => Outcome::Unclear,
             Err(error) => panic!("a write: {error}"),
         },
-        Call::Claim(value) if value % 2 == 0 => claim_impatiently(handle, value, claims).await,
+        Call::Claim(value) if value % 2 == 0 => {
+            claim_impatiently(network, handle, value, claims).await
+        }
         Call::Claim(value) => {
             let mut pending = Pending::from(value);
             for _ in 0..claims {
-                match handle.claim(pending).await {
+                match checked(network, handle.claim(pending).await) {
                     Ok(claim) => return claim_outcome(claim),
                     Err(ClaimError::Offline(retry)) => pending = retry,
                     Err(ClaimError::NetworkDown) => return Outcome::Unclear,
@@ -214,29 +222,33 @@ async fn execute(handle: &Handle, call: Call, claims: u32) -> Outcome {
             }
             Outcome::Unclear
         }
-        Call::GetOrInit(value) => match handle.get_or_init(value).await {
+        Call::GetOrInit(value) => match checked(network, handle.get_or_init(value).await) {
             Ok(value) => handle.observation(Some(value)),
             Err(ClaimError::Offline(_) | ClaimError::Unreached | ClaimError::NetworkDown) => {
                 Outcome::Unclear
             }
             Err(error) => panic!("get_or_init: {error}"),
         },
-        Call::Read => read_outcome(handle, handle.read().await),
-        Call::ReadLinearizable => read_outcome(handle, handle.read_linearizable().await),
-        Call::Wait => match timeout(Duration::from_millis(WAIT_TIMEOUT_MS), handle.wait()).await {
-            Ok(Ok(value)) => handle.observation(Some(value)),
-            Ok(Err(ReadError::NetworkDown)) | Err(_) => Outcome::Unclear,
-            Ok(Err(error)) => panic!("a wait: {error}"),
-        },
+        Call::Read => read_outcome(network, handle, handle.read().await),
+        Call::ReadLinearizable => read_outcome(network, handle, handle.read_linearizable().await),
+        Call::Wait => {
+            let waited = timeout(Duration::from_millis(WAIT_TIMEOUT_MS), handle.wait()).await;
+            match waited.map(|result| checked(network, result)) {
+                Ok(Ok(value)) => handle.observation(Some(value)),
+                Ok(Err(ReadError::NetworkDown)) | Err(_) => Outcome::Unclear,
+                Ok(Err(error)) => panic!("a wait: {error}"),
+            }
+        }
     }
 }
 
 /// Cancels and repeats a claim. Its timeout starts below a round trip, and grows past any other.
-async fn claim_impatiently(handle: &Handle, value: u64, claims: u32) -> Outcome {
+async fn claim_impatiently(network: &Network, handle: &Handle, value: u64, claims: u32) -> Outcome {
     let mut pending = Pending::from(value);
     for attempt in 0..=claims {
         let call_timeout = Duration::from_millis((1 + value % 7) << (3 * attempt));
-        match timeout(call_timeout, handle.claim_pending(&mut pending)).await {
+        let claimed = timeout(call_timeout, handle.claim_pending(&mut pending)).await;
+        match claimed.map(|result| checked(network, result)) {
             Ok(Ok(claim)) => return claim_outcome(claim),
             Ok(Err(OnceError::NetworkDown | OnceError::Refused(_))) => break,
             Ok(Err(error)) => assert!(error.is_retryable(), "a claim: {error}"),
@@ -255,8 +267,12 @@ fn claim_outcome(claim: Claim<u64>) -> Outcome {
     }
 }
 
-fn read_outcome(handle: &Handle, read: Result<Option<u64>, ReadError>) -> Outcome {
-    match read {
+fn read_outcome(
+    network: &Network,
+    handle: &Handle,
+    read: Result<Option<u64>, ReadError>,
+) -> Outcome {
+    match checked(network, read) {
         Ok(value) => handle.observation(value),
         Err(ReadError::Offline | ReadError::NetworkDown) => Outcome::Unclear,
         Err(error) => panic!("a read: {error}"),

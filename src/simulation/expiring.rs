@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{SharedState, lock_state};
 use super::records::ReturnedClaim;
+use super::states::{Blames, checked};
 use crate::codec::decode_value;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::expiring::{
@@ -114,6 +115,10 @@ impl ExpiringHandle {
         history.finish(self.now_ms(), call, response);
     }
 
+    fn checked<T, E: Blames>(&self, result: Result<T, E>) -> Result<T, E> {
+        checked(self.subscription.network(), result)
+    }
+
     fn count(&self, label: &'static str) {
         let counts = &mut lock_state(&self.state).expiring.counts;
         *counts.entry(label).or_default() += 1;
@@ -128,7 +133,8 @@ impl ExpiringHandle {
         for attempt in 0..attempts {
             let seen = self.version();
             let last = lock_state(&self.state).expiring.last_claim(key);
-            let (version, winner, read_version) = match self.map.claim(key, pending).await {
+            let claimed = self.map.claim(key, pending).await;
+            let (version, winner, read_version) = match self.checked(claimed) {
                 Ok(Claim::Won(version)) => (version, value, Version::new(version.as_u64() - 1)),
                 Ok(Claim::Lost {
                     winner, version, ..
@@ -193,7 +199,8 @@ impl ExpiringHandle {
         let ttl_ms = self.ttl_ms;
         let call = self.begin(key, Request::Init { value, ttl_ms });
         let init = self.map.get_or_init_exclusive(key, || async move { value });
-        match timeout(WAIT_TIMEOUT, init).await {
+        let initialized = timeout(WAIT_TIMEOUT, init).await;
+        match initialized.map(|result| self.checked(result)) {
             Ok(Ok(winner)) => {
                 if winner == value {
                     self.count("expiring keys initialized");
@@ -204,7 +211,6 @@ impl ExpiringHandle {
                 };
                 self.end(call, response);
             }
-            // A cluster whose bootstrap was disturbed may not have raised its feature level.
             Ok(Err(
                 ExclusiveError::Refused(_)
                 | ExclusiveError::Interrupted

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::client::{SharedState, lock_state};
 use super::records::SLOTS;
+use super::states::checked;
 use crate::Network;
 use crate::lease::{Change, LeaseError, Leases};
 
@@ -33,7 +34,7 @@ pub(super) async fn run_lease_holder(
         let name = rng.random_range(0..NAMES);
         let acquire_timeout = Duration::from_millis(rng.random_range(1..2_000));
         let acquired = timeout(acquire_timeout, leases.acquire(name.to_string())).await;
-        let lease = match acquired {
+        let lease = match acquired.map(|result| checked(&network, result)) {
             Ok(Ok(lease)) => lease,
             Ok(Err(LeaseError::NetworkDown)) => return,
             Ok(Err(error)) => panic!("a lease: {error}"),
@@ -71,7 +72,7 @@ pub(super) async fn run_lease_holder(
             && rng.random_bool(0.5)
         {
             // If this fails, the lease is released in the background, as if it had been dropped.
-            let _ = lease.release().await;
+            let _ = checked(&network, lease.release().await);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `reservations`, `members`,
 //!   `burst`: workloads
 //! - `mixed`, `mixed_run`: a workload that combines calls with load, cancellation and shutdown
+//! - `states`: checks each node's state against its errors and health checks
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.
@@ -36,6 +37,7 @@ mod reservations;
 mod rollbacks;
 mod run;
 mod slow;
+mod states;
 mod subscriber;
 mod tasks;
 mod tests;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{SharedState, lock_state};
 use super::records::{ReservedKey, ReservedKind};
+use super::states::checked;
 use crate::{CommitError, Network, Once, OnceMap, Reservation, Reserve, ReserveError};
 
 /// How often a new key comes into use, in seconds. It exceeds a reservation's TTL, so that clients
@@ -44,7 +45,8 @@ impl ReservingClient {
             let was_decided = (lock_state(&self.state).reservations.values).contains_key(&key);
             // Short timeouts cancel a call in the middle of its requests.
             let wait_ms = self.rng.random_range(0..8_000) >> self.rng.random_range(0..10);
-            match timeout(Duration::from_millis(wait_ms), self.reserve(key)).await {
+            let reserved = timeout(Duration::from_millis(wait_ms), self.reserve(key)).await;
+            match reserved.map(|result| checked(&self.network, result)) {
                 Ok(Ok(Some(Reserve::Decided(value)))) => self.observe(key, value),
                 Ok(Ok(Some(Reserve::Granted(_)))) if was_decided => {
                     self.report(format!("{key:?} was granted after its decision"));
@@ -52,7 +54,6 @@ impl ReservingClient {
                 Ok(Ok(Some(Reserve::Granted(reservation)))) => self.hold(key, reservation).await,
                 Ok(Ok(None)) => self.count("reservations refused"),
                 Ok(Err(ReserveError::NetworkDown)) => return,
-                // A cluster whose bootstrap was disturbed may not have raised its feature level.
                 Ok(Err(ReserveError::Offline | ReserveError::Refused(_))) => {}
                 Ok(Err(error)) => panic!("a reservation: {error}"),
                 Err(_) => self.count("reservations canceled"),
@@ -102,7 +103,8 @@ impl ReservingClient {
             return;
         }
         let value = lock_state(&self.state).next_value();
-        match timeout(COMMIT_TIMEOUT, reservation.commit(value)).await {
+        let committed = timeout(COMMIT_TIMEOUT, reservation.commit(value)).await;
+        match committed.map(|result| checked(&self.network, result)) {
             Ok(Ok(winner)) => {
                 self.count("reservations committed");
                 self.observe(key, winner);

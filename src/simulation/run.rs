@@ -12,10 +12,10 @@ use super::handle::{Handle, is_slot, open};
 use super::overload::{self, Overload};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
-use super::{expiring_check, lease_check, mixed_run, polls, slow, tasks};
-use crate::Error;
+use super::{expiring_check, lease_check, mixed_run, polls, slow, states, tasks};
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
+use crate::{Error, Network};
 
 /// How long the nodes may take to connect and elect a leader after healing.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,6 +56,7 @@ pub(super) struct Report {
 pub(super) fn run(plan: &Plan) -> Report {
     install_panic_hook();
     PANICS.take();
+    states::begin();
     polls::reset(plan.seed);
     seed_elections(plan.seed);
     let seed = tokio::runtime::RngSeed::from_bytes(&plan.seed.to_le_bytes());
@@ -69,6 +70,10 @@ pub(super) fn run(plan: &Plan) -> Report {
     let mut report = runtime.block_on(simulate(plan));
     // Include panics during the final shutdown.
     report.violations.extend(PANICS.take());
+
+    let findings = states::finish();
+    report.violations.extend(findings.violations);
+    report.counts.extend(findings.counts);
     report
 }
 
@@ -287,6 +292,12 @@ async fn check_recovery(world: &mut World) -> Result<(), String> {
     let written = futures::future::join_all(writes).await;
     written.into_iter().collect::<Result<(), String>>()?;
     tracing::info!(target: "simulation", "written");
+    if !wait_until(RECOVERY_TIMEOUT, || networks.iter().all(Network::can_write)).await {
+        return Err(format!(
+            "a node is not serving after healing: {}",
+            world.describe()
+        ));
+    }
     wait_for_propagation(world, &(0..cells).collect()).await?;
     if tokio::time::timeout(DRAIN_TIMEOUT, world.wait_for_clients())
         .await

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 
 use super::client::{SharedState, lock_state};
 use super::records::StartedTask;
+use super::states::checked;
 use crate::Network;
 use crate::task::{Claimed, Outcome, State, TaskError, Tasks};
 
@@ -26,16 +27,23 @@ pub(super) async fn run_task_worker(
         tokio::time::sleep(Duration::from_millis(ms)).await;
         let newest = lock_state(&state).cells.max(1);
         let number = rng.random_range(newest.saturating_sub(3)..newest);
-        run_task(&state, &tasks, number, rng.random_range(1..=CLAIMS_MAX)).await;
+        run_task(
+            &state,
+            &network,
+            &tasks,
+            number,
+            rng.random_range(1..=CLAIMS_MAX),
+        )
+        .await;
     }
 }
 
-async fn run_task(state: &SharedState, tasks: &Tasks, number: u32, claims: u32) {
+async fn run_task(state: &SharedState, network: &Network, tasks: &Tasks, number: u32, claims: u32) {
     let task = tasks.task(format!("task-{number}"));
     let claim = tasks.new_claim_id();
     let mut claims_left = claims;
     loop {
-        match task.claim_as(claim).await {
+        match checked(network, task.claim_as(claim).await) {
             Ok(Claimed::Here(_)) => break,
             Ok(_) => return,
             Err(TaskError::InDoubt(_)) if claims_left > 1 => claims_left -= 1,
@@ -53,7 +61,7 @@ async fn run_task(state: &SharedState, tasks: &Tasks, number: u32, claims: u32) 
             shared.violations.push(violation);
         }
     }
-    match task.finish(claim, Outcome::SUCCESS).await {
+    match checked(network, task.finish(claim, Outcome::SUCCESS).await) {
         Ok(_) => {
             if let Some(started) = lock_state(state).started.get_mut(&number) {
                 started.has_succeeded = true;

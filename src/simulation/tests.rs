@@ -20,7 +20,7 @@ const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 500 };
 
 /// The minimum count of each event per 16 seeds, about a third of the usual count. A fault that is
 /// never injected proves nothing.
-const MIN_COVERAGE: [(&str, u64); 33] = [
+const MIN_COVERAGE: [(&str, u64); 37] = [
     ("acknowledged", 600),
     ("won", 15),
     ("lost", 600),
@@ -54,6 +54,10 @@ const MIN_COVERAGE: [(&str, u64); 33] = [
     ("members changed", 5),
     ("observer joins", 5),
     ("slow failover", 1),
+    ("quorums lost", 100),
+    ("nodes refused", 2),
+    ("errors checked", 500),
+    ("readiness checked", 500),
 ];
 
 /// The minimum counts per 16 seeds with an expiring map.

@@ -20,6 +20,7 @@ use super::mixed::{Caller, Ledger, Mix};
 use super::plan::{NAMES, Plan};
 use super::polls::ScheduledCrash;
 use super::reservations::ReservingClient;
+use super::states::{check_transitions, run_health_checks};
 use super::subscriber::run_change_stream;
 use super::tasks::run_task_worker;
 use crate::clock::Clock;
@@ -207,7 +208,13 @@ impl World {
         net.delivered + net.dropped + disks.sum::<u64>() + faults + history
     }
 
-    /// Spawns the workloads of a newly started node.
+    /// Spawns the workloads and the health checks of a newly started node.
+    fn start_process(&mut self, network: Network, is_observer: bool) -> Incarnation {
+        let mut incarnation = self.spawn_workloads(network.clone(), is_observer);
+        incarnation.stream_tasks.spawn(run_health_checks(network));
+        incarnation
+    }
+
     fn spawn_workloads(&mut self, network: Network, is_observer: bool) -> Incarnation {
         self.last_incarnation += 1;
         if self.plan.expiry.is_some() {
@@ -381,7 +388,7 @@ impl World {
         }
         let network =
             started.map_err(|error| format!("voter {} failed to start: {error}", NAMES[n]))?;
-        let incarnation = self.spawn_workloads(network, false);
+        let incarnation = self.start_process(network, false);
         self.voters[n].incarnation = Some(incarnation);
         Ok(())
     }
@@ -395,7 +402,7 @@ impl World {
         let started = self.node_builder("observer", &clock).start().await;
         let network = started.map_err(|error| format!("an observer failed to start: {error}"))?;
         self.set_latencies(None, network.local_addr());
-        let incarnation = self.spawn_workloads(network, true);
+        let incarnation = self.start_process(network, true);
         self.observers.push(incarnation);
         Ok(())
     }
@@ -499,7 +506,10 @@ impl World {
         shared.leases.forget(number);
         shared.reservations.forget(number);
         drop(shared);
-        self.crashed.spawn(async move { network.shutdown().await });
+        self.crashed.spawn(async move {
+            network.shutdown().await;
+            check_transitions(&network);
+        });
     }
 
     pub(super) fn incarnations(&self) -> impl Iterator<Item = &Incarnation> {
@@ -523,15 +533,13 @@ impl World {
             let status = incarnation.network.status();
             let linked = status.voters.iter().map(|v| (&v.name, v.linked, &v.error));
             format!(
-                "\n    incarnation {}, node {}: leader {:?}, term {}, connected {}, waiting for \
-                 {:?}, {:?}, {:?}",
+                "\n    incarnation {}, node {}: {}; leader {:?}, term {}, connected {}, {:?}",
                 incarnation.number,
                 status.node_id,
+                incarnation.network.state(),
                 status.leader,
                 status.term,
                 status.is_connected,
-                status.waiting_for,
-                status.failure,
                 linked.collect::<Vec<_>>()
             )
         });

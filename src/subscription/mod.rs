@@ -12,9 +12,9 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::engine::client::{
-    CommitResponse, FromResponse, Interest, Permit, RequestError, TypeCheck, TypeChecks, View,
-    ViewGuard,
+    CommitResponse, FromResponse, Interest, Permit, TypeCheck, TypeChecks, View, ViewGuard,
 };
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
@@ -71,15 +71,15 @@ impl Subscription {
         self.view().observe(&KeyState { version, record });
     }
 
-    /// Returns whether the node has been shut down or is stopping.
+    /// Returns whether the node has stopped.
     pub(crate) fn is_down(&self) -> bool {
-        self.network.stop_token().is_cancelled()
+        self.network.state_cell().get().has_stopped()
     }
 
     /// Queues a background check for a second type name, unless this map has had that check.
     pub(crate) fn push_type_check(&self, is_write: bool, check: impl FnOnce() -> TypeCheck) {
-        let (client, draining) = (self.network.client(), self.network.drain().begun());
-        if let Some(worker) = TypeChecks::push(client, self.group(), is_write, draining, check) {
+        let client = self.network.client();
+        if let Some(worker) = TypeChecks::push(client, self.group(), is_write, check) {
             self.network.spawn_cleanup(worker);
         }
     }
@@ -184,10 +184,7 @@ impl Subscription {
         if self.is_down() {
             return Err(RequestError::NetworkDown);
         }
-        match self.unless_down(request).await? {
-            Err(RequestError::Offline) if self.is_down() => Err(RequestError::NetworkDown),
-            response => response,
-        }
+        self.unless_down(request).await?
     }
 
     /// Runs `work`, but fails if the node shuts down first or its ticket does not permit watching

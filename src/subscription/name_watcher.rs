@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use super::Subscription;
-use crate::engine::client::{Call, NAME_UNWATCHABLE, RequestError};
+use crate::engine::client::{Call, NAME_UNWATCHABLE};
+use crate::engine::node_state::RequestError;
 use crate::engine::state_machine::WatchKey;
 use crate::executor::timeout;
 use crate::id::Version;

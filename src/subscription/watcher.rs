@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::Subscription;
 use crate::backoff::Backoff;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 
@@ -42,7 +42,7 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
     /// reflected, or its error. An `Offline` error causes a backoff; other errors are returned.
     pub(crate) async fn wait_for_change<E>(&mut self, read: Result<Version, E>) -> Result<(), E>
     where
-        E: From<RequestError> + PartialEq,
+        E: From<RequestError> + MaybeOffline,
     {
         match read {
             Ok(read_version) => {
@@ -60,7 +60,7 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
                 }
                 self.backoff = RETRY_BACKOFF;
             }
-            Err(error) if error == RequestError::Offline.into() => {
+            Err(error) if error.is_offline() => {
                 let delay = self.backoff.next_delay();
                 self.subscription.unless_down(sleep(delay)).await?;
             }
@@ -77,7 +77,7 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
         read: Result<ControlFlow<T, Version>, E>,
     ) -> Result<Option<T>, E>
     where
-        E: From<RequestError> + PartialEq,
+        E: From<RequestError> + MaybeOffline,
     {
         let read_version = match read {
             Ok(ControlFlow::Break(value)) => return Ok(Some(value)),

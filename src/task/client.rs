@@ -147,7 +147,7 @@ impl TaskClient {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
             match step().await {
-                Err(TaskError::Offline) if !network.is_refused() => {}
+                Err(TaskError::Offline) if network.permanent_fault().is_none() => {}
                 result => return result,
             }
             network.back_off(&mut backoff).await;

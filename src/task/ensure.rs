@@ -18,7 +18,7 @@ use super::run::{RunOptions, run};
 use super::status::{State, Status};
 use super::{Outcome, TaskError};
 use crate::backoff::Backoff;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery, TasksQuery, TasksResponse};
 use crate::executor::timeout;
 
@@ -122,13 +122,14 @@ where
     // is lost.
     let mut guard = ClaimGuard::new(client);
     let network = client.backend.subscription().network();
-    let (mut backoff, mut waiter, mut stale_read_at) = (Backoff::AFTER_TIMEOUT, None, None);
+    let mut backoff = Backoff::AFTER_TIMEOUT;
+    let mut stale_read_at = None;
     client.check()?;
     let result = loop {
         match has_succeeded(client).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(RequestError::Overloaded) => return Err(TaskError::Busy.into()),
+            Err(RequestError::QueueFull) => return Err(TaskError::Busy.into()),
             Err(_) if has_succeeded_stale(client, &mut stale_read_at).await => return Ok(()),
             Err(_) => {}
         }
@@ -143,10 +144,9 @@ where
                 if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
             _ => break result,
         }
-        if remaining == Some(Duration::ZERO) || network.is_refused() {
+        if remaining == Some(Duration::ZERO) || network.permanent_fault().is_some() {
             break result;
         }
-        waiter.get_or_insert_with(|| network.join_waiters());
         let backoff_max = time_left().unwrap_or(Duration::MAX);
         let _ = timeout(backoff_max, network.back_off(&mut backoff)).await;
     };
@@ -176,7 +176,7 @@ async fn has_succeeded(client: &TaskClient) -> Result<bool, RequestError> {
     let body = RequestBody::Tasks { group, query };
     let request = subscription.request_until(body, Instant::now() + STATUS_TIMEOUT);
     let TasksResponse::Task { version, observed } = request.await? else {
-        return Err(RequestError::Offline);
+        return Err(RequestError::NO_RESPONSE);
     };
     subscription.observe_version(version, None);
     Ok(observed.is_some_and(|observed| client.status_of(&observed).state == State::Succeeded))

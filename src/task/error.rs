@@ -2,7 +2,7 @@
 
 use super::ClaimId;
 use super::status::Status;
-use crate::engine::client::impl_from_request_error;
+use crate::engine::node_state::impl_from_request_error;
 use crate::engine::peer::Denied;
 
 /// Error returned when a task operation failed or its outcome is unknown.
@@ -79,7 +79,7 @@ impl TaskError {
     /// only [`claim_as`](super::Task::claim_as) with its ID may.
     ///
     /// `Offline` does not show whether the voters reject this node permanently, as they do after
-    /// its ticket is revoked, so bound the retries. [`Network::status`](crate::Network::status) has
+    /// its ticket is revoked, so bound the retries. [`Network::state`](crate::Network::state) has
     /// the cause.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Offline | Self::Busy)

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::engine::node_state::{Event, StopCause};
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::node::{Network, NetworkBuilder, NetworkError};
@@ -66,7 +67,7 @@ impl SimCluster {
     pub(crate) fn crash(&mut self, name: char, recover: fn(&SimDisk) -> SimDisk) {
         if let Some(node) = self.nodes.remove(&name) {
             self.net.kill(node.local_addr());
-            node.stop_token().cancel();
+            node.state_cell().report(Event::Stop(StopCause::Dropped));
         }
         let disk = recover(&self.disks[&name]);
         self.disks.insert(name, disk);

@@ -77,6 +77,7 @@ mod scripts;
 mod signals;
 mod split_brain;
 mod stalls;
+mod stopping_voter;
 mod terminal;
 mod tickets;
 mod unused_options;

@@ -57,6 +57,36 @@ fn refused_disk_forms_no_quorum_with_the_returning_voter() {
 }
 
 #[apply(test_case!)]
+fn status_tells_refused_voters_from_silent_ones() {
+    let mut cluster = Cluster::start();
+    decide(&cluster, "before", "0");
+    for (at, name) in [(B, "b"), (C, "c")] {
+        cluster.kill(at);
+        let copy = format!("cp -a data-{name} copy-{name}");
+        cluster.lab.script(&copy).expect(0);
+        cluster.serve(at);
+    }
+
+    // Each of the two is needed for one write, so `a` knows a later record of both.
+    for at in [B, C] {
+        cluster.kill(at);
+        decide(&cluster, &format!("without-{at}"), "0");
+        cluster.serve(at);
+    }
+    cluster.kill(B);
+    cluster.kill(C);
+    until_status_says(&cluster, 69, "no majority of the voters answers\n");
+
+    let restore = "rm -r data-b data-c && mv copy-b data-b && mv copy-c data-c";
+    cluster.lab.script(restore).expect(0);
+    cluster.serve(B);
+    cluster.serve(C);
+    let summary = "too few voters can vote: b is refused because of its disk, c is refused because \
+                   of its disk; keep every data directory";
+    until_status_says(&cluster, 69, summary);
+}
+
+#[apply(test_case!)]
 fn diverged_voter_stops_is_reported_and_keeps_its_value() {
     let mut cluster = cluster_that_forgot_k();
     cluster.terminate(A);

@@ -36,6 +36,8 @@ const SIGNAL_BASE: u8 = 128;
 pub(crate) struct CliError {
     pub(super) code: u8,
     pub(super) message: String,
+    /// Whether a request got no response. The library's errors do not say why, but its node does.
+    is_unanswered: bool,
 }
 
 /// The exit code of a subcommand that completed, or its error.
@@ -44,23 +46,38 @@ pub(crate) type ExitResult = Result<u8, CliError>;
 impl CliError {
     pub(super) fn new(code: u8, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { code, message }
+        Self {
+            code,
+            message,
+            is_unanswered: false,
+        }
     }
 
-    /// Appends why the voters are unreachable to an `UNAVAILABLE` error, unless the message already
-    /// says so. If the node has failed, its failure replaces the message.
-    pub(super) fn with_reason(mut self, network: &Network) -> Self {
-        let status = network.status();
-        if let (UNAVAILABLE, Some(failure)) = (self.code, &status.failure) {
-            return Self::new(UNAVAILABLE, failure);
+    /// Creates the error for a request that got no response.
+    pub(super) fn unanswered(message: impl Into<String>) -> Self {
+        Self {
+            is_unanswered: true,
+            ..Self::new(UNAVAILABLE, message)
         }
-        let reason = if self.message.contains("no majority") {
-            status.reason()
+    }
+
+    /// Adds what the node knows to an `UNAVAILABLE` error. If the node has failed or is refused,
+    /// that cause replaces the message.
+    pub(super) fn with_reason(mut self, network: &Network) -> Self {
+        if self.code != UNAVAILABLE {
+            return self;
+        }
+        if let Some(cause) = network.permanent_fault() {
+            return Self::new(UNAVAILABLE, cause);
+        }
+
+        let diagnosis = network.diagnose();
+        let reason = if self.is_unanswered {
+            diagnosis.reason()
         } else {
-            status.missing()
+            diagnosis.missing()
         };
-        let is_new = !reason.is_empty() && !reason.contains(&self.message);
-        if self.code == UNAVAILABLE && is_new {
+        if !reason.is_empty() {
             self.message = format!("{}. {reason}", self.message);
         }
         self
@@ -99,11 +116,19 @@ impl CliError {
 /// An error whose message can be printed as is, and that only needs an exit code.
 trait ExitCode: ToString {
     fn exit_code(&self) -> u8;
+
+    fn is_unanswered(&self) -> bool {
+        false
+    }
 }
 
 impl<E: ExitCode> From<E> for CliError {
     fn from(error: E) -> Self {
-        Self::new(error.exit_code(), error.to_string())
+        Self {
+            code: error.exit_code(),
+            message: error.to_string(),
+            is_unanswered: error.is_unanswered(),
+        }
     }
 }
 
@@ -116,9 +141,8 @@ impl From<TaskError> for CliError {
         let code = match &error {
             TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
             TaskError::Invalid(_) => USAGE,
-            TaskError::Offline | TaskError::NetworkDown | TaskError::Full | TaskError::Busy => {
-                UNAVAILABLE
-            }
+            TaskError::Offline => return Self::unanswered(error.to_string()),
+            TaskError::NetworkDown | TaskError::Full | TaskError::Busy => UNAVAILABLE,
             TaskError::InDoubt(claim) => {
                 return Self::in_doubt(*claim, "no majority answered in time");
             }
@@ -159,6 +183,10 @@ impl ExitCode for ReadError {
             Self::Denied(_) | Self::Decode(_) | Self::Key(_) => FAILED,
         }
     }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Offline)
+    }
 }
 
 impl ExitCode for LeaseError {
@@ -168,6 +196,10 @@ impl ExitCode for LeaseError {
             Self::Denied(_) => FAILED,
             Self::Offline | Self::Full | Self::NetworkDown => UNAVAILABLE,
         }
+    }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Offline)
     }
 }
 
@@ -181,6 +213,10 @@ impl ExitCode for JobsError {
             }
         }
     }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Offline)
+    }
 }
 
 impl ExitCode for StopError {
@@ -190,6 +226,10 @@ impl ExitCode for StopError {
             Self::Unreached { .. } => IN_DOUBT,
             _ => RUNNING,
         }
+    }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Jobs(JobsError::Offline))
     }
 }
 
@@ -220,6 +260,10 @@ impl ExitCode for MembersError {
             _ => UNAVAILABLE,
         }
     }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Offline)
+    }
 }
 
 impl ExitCode for UpgradeError {
@@ -228,6 +272,10 @@ impl ExitCode for UpgradeError {
             Self::Missing(_) | Self::Outdated(_) | Self::Denied(_) => FAILED,
             _ => UNAVAILABLE,
         }
+    }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Offline)
     }
 }
 
@@ -238,6 +286,10 @@ impl ExitCode for TicketsError {
             Self::Denied(_) => FAILED,
             _ => UNAVAILABLE,
         }
+    }
+
+    fn is_unanswered(&self) -> bool {
+        matches!(self, Self::Offline)
     }
 }
 

@@ -13,7 +13,6 @@
 mod admission;
 mod cluster_level;
 mod contention;
-mod error;
 mod hedge;
 mod own_writes;
 mod pending_loads;
@@ -33,14 +32,11 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use admission::{Call, Permit};
 pub(crate) use cluster_level::{has_level, known_level};
 pub(crate) use contention::PendingRelease;
-pub use error::RequestError;
-pub(crate) use error::impl_from_request_error;
 #[cfg(feature = "jobs")]
 pub(crate) use response::JobStepResponse;
 pub(crate) use response::{
@@ -60,6 +56,7 @@ use views::Views;
 use write::FirstAttempt;
 
 use crate::backoff::Backoff;
+use crate::engine::node_state::{OfflineCause, RequestError, State, StateCell};
 use crate::engine::peer::{Denied, FrameStream, Links, Permission, wait_for_voter_link};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, MembersRequest, Request, RequestBody, Response, StateQuery,
@@ -90,6 +87,7 @@ const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 pub struct Client {
     links: Arc<Links>,
+    state: Arc<StateCell>,
     admission: Arc<Admission>,
     requests: Arc<RequestQueue>,
     hedging: Hedging,
@@ -100,7 +98,6 @@ pub struct Client {
     leader: Mutex<Option<NodeId>>,
     last_refusal: Mutex<Option<String>>,
     level: ClusterLevel,
-    can_write: watch::Receiver<bool>,
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
 }
@@ -110,13 +107,17 @@ impl Client {
     /// the node.
     pub(crate) fn new(
         links: Arc<Links>,
+        state: Arc<StateCell>,
         server: Option<Arc<Server>>,
         metrics: Arc<NodeMetrics>,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let (is_connected_tx, is_connected) = watch::channel(false);
-        let (can_write_tx, can_write) = watch::channel(false);
         let requests = server.as_ref().map(|server| server.requests().clone());
-        let admission = Admission::new(links.context.clone(), server.is_some(), metrics.clone());
+        let admission = Admission::new(
+            links.context.clone(),
+            state.clone(),
+            server.is_some(),
+            metrics.clone(),
+        );
         let client = Arc::new(Self {
             hedging: Hedging::new(links.clone()),
             requests: requests.unwrap_or_else(|| RequestQueue::new(links.clone())),
@@ -128,21 +129,20 @@ impl Client {
             }),
             admission,
             links,
+            state,
             server,
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
             level: ClusterLevel::default(),
-            can_write,
             metrics,
             type_checks: TypeChecks::default(),
         });
         let subscriber = Subscriber {
             client: client.clone(),
-            is_connected: is_connected_tx,
             failed_rounds: 0,
         };
-        let reloading = reload::run_reloads(client.clone(), is_connected.clone());
-        let probing = probe::run_write_probe(client.clone(), is_connected, can_write_tx);
+        let reloading = reload::run_reloads(client.clone());
+        let probing = probe::run_write_probe(client.clone());
         (client, async {
             tokio::join!(subscriber.run(), probing, reloading);
         })
@@ -238,7 +238,6 @@ impl Client {
         } else {
             String::new()
         };
-        let is_slot_write = command.op.proposal().is_some();
         let response = write::write(self, command, &permit).await;
         permit.record(&response);
         match &response {
@@ -249,15 +248,13 @@ impl Client {
                     tracing::debug!(?group, %version, command = %description, %leader, "committed");
                 }
             }
-            Err(RequestError::Offline) if !permit.is_abandoned() => {
+            Err(RequestError::Offline(OfflineCause::Refused(_))) => {}
+            Err(RequestError::Offline(_)) if !permit.is_abandoned() => {
                 self.metrics.proposals_unconfirmed.increment();
             }
             Err(_) => {}
         }
-        if is_slot_write {
-            return response;
-        }
-        response.map_err(RequestError::without_refusal)
+        response
     }
 
     /// Returns the lowest feature level among the connected voters.
@@ -299,14 +296,13 @@ impl Client {
         let client = self.clone();
         let Some(lane) = self.lane_of(&body) else {
             let send = async move { client.send_until(&body, None, deadline, || false).await };
-            let response = boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
-            return response.map_err(RequestError::without_refusal);
+            return boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
         };
         let rank = Rank::of_query(&body);
         let send = move |mut permit: Permit| async move {
             let response = client.send(&body, None, &permit).await;
             permit.record(&response);
-            response.map_err(RequestError::without_refusal)
+            response
         };
         let admitted = self.admission.run(lane, rank, deadline, send);
         let response = in_runtime(pin!(admitted)).await.flatten();
@@ -340,6 +336,11 @@ impl Client {
     /// Describes this node's overload, if calls wait long for admission or are refused.
     pub(crate) fn overload(&self) -> Option<String> {
         self.admission.overload()
+    }
+
+    /// Returns the error of a request that runs out of time at this moment.
+    pub(crate) fn timeout_error(&self) -> RequestError {
+        self.admission.timeout_error()
     }
 
     /// Returns whether any request waits for admission.
@@ -390,7 +391,7 @@ impl Client {
     ) -> Result<Response, RequestError> {
         let retrying = self.request_with_retry(body, first, deadline, is_abandoned);
         let response = timeout_at(deadline, retrying.boxed()).await;
-        response.unwrap_or(Err(RequestError::Offline))
+        response.unwrap_or_else(|_| Err(self.timeout_error()))
     }
 
     /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
@@ -399,10 +400,9 @@ impl Client {
         // two concurrent changes would keep each other retrying in a busy loop.
         if matches!(body, RequestBody::Members(MembersRequest::Set(_))) {
             sleep(backoff).await;
-        } else if !*self.can_write.borrow() && self.admission.has_backlog() {
+        } else if !self.state.get().has_quorum() && self.admission.has_backlog() {
             // A whole window of requests is retrying through an outage.
-            let mut can_write = self.can_write();
-            let recovered = can_write.wait_for(|can_write| *can_write).map(drop);
+            let recovered = self.state.wait_until(State::has_quorum);
             let _ = timeout(OUTAGE_BACKOFF_FACTOR * backoff, recovered).await;
         } else {
             let _ = timeout(backoff, self.links.changes().changed()).await;
@@ -430,7 +430,7 @@ impl Client {
         let mut round = round.into_iter();
         loop {
             if begun.is_none() && is_abandoned() {
-                return Err(RequestError::Offline);
+                return Err(RequestError::NO_RESPONSE);
             }
             // Skip voters that still have an attempt in flight. `None` ends the round.
             let next = round.find(|voter| pending_voters.insert(*voter));
@@ -480,8 +480,8 @@ impl Client {
                     }
                 }
                 Response::Refused { reason } => {
-                    self.back_off_after_refusal(body, reason).await;
-                    return Err(RequestError::Refused);
+                    self.back_off_after_refusal(body, &reason, deadline).await;
+                    return Err(RequestError::Offline(OfflineCause::Refused(reason.into())));
                 }
                 response => {
                     if let RequestBody::Commit(_) = body {
@@ -503,14 +503,16 @@ impl Client {
 
     /// Reports a refusal, then waits. Most public errors can only express it as `Offline`, which
     /// callers retry without a backoff of their own because it normally takes the write timeout.
-    async fn back_off_after_refusal(&self, body: &RequestBody, reason: String) {
+    async fn back_off_after_refusal(&self, body: &RequestBody, reason: &str, deadline: Instant) {
         // A leader of an older release refuses newer requests, and their senders have a fallback.
         if body.min_level() > level::INITIAL {
             tracing::debug!(reason, "a voter refused a request of a newer release");
             return;
         }
-        self.report_refusal(reason);
-        sleep(REFUSAL_BACKOFF).await;
+        self.report_refusal(reason.into());
+
+        // End in time, or the caller would get a timeout instead of the reason.
+        sleep_until(deadline.min(Instant::now() + REFUSAL_BACKOFF)).await;
     }
 
     /// Records a refusal for the status, and logs it unless it repeats the last one.
@@ -549,7 +551,7 @@ impl Client {
             voters.retain(|voter| level(*voter) >= body.min_level());
             if voters.is_empty() {
                 tracing::debug!(?body, "the voters run an older release");
-                return Err(RequestError::Offline);
+                return Err(RequestError::NO_RESPONSE);
             }
         }
         let leader = *lock(&self.leader);
@@ -649,11 +651,6 @@ impl Client {
             }
         }
         Ok(None)
-    }
-
-    /// Subscribes to whether a write can currently commit.
-    pub(crate) fn can_write(&self) -> watch::Receiver<bool> {
-        self.can_write.clone()
     }
 
     /// Returns the last leader that this observer knows of. Returns `None` on a voter, whose Raft

@@ -1,58 +1,47 @@
-//! Tracks whether a write can currently commit. If the subscribed voter has no leader, this node
-//! probes with ReadIndex requests, because other voters may still forward writes.
+//! Finds out whether a write can commit while the subscription has no quorum. Other voters may still
+//! forward writes, so this node probes them with ReadIndex requests.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::Client;
 use crate::backoff::Backoff;
+use crate::engine::node_state::{Event, State};
 use crate::engine::protocol::RequestBody;
 use crate::engine::server::QUORUM_TIMEOUT;
 
 /// The delay before each probe. It grows only while probes fail.
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 
-/// Updates `can_write` for the lifetime of the node.
-pub(super) async fn run_write_probe(
-    client: Arc<Client>,
-    mut is_connected: watch::Receiver<bool>,
-    can_write: watch::Sender<bool>,
-) {
-    let publish =
-        |value| can_write.send_if_modified(|current| std::mem::replace(current, value) != value);
+/// Probes whenever the subscription has no quorum, for the lifetime of the node.
+pub(super) async fn run_write_probe(client: Arc<Client>) {
+    let state = &client.state;
     loop {
-        if *is_connected.borrow_and_update() {
-            publish(true);
-            if is_connected
-                .wait_for(|is_connected| !*is_connected)
-                .await
-                .is_err()
-            {
-                return;
-            }
-            publish(false);
+        state.wait_until(|state| !state.has_subscription()).await;
+
+        tokio::select! {
+            biased;
+            _ = state.wait_until(State::has_subscription) => {}
+            () = probe_repeatedly(&client) => {}
         }
-        let mut backoff = PROBE_BACKOFF;
-        loop {
-            // Stop probing as soon as the watch stream reports a leader again.
-            let reconnected = is_connected.wait_for(|is_connected| *is_connected);
-            if timeout(backoff.next_delay(), reconnected).await.is_ok() {
-                break;
-            }
-            // A ReadIndex takes the same route as a write and also needs a quorum.
-            let response = client
-                .request(RequestBody::ReadIndex, Instant::now() + QUORUM_TIMEOUT)
-                .await;
-            publish(response.is_ok());
-            if response.is_ok() {
-                backoff = PROBE_BACKOFF;
-            }
-        }
-        if is_connected.has_changed().is_err() {
-            return;
+    }
+}
+
+async fn probe_repeatedly(client: &Arc<Client>) {
+    let mut backoff = PROBE_BACKOFF;
+    loop {
+        sleep(backoff.next_delay()).await;
+
+        // A ReadIndex takes the same route as a write and also needs a quorum.
+        let deadline = Instant::now() + QUORUM_TIMEOUT;
+        let response = client.request(RequestBody::ReadIndex, deadline).await;
+        let has_response = response.is_ok();
+        client.state.report(Event::Probe { has_response });
+
+        if has_response {
+            backoff = PROBE_BACKOFF;
         }
     }
 }

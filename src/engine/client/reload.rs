@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::Client;
@@ -20,16 +19,20 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_KEYS_MAX: usize = 256;
 
 /// Runs for the lifetime of a voter. Returns immediately on an observer.
-pub(super) async fn run_reloads(client: Arc<Client>, mut is_connected: watch::Receiver<bool>) {
+pub(super) async fn run_reloads(client: Arc<Client>) {
     let Some(server) = &client.server else { return };
     let mut reloaded_at = None;
-    while is_connected.wait_for(|it| !it).await.is_ok() {
+    loop {
+        client
+            .state
+            .wait_until(|state| !state.has_subscription())
+            .await;
         sleep(RELOAD_INTERVAL).await;
         let Ok(applied) = server.state.applied() else {
             return;
         };
         // A view that is opened later loads this state itself, so each state needs one pass.
-        if !*is_connected.borrow() && applied.at != reloaded_at {
+        if !client.state.get().has_subscription() && applied.at != reloaded_at {
             reloaded_at = applied.at;
             reload(&client, server).await;
         }

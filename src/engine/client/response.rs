@@ -3,7 +3,7 @@
 //! A caller names the type that it expects. Any other variant can only come from a faulty voter and
 //! confirms nothing, so it is reported like a timeout: as [`RequestError::Offline`].
 
-use super::RequestError;
+use crate::engine::node_state::RequestError;
 #[cfg(feature = "jobs")]
 use crate::engine::protocol::JobsResponse;
 use crate::engine::protocol::{
@@ -94,7 +94,7 @@ macro_rules! impl_from_response {
             fn from_response(response: Response) -> Result<Self, RequestError> {
                 match response {
                     $($pattern => Ok($value),)+
-                    _ => Err(RequestError::Offline),
+                    _ => Err(RequestError::NO_RESPONSE),
                 }
             }
         }

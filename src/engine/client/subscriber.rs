@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Client, type_conflicts};
 use crate::codec::AtMost;
+use crate::engine::node_state::{Event, Route};
 use crate::engine::peer::{FrameStream, Purpose, confirm_members, wait_for_voter_link};
 use crate::engine::protocol::{FRAME_KEYS_MAX, WatchRequest, WatchUpdate};
 use crate::engine::raft::StreamKind;
@@ -39,8 +39,6 @@ const RESUBSCRIBE_BACKOFF: Duration = Duration::from_millis(5_000);
 
 pub(super) struct Subscriber {
     pub(super) client: Arc<Client>,
-    /// Whether the current source has a leader and reaches a quorum.
-    pub(super) is_connected: watch::Sender<bool>,
     /// The rounds over all voters that have ended since a source was last usable.
     pub(super) failed_rounds: u32,
 }
@@ -144,7 +142,7 @@ impl Subscriber {
         }
         if let Source::Remote(..) = source {
             self.client.views.set_all_offline();
-            self.is_connected.send_replace(false);
+            self.client.state.report(Event::Subscription(None));
         }
     }
 
@@ -156,6 +154,11 @@ impl Subscriber {
         let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
         let is_local = matches!(source, Source::Local(..));
+        let route = if is_local {
+            Route::Direct
+        } else {
+            Route::Subscription
+        };
         let local_recovered =
             wait_for_local_server(self.client.server.clone().filter(|_| !is_local));
         tokio::pin!(local_recovered);
@@ -172,14 +175,14 @@ impl Subscriber {
                     if is_observer && !confirm_members(&self.client.links, &update.voters).await {
                         return None;
                     }
-                    if !update.is_connected {
+                    if !update.reaches_quorum {
                         self.client.views.set_all_offline();
                     }
-                    let is_connected = update.is_connected && update.leader.is_some();
-                    self.is_connected.send_replace(is_connected);
+                    let has_quorum = update.reaches_quorum && update.leader.is_some();
+                    self.client.state.report(Event::Subscription(has_quorum.then_some(route)));
                     // A local source is usable as long as it reaches the leader, even without a
                     // quorum.
-                    let is_usable = is_connected || (is_local && update.leader.is_some());
+                    let is_usable = has_quorum || (is_local && update.leader.is_some());
                     if is_usable {
                         self.failed_rounds = 0;
                     }

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Client, FromResponse, View};
+use crate::engine::node_state::State;
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, Response, StateQuery};
 use crate::engine::server::QUORUM_TIMEOUT;
 use crate::engine::state_machine::{CellName, Command, Op, Proposal, SlotKey, WatchKey};
@@ -115,7 +115,6 @@ impl TypeChecks {
         client: &Arc<Client>,
         group: GroupId,
         is_write: bool,
-        shutdown: &CancellationToken,
         make_check: F,
     ) -> Option<BoxFuture<'static, ()>> {
         let mut queue = lock(&client.type_checks.0);
@@ -129,7 +128,7 @@ impl TypeChecks {
         }
         queue.checks.push_back(make_check());
         let has_worker = std::mem::replace(&mut queue.has_worker, true);
-        (!has_worker).then(|| run_checks(client.clone(), shutdown.clone()).boxed())
+        (!has_worker).then(|| run_checks(client.clone()).boxed())
     }
 
     fn next_batch(&self) -> Vec<TypeCheck> {
@@ -142,16 +141,16 @@ impl TypeChecks {
 
 /// Runs the queued checks in rate-limited batches. Returns when the queue is empty, or after one
 /// last batch once a shutdown has begun.
-async fn run_checks(client: Arc<Client>, shutdown: CancellationToken) {
+async fn run_checks(client: Arc<Client>) {
     loop {
-        let is_last = shutdown.is_cancelled();
+        let is_last = client.state.get().is_stopping();
         let batch = client.type_checks.next_batch();
         let is_idle = batch.is_empty();
         join_all(batch.into_iter().map(|check| run_check(&client, check))).await;
         if is_last || is_idle {
             return;
         }
-        shutdown.run_until_cancelled(sleep(BATCH_INTERVAL)).await;
+        let _ = timeout(BATCH_INTERVAL, client.state.wait_until(State::is_stopping)).await;
     }
 }
 

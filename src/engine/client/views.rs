@@ -322,7 +322,7 @@ impl Views {
                     record: None,
                 });
             }
-            if key_update.is_current && update.is_connected {
+            if key_update.is_current && update.reaches_quorum {
                 view.set_online(true);
             }
         }

@@ -12,7 +12,8 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::hedge::PING_DELAY;
-use super::{Client, Permit, RequestError, first_attempt_timeout};
+use super::{Client, Permit, first_attempt_timeout};
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::state_machine::Command;
 use crate::id::NodeId;

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::bootstrap::send_request;
 use super::control::{ControlRequest, ControlResponse, unreachable_voters};
 use super::link::registry::Links;
+use super::reported_fault::ReportedFault;
 
 /// A report that one voter cannot reach another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +20,13 @@ pub struct BrokenLink {
     pub to: String,
     /// A human-readable reason.
     pub reason: String,
+}
+
+impl BrokenLink {
+    #[doc(hidden)]
+    pub fn fault(&self) -> ReportedFault {
+        ReportedFault::parse(&self.reason)
+    }
 }
 
 /// The feature level from which voters understand `ControlRequest::Unreachable`.

@@ -95,6 +95,13 @@ impl Identity {
         self.proposals.last()
     }
 
+    /// Returns whether the disk with this ID is part of the current proposal. A voter that has joined
+    /// its cluster later knows no founders.
+    pub(crate) fn is_founder(&self, id: NodeId) -> bool {
+        self.proposal()
+            .is_some_and(|proposal| proposal.includes(id))
+    }
+
     fn proposed_network(&self) -> Option<NetworkId> {
         self.proposal().map(|proposal| proposal.network)
     }

@@ -13,6 +13,7 @@ pub(crate) mod bootstrap;
 mod broken_links;
 mod contacts;
 mod control;
+mod diagnosis;
 mod dial;
 mod establish;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
@@ -23,6 +24,7 @@ mod link;
 mod local;
 mod lookup;
 mod refusal;
+pub(crate) mod reported_fault;
 mod requests;
 mod resolver;
 mod retirement;
@@ -44,11 +46,13 @@ pub use auth::scope::{Denied, Permission, ScopeError, TicketScope};
 pub use auth::secret::{Secret, SecretError};
 pub use auth::ticket::{Ticket, TicketError};
 pub use broken_links::BrokenLink;
+pub use diagnosis::Diagnosis;
 pub use voter_list::VoterListError;
 
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
+pub(crate) use diagnosis::{Presence, permanent_refusal};
 pub(crate) use dial::{is_responsive, link_voter, wait_for_voter_link};
 pub(crate) use establish::check_presented_ticket;
 pub(crate) use identity::{Identity, Member};
@@ -62,8 +66,8 @@ pub(crate) use requests::Purpose;
 pub(crate) use retirement::Retirement;
 pub(crate) use rollback::vet_own_disk;
 pub(crate) use split_brain::{
-    confirm_members, set_closed_to_observers, wait_for_link_or_refusal, wait_for_network_mismatch,
-    wait_for_split_brain, wait_for_split_brain_resolution,
+    confirm_members, set_closed_to_observers, wait_for_network_mismatch, wait_for_split_brain,
+    wait_for_split_brain_resolution,
 };
 
 use crate::clock::Clock;
@@ -196,12 +200,5 @@ pub(crate) fn start(config: Config) -> Arc<Links> {
             .context
             .spawn(link::rebind::run_rebind_loop(links.clone()));
     }
-    // A runtime drops its tasks when it shuts down. This guard then cancels the token, so handles
-    // that outlive the runtime see the shutdown.
-    let guard = links.context.shutdown_token().clone().drop_guard();
-    links.context.spawn(async move {
-        let _guard = guard;
-        std::future::pending::<()>().await;
-    });
     links
 }

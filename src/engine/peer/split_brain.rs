@@ -13,16 +13,12 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::bootstrap::wait_reason::{SPLIT_BRAIN_ADVICE, WaitReason};
-use super::contacts::LinkError;
 use super::dial::wait_for_voter_link;
 use super::identity::Member;
 use super::link::registry::Links;
-use super::refusal::Refusal;
-use super::retirement::Retirement;
 
 /// How long an observer that has reached a single-voter cluster waits for the other configured
 /// voters. It matches the handshake timeout.
@@ -35,34 +31,9 @@ pub(crate) fn set_closed_to_observers(links: &Links, is_closed: bool) {
     closed.store(is_closed, Ordering::SeqCst);
 }
 
-/// Waits until a voter is linked, returning `None`, or until the configured voters permanently
-/// refuse this node or its disk, returning the reason.
-pub(crate) async fn wait_for_link_or_refusal(links: &Links) -> Option<String> {
-    let mut others = links.configured_names();
-    let quorum = others.len() / 2 + 1;
-    others.retain(|name| !links.local.is_voter() || *name != links.local.identity().borrow().name);
-    let was_accepted = knows_members(links);
-    let refused = links
-        .outages
-        .wait_for_refusals(quorum, &others, was_accepted);
-    let refusal = tokio::select! {
-        () = wait_for_voter_link(links) => None,
-        refusal = refused => refusal,
-        // It keeps running, but no longer dials, and so collects no refusals.
-        cause @ Retirement::OldCopy = links.local.wait_for_retirement() => return Some(cause.to_string()),
-    }?;
-    let split_brain = || split_brain_message(links.outages.foreign_voters());
-    Some(match refusal {
-        LinkError::Refused(Refusal::NetworkMismatch { .. }) => {
-            network_mismatch(links).unwrap_or_else(split_brain)
-        }
-        LinkError::KeyMismatch { addr } => format!(
-            "the voter at {addr} belongs to another cluster, or has a new secret: get a new \
-             ticket, unless that address is out of date"
-        ),
-        LinkError::Refused(refusal) => refusal.to_string(),
-        error => error.to_string(),
-    })
+/// Explains to an observer why voters of another cluster refuse it.
+pub(super) fn describe_network_mismatch(links: &Links) -> String {
+    network_mismatch(links).unwrap_or_else(|| split_brain_message(links.outages.foreign_voters()))
 }
 
 /// Returns the configured voters that belong to another cluster.
@@ -85,19 +56,16 @@ pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
 }
 
 /// Waits until every voter of another cluster has linked to this one, for example after its disk
-/// was emptied. One that is merely down still counts, because it may have its data. Publishes the
-/// remaining voters on `wait_tx`.
-pub(crate) async fn wait_for_split_brain_resolution(
-    links: &Links,
-    wait_tx: &watch::Sender<WaitReason>,
-) {
+/// was emptied. One that is merely down still counts, because it may have its data. Passes the
+/// remaining voters to `report`.
+pub(crate) async fn wait_for_split_brain_resolution(links: &Links, report: impl Fn(WaitReason)) {
     let mut outages = links.outages.by_voter.subscribe();
     loop {
         let foreign = foreign_voters(links);
         if foreign.is_empty() {
             return;
         }
-        wait_tx.send_replace(WaitReason::SplitBrain(foreign));
+        report(WaitReason::SplitBrain(foreign));
         // This fails only after `Links` has been dropped.
         let _ = outages.changed().await;
     }
@@ -189,6 +157,12 @@ pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
 fn network_mismatch(links: &Links) -> Option<String> {
     // An observer without a cluster may still find one.
     links.local.identity().borrow().network?;
+
+    // A linked voter is about to report the members, which tell the two cases apart.
+    if !knows_members(links) && !links.linked_voters().is_empty() {
+        return None;
+    }
+
     let moved = links.outages.foreign_voters();
     let voters = links.voters().into_iter().map(|voter| voter.name);
     let voters: BTreeSet<String> = voters.collect();

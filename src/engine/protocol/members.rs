@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::codec::{AtMost, Decode, Encode};
+use crate::engine::peer::reported_fault::ReportedFault;
 use crate::engine::peer::voter_list::{VOTERS_MAX, VoterList};
 use crate::id::NodeId;
 
@@ -70,6 +71,19 @@ impl Levels {
         let levels: Option<Vec<u32>> = self.members.iter().map(|(_, level)| *level).collect();
         levels?.into_iter().min()
     }
+
+    /// Returns whether the bootstrap will still raise the cluster to the level of its founders. If
+    /// the voters have been upgraded or rolled back since, their operator decides instead.
+    pub(crate) fn awaits_bootstrap(&self, founding_level: u32) -> bool {
+        let is_unchanged = match self.common() {
+            Some(common) => common == founding_level,
+            None => {
+                let mut connected = self.members.iter().filter_map(|(_, level)| *level);
+                connected.all(|level| level >= founding_level)
+            }
+        };
+        self.network < founding_level && is_unchanged
+    }
 }
 
 /// The role of a member in its cluster.
@@ -101,4 +115,11 @@ pub struct MemberStatus {
     pub role: MemberRole,
     /// A human-readable reason why the member is unavailable, or `None` if it is up.
     pub error: Option<String>,
+}
+
+impl MemberStatus {
+    #[doc(hidden)]
+    pub fn fault(&self) -> Option<ReportedFault> {
+        self.error.as_deref().map(ReportedFault::parse)
+    }
 }

@@ -277,7 +277,7 @@ pub(crate) enum WatchRequest {
 pub(crate) struct WatchUpdate {
     pub(crate) leader: Option<NodeId>,
     /// Whether the voter can reach a quorum. If not, other voters may have newer state.
-    pub(crate) is_connected: bool,
+    pub(crate) reaches_quorum: bool,
     /// How many added keys were rejected because of the subscription limits.
     pub(crate) refused: u64,
     /// The voters if they changed since the last update, otherwise empty.

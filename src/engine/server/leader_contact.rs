@@ -14,7 +14,7 @@ pub(crate) struct LeaderContact {
     /// The leader, if this voter is connected to it and therefore receives commits.
     pub(crate) leader: Option<NodeId>,
     /// Whether this voter is connected to a quorum.
-    pub(crate) is_connected: bool,
+    pub(crate) reaches_quorum: bool,
     /// Changes whenever the membership does. Zero means that the membership is not known yet.
     pub(crate) members_at: u64,
 }
@@ -24,7 +24,7 @@ impl LeaderContact {
         let is_reachable = |node: &NodeId| *node == local_id || links.is_linked(*node);
         Self {
             leader: status.leader.filter(is_reachable),
-            is_connected: status.members.is_quorum(is_reachable),
+            reaches_quorum: status.members.is_quorum(is_reachable),
             members_at: status.members.at.map_or(0, |at| at.index + 1),
         }
     }
@@ -61,8 +61,6 @@ pub(super) async fn run_contact_monitor(
             last_leader = current.leader;
         }
         let contact = LeaderContact::new(&current, local_id, &links);
-        let has_leader = contact.is_connected && contact.leader.is_some();
-        metrics.has_leader.set(has_leader.into());
         contact_tx.send_if_modified(|published| std::mem::replace(published, contact) != contact);
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
@@ -101,6 +99,6 @@ mod tests {
             assert_eq!(contact.has_changed().unwrap(), is_published);
             assert_eq!(leaders(), before);
         }
-        assert!(!contact.borrow().is_connected);
+        assert!(!contact.borrow().reaches_quorum);
     }
 }

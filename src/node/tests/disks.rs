@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::machines::{SimCluster, addr_of};
-use crate::engine::client::RequestError;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::raft::fuzzing::samples;
 use crate::engine::state_machine::{Command, Op, Proposal};
@@ -102,7 +102,7 @@ async fn request_backs_off_after_raft_core_stops() {
         assert!(polls < 1_000, "busy loop");
         request.as_mut().poll(cx)
     });
-    assert_eq!(response.await, Err(RequestError::Offline));
+    assert_eq!(response.await, Err(RequestError::NO_RESPONSE));
 }
 
 /// Schedule 8: truncating uncommitted entries shortens a healthy disk's log, which is not a

@@ -32,7 +32,7 @@ async fn stopping_voter_does_not_call_a_valid_ticket_revoked() {
     let joining = Network::join_simulated(&ticket, &cluster.net);
     let joining = joining.await.unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert!(!joining.is_refused(), "{:#?}", joining.status());
+    assert_eq!(joining.permanent_fault(), None, "{:#?}", joining.status());
 }
 
 #[tokio::test(start_paused = true)]
@@ -55,5 +55,5 @@ async fn observer_waits_while_two_voters_have_exchanged_addresses() {
     let errors = observer.status().voters.into_iter();
     let mut errors = errors.filter_map(|voter| voter.error);
     assert!(errors.any(|error| error.contains("does not hold this voter's key")));
-    assert!(!observer.is_refused());
+    assert_eq!(observer.permanent_fault(), None);
 }

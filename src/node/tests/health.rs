@@ -142,7 +142,7 @@ async fn busy_cluster_with_slow_links_and_disks_stays_healthy_and_is_measured() 
     assert!(has_seen_lag, "the cluster was not busy");
 
     let status = voters.node(leader).status();
-    let reason = status.reason();
+    let reason = voters.node(leader).diagnose().reason();
     for phrase in [
         "all voters are connected",
         "c: a round trip takes 30",

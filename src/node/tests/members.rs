@@ -340,7 +340,7 @@ async fn voter_with_lost_disk_is_replaced_and_old_disk_is_refused() {
     sleep(Duration::from_secs(3)).await;
     let status = empty.status();
     assert!(!status.is_connected);
-    for text in [&status.waiting_for, &status.reason()] {
+    for text in [&status.waiting_for, &empty.diagnose().reason()] {
         assert!(text.contains("once members replace c"), "{text}");
     }
     let members = cluster.nodes[&'b'].members().await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::start_voters;
-use crate::engine::client::RequestError;
+use crate::engine::node_state::{OfflineCause, RequestError};
 use crate::engine::protocol::RequestBody;
 use crate::engine::transport::sim::SimNet;
 use crate::node::Network;
@@ -20,11 +20,12 @@ async fn refused_request_backs_off_and_status_names_cause() {
     for node in &nodes {
         assert!(node.ready().await);
         assert_eq!(node.status().last_refusal, None);
+        let refused = OfflineCause::Refused("the command is malformed".into());
         for timeout in [Duration::from_millis(100), Duration::from_secs(5)] {
             let started_at = Instant::now();
             let malformed = RequestBody::Commit([0xff].into());
             let response = node.client().request(malformed, started_at + timeout).await;
-            assert_eq!(response, Err(RequestError::Offline));
+            assert_eq!(response, Err(RequestError::Offline(refused.clone())));
             let waited = started_at.elapsed();
             assert!(waited >= timeout.min(Duration::from_secs(1)), "{waited:?}");
             assert!(waited <= timeout, "{waited:?}");

@@ -74,7 +74,10 @@ async fn refused_disk_stays_refused_without_its_witness() {
         sleep(Duration::from_secs(10)).await;
         assert_refused(&cluster, roles.restored).await;
         let status = absent.status();
-        assert!(status.reason().contains("is an old copy"), "{status:#?}");
+        assert!(
+            absent.diagnose().reason().contains("is an old copy"),
+            "{status:#?}"
+        );
         assert!(status.metrics.refused_old_disk > 0);
 
         cluster.start(roles.witness, "abc").await;

@@ -126,7 +126,7 @@ async fn split_brain_voters_do_not_lead_until_one_cluster_remains() {
     for node in cluster.nodes.values() {
         let status = node.status();
         assert!(raft(node).is_none() && !status.is_connected, "{status:#?}");
-        let reason = status.reason();
+        let reason = node.diagnose().reason();
         assert!(reason.contains("belong to another cluster: "), "{reason}");
     }
     let observer = join(&cluster, "abc").await;
@@ -217,7 +217,10 @@ async fn quorum_loss_advice_points_to_disaster_recovery() {
     sleep(Duration::from_secs(10)).await;
     for node in cluster.nodes.values().chain([&observer]) {
         let status = node.status();
-        assert!(status.reason().contains("#quorum-loss"), "{status:#?}");
+        assert!(
+            node.diagnose().reason().contains("#quorum-loss"),
+            "{status:#?}"
+        );
         let mut errors = status
             .voters
             .iter()

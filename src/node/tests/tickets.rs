@@ -213,7 +213,7 @@ async fn revocation_disconnects_holders_and_bans_the_name() {
     wait_until("the holder is disconnected", || !web.status().is_connected).await;
     let reissued = join(&net, &nodes, TicketScope::admin().name("web")).await;
     wait_until("both report the revocation", || {
-        let reports_revocation = |node: &Network| node.status().reason().contains("was revoked");
+        let reports_revocation = |node: &Network| node.diagnose().reason().contains("was revoked");
         reports_revocation(&web) && reports_revocation(&reissued)
     })
     .await;
@@ -237,7 +237,7 @@ async fn revocation_disconnects_holders_and_bans_the_name() {
     ops.revoke_ticket("later").await.unwrap();
     let later = join(&net, &nodes, TicketScope::run().name("later")).await;
     wait_until("it reports the revocation", || {
-        later.status().reason().contains("was revoked")
+        later.diagnose().reason().contains("was revoked")
     })
     .await;
 }
@@ -261,7 +261,7 @@ async fn expired_ticket_is_disconnected() {
     tokio::time::sleep(Duration::from_secs(290)).await;
     assert!(web.status().is_connected);
     wait_until("it reports the expiry", || {
-        web.status().reason().contains("has expired")
+        web.diagnose().reason().contains("has expired")
     })
     .await;
     assert!(started_at.elapsed() >= Duration::from_secs(300));

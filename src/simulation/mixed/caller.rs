@@ -19,6 +19,7 @@ use crate::lease::{Lease, Leases, RemoteHolder};
 use crate::map::encode_key;
 use crate::once::raw::{RawSlot, RawValue};
 use crate::once::remote::{RemoteReservation, RemoteReserve};
+use crate::simulation::states::{Blames, check_error};
 use crate::task::Tasks;
 use crate::{Claim, ExclusiveError, InitError, Network, OnceMap, Reserve, ReserveError};
 
@@ -219,6 +220,12 @@ impl Caller {
         }
     }
 
+    /// Checks a call's error against the node's state, and describes it.
+    fn failure(&self, error: impl Blames) -> String {
+        check_error(&self.network, &error);
+        describe(error)
+    }
+
     fn next_value(&self) -> u64 {
         let mut records = self.ledger.records();
         records.last_value += 1;
@@ -254,7 +261,7 @@ impl Caller {
             Some(map) => map.claim(call.key.clone(), value).await,
             None => open_cell(&self.network, &call.key).claim(value).await,
         };
-        match claim.map_err(describe)? {
+        match claim.map_err(|error| self.failure(error))? {
             Claim::Won(_) => self.observe(call, value),
             Claim::Lost { winner, .. } => self.observe(call, winner),
         }
@@ -280,7 +287,7 @@ impl Caller {
         match result {
             Ok(value) => self.observe(call, value),
             Err(InitError::Init(_)) => {}
-            Err(error) => return Err(describe(error)),
+            Err(error) => return Err(self.failure(error)),
         }
         Ok(())
     }
@@ -303,7 +310,7 @@ impl Caller {
         match result {
             Ok(value) => self.observe(call, value),
             Err(ExclusiveError::Init(_)) => {}
-            Err(error) => return Err(describe(error)),
+            Err(error) => return Err(self.failure(error)),
         }
         Ok(())
     }
@@ -324,7 +331,7 @@ impl Caller {
 
     async fn reserve_and_commit(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
         let reserved = self.reserve(call, call.kind == Kind::Reserve).await;
-        let reservation = match reserved.map_err(describe)? {
+        let reservation = match reserved.map_err(|error| self.failure(error))? {
             Some(Reserve::Granted(reservation)) => Arc::new(reservation),
             Some(Reserve::Decided(value)) => {
                 self.observe(call, value);
@@ -340,7 +347,13 @@ impl Caller {
         let result = self.work_exclusively(call, site, Arc::new(is_held)).await;
         if let (Ok(value), Some(reservation)) = (result, Arc::into_inner(reservation)) {
             self.record_computed(call);
-            self.observe(call, reservation.commit(value).await.map_err(describe)?);
+            self.observe(
+                call,
+                reservation
+                    .commit(value)
+                    .await
+                    .map_err(|error| self.failure(error))?,
+            );
         }
         Ok(())
     }
@@ -350,14 +363,14 @@ impl Caller {
             Kind::Lock => self.leases.acquire(&call.key).await.map(Some),
             _ => self.leases.try_acquire(&call.key).await,
         };
-        let Some(lease) = acquired.map_err(describe)?.map(Arc::new) else {
+        let Some(lease) = acquired.map_err(|error| self.failure(error))?.map(Arc::new) else {
             return Ok(());
         };
         let weak = Arc::downgrade(&lease);
         let is_held = move || weak.upgrade().as_deref().is_some_and(Lease::is_held);
         let result = self.work_exclusively(call, site, Arc::new(is_held)).await;
         match Arc::into_inner(lease).filter(|_| result.is_ok()) {
-            Some(lease) => lease.release().await.map_err(describe),
+            Some(lease) => lease.release().await.map_err(|error| self.failure(error)),
             None => Ok(()),
         }
     }
@@ -371,7 +384,7 @@ impl Caller {
             self.work(call, site).await
         };
         let ran = self.tasks.task(&*call.key).run(action).await;
-        ran.map(drop).map_err(describe)
+        ran.map(drop).map_err(|error| self.failure(error))
     }
 
     fn raw_slot(&self, call: &Call) -> RawSlot {
@@ -392,19 +405,26 @@ impl Caller {
     async fn claim_raw(&self, call: &Call, client_id: Option<&str>) -> CallResult {
         let encoded = config().encode(&self.next_value()).expect("a small value");
         let value = self.raw_slot(call).claim(&encoded, client_id).await;
-        self.observe_raw(call, &value.map_err(describe)?);
+        self.observe_raw(call, &value.map_err(|error| self.failure(error))?);
         Ok(())
     }
 
     async fn reserve_remotely(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
         let (slot, id) = (self.raw_slot(call), self.next_value().to_string());
         let (reservation, validity) = (RemoteReservation::new(&slot, &id), http_validity());
-        match reservation.try_reserve(HTTP_TTL).await.map_err(describe)? {
+        match reservation
+            .try_reserve(HTTP_TTL)
+            .await
+            .map_err(|error| self.failure(error))?
+        {
             RemoteReserve::Decided(value) => self.observe_raw(call, &value),
             RemoteReserve::Held(_) => {}
             RemoteReserve::Granted(token) => {
                 if self.work_exclusively(call, site, validity).await.is_err() {
-                    return reservation.release().await.map_err(describe);
+                    return reservation
+                        .release()
+                        .await
+                        .map_err(|error| self.failure(error));
                 }
                 self.claim_raw(call, Some(&id)).await?;
                 reservation.finish(token);
@@ -416,9 +436,17 @@ impl Caller {
     async fn lock_remotely(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
         let holder = RemoteHolder::new(&self.leases.ttl(HTTP_TTL), &self.next_value().to_string());
         let validity = http_validity();
-        if holder.hold(&call.key).await.map_err(describe)?.is_mine {
+        if holder
+            .hold(&call.key)
+            .await
+            .map_err(|error| self.failure(error))?
+            .is_mine
+        {
             let _ = self.work_exclusively(call, site, validity).await;
-            holder.release(&call.key).await.map_err(describe)?;
+            holder
+                .release(&call.key)
+                .await
+                .map_err(|error| self.failure(error))?;
         }
         Ok(())
     }

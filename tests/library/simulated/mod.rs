@@ -32,6 +32,7 @@ mod lock_order;
 mod losses;
 mod maps;
 mod moved_types;
+mod node_state;
 mod own_writes;
 mod partitions;
 mod redeployment;

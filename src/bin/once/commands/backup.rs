@@ -70,7 +70,9 @@ async fn save_from(
 ) -> Result<Backup, CliError> {
     loop {
         match backup::save(network, &file.file).await {
-            Err(BackupError::Offline) if Instant::now() < deadline && !network.is_refused() => {
+            Err(BackupError::Offline)
+                if Instant::now() < deadline && network.permanent_fault().is_none() =>
+            {
                 sleep(RETRY_BACKOFF).await;
             }
             saved => {

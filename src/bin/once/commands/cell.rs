@@ -75,7 +75,7 @@ fn open_cell(cluster: &Cluster, name: &str) -> Once<CellBytes> {
 async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>, CliError> {
     let cell = open_cell(cluster, name);
     let message = "no majority of the voters answers, so it is unknown which value the cell gets";
-    let offline = CliError::new(UNAVAILABLE, message);
+    let offline = CliError::unanswered(message);
     let propose = || async {
         let written = cell.write(CellBytes(value.clone())).await;
         written.map_err(|error| match error {

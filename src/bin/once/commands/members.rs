@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use raft_once::internal::ReportedFault;
 use raft_once::{MemberRole, MemberStatus, MembersError, NetworkStatus};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -88,7 +89,7 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
 
 /// Returns whether the leader reports that the member cannot catch up without an operator.
 pub(super) fn is_blocked(member: &MemberStatus) -> bool {
-    (member.error.as_ref()).is_some_and(|error| error.starts_with("it cannot catch up"))
+    member.fault() == Some(ReportedFault::CannotCatchUp)
 }
 
 async fn blocked_member(cluster: &Cluster) -> Option<String> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use raft_once::internal::{Diagnosis, ReportedFault};
 use raft_once::{BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,13 +27,6 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The prefix of the error that the leader reports for a lagging member. It is the same in all
-/// releases.
-const LAGGING_ERROR_PREFIX: &str = "it catches up";
-
-/// Part of the error of a voter that has stopped because it decided other values than the leader.
-const DIVERGED_ERROR: &str = "this voter has diverged";
-
 /// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
 /// tolerate another failure.
 pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
@@ -51,7 +45,10 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         (Some(members), _) => summarize_health(members, &broken, &status),
         (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
         (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
-        (None, None) => (unavailable_reason(&status, &broken), UNAVAILABLE),
+        (None, None) => (
+            unavailable_reason(&cluster.network.diagnose(), &broken),
+            UNAVAILABLE,
+        ),
     };
     if !diverged.is_empty() {
         let names = console::escape(&Vec::from_iter(diverged).join(", "));
@@ -78,7 +75,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         let from = &link.from;
         let to = &link.to;
         let reason = &link.reason;
-        let advice = if reason.contains("no answer") {
+        let advice = if link.fault() == ReportedFault::NoAnswer {
             ". Let UDP packets of 1,228 bytes pass between them, both ways"
         } else {
             ""
@@ -106,7 +103,7 @@ fn mark_diverged(
     let mut names = BTreeSet::new();
     for report in reports
         .iter()
-        .filter(|it| it.reason.contains(DIVERGED_ERROR))
+        .filter(|report| report.fault() == ReportedFault::Diverged)
     {
         let members = members.iter_mut().flat_map(|members| members.iter_mut());
         let members = members.map(|member| (&member.name, &mut member.error));
@@ -139,8 +136,10 @@ async fn with_health(
     for member in members.iter_mut().filter(|member| !is_blocked(member)) {
         if let Some(health) = health_of(member, &status) {
             // The leader judges lag by a count of entries, which a busy cluster can exceed.
-            let is_not_lag = |error: &String| !error.starts_with(LAGGING_ERROR_PREFIX);
-            member.error = health.fault().or(member.error.take().filter(is_not_lag));
+            if member.fault() == Some(ReportedFault::CatchingUp) {
+                member.error = None;
+            }
+            member.error = health.fault().or(member.error.take());
         }
     }
     (Some(members), status)
@@ -154,16 +153,12 @@ fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealt
 }
 
 /// Explains why no leader responded, based on this node's own connections.
-fn unavailable_reason(status: &NetworkStatus, broken: &[BrokenLink]) -> String {
-    let linked = status.voters.iter().filter(|voter| voter.linked).count();
-    if linked <= status.voters.len() / 2 {
-        return "no majority of the voters answers".into();
-    }
-    let reason = status.with_delays("a quorum is connected, but no leader responds in time");
-    if broken.is_empty() {
-        reason
+fn unavailable_reason(diagnosis: &Diagnosis, broken: &[BrokenLink]) -> String {
+    let summary = console::escape(&diagnosis.summary());
+    if diagnosis.is_quorum_linked() && !broken.is_empty() {
+        format!("not all voters reach each other; {summary}")
     } else {
-        format!("not all voters reach each other; {reason}")
+        summary
     }
 }
 

@@ -291,8 +291,8 @@ pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
         let once = console::hint_command(common.namespace());
         let message = match store {
             TaskStore::Cluster(cluster) if !cluster.network.can_write() => format!(
-                "the state of {name} is unknown: no majority of the voters answers; run `once \
-                 status`"
+                "the state of {name} is unknown: {}; run `once status`",
+                cluster.network.diagnose().summary()
             ),
             _ => format!(
                 "{name} has not ended: use a longer --timeout, or check with `{once} get {name}`"

@@ -14,8 +14,8 @@ use axum::response::Response;
 use axum::routing::get;
 use hyper::StatusCode;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use raft_once::internal::QUORUM_TIMEOUT;
-use raft_once::{Network, NetworkStatus};
+use raft_once::Network;
+use raft_once::internal::{QUORUM_TIMEOUT, check_readiness};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
@@ -34,9 +34,6 @@ const TIMEOUTS: Timeouts = Timeouts {
     idle: Duration::ZERO,
     grace: Duration::from_millis(50),
 };
-
-/// How long a ready voter may take to apply committed entries, in addition to its leader's latency.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How often histogram samples are drained into their buckets, so that they do not accumulate.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -159,37 +156,13 @@ async fn liveness(State(network): State<Network>, stuck: Option<String>) -> Resp
 /// Handles `/readyz`. `kubernetes_failure` is the reason that the voter cannot serve the Kubernetes
 /// API server, if any.
 async fn readiness(State(network): State<Network>, kubernetes_failure: Option<String>) -> Response {
-    let status = network.status();
-    let reason = match &status.failure {
-        Some(failure) => failure.clone(),
-        None if !status.is_connected => status.reason(),
-        None if has_caught_up(&network).await => match kubernetes_failure {
-            Some(failure) => format!("it {failure}"),
-            None => return text(StatusCode::OK, "ok"),
-        },
-        None => lag_reason(&status),
+    let reason = match (check_readiness(&network).await, kubernetes_failure) {
+        (Ok(()), None) => return text(StatusCode::OK, "ok"),
+        (Ok(()), Some(failure)) => format!("it {failure}"),
+        (Err(reason), _) => reason,
     };
     let reason = format!("this voter is not ready: {reason}");
     text(StatusCode::SERVICE_UNAVAILABLE, reason)
-}
-
-/// Returns whether this voter has applied all committed entries. While it lags, stopping another
-/// voter is unsafe.
-async fn has_caught_up(network: &Network) -> bool {
-    network.client().has_caught_up(CATCH_UP_TIMEOUT).await
-}
-
-fn lag_reason(status: &NetworkStatus) -> String {
-    let mut voters = status.voters.iter();
-    let local = voters.find(|voter| voter.node_id == Some(status.node_id));
-    let is_behind = local
-        .and_then(|voter| voter.health)
-        .is_some_and(|health| health.is_behind);
-    status.with_delays(match status.leader {
-        None => "the voters have no leader yet",
-        Some(_) if is_behind => "it does not have all data yet",
-        Some(_) => "it could not confirm in time that it is up to date",
-    })
 }
 
 async fn status(State(network): State<Network>) -> Response {

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use raft_once::{Network, NodeState};
 use serde::Serialize;
 use utoipa::{IntoResponses, ToSchema};
 
@@ -88,6 +89,27 @@ impl ApiError {
 
     pub(super) fn offline(error: impl ToString) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    }
+
+    pub(super) fn stopping() -> Self {
+        Self::offline(
+            "this voter is stopping: try another voter; a change that you sent may still take effect",
+        )
+    }
+
+    /// Returns the error of a voter that cannot serve although the cluster may, if `network` is one.
+    pub(super) fn of_state(network: &Network) -> Option<Self> {
+        if let Some(cause) = network.permanent_fault() {
+            return Some(Self::offline(format!(
+                "this voter cannot serve, so try another one: {cause}"
+            )));
+        }
+
+        let is_stopping = matches!(
+            network.state(),
+            NodeState::Draining | NodeState::Stopped { .. }
+        );
+        is_stopping.then(Self::stopping)
     }
 
     /// Returns a 400 error for `field`, or for the whole request if `field` is empty.

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::StreamExt;
 use raft_once::internal::{TaskClaim, TaskClient, join_briefly};
 use raft_once::task::{ClaimId, TaskError, Tasks};
 use raft_once::{Network, Ticket};
@@ -109,7 +110,7 @@ impl Cluster {
         let notice = async {
             sleep(SLOW_NOTICE_DELAY).await;
             if !self.has_reported_slow.swap(true, Ordering::Relaxed) {
-                let reason = self.network.status().reason();
+                let reason = self.network.diagnose().reason();
                 console::note(self.json, &format!("no answer yet, retrying: {reason}"));
             }
             std::future::pending().await
@@ -142,7 +143,7 @@ impl Cluster {
                 has_reported = false;
             } else if failed_checks >= OUTAGE_THRESHOLD && !has_reported {
                 has_reported = true;
-                let reason = self.network.status().reason();
+                let reason = self.network.diagnose().reason();
                 console::note(
                     self.json,
                     &format!("no majority answers, still waiting: {reason}"),
@@ -175,15 +176,16 @@ impl Cluster {
         }
     }
 
-    /// Waits until the voters reject the ticket, and returns the reason.
+    /// Waits until the voters reject the ticket or the node fails, and returns the reason.
     async fn wait_for_refusal(&self) -> String {
-        loop {
-            match self.network.wait_until_accepted().await {
-                Some(reason) => return reason,
-                // A voter is connected.
-                None => sleep(RETRY_BACKOFF).await,
+        let mut states = self.network.watch_state();
+        while states.next().await.is_some() {
+            if let Some(reason) = self.network.permanent_fault() {
+                return reason;
             }
         }
+        // The node was shut down, which the caller's request reports.
+        std::future::pending().await
     }
 
     /// Suppresses the notice about a slow cluster.

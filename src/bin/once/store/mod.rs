@@ -238,7 +238,7 @@ impl TaskStore {
                     "no majority of the voters confirmed the change in time, but it may still \
                      commit: check with `once get {name}` before you repeat it"
                 );
-                CliError::new(UNAVAILABLE, message)
+                CliError::unanswered(message)
             }
             error => error.into(),
         })
@@ -535,7 +535,7 @@ impl TaskStore {
     /// store is local.
     pub(super) fn is_permanently_unavailable(&self) -> bool {
         match self {
-            Self::Cluster(cluster) => cluster.network.is_refused(),
+            Self::Cluster(cluster) => cluster.network.permanent_fault().is_some(),
             Self::Local(_) => true,
         }
     }

@@ -42,8 +42,8 @@ use queue::Position;
 use scheduler::{Priority, Scheduler};
 use spawner::Spawner;
 
-use super::error::RequestError;
 use crate::engine::context::Context;
+use crate::engine::node_state::{RequestError, StateCell};
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
@@ -68,6 +68,7 @@ pub(super) struct Admission {
     state: Mutex<State>,
     spawner: Spawner,
     context: Arc<Context>,
+    node_state: Arc<StateCell>,
     metrics: Arc<NodeMetrics>,
 }
 
@@ -138,6 +139,7 @@ impl Drop for Permit {
 impl Admission {
     pub(super) fn new(
         context: Arc<Context>,
+        node_state: Arc<StateCell>,
         is_voter: bool,
         metrics: Arc<NodeMetrics>,
     ) -> Arc<Self> {
@@ -154,6 +156,7 @@ impl Admission {
             state: Mutex::new(state),
             spawner: Spawner::new(context.clone()),
             context,
+            node_state,
             metrics,
         })
     }
@@ -240,7 +243,7 @@ impl Admission {
         // A runtime that is gone drops each task immediately, and callers retry without a backoff.
         let shutdown = self.context.shutdown_token();
         Box::pin(shutdown.run_until_cancelled(sleep_until(deadline))).await;
-        Err(RequestError::Offline)
+        Err(self.timeout_error())
     }
 
     /// Queues a request and waits for its output.
@@ -260,15 +263,15 @@ impl Admission {
         let Some(entry) = self.enqueue(lane, priority, request) else {
             sleep(self.context.jittered(REFUSAL_DELAY_MS)).await;
             return Err(match priority {
-                Priority::Waiting => RequestError::Overloaded,
-                _ => RequestError::Offline,
+                Priority::Waiting => RequestError::QueueFull,
+                _ => self.timeout_error(),
             });
         };
         let queued_at = entry.position.0;
         let mut deadline = queued_at + timeout;
         loop {
             if let Ok(output) = timeout_at(deadline, &mut output).await {
-                return output.map_err(|_| RequestError::Offline);
+                return output.map_err(|_| self.timeout_error());
             }
             let mut state = lock(&self.state);
             if !(state.scheduler.queue(lane, priority)).contains(entry.position) {
@@ -277,7 +280,8 @@ impl Admission {
             deadline = state.timer_start(lane, priority, queued_at) + timeout;
             if deadline <= Instant::now() {
                 self.record_expiry(&mut state, lane, queued_at);
-                return Err(RequestError::Offline);
+                drop(state);
+                return Err(self.timeout_error());
             }
         }
         // The request has started, with a deadline that is at most this far away.
@@ -285,7 +289,7 @@ impl Admission {
         output
             .ok()
             .and_then(Result::ok)
-            .ok_or(RequestError::Offline)
+            .ok_or_else(|| self.timeout_error())
     }
 
     /// Returns `None` if the queue is full.
@@ -409,6 +413,12 @@ impl Admission {
     /// Returns when a command last got a response.
     pub(super) fn last_commit_at(&self) -> Option<Instant> {
         lock(&self.state).scheduler.last_response_at(Lane::Commit)
+    }
+
+    /// Returns the error of a request that runs out of time at this moment.
+    pub(super) fn timeout_error(&self) -> RequestError {
+        let is_overloaded = self.overload().is_some();
+        self.node_state.get().timeout_error(is_overloaded)
     }
 
     /// Describes the overload, if there is one.

@@ -38,8 +38,8 @@ impl Spawner {
         let context = self.context.clone();
         let mut batch = Batch(Some(self.arrived.clone()));
         self.context.spawn(async move {
-            for task in batch.take() {
-                context.spawn(task);
+            for arrived in batch.take() {
+                context.spawn(arrived);
             }
         });
     }

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::MembershipPosition;
@@ -69,14 +68,14 @@ pub(crate) enum BootstrapError {
 }
 
 /// Drives the bootstrap until this voter belongs to a cluster, returning immediately if it already
-/// does. Publishes what it is waiting for on `wait_tx`.
+/// does. Passes what it is waiting for to `report`.
 ///
 /// # Cancel safety
 ///
 /// Cancel safe: the next call resumes from the saved identity.
 pub(crate) async fn run(
     links: &Arc<Links>,
-    wait_tx: &watch::Sender<WaitReason>,
+    report: impl Fn(WaitReason),
 ) -> Result<BootstrapOutcome, BootstrapError> {
     let mut changes = links.changes();
     let mut identity_rx = links.local.identity();
@@ -87,7 +86,7 @@ pub(crate) async fn run(
         let identity = identity_rx.borrow_and_update().clone();
         let has_log = links.local.store().is_some_and(|store| store.has_log());
         if let Some(network) = identity.network {
-            wait_tx.send_replace(WaitReason::Nothing);
+            report(WaitReason::Nothing);
             let initialize = initial_membership(&identity).filter(|_| !has_log);
             return Ok(BootstrapOutcome {
                 network,
@@ -108,7 +107,7 @@ pub(crate) async fn run(
             tracing::warn!(voter = identity.name, "not serving yet: {reason}");
             last_logged = reason.clone();
         }
-        wait_tx.send_if_modified(|current| std::mem::replace(current, reason.clone()) != reason);
+        report(reason);
         let retry_delay = links.context.jittered(RETRY_INTERVAL_MS);
         let _ = timeout(retry_delay, async {
             tokio::select! {

@@ -10,7 +10,6 @@ use crate::engine::peer::contacts::LinkError;
 use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
-use crate::engine::peer::retirement::Retirement;
 
 /// What keeps a voter from joining or leading its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
@@ -46,8 +45,6 @@ pub(crate) enum WaitReason {
         _0.join(", ")
     )]
     SplitBrain(Vec<String>),
-    #[error(transparent)]
-    Retired(Retirement),
 }
 
 fn format_missing(missing: &[(String, MissingReason)]) -> String {
@@ -99,12 +96,7 @@ pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
 /// Returns whether `peer` agreed to found this cluster and has yet to learn that the bootstrap
 /// succeeded. A voter's ID belongs to its data directory, so one that lost its disk does not match.
 pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
-    let identity = links.local.identity().borrow().clone();
-    let mut founders = identity
-        .proposal()
-        .into_iter()
-        .flat_map(|proposal| &proposal.members);
-    peer.network.is_none() && founders.any(|founder| founder.id == peer.id)
+    peer.network.is_none() && links.local.identity().borrow().is_founder(peer.id)
 }
 
 /// Returns the advice for a voter with an empty disk in a cluster that is already bootstrapped.

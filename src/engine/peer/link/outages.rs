@@ -130,13 +130,14 @@ impl Outages {
         mismatches.find_map(Clone::clone)
     }
 
-    /// Waits until it is certain that the voters do not admit this node, and returns one of their
-    /// errors. That takes permanent refusals by `quorum` voters, or a refusal or the wrong key from
-    /// all of `voters`.
+    /// Returns one of the voters' errors if it is certain that they do not admit this node. That
+    /// takes permanent refusals by `quorum` voters, or a refusal or the wrong key from all of
+    /// `voters`.
     ///
     /// A wrong key proves less than a refusal, because it is also what a stale address presents.
-    /// A node that `was_accepted` before therefore gives DNS time to catch up.
-    pub(crate) async fn wait_for_refusals(
+    /// A node that `was_accepted` before therefore gives DNS time to catch up. Each redial records
+    /// its error, so a caller that checks after every change also sees that time pass.
+    pub(crate) fn refusal(
         &self,
         quorum: usize,
         voters: &[String],
@@ -151,28 +152,20 @@ impl Outages {
             !(was_accepted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent))
         };
         let is_refusal = |outage: &&Outage| outage.last_error.permanent_refusal().is_some();
-        let mut changes = self.by_voter.subscribe();
-        loop {
-            {
-                let outages = changes.borrow_and_update();
-                let refusals = || outages.values().filter(is_refusal);
-                let rejecting = |name| {
-                    let outage = outages.get(name);
-                    outage.filter(|outage| is_refusal(outage) || has_wrong_key(outage))
-                };
-                let all: Option<Vec<&Outage>> = voters.iter().map(rejecting).collect();
-                let proof = if refusals().count() >= quorum {
-                    refusals().next()
-                } else {
-                    all.and_then(|all| all.first().copied())
-                };
-                if let Some(outage) = proof {
-                    return Some(outage.last_error.clone());
-                }
-            }
-            // Each redial records its error, so this also sees `STALE_DNS_TIMEOUT` pass.
-            changes.changed().await.ok()?;
-        }
+
+        let outages = self.by_voter.borrow();
+        let refusals: Vec<&Outage> = outages.values().filter(is_refusal).collect();
+        let rejecting = |name| {
+            let outage = outages.get(name);
+            outage.filter(|outage| is_refusal(outage) || has_wrong_key(outage))
+        };
+
+        let proof = if refusals.len() >= quorum {
+            refusals
+        } else {
+            voters.iter().map(rejecting).collect::<Option<_>>()?
+        };
+        Some(proof.first()?.last_error.clone())
     }
 }
 
@@ -188,10 +181,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wrong_keys_are_final_only_if_no_stale_address_explains_them() {
         let voters = ["a", "b", "c"].map(String::from);
-        let is_final = |outages: &Outages, was_accepted| {
-            let refused = outages.wait_for_refusals(2, &voters, was_accepted);
-            futures::FutureExt::now_or_never(refused).is_some()
-        };
+        let is_final =
+            |outages: &Outages, was_accepted| outages.refusal(2, &voters, was_accepted).is_some();
         for (addr, is_host_name) in [("127.0.0.1:1", false), ("once-0:1", true)] {
             let outages = Outages::default();
             for name in &voters {

@@ -404,7 +404,8 @@ impl Links {
         links
     }
 
-    /// Closes all links, sending `reason` to the peers, and then closes the transport.
+    /// Closes all links, sending `reason` to the peers, and then closes the transport. A node has
+    /// reported its stop before, so that the calls whose tasks this cancels find the cause.
     pub(crate) async fn close(&self, reason: &str) {
         self.context.shutdown_token().cancel();
 

@@ -24,7 +24,8 @@ impl RunningVoter {
     fn new(links: Arc<Links>) -> Self {
         let (wait_tx, wait_rx) = watch::channel(WaitReason::Nothing);
         let task_links = links.clone();
-        let task = tokio::spawn(async move { run(&task_links, &wait_tx).await });
+        let report = move |reason| drop(wait_tx.send_replace(reason));
+        let task = tokio::spawn(async move { run(&task_links, report).await });
         Self {
             links,
             wait_rx,

@@ -121,17 +121,21 @@ async fn client_requests_leave_streams_for_votes() {
     let server = start(voter_config(&net, ("b", addr_of("b")), &b, "ab"));
     server.set_handler(&busy);
     wait_for_full_mesh(&[client.clone(), server.clone()]).await;
-    let requests = (0..1_000).map(|_| client.call_for_client(id(2), b"wait".to_vec(), false));
-    let requests = tokio::spawn(futures::future::join_all(requests));
+    let link = async || client.voter_link(id(2), Purpose::Requests).await.unwrap();
+    let (flooded, link) = (link().await, link().await);
+    let requests = tokio::spawn(async move {
+        let requests = (0..1_000).map(|_| flooded.call_for_client(b"wait".to_vec(), false));
+        futures::future::join_all(requests).await
+    });
     tokio::time::sleep(Duration::from_secs(1)).await;
     let waiting = || busy.waiting.load(Ordering::Relaxed);
     assert_eq!(waiting(), VOTER_CLIENT_REQUESTS_MAX);
     assert_eq!(client.call(id(2), b"vote".to_vec()).await.unwrap(), b"vote");
-    let heartbeat = client.call_for_client(id(2), b"heartbeat".to_vec(), true);
+    let heartbeat = link.call_for_client(b"heartbeat".to_vec(), true);
     assert_eq!(heartbeat.await.unwrap(), b"heartbeat");
     // Canceled requests release their permits.
     requests.abort();
-    let later = client.call_for_client(id(2), b"later".to_vec(), false);
+    let later = link.call_for_client(b"later".to_vec(), false);
     assert_eq!(later.await.unwrap(), b"later");
     server.close("done").await;
     client.close("done").await;

@@ -4,6 +4,7 @@ use tokio::time::timeout;
 use super::super::tests::voters::{applied, set, voter, voters};
 use super::pipeline::{PAGE_BYTES, RESUME_TIMEOUT, WINDOW_BYTES_MAX};
 use super::*;
+use crate::engine::peer::Retirement;
 use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
 use crate::node::tests::machines::{SimCluster, addr_of};
 use crate::sync::lock;

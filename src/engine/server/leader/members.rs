@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{Leader, LeaderError};
 use crate::engine::peer::bootstrap::wait_reason::unjoined_advice;
 use crate::engine::peer::is_responsive;
+use crate::engine::peer::reported_fault::{CANNOT_CATCH_UP, CATCHING_UP};
 use crate::engine::protocol::{
     Levels, MemberRole, MemberStatus, MembersRequest, RequestBody, Response,
 };
@@ -82,17 +83,33 @@ async fn levels(leader: &Leader) -> Result<Levels, LeaderError> {
     })
 }
 
-/// Raises the feature level to the highest that all members support. Does nothing while a member is
-/// disconnected, because it may not support that level.
+/// Raises the feature level to the highest that all members are known to support.
 async fn raise_level(leader: &Leader) -> Result<Levels, LeaderError> {
     let current = levels(leader).await?;
-    let Some(common) = current.common().filter(|common| *common > current.network) else {
+    let supported = current
+        .common()
+        .or_else(|| level_of_founders(leader, &current));
+    let Some(supported) = supported.filter(|supported| *supported > current.network) else {
         return Ok(current);
     };
+
     let group = GroupId::NETWORK;
-    let op = Op::Level(Raise(common));
+    let op = Op::Level(Raise(supported));
     leader.write(Command { group, op }).await?;
     levels(leader).await
+}
+
+/// Returns the level that a new cluster was founded at, if only founders are disconnected. Those
+/// have shown in the bootstrap that they support it, whereas any other member may not.
+fn level_of_founders(leader: &Leader, levels: &Levels) -> Option<u32> {
+    let identity = leader.links.local.identity().borrow().clone();
+    let founding_level = identity.network?.founding_level()?;
+
+    let members = leader.raft.status().borrow().members.clone();
+    let mut members = members.nodes.keys();
+    let is_known = |id: &NodeId| identity.is_founder(*id) || leader.links.is_linked(*id);
+
+    (members.all(is_known) && levels.awaits_bootstrap(founding_level)).then_some(founding_level)
 }
 
 /// Raises the cluster to `level`, which all its founders supported, so that its operator has no
@@ -116,13 +133,13 @@ pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
         let Response::Levels(levels) = request(MembersRequest::Levels).await else {
             continue;
         };
-        match levels.common() {
-            _ if levels.network >= level => return,
-            Some(common) if common == level => drop(request(MembersRequest::RaiseLevel).await),
-            // The voters have been upgraded or rolled back since, so their operator decides.
-            Some(_) => return,
-            // Not all voters are connected yet.
-            None => {}
+        if !levels.awaits_bootstrap(level) {
+            return;
+        }
+
+        // A leader that needs this follower's request also needs every voter to be connected.
+        if is_leader || levels.common().is_some() {
+            request(MembersRequest::RaiseLevel).await;
         }
     }
 }
@@ -139,19 +156,19 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
     unresponsive.map(|(id, _)| id).collect()
 }
 
-/// Describes why a connected member lags, if it does. `once` recognizes the first words.
+/// Describes why a connected member lags, if it does.
 fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Option<String> {
     if let Some(free_mib) = leader.raft.lacks_space_for(member) {
         let name = leader.links.local.identity().borrow().name.clone();
         return Some(format!(
-            "it cannot catch up: the leader {name} has not enough disk space for a copy of its \
+            "{CANNOT_CATCH_UP}: the leader {name} has not enough disk space for a copy of its \
              state ({free_mib} MiB were left); free some space on {name}, which retries every \
              minute"
         ));
     }
     Some(match lag? {
-        Some(lag) => format!("it catches up: {lag} entries of the log are missing; wait"),
-        None => "it catches up; wait".into(),
+        Some(lag) => format!("{CATCHING_UP}: {lag} entries of the log are missing; wait"),
+        None => format!("{CATCHING_UP}; wait"),
     })
 }
 

@@ -487,7 +487,7 @@ fn stream_lines() -> Vec<Line> {
     };
     let update = WatchUpdate {
         leader: Some(voter.id),
-        is_connected: true,
+        reaches_quorum: true,
         refused: 3,
         voters: AtMost::new(vec![voter]),
         keys: AtMost::new(vec![key_update]),

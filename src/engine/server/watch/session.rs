@@ -90,15 +90,15 @@ impl WatchSession {
             let contact = *contact_rx.borrow_and_update();
             if self
                 .last_contact
-                .is_some_and(|previous| previous.is_connected)
-                && !contact.is_connected
+                .is_some_and(|previous| previous.reaches_quorum)
+                && !contact.reaches_quorum
             {
                 // Without a quorum this voter may miss commits, so every key needs a new barrier.
                 self.feed.invalidate();
             }
             // Report a changed contact before starting a barrier, so that the subscriber can move
             // to another voter. A barrier without a quorum would only delay that report.
-            let may_confirm = contact.leader.is_some() && contact.is_connected;
+            let may_confirm = contact.leader.is_some() && contact.reaches_quorum;
             if !may_confirm {
                 self.barrier = None;
             }
@@ -123,7 +123,7 @@ impl WatchSession {
                     };
                 return Some(WatchUpdate {
                     leader: contact.leader,
-                    is_connected: contact.is_connected,
+                    reaches_quorum: contact.reaches_quorum,
                     refused: std::mem::take(&mut self.refused) as u64,
                     voters: AtMost::new(voters),
                     keys: AtMost::new(batch.keys),

@@ -11,7 +11,7 @@ use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode, Uri};
-use raft_once::internal::{RawSlot, RawValue, RemoteReservation};
+use raft_once::internal::{OfflineCause, RawSlot, RawValue, RemoteReservation, RequestError};
 use raft_once::{MapKey, Permission, StoreId};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
@@ -68,7 +68,7 @@ async fn read(
 ) -> ApiResult {
     permissions.check_slot(Permission::Read, slot)?;
     let wait = Parameters::parse(uri, &["wait"])?.wait()?;
-    let mut value = slot.read_stale().await.map_err(|_| offline_error())?;
+    let mut value = slot.read_stale().await?;
     if value.is_none() {
         permit.requeue(Class::Read).await?;
         value = read_or_wait(slot, permit, wait).await?;
@@ -94,7 +94,7 @@ pub(super) async fn read_or_wait(
         },
         (result, _) => result,
     };
-    result.map_err(|_| offline_error())
+    Ok(result?)
 }
 
 async fn write(
@@ -127,10 +127,7 @@ pub(super) async fn claim(
         permit.requeue(Class::Write).await?;
     }
     check_supported(slot).await?;
-    let winner = slot
-        .claim(&encoded, id)
-        .await
-        .map_err(|_| offline_error())?;
+    let winner = slot.claim(&encoded, id).await?;
     if let Some(reservation) = reservation {
         reservation.finish(winner.version());
     }
@@ -144,7 +141,7 @@ pub(super) async fn claim(
 
 /// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
 pub(super) async fn check_supported(slot: &RawSlot) -> Result<(), ApiError> {
-    if slot.is_supported().await.map_err(|_| offline_error())? {
+    if slot.is_supported().await? {
         return Ok(());
     }
     let message = "expiring maps need feature level 3: upgrade all voters, then run `once upgrade \
@@ -172,11 +169,25 @@ async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
     Ok(cell_value::encode(&value))
 }
 
-fn offline_error() -> ApiError {
-    ApiError::offline(
-        "no majority of the voters responded: retry, or try another voter; a value that you sent \
-         may still win",
-    )
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        let cause = match &error {
+            RequestError::Denied(denied) => return (*denied).into(),
+            RequestError::NetworkDown => return Self::stopping(),
+            RequestError::Offline(OfflineCause::NoResponse) => {
+                "no majority of the voters responded"
+            }
+            RequestError::Offline(OfflineCause::Overloaded) | RequestError::QueueFull => {
+                "this voter is overloaded"
+            }
+            RequestError::Offline(
+                OfflineCause::Bootstrapping(reason) | OfflineCause::Refused(reason),
+            ) => reason,
+        };
+        Self::offline(format!(
+            "{cause}: retry, or try another voter; a value that you sent may still win"
+        ))
+    }
 }
 
 /// Builds a response whose body is the raw value.

@@ -284,7 +284,8 @@ impl From<LeaseError> for ApiError {
             LeaseError::Invalid(message) => Self::bad_request("", message),
             LeaseError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
             LeaseError::Denied(denied) => denied.into(),
-            LeaseError::Offline | LeaseError::NetworkDown => Self::offline(
+            LeaseError::NetworkDown => Self::stopping(),
+            LeaseError::Offline => Self::offline(
                 "no majority of the voters responded: retry with the same id, or try another voter",
             ),
         }

@@ -115,6 +115,9 @@ impl Shedder {
         };
         if response.status() != StatusCode::SERVICE_UNAVAILABLE {
             permit.finish();
+        } else if let Some(error) = ApiError::of_state(&self.network) {
+            // The `Offline` of tasks, jobs and leases has no cause, and blames the quorum.
+            return Err(error);
         }
         let (response_head, response_body) = response.into_parts();
         let charged = charge.attach(response_body).await;
@@ -138,7 +141,11 @@ impl Shedder {
                            started this one: retry later";
             return ApiError::new(StatusCode::TOO_MANY_REQUESTS, message);
         }
+
         self.metrics.record_refusal(Refusal::NoQuorum);
+        if let Some(own_fault) = ApiError::of_state(&self.network) {
+            return own_fault;
+        }
         ApiError::offline(
             "no majority of the voters responded: retry, or try another voter; a change that you \
              sent may still take effect",

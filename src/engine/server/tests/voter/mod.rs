@@ -244,10 +244,10 @@ impl Voter {
     }
 
     /// Sets whether the voter reaches a quorum. It reaches its leader in either case.
-    fn set_connected(&self, is_connected: bool) {
+    fn set_connected(&self, reaches_quorum: bool) {
         self.server.leader_contact.send_replace(LeaderContact {
             leader: Some(id_of('b')),
-            is_connected,
+            reaches_quorum,
             members_at: 1,
         });
     }

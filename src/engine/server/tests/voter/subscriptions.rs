@@ -86,10 +86,10 @@ async fn keys_become_current_again_only_after_quorum_returns() {
     let mut session = subscribe(&voter, &[slot_key(1)]).await;
     assert!(next_update(&mut session).await.keys[0].is_current);
     voter.set_connected(false);
-    assert!(!next_update(&mut session).await.is_connected);
+    assert!(!next_update(&mut session).await.reaches_quorum);
     assert!(has_no_update(&mut session).await);
     voter.set_connected(true);
-    assert!(next_update(&mut session).await.is_connected);
+    assert!(next_update(&mut session).await.reaches_quorum);
     assert!(next_update(&mut session).await.keys[0].is_current);
 }
 

@@ -1,0 +1,377 @@
+//! The state of a node: whether it can serve, and why not. This file decides why a call waits or
+//! fails. docs/design.md has the diagram.
+//!
+//! The parts of a node report [`Event`]s to [`StateCell::report`], which derives the state and is
+//! its only writer. Everything else only reads it.
+//!
+//! # What a call does in each state
+//!
+//! A *bounded* call, such as `write`, `claim`, `get_or_init` or `try_reserve`, ends within the write
+//! timeout. A *waiting* call, such as `reserve`, `ensure` or `acquire`, outlasts an outage.
+//!
+//! | State | `ready()` | A bounded call | A waiting call |
+//! |---|---|---|---|
+//! | `Serving` | `true` | runs | runs |
+//! | `Joining`, `NoQuorum` | waits | retries until its timeout, then `NoResponse` | waits |
+//! | `Refused` | waits | `Refused`, at its timeout at the latest | see below |
+//! | `Draining` | `false` | new work gets `NetworkDown`; the rest as above | the same |
+//! | `Stopped` | `false` | `NetworkDown` | `NetworkDown` |
+//!
+//! - [`State::timeout_error`] gives the cause of a request that has run out of time. Its variants
+//!   become those of `OnceError`. Older public errors have only `Offline` for all of them.
+//! - In `Refused`, reservations, exclusive initializers, `claim_pending` and `ensure` fail without
+//!   delay. Calls that have no error for it, such as `wait` and `acquire`, keep waiting, because
+//!   the refusal may end.
+//! - *Work* is a lock, a reservation, an initializer or an action, and [`State::accepts_work`]
+//!   decides whether it may start. A single read or write is no work, and runs until `Stopped`.
+//! - A value that this node already has can be read in every state.
+//!
+//! # Why a call waits or fails although the node is serving
+//!
+//! - It waits for admission, or is `Overloaded` or `QueueFull`: see `client::admission`.
+//! - Its ticket does not permit it (`Denied`), or a voter refuses that one request (`Refused`).
+//! - It needs a feature level that a new cluster has not committed yet (`Bootstrapping`): see
+//!   `client::cluster_level`.
+//! - Another caller holds its lock, its slot or its task.
+
+mod error;
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::watch;
+
+pub(crate) use error::{MaybeOffline, impl_from_request_error};
+pub use error::{OfflineCause, RequestError};
+
+use crate::engine::peer::bootstrap::wait_reason::WaitReason;
+use crate::engine::peer::{Diagnosis, Links, permanent_refusal};
+use crate::sync::lock;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum State {
+    Running(Service),
+    /// `shutdown` was called. Work that has begun still needs the cluster, so the service is
+    /// tracked as before.
+    Draining(DrainStep, Service),
+    /// This is final. The node's tasks are canceled, and handles keep only the values they have.
+    Stopped(StopCause),
+}
+
+/// What the cluster does for this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Service {
+    /// No leader has responded since the node started.
+    Joining,
+    /// A leader with a quorum responds, so a write can commit.
+    Serving(Route),
+    /// The node has served, but now reaches no leader that has a quorum. Any election passes
+    /// through this state.
+    NoQuorum,
+    /// The voters reject this node, or it has retired its own disk, for this reason. Only an
+    /// operator can end that.
+    Refused(Arc<str>),
+}
+
+/// How this node knows that a leader responds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// This voter is connected to the leader and to a quorum.
+    Direct,
+    /// The voter to which this node subscribes is.
+    Subscription,
+    /// Neither is, but some voter has forwarded the last probe to the leader: see `client::probe`.
+    Probe,
+}
+
+/// How far a shutdown has got. `node::drain` takes these steps in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DrainStep {
+    /// Work that has begun may finish, and may make further calls.
+    Grace,
+    /// Every lease is reported as lost, and the results of the work are committed.
+    Committing,
+    /// The leases that the program still holds are freed.
+    Freeing,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StopCause {
+    #[error("the node was shut down")]
+    ShutDown,
+    #[error("the program has dropped the node")]
+    Dropped,
+    #[error("the tokio runtime that ran the node has shut down")]
+    RuntimeEnded,
+    /// The node has stopped by itself, for example because its disk failed.
+    #[error("{0}")]
+    Failed(Arc<str>),
+}
+
+/// What a part of the node has observed.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The voter that this node subscribes to has a leader and a quorum, or (`None`) it has not.
+    Subscription(Option<Route>),
+    /// A probe has ended, with or without a response from the leader.
+    Probe {
+        has_response: bool,
+    },
+    /// A link to a voter was added, lost or refused, or this voter has retired.
+    LinksChanged,
+    /// This is what now keeps the voter from starting Raft.
+    Startup(WaitReason),
+    Drain(DrainStep),
+    Stop(StopCause),
+}
+
+impl State {
+    fn service(&self) -> Option<&Service> {
+        match self {
+            Self::Running(service) | Self::Draining(_, service) => Some(service),
+            Self::Stopped(_) => None,
+        }
+    }
+
+    /// Returns how this node reaches the leader, if it does.
+    pub(crate) fn route(&self) -> Option<Route> {
+        match self.service()? {
+            Service::Serving(route) => Some(*route),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a request can commit. That may also hold during a shutdown.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.route().is_some()
+    }
+
+    /// Returns whether the subscription has a quorum, and therefore keeps the views up to date.
+    pub(crate) fn has_subscription(&self) -> bool {
+        matches!(self.route(), Some(Route::Direct | Route::Subscription))
+    }
+
+    /// Returns whether new work is accepted and can commit.
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(self, Self::Running(Service::Serving(_)))
+    }
+
+    /// Returns why the voters reject this node, if they do.
+    pub(crate) fn refusal(&self) -> Option<Arc<str>> {
+        match self.service()? {
+            Service::Refused(reason) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a shutdown has begun or the node has stopped.
+    pub(crate) fn is_stopping(&self) -> bool {
+        !matches!(self, Self::Running(_))
+    }
+
+    /// Returns whether the program must stop relying on its leases.
+    pub(crate) fn has_grace_ended(&self) -> bool {
+        !matches!(self, Self::Running(_) | Self::Draining(DrainStep::Grace, _))
+    }
+
+    /// Returns whether the leases must be freed now. That does not hold once the node has stopped,
+    /// because work that relies on them may still be running.
+    pub(crate) fn is_freeing_leases(&self) -> bool {
+        matches!(self, Self::Draining(DrainStep::Freeing, _))
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        matches!(self, Self::Stopped(_))
+    }
+
+    /// Returns why the node has stopped by itself, if it has.
+    pub(crate) fn failure(&self) -> Option<Arc<str>> {
+        match self {
+            Self::Stopped(StopCause::Failed(reason)) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns why retrying is pointless: the node is refused or has failed.
+    pub(crate) fn permanent_fault(&self) -> Option<Arc<str>> {
+        self.refusal().or(self.failure())
+    }
+
+    /// Returns whether a lock, a reservation, an initializer or an action may start. It
+    /// `is_part_of_begun_work` if it is called from an initializer or an action. While the program
+    /// holds a reservation, locks and plain initializers count too: see `node::drain::Origin`.
+    pub(crate) fn accepts_work(&self, is_part_of_begun_work: bool) -> bool {
+        match self {
+            Self::Running(_) => true,
+            Self::Draining(DrainStep::Grace, _) => is_part_of_begun_work,
+            Self::Draining(..) | Self::Stopped(_) => false,
+        }
+    }
+
+    /// Returns the error of a request that gets no response in this state.
+    pub(crate) fn timeout_error(&self, is_overloaded: bool) -> RequestError {
+        let cause = match self.service() {
+            None => return RequestError::NetworkDown,
+            Some(Service::Refused(reason)) => OfflineCause::Refused(reason.clone()),
+            // Without a quorum the queues fill up too, but then they are not the cause.
+            Some(Service::Serving(_)) if is_overloaded => OfflineCause::Overloaded,
+            Some(_) => OfflineCause::NoResponse,
+        };
+        RequestError::Offline(cause)
+    }
+}
+
+/// Holds the state of a node.
+pub(crate) struct StateCell {
+    links: Arc<Links>,
+    /// Its lock also serializes the reports.
+    observations: Mutex<Observations>,
+    state: watch::Sender<State>,
+    /// Every state so far, with its start. A receiver may miss a brief one.
+    #[cfg(test)]
+    pub(crate) history: Mutex<Vec<(tokio::time::Instant, State)>>,
+}
+
+/// What the reports have said about the cluster.
+#[derive(Default)]
+struct Observations {
+    route: Option<Route>,
+    has_served: bool,
+    startup: WaitReason,
+}
+
+impl StateCell {
+    pub(crate) fn new(links: Arc<Links>) -> Arc<Self> {
+        let joining = State::Running(Service::Joining);
+        let cell = Self {
+            links,
+            observations: Mutex::default(),
+            #[cfg(test)]
+            history: Mutex::new(vec![(tokio::time::Instant::now(), joining.clone())]),
+            state: watch::Sender::new(joining),
+        };
+
+        // An earlier process may have retired this disk.
+        cell.report(Event::LinksChanged);
+        Arc::new(cell)
+    }
+
+    /// Takes an event into account. Returns whether that has changed the state.
+    pub(crate) fn report(&self, event: Event) -> bool {
+        let mut observations = lock(&self.observations);
+        observations.record(&event);
+
+        let current = self.get();
+        let service = self.derive_service(&observations);
+        let next = transition(&current, event, service);
+        if next == current {
+            return false;
+        }
+
+        #[cfg(test)]
+        lock(&self.history).push((tokio::time::Instant::now(), next.clone()));
+        let has_leader = self.links.local.is_voter() && next.route() == Some(Route::Direct);
+        self.links.config.metrics.has_leader.set(has_leader.into());
+
+        // Publish first, so that a call whose task is canceled finds the cause.
+        let has_stopped = next.has_stopped();
+        self.state.send_replace(next);
+        if has_stopped {
+            self.links.context.shutdown_token().cancel();
+        }
+        true
+    }
+
+    fn derive_service(&self, observations: &Observations) -> Service {
+        // This comes first, because a retired voter that is its own quorum leads until Raft stops.
+        if let Some(cause) = self.links.local.retirement() {
+            return Service::Refused(cause.to_string().into());
+        }
+        if let Some(route) = observations.route {
+            return Service::Serving(route);
+        }
+        if let Some(reason) = permanent_refusal(&self.links, &observations.startup) {
+            return Service::Refused(reason.into());
+        }
+
+        if observations.has_served {
+            Service::NoQuorum
+        } else {
+            Service::Joining
+        }
+    }
+
+    pub(crate) fn get(&self) -> State {
+        self.state.borrow().clone()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<State> {
+        self.state.subscribe()
+    }
+
+    /// Waits until the state satisfies `condition`, and returns that state. Cancel safe.
+    pub(crate) async fn wait_until(&self, condition: fn(&State) -> bool) -> State {
+        let mut states = self.subscribe();
+        let state = states.wait_for(condition).await;
+        state.expect("the cell owns the sender").clone()
+    }
+
+    /// Waits until a request can commit. Fails if the node is refused or has stopped.
+    pub(crate) async fn wait_for_quorum(&self) -> Result<(), RequestError> {
+        let is_settled =
+            |state: &State| state.has_quorum() || state.refusal().is_some() || state.has_stopped();
+        match self.wait_until(is_settled).await {
+            state if state.has_quorum() => Ok(()),
+            state => Err(state.timeout_error(false)),
+        }
+    }
+
+    /// Waits until the voters reject this node, and returns the reason.
+    pub(crate) async fn wait_for_refusal(&self) -> String {
+        let state = self.wait_until(|state| state.refusal().is_some()).await;
+        state.refusal().unwrap_or_default().to_string()
+    }
+
+    /// Describes which voters are missing at this moment, and why.
+    pub(crate) fn diagnose(&self) -> Diagnosis {
+        let startup = lock(&self.observations).startup.clone();
+        Diagnosis::new(&self.links, &startup)
+    }
+}
+
+impl Observations {
+    fn record(&mut self, event: &Event) {
+        let is_subscribed = matches!(self.route, Some(Route::Direct | Route::Subscription));
+
+        // A subscription with a quorum is current, so it takes precedence over any probe. One
+        // without a quorum says nothing about the other voters, which the probes also try.
+        match event {
+            Event::Subscription(Some(route)) => self.route = Some(*route),
+            Event::Subscription(None) if is_subscribed => self.route = None,
+            Event::Probe { has_response } if !is_subscribed => {
+                self.route = has_response.then_some(Route::Probe);
+            }
+            Event::Startup(reason) => self.startup = reason.clone(),
+            _ => {}
+        }
+
+        self.has_served |= self.route.is_some();
+    }
+}
+
+/// Returns the state that follows `current`.
+fn transition(current: &State, event: Event, service: Service) -> State {
+    match (current, event) {
+        (State::Stopped(_), _) => current.clone(),
+
+        // A shutdown stops Raft and closes the disk, which their tasks report as failures.
+        (State::Draining(..), Event::Stop(StopCause::Failed(_))) => current.clone(),
+        (_, Event::Stop(cause)) => State::Stopped(cause),
+
+        // A second call of `shutdown` does not start over.
+        (State::Draining(step, _), Event::Drain(next)) => State::Draining(next.max(*step), service),
+        (State::Running(_), Event::Drain(step)) => State::Draining(step, service),
+
+        (State::Draining(step, _), _) => State::Draining(*step, service),
+        (State::Running(_), _) => State::Running(service),
+    }
+}

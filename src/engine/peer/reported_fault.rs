@@ -1,0 +1,68 @@
+//! Interprets what another voter reports about a third one.
+//!
+//! `MemberStatus::error` and `BrokenLink::reason` travel as text, and their messages are released
+//! formats that cannot gain a field. This is the only place that looks into that text, so the
+//! phrases below must stay in the messages of every release.
+
+/// Begins the leader's report of a member that lags.
+pub(crate) const CATCHING_UP: &str = "it catches up";
+
+/// Begins the leader's report of a member that it cannot send a snapshot to.
+pub(crate) const CANNOT_CATCH_UP: &str = "it cannot catch up";
+
+/// Part of the message of `Retirement::Diverged`.
+const DIVERGED: &str = "this voter has diverged";
+
+/// Part of the message of `LinkError::Unresponsive`.
+const NO_ANSWER: &str = "no answer";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReportedFault {
+    CatchingUp,
+    /// It cannot catch up without an operator.
+    CannotCatchUp,
+    /// It has stopped because it decided other values than the leader.
+    Diverged,
+    /// No packet has come back from it.
+    NoAnswer,
+    Other,
+}
+
+impl ReportedFault {
+    pub(crate) fn parse(text: &str) -> Self {
+        if text.starts_with(CATCHING_UP) {
+            Self::CatchingUp
+        } else if text.starts_with(CANNOT_CATCH_UP) {
+            Self::CannotCatchUp
+        } else if text.contains(DIVERGED) {
+            Self::Diverged
+        } else if text.contains(NO_ANSWER) {
+            Self::NoAnswer
+        } else {
+            Self::Other
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::peer::Retirement;
+    use crate::engine::peer::contacts::LinkError;
+
+    #[test]
+    fn messages_of_this_release_are_recognized() {
+        let parse = |error: LinkError| ReportedFault::parse(&error.to_string());
+        let unresponsive = LinkError::Unresponsive { addr: "h:1".into() };
+
+        assert_eq!(parse(unresponsive), ReportedFault::NoAnswer);
+        assert_eq!(
+            parse(LinkError::Retired(Retirement::Diverged)),
+            ReportedFault::Diverged
+        );
+        assert_eq!(
+            parse(LinkError::Retired(Retirement::OldCopy)),
+            ReportedFault::Other
+        );
+    }
+}

@@ -1,0 +1,92 @@
+//! The task that reports changes of the links to the node's state, and logs each outage once,
+//! however many calls are waiting.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::start::Node;
+use crate::backoff::Backoff;
+use crate::engine::node_state::{Event, State, StateCell, StopCause};
+use crate::engine::peer::Links;
+
+/// The interval between looks at the reason for an outage. It starts above the length of an
+/// election or a restart, which are no cause for a warning. It grows with each line, because the
+/// error of a voter with two addresses alternates.
+const LOG_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
+
+pub(super) fn spawn(node: &Arc<Node>) {
+    let guard = StopOnDrop(node.state.clone());
+    let links = node.links.clone();
+    let weak_node = Arc::downgrade(node);
+
+    node.context.spawn(async move {
+        let guard = guard;
+        let state = &guard.0;
+        tokio::join!(report_links(&links, state), log_outages(&weak_node, state));
+    });
+}
+
+/// A runtime drops its tasks when it shuts down. This guard then stops the node, so that handles
+/// which outlive the runtime fail instead of waiting.
+struct StopOnDrop(Arc<StateCell>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.report(Event::Stop(StopCause::RuntimeEnded));
+    }
+}
+
+async fn report_links(links: &Links, state: &StateCell) {
+    let mut changes = links.changes();
+    let mut outages = links.outages.by_voter.subscribe();
+    loop {
+        state.report(Event::LinksChanged);
+
+        // Neither fails, because `links` owns the senders.
+        tokio::select! {
+            biased;
+            _ = changes.changed() => {}
+            _ = outages.changed() => {}
+        }
+    }
+}
+
+async fn log_outages(node: &Weak<Node>, state: &StateCell) {
+    loop {
+        state.wait_until(|state| !state.has_quorum()).await;
+
+        let mut logged = None;
+        tokio::select! {
+            biased;
+            _ = state.wait_until(State::has_quorum) => {}
+            () = log_reasons(node, &mut logged) => return,
+        }
+
+        // Without this, the last line would describe an outage that has ended.
+        if logged.is_some() {
+            tracing::warn!("this node can write now");
+        }
+    }
+}
+
+/// Logs why the node cannot write whenever that changes. Returns if the node is dropped.
+async fn log_reasons(node: &Weak<Node>, logged: &mut Option<String>) {
+    let mut backoff = LOG_BACKOFF;
+    let mut interval = backoff.next_delay();
+    loop {
+        sleep(interval).await;
+        let Some(node) = node.upgrade() else { return };
+        let diagnosis = node.diagnose();
+
+        // A voter that is bootstrapping or has retired logs that itself.
+        let is_logged_elsewhere = node.server.is_some() && !diagnosis.waiting_for.is_empty();
+        let reason = diagnosis.reason();
+        if !is_logged_elsewhere && logged.as_ref() != Some(&reason) {
+            tracing::warn!(reason, "this node cannot write yet");
+            *logged = Some(reason);
+            interval = backoff.next_delay();
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! A voter that stops gracefully says so, instead of blaming the quorum.
+
+use std::collections::BTreeSet;
+
+use nix::sys::signal::Signal;
+
+use super::http_voter::HttpVoter;
+use super::web::TOKEN;
+use crate::support::once::signal;
+use crate::support::wait::until;
+
+/// Stops a voter while a request waits at each kind of route, and returns the routes that responded.
+/// The process may exit before it has read a request or sent a response.
+fn stop_while_requests_wait() -> Vec<&'static str> {
+    let voter = HttpVoter::start(":", "");
+    let held = voter
+        .connect()
+        .request("PUT /api/leases/lock?id=a&ttl=5m", "");
+    let token = &held.json()["token"];
+
+    let waiting = [
+        ("cell", "GET /api/cells/empty?wait=30s".to_owned()),
+        ("key", "GET /api/maps/map/empty?wait=30s".to_owned()),
+        (
+            "lease",
+            format!("GET /api/leases/lock?wait=30s&token={token}"),
+        ),
+    ];
+    let waiting = waiting.map(|(route, line)| {
+        let mut connection = voter.connect();
+        connection.send(&line, TOKEN, 0, "").unwrap();
+        (route, connection)
+    });
+    assert_eq!(
+        voter.connect().request("PUT /api/cells/later", "1").status,
+        200
+    );
+
+    signal(&voter.voter.process, Signal::SIGTERM);
+
+    let mut responded = Vec::new();
+    for (route, connection) in waiting {
+        let response = connection.receive();
+        if response.status != 0 {
+            assert_eq!(response.status, 503, "{route}: {}", response.body);
+            assert!(
+                response.body.contains("this voter is stopping"),
+                "{route}: {}",
+                response.body
+            );
+            responded.push(route);
+        }
+    }
+    responded
+}
+
+#[apply(test_case!)]
+fn waiting_requests_are_told_that_the_voter_is_stopping() {
+    let mut routes = BTreeSet::new();
+    until("every route has responded", || {
+        routes.extend(stop_while_requests_wait());
+        routes.len() == 3
+    });
+}

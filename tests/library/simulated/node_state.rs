@@ -1,0 +1,249 @@
+//! A node has one state, which its errors, `ready` and `status` agree with.
+
+use futures::{FutureExt, Stream, StreamExt};
+use raft_once::lease::{LeaseError, Leases};
+use raft_once::testing::{Cluster, SimNet};
+use raft_once::{ExclusiveError, Network, NodeState, Once, OnceError, OnceMap, TicketScope};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::support::simulated::{STEP_TIMEOUT, eventually, ms, voter, voter_list, within};
+
+async fn next(states: &mut (impl Stream<Item = NodeState> + Unpin)) -> Option<NodeState> {
+    within("the state changes", STEP_TIMEOUT, states.next()).await
+}
+
+async fn start_voter(net: &SimNet, name: &str, count: usize) -> Network {
+    let builder = voter(net, name).voters(voter_list(count));
+    builder.start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_shows_the_life_of_a_node_with_each_cause() {
+    let net = SimNet::new(1);
+    let a = start_voter(&net, "a", 3).await;
+    let b = start_voter(&net, "b", 3).await;
+    let mut states = a.watch_state();
+    assert!(matches!(
+        next(&mut states).await,
+        Some(NodeState::Joining { .. })
+    ));
+
+    // The cause is current, although a new cause is no change of state.
+    sleep(ms(5_000)).await;
+    let joining = a.state().to_string();
+    assert!(joining.contains("to bootstrap; missing: c ("), "{joining}");
+    assert!(states.next().now_or_never().is_none());
+
+    let c = start_voter(&net, "c", 3).await;
+    assert_eq!(next(&mut states).await, Some(NodeState::Serving));
+    assert!(a.can_write());
+    assert_eq!(a.status().metrics.has_leader, 1);
+
+    b.shutdown().await;
+    c.shutdown().await;
+    sleep(ms(5_000)).await;
+    let outage = next(&mut states).await.unwrap();
+    assert!(matches!(outage, NodeState::NoQuorum { .. }));
+    assert!(outage.to_string().contains("; c: "), "{outage}");
+    assert!(!a.can_write());
+    assert_eq!(a.status().metrics.has_leader, 0);
+
+    // The shutdown begins at its first poll.
+    let _ = a.shutdown().now_or_never();
+    assert_eq!(a.state(), NodeState::Draining);
+    a.shutdown().await;
+    let stopped = next(&mut states).await.unwrap();
+    assert_eq!(stopped.to_string(), "stopped: the node was shut down");
+    assert_eq!(next(&mut states).await, None);
+    assert_eq!(a.status().failure, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_serves_again_when_the_quorum_returns() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    assert!(observer.ready().await);
+    let mut states = observer.watch_state();
+    assert_eq!(next(&mut states).await, Some(NodeState::Serving));
+
+    cluster.partition(&[0]);
+    cluster.partition(&[1]);
+    eventually("no node can write", || {
+        let mut nodes = cluster.voters().iter().chain([&observer]);
+        nodes.all(|node| matches!(node.state(), NodeState::NoQuorum { .. }))
+    })
+    .await;
+    assert!(matches!(
+        next(&mut states).await,
+        Some(NodeState::NoQuorum { .. })
+    ));
+
+    cluster.heal();
+    assert_eq!(next(&mut states).await, Some(NodeState::Serving));
+}
+
+#[tokio::test(start_paused = true)]
+async fn draining_node_is_not_ready_but_finishes_its_work() {
+    let net = SimNet::new(1);
+    let builder = voter(&net, "a").voters(voter_list(1));
+    let node = builder.shutdown_grace(ms(10_000)).start().await.unwrap();
+    let cell = |name: &str| Once::<u8>::writer(&node, name);
+    let (started_tx, started) = oneshot::channel();
+    let (resume_tx, resume) = oneshot::channel();
+
+    let begun = async {
+        let init = async || {
+            started_tx.send(()).unwrap();
+            resume.await.unwrap();
+            *cell("nested")
+                .get_or_init_exclusive(async || 7)
+                .await
+                .unwrap()
+        };
+        *cell("begun").get_or_init_exclusive(init).await.unwrap()
+    };
+    let shutdown = async {
+        started.await.unwrap();
+        let _ = node.shutdown().now_or_never();
+        sleep(ms(100)).await;
+
+        assert_eq!(node.state(), NodeState::Draining);
+        assert!(!node.ready().await && !node.can_write());
+        let new = cell("new");
+        let refused = new.get_or_init_exclusive(async || 1).await;
+        assert!(matches!(refused, Err(ExclusiveError::NetworkDown)));
+
+        resume_tx.send(()).unwrap();
+        node.shutdown().await;
+    };
+    assert_eq!(tokio::join!(begun, shutdown).0, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn revoked_ticket_is_the_cause_of_the_state_and_of_each_error() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let ticket = cluster.voter(0).ticket_for(TicketScope::run().name("web"));
+    let node = Network::join_simulated(ticket.unwrap(), cluster.net()).await;
+    let node = node.unwrap();
+    assert!(node.ready().await);
+
+    cluster.voter(0).revoke_ticket("web").await.unwrap();
+    eventually("it is refused", || {
+        matches!(node.state(), NodeState::Refused { .. })
+    })
+    .await;
+
+    let cause = "the ticket web was revoked; make one with another name";
+    assert_eq!(node.state().to_string(), format!("refused: {cause}"));
+    let cell = Once::<u8>::writer(&node, "cell");
+    let errors: [OnceError; 3] = [
+        cell.claim(1).await.unwrap_err().into(),
+        cell.try_reserve().await.unwrap_err().into(),
+        cell.get_or_init_exclusive(async || 1)
+            .await
+            .unwrap_err()
+            .into(),
+    ];
+    for error in errors {
+        assert!(
+            matches!(&error, OnceError::Refused(it) if it == cause),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_secret_is_a_refusal_without_any_call() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let builder = Network::builder("test").voters(voter_list(3));
+    let builder = builder.simulated(cluster.net());
+    let node = builder.secret("another secret than theirs").start().await;
+    let mut states = node.as_ref().unwrap().watch_state();
+
+    assert!(matches!(
+        next(&mut states).await,
+        Some(NodeState::Joining { .. })
+    ));
+    let refused = next(&mut states).await.unwrap();
+    assert!(matches!(refused, NodeState::Refused { .. }));
+    assert!(refused.to_string().contains("the same secret"), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_does_not_keep_a_dropped_node_running() {
+    let node = start_voter(&SimNet::new(1), "a", 1).await;
+    assert!(node.ready().await);
+    let states = node.watch_state().map(|state| state.to_string());
+
+    drop(node);
+    let states: Vec<_> = within("it ends", STEP_TIMEOUT, states.collect()).await;
+    assert_eq!(states, ["stopped: the program has dropped the node"]);
+}
+
+#[test]
+fn node_that_outlives_its_runtime_says_so() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let node = runtime.block_on(Network::new("test")).unwrap();
+    assert!(runtime.block_on(node.ready()));
+
+    drop(runtime);
+    assert!(node.state().to_string().contains("runtime"));
+    assert_eq!(node.ready().now_or_never(), Some(false));
+    assert!(!node.status().is_connected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_cluster_offers_expiring_maps_while_a_founder_is_away() {
+    for (seed, names) in [
+        (1, ["a", "b", "c"].as_slice()),
+        (2, &["a", "b", "c", "d", "e"]),
+    ] {
+        let net = SimNet::new(seed);
+        let mut voters = Vec::new();
+        for name in names {
+            voters.push(start_voter(&net, name, names.len()).await);
+        }
+        while voters.iter().all(|voter| voter.status().leader.is_none()) {
+            sleep(ms(1)).await;
+        }
+        net.kill(voters.pop().unwrap().local_addr());
+        sleep(ms(50)).await;
+
+        let map = OnceMap::<u32, u32>::expiring(&voters[0], "map", ms(60_000));
+        let init = map.get_or_init_exclusive(1, async || 1);
+        assert_eq!(timeout(STEP_TIMEOUT, init).await.unwrap().unwrap(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_with_a_lock_and_a_key_has_one_error_type() {
+    async fn handle(node: &Network, lock: &str) -> Result<bool, OnceError> {
+        let _lock = Leases::new(node, "locks").try_acquire(lock).await?;
+        Ok(Once::writer(node, "key").claim(1_u8).await?.is_won())
+    }
+
+    let cluster = Cluster::start(3).await.unwrap();
+    let node = cluster.voter(0);
+    assert!(handle(node, "lock").await.unwrap());
+
+    let invalid = handle(node, "").await.unwrap_err();
+    let original = Leases::new(node, "locks")
+        .try_acquire("")
+        .await
+        .unwrap_err();
+    assert_eq!(invalid.to_string(), original.to_string());
+
+    cluster.partition(&[0]);
+    let offline = handle(node, "lock").await.unwrap_err();
+    assert!(matches!(offline, OnceError::NoQuorum));
+
+    for error in [
+        original,
+        LeaseError::Offline,
+        LeaseError::Full,
+        LeaseError::NetworkDown,
+    ] {
+        assert_eq!(error.is_retryable(), OnceError::from(error).is_retryable());
+    }
+}
