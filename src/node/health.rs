@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::engine::peer::{Links, Purpose};
+use crate::engine::node_state::StateCell;
+use crate::engine::peer::{Diagnosis, Links, Purpose};
 use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
 use crate::engine::server::{
     FullHealthReport, FullHealthRequest, HealthReport, HealthRequest, PROBE_TIMEOUT, Server,
@@ -87,7 +88,7 @@ impl VoterHealth {
     }
 
     /// Describes each cause for which this voter may delay writes.
-    pub(super) fn delays(&self) -> impl Iterator<Item = String> {
+    fn delays(&self) -> impl Iterator<Item = String> {
         let slow = |operation: &str, time: Option<Duration>, limit| {
             let time = time.filter(|time| *time >= limit)?;
             Some(format!("{operation} takes {} ms", time.as_millis()))
@@ -124,6 +125,19 @@ impl HealthMonitor {
 
     pub(super) fn latest(&self) -> BTreeMap<NodeId, VoterHealth> {
         lock(&self.latest).clone()
+    }
+
+    /// Describes the voters that this node cannot use, or that are slow. This sends no request.
+    pub(super) fn diagnose(&self, state: &StateCell) -> Diagnosis {
+        let mut diagnosis = state.diagnose();
+        let health = self.latest();
+
+        let delays = diagnosis.voters.iter().filter_map(|voter| {
+            let delays: Vec<_> = health.get(&voter.node_id?)?.delays().collect();
+            (!delays.is_empty()).then(|| format!("; {}: {}", voter.name, delays.join(", ")))
+        });
+        diagnosis.delays = delays.collect();
+        diagnosis
     }
 
     /// Polls the voters for as long as this voter runs. Returns immediately on an observer.

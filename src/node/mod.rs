@@ -15,7 +15,7 @@ mod health;
 pub(crate) mod join;
 mod members;
 mod monitor;
-#[cfg(any(test, feature = "cli"))]
+#[cfg(any(test, all(feature = "cli", unix)))]
 pub(crate) mod readiness;
 pub(crate) mod restore;
 mod retirement;

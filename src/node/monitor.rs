@@ -1,12 +1,12 @@
 //! The task that reports changes of the links to the node's state, and logs each outage once,
 //! however many calls are waiting.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::timeout;
 
-use super::start::Node;
+use super::health::HealthMonitor;
 use crate::backoff::Backoff;
 use crate::engine::node_state::{Event, State, StateCell, StopCause};
 use crate::engine::peer::Links;
@@ -16,15 +16,16 @@ use crate::engine::peer::Links;
 /// error of a voter with two addresses alternates.
 const LOG_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
-pub(super) fn spawn(node: &Arc<Node>) {
-    let guard = StopOnDrop(node.state.clone());
-    let links = node.links.clone();
-    let weak_node = Arc::downgrade(node);
+pub(super) fn spawn(links: Arc<Links>, state: Arc<StateCell>, health: Arc<HealthMonitor>) {
+    let guard = StopOnDrop(state.clone());
 
-    node.context.spawn(async move {
-        let guard = guard;
-        let state = &guard.0;
-        tokio::join!(report_links(&links, state), log_outages(&weak_node, state));
+    links.context.clone().spawn(async move {
+        let _guard = guard;
+        let is_voter = links.local.is_voter();
+        tokio::join!(
+            report_links(&links, &state),
+            log_outages(&state, &health, is_voter)
+        );
     });
 }
 
@@ -53,40 +54,32 @@ async fn report_links(links: &Links, state: &StateCell) {
     }
 }
 
-async fn log_outages(node: &Weak<Node>, state: &StateCell) {
+async fn log_outages(state: &StateCell, health: &HealthMonitor, is_voter: bool) {
     loop {
         state.wait_until(|state| !state.has_quorum()).await;
 
+        let mut backoff = LOG_BACKOFF;
+        let mut interval = backoff.next_delay();
         let mut logged = None;
-        tokio::select! {
-            biased;
-            _ = state.wait_until(State::has_quorum) => {}
-            () = log_reasons(node, &mut logged) => return,
+        while timeout(interval, state.wait_until(State::has_quorum))
+            .await
+            .is_err()
+        {
+            let diagnosis = health.diagnose(state);
+            let reason = diagnosis.reason();
+
+            // A voter that is bootstrapping or has retired logs that itself.
+            let is_logged_elsewhere = is_voter && !diagnosis.waiting_for.is_empty();
+            if !is_logged_elsewhere && logged.as_ref() != Some(&reason) {
+                tracing::warn!(reason, "this node cannot write yet");
+                logged = Some(reason);
+                interval = backoff.next_delay();
+            }
         }
 
         // Without this, the last line would describe an outage that has ended.
         if logged.is_some() {
             tracing::warn!("this node can write now");
-        }
-    }
-}
-
-/// Logs why the node cannot write whenever that changes. Returns if the node is dropped.
-async fn log_reasons(node: &Weak<Node>, logged: &mut Option<String>) {
-    let mut backoff = LOG_BACKOFF;
-    let mut interval = backoff.next_delay();
-    loop {
-        sleep(interval).await;
-        let Some(node) = node.upgrade() else { return };
-        let diagnosis = node.diagnose();
-
-        // A voter that is bootstrapping or has retired logs that itself.
-        let is_logged_elsewhere = node.server.is_some() && !diagnosis.waiting_for.is_empty();
-        let reason = diagnosis.reason();
-        if !is_logged_elsewhere && logged.as_ref() != Some(&reason) {
-            tracing::warn!(reason, "this node cannot write yet");
-            *logged = Some(reason);
-            interval = backoff.next_delay();
         }
     }
 }

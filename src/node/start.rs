@@ -22,7 +22,9 @@ use crate::engine::client::{Client, View};
 use crate::engine::context::Context;
 use crate::engine::node_state::{DrainStep, Event, State, StateCell, StopCause};
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
-use crate::engine::peer::{self, Access, Contact, Links, Ticket, VoterConfig, VoterStore};
+use crate::engine::peer::{
+    self, Access, Contact, Diagnosis, Links, Ticket, VoterConfig, VoterStore,
+};
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
 use crate::engine::state_machine::level::LEVEL;
@@ -167,7 +169,7 @@ impl Node {
             stop_once: OnceCell::new(),
         });
 
-        monitor::spawn(&node);
+        monitor::spawn(links.clone(), node.state.clone(), node.health.clone());
         if let Some(dir) = data_dir {
             links.context.spawn(voter_store::run_data_dir_check(dir));
         }
@@ -235,6 +237,10 @@ impl Node {
         let local = || self.links.local.member().filter(|local| local.id == id);
         let member = member.or_else(|| peer()?.voter.clone()).or_else(local);
         member.map(|member| member.name)
+    }
+
+    pub(super) fn diagnose(&self) -> Diagnosis {
+        self.health.diagnose(&self.state)
     }
 
     /// Waits until a voter is connected, or returns the reason why none ever will be.

@@ -10,7 +10,7 @@ use super::start::Node;
 use super::{MembersError, Network};
 use crate::engine::client::{FromResponse, ReadIndexResponse};
 use crate::engine::node_state::RequestError;
-use crate::engine::peer::{Diagnosis, Presence};
+use crate::engine::peer::Presence;
 use crate::engine::protocol::RequestBody;
 use crate::executor::boxed_in_runtime;
 use crate::id::{GroupId, NodeId, Version};
@@ -172,39 +172,23 @@ impl fmt::Debug for Network {
     }
 }
 
-impl Node {
-    /// Describes the voters that this node cannot use, or that are slow. Unlike `snapshot`, this
-    /// takes constant time and never waits for the disk.
-    pub(super) fn diagnose(&self) -> Diagnosis {
-        let mut diagnosis = self.state.diagnose();
-        let health = self.health.latest();
-
-        let delays = diagnosis.voters.iter().filter_map(|voter| {
-            let delays: Vec<_> = health.get(&voter.node_id?)?.delays().collect();
-            (!delays.is_empty()).then(|| format!("; {}: {}", voter.name, delays.join(", ")))
-        });
-        diagnosis.delays = delays.collect();
-        diagnosis
+/// Implements [`NetworkStatus::is_connected`].
+pub(super) fn is_connected(node: &Node) -> bool {
+    // The server no longer updates its contact once the node has stopped.
+    if node.state.get().has_stopped() {
+        return false;
     }
 
-    /// Implements [`NetworkStatus::is_connected`].
-    pub(super) fn is_connected(&self) -> bool {
-        // The server no longer updates its contact once the node has stopped.
-        if self.state.get().has_stopped() {
-            return false;
-        }
-
-        match &self.server {
-            Some(server) => server.leader_contact().borrow().reaches_quorum,
-            None => !self.links.linked_voters().is_empty(),
-        }
+    match &node.server {
+        Some(server) => server.leader_contact().borrow().reaches_quorum,
+        None => !node.links.linked_voters().is_empty(),
     }
+}
 
-    pub(super) fn leader(&self) -> Option<NodeId> {
-        let raft = self.server.as_ref().and_then(|server| server.raft());
-        let leader = raft.and_then(|raft| raft.status().borrow().leader);
-        leader.or_else(|| self.client.last_known_leader())
-    }
+pub(super) fn leader(node: &Node) -> Option<NodeId> {
+    let raft = node.server.as_ref().and_then(|server| server.raft());
+    let leader = raft.and_then(|raft| raft.status().borrow().leader);
+    leader.or_else(|| node.client.last_known_leader())
 }
 
 pub(super) fn snapshot(node: &Node) -> NetworkStatus {
@@ -231,7 +215,7 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
             None => Role::Observer,
         },
         local_addr: node.local_addr(),
-        is_connected: node.is_connected(),
+        is_connected: is_connected(node),
         waiting_for: diagnosis.waiting_for,
         last_refusal: node.client.last_refusal(),
         overload: node.client.overload(),
@@ -239,7 +223,7 @@ pub(super) fn snapshot(node: &Node) -> NetworkStatus {
         removed: is_removed,
         voters: voters.collect(),
         observers: links.peers().iter().filter(|peer| !peer.is_voter()).count(),
-        leader: node.leader(),
+        leader: leader(node),
         term: raft.map_or(0, |raft| raft.status().borrow().term),
         cells: open_cells(node),
         metrics: node.metrics.snapshot(),

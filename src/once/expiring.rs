@@ -90,7 +90,7 @@ impl ExpiringSlots {
                 return Ok(reply);
             }
             if Instant::now() >= deadline {
-                return Err(RequestError::NO_RESPONSE);
+                return Err(self.map.network().client().timeout_error());
             }
         }
     }

@@ -61,23 +61,22 @@ impl CliError {
         }
     }
 
-    /// Adds what the node knows to an `UNAVAILABLE` error. If the node has failed or is refused,
-    /// that cause replaces the message.
+    /// Appends what the node knows to an `UNAVAILABLE` error. If the node has failed, its failure
+    /// replaces the message.
     pub(super) fn with_reason(mut self, network: &Network) -> Self {
         if self.code != UNAVAILABLE {
             return self;
         }
-        if let Some(cause) = network.permanent_fault() {
-            return Self::new(UNAVAILABLE, cause);
+        if let Some(failure) = network.status().failure {
+            return Self::new(UNAVAILABLE, failure);
         }
 
-        let diagnosis = network.diagnose();
-        let reason = if self.is_unanswered {
-            diagnosis.reason()
-        } else {
-            diagnosis.missing()
+        let reason = match network.permanent_fault() {
+            Some(refusal) => refusal,
+            None if self.is_unanswered => network.diagnose().reason(),
+            None => network.diagnose().missing(),
         };
-        if !reason.is_empty() {
+        if !reason.is_empty() && reason != self.message {
             self.message = format!("{}. {reason}", self.message);
         }
         self

@@ -121,7 +121,9 @@ fn describe_bootstrap(levels: &Levels) -> String {
     let missing: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
 
     if missing.is_empty() {
-        "the new cluster has not finished its bootstrap".into()
+        "the new cluster has not finished its bootstrap; if that persists, run `once upgrade \
+         --finalize`"
+            .into()
     } else {
         let names = missing.join(", ");
         format!("the new cluster needs these voters to finish its bootstrap: {names}")

@@ -248,7 +248,9 @@ impl Client {
                     tracing::debug!(?group, %version, command = %description, %leader, "committed");
                 }
             }
-            Err(RequestError::Offline(OfflineCause::Refused(_))) => {}
+            // A voter has refused this one command, so it has not timed out.
+            Err(RequestError::Offline(OfflineCause::Refused(_)))
+                if self.state.get().refusal().is_none() => {}
             Err(RequestError::Offline(_)) if !permit.is_abandoned() => {
                 self.metrics.proposals_unconfirmed.increment();
             }

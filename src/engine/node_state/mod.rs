@@ -1,38 +1,54 @@
-//! The state of a node: whether it can serve, and why not. This file decides why a call waits or
-//! fails. docs/design.md has the diagram.
+//! The state of a node: whether it can serve, and why not. Read this file to learn why a call waits
+//! or fails. docs/design.md has the diagram.
 //!
 //! The parts of a node report [`Event`]s to [`StateCell::report`], which derives the state and is
-//! its only writer. Everything else only reads it.
+//! its only writer. Everything else only reads it, and programs see it as `Network::state()`.
 //!
 //! # What a call does in each state
 //!
-//! A *bounded* call, such as `write`, `claim`, `get_or_init` or `try_reserve`, ends within the write
-//! timeout. A *waiting* call, such as `reserve`, `ensure` or `acquire`, outlasts an outage.
+//! A call makes one or more requests. Each is retried until the write timeout, 5 s by default, and
+//! then fails with the cause that [`State::timeout_error`] gives. A command may still commit after
+//! that. A *single* call passes the error on: `write`, `claim`, a read, `get_or_init`, `try_acquire`
+//! or `try_reserve`. A *waiting* call tries again: `wait`, `acquire`, `reserve`, `ensure` or
+//! `get_or_init_exclusive`.
 //!
-//! | State | `ready()` | A bounded call | A waiting call |
+//! | State | `ready()` | A single call | A waiting call |
 //! |---|---|---|---|
 //! | `Serving` | `true` | runs | runs |
-//! | `Joining`, `NoQuorum` | waits | retries until its timeout, then `NoResponse` | waits |
-//! | `Refused` | waits | `Refused`, at its timeout at the latest | see below |
-//! | `Draining` | `false` | new work gets `NetworkDown`; the rest as above | the same |
-//! | `Stopped` | `false` | `NetworkDown` | `NetworkDown` |
+//! | `Joining`, `NoQuorum` | waits | fails at the timeout | waits for a quorum |
+//! | `Refused` | waits | fails, at the timeout at the latest | `wait` and `acquire` keep waiting; the others fail, `ensure` after one attempt |
+//! | `Stopped` | `false` | fails immediately, also if it was waiting | fails immediately |
 //!
-//! - [`State::timeout_error`] gives the cause of a request that has run out of time. Its variants
-//!   become those of `OnceError`. Older public errors have only `Offline` for all of them.
-//! - In `Refused`, reservations, exclusive initializers, `claim_pending` and `ensure` fail without
-//!   delay. Calls that have no error for it, such as `wait` and `acquire`, keep waiting, because
-//!   the refusal may end.
-//! - *Work* is a lock, a reservation, an initializer or an action, and [`State::accepts_work`]
-//!   decides whether it may start. A single read or write is no work, and runs until `Stopped`.
-//! - A value that this node already has can be read in every state.
+//! While `Draining`, `ready()` is `false`. The node still tracks its [`Service`], and calls follow
+//! the row for that, with one exception: a lock, a reservation, an initializer or an action fails
+//! with `NetworkDown` when it would start, unless [`State::accepts_work`] admits it.
+//!
+//! In every state, a handle that has its cell's value can still be read.
+//!
+//! # The error that the caller sees
+//!
+//! | Cause | `OnceError` | Other public errors |
+//! |---|---|---|
+//! | `NoResponse`, `Bootstrapping` | `NoQuorum` | `Offline`, or `Unreached` from `get_or_init` |
+//! | `Overloaded` | `Overloaded` | `Offline` or `Unreached` |
+//! | `Refused` | `Refused` | `Refused` if the type has it; otherwise `Offline` or `Unreached` |
+//! | `NetworkDown` | `NetworkDown` | `NetworkDown` |
+//!
+//! `ClaimError::Offline` keeps the cause. Every other `Offline`, and `Unreached`, is a released
+//! variant without room for one, and converts to `OnceError::NoQuorum`.
 //!
 //! # Why a call waits or fails although the node is serving
 //!
-//! - It waits for admission, or is `Overloaded` or `QueueFull`: see `client::admission`.
-//! - Its ticket does not permit it (`Denied`), or a voter refuses that one request (`Refused`).
-//! - It needs a feature level that a new cluster has not committed yet (`Bootstrapping`): see
-//!   `client::cluster_level`.
 //! - Another caller holds its lock, its slot or its task.
+//! - `NoResponse`: the leader or its disk is slow, an outage has just ended, or one has begun that
+//!   the node has not noticed yet.
+//! - `Overloaded`: a request has waited a second for admission, or one was turned away in the last
+//!   ten seconds. While the queue moves, only a call of one request outside an initializer or an
+//!   action times out in it. A waiting call gets `QueueFull` if 100,000 are ahead of it. See
+//!   `client::admission`.
+//! - `Denied`, immediately: the node's ticket does not cover the call.
+//! - `Refused`: a voter refuses this one request, or the cluster's feature level is too low for an
+//!   expiring map. If a new cluster is about to raise it, the cause is `Bootstrapping` instead.
 
 mod error;
 
@@ -67,8 +83,11 @@ pub(crate) enum Service {
     /// The node has served, but now reaches no leader that has a quorum. Any election passes
     /// through this state.
     NoQuorum,
-    /// The voters reject this node, or it has retired its own disk, for this reason. Only an
-    /// operator can end that.
+    /// The voters reject this node, or it has retired its own disk, for this reason.
+    ///
+    /// A revoked or expired ticket and a retired disk need a new node. The node keeps dialing after
+    /// any other refusal, such as of its secret or its release, so that ends if the voters change.
+    /// A voter that has diverged, or a retired one that is its own quorum, goes on to `Stopped`.
     Refused(Arc<str>),
 }
 
@@ -86,7 +105,8 @@ pub(crate) enum Route {
 /// How far a shutdown has got. `node::drain` takes these steps in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DrainStep {
-    /// Work that has begun may finish, and may make further calls.
+    /// Work that has begun may finish, and may make further calls. This ends after the grace
+    /// period, or as soon as no initializer, action or reservation remains.
     Grace,
     /// Every lease is reported as lost, and the results of the work are committed.
     Committing,
@@ -102,7 +122,8 @@ pub(crate) enum StopCause {
     Dropped,
     #[error("the tokio runtime that ran the node has shut down")]
     RuntimeEnded,
-    /// The node has stopped by itself, for example because its disk failed.
+    /// The node has stopped by itself, for example because its disk failed or it was removed. This
+    /// is also `NetworkStatus::failure`.
     #[error("{0}")]
     Failed(Arc<str>),
 }
@@ -196,9 +217,11 @@ impl State {
         self.refusal().or(self.failure())
     }
 
-    /// Returns whether a lock, a reservation, an initializer or an action may start. It
-    /// `is_part_of_begun_work` if it is called from an initializer or an action. While the program
-    /// holds a reservation, locks and plain initializers count too: see `node::drain::Origin`.
+    /// Returns whether a lock, a reservation, an initializer or an action may start.
+    ///
+    /// It `is_part_of_begun_work` if an initializer or an action calls it directly, rather than from
+    /// a task that it has spawned. The calls of a reservation's holder cannot be told from others,
+    /// so while one is held, every lock and every `get_or_init` counts too (`node::drain::Origin`).
     pub(crate) fn accepts_work(&self, is_part_of_begun_work: bool) -> bool {
         match self {
             Self::Running(_) => true,
@@ -207,7 +230,8 @@ impl State {
         }
     }
 
-    /// Returns the error of a request that gets no response in this state.
+    /// Returns the error of a request whose time runs out in this state. What the request met
+    /// earlier does not matter, because the caller needs to know whether a retry can help now.
     pub(crate) fn timeout_error(&self, is_overloaded: bool) -> RequestError {
         let cause = match self.service() {
             None => return RequestError::NetworkDown,
@@ -363,7 +387,8 @@ fn transition(current: &State, event: Event, service: Service) -> State {
     match (current, event) {
         (State::Stopped(_), _) => current.clone(),
 
-        // A shutdown stops Raft and closes the disk, which their tasks report as failures.
+        // A shutdown stops Raft and closes the disk, which their tasks report as failures. A disk
+        // that really fails meanwhile is only logged.
         (State::Draining(..), Event::Stop(StopCause::Failed(_))) => current.clone(),
         (_, Event::Stop(cause)) => State::Stopped(cause),
 

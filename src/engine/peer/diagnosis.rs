@@ -37,7 +37,7 @@ pub(crate) enum Presence {
     Linked,
     /// It is linked, but its data directory is empty.
     Unjoined,
-    /// It has said that its disk is an old copy or has diverged.
+    /// Its disk is an old copy or has diverged.
     Retired,
     /// It responds, but does not admit this node.
     Rejecting,
@@ -177,7 +177,9 @@ fn diagnose_voter(links: &Links, contact: Contact) -> VoterDiagnosis {
             Presence::Unjoined
         }
         (Some(_), _) => Presence::Linked,
-        (None, Some(LinkError::Retired(_))) => Presence::Retired,
+        (None, Some(LinkError::Retired(_) | LinkError::Refused(Refusal::RolledBack { .. }))) => {
+            Presence::Retired
+        }
         (None, Some(LinkError::Refused(_) | LinkError::KeyMismatch { .. })) => Presence::Rejecting,
         (None, _) => Presence::Unreachable,
     };
@@ -221,7 +223,10 @@ pub(crate) fn permanent_refusal(links: &Links, startup: &WaitReason) -> Option<S
         others.retain(|name| *name != local_name);
     }
     let was_accepted = knows_members(links);
-    let refusal = links.outages.refusal(quorum, &others, was_accepted)?;
+    let is_dialed = |name: &str| !links.contacts.candidates(name).is_empty();
+    let refusal = links
+        .outages
+        .refusal(quorum, &others, was_accepted, is_dialed)?;
 
     // A node with the secret gets each voter's own error, because the advice below is about tickets.
     // A bootstrap only waits as a result of those errors, whereas a split brain explains them.

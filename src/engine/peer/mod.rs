@@ -1,7 +1,7 @@
 //! The peer layer: authentication, node identity, bootstrap, and the links between nodes.
 //!
 //! ```text
-//! start -> dial, establish -> Links -> requests -> the peer's serve -> its Handler
+//! start -> dial, establish -> Links -> call, open -> the peer's serve -> its Handler
 //! bootstrap::run: waits until this voter has joined a cluster
 //! ```
 //!
@@ -21,11 +21,9 @@ pub(crate) mod fuzzing;
 mod identity;
 mod limits;
 mod link;
-mod local;
 mod lookup;
 mod refusal;
 pub(crate) mod reported_fault;
-mod requests;
 mod resolver;
 mod retirement;
 mod rollback;
@@ -57,12 +55,12 @@ pub(crate) use dial::{is_responsive, link_voter, wait_for_voter_link};
 pub(crate) use establish::check_presented_ticket;
 pub(crate) use identity::{Identity, Member};
 pub(crate) use limits::{HEARTBEAT_STREAMS, client_requests_max};
+pub(crate) use link::checked::Purpose;
 pub(crate) use link::registry::Links;
 pub(crate) use link::stream::{FrameReceiver, FrameSender, FrameStream};
 pub(crate) use link::{CallError, Peer};
 pub(crate) use lookup::lookup;
 pub(crate) use refusal::Refusal;
-pub(crate) use requests::Purpose;
 pub(crate) use retirement::Retirement;
 pub(crate) use rollback::vet_own_disk;
 pub(crate) use split_brain::{

@@ -8,10 +8,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::auth::scope::TicketScope;
 use super::control;
+use super::link::checked::Purpose;
 use super::link::registry::Links;
 use super::link::stream::FrameStream;
 use super::link::{Link, TRAILER_BYTES_MAX, code, kind};
-use super::requests::Purpose;
 use super::rollback::check_refusal;
 use crate::codec::FRAME_BYTES_MAX;
 use crate::engine::transport::{Incoming, TransportError};

@@ -9,20 +9,11 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep_until};
 
 use super::bootstrap::wait_reason::{SPLIT_BRAIN_ADVICE, WaitReason};
-use super::dial::wait_for_voter_link;
 use super::identity::Member;
 use super::link::registry::Links;
-
-/// How long an observer that has reached a single-voter cluster waits for the other configured
-/// voters. It matches the handshake timeout.
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sets whether this voter refuses observers because it does not yet know if it may lead. An
 /// admitted observer would stay with this cluster permanently.
@@ -36,19 +27,11 @@ pub(super) fn describe_network_mismatch(links: &Links) -> String {
     network_mismatch(links).unwrap_or_else(|| split_brain_message(links.outages.foreign_voters()))
 }
 
-/// Returns the configured voters that belong to another cluster.
-fn foreign_voters(links: &Links) -> Vec<String> {
-    let mut names = links.outages.foreign_voters();
-    let configured = links.configured_names();
-    names.retain(|name| configured.contains(name));
-    names
-}
-
 /// Waits until a configured voter is found in another cluster, and returns all such voters.
 pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
     let mut outages = links.outages.by_voter.subscribe();
     loop {
-        let foreign = foreign_voters(links);
+        let foreign = links.foreign_voters();
         if !foreign.is_empty() || outages.changed().await.is_err() {
             return foreign;
         }
@@ -61,7 +44,7 @@ pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
 pub(crate) async fn wait_for_split_brain_resolution(links: &Links, report: impl Fn(WaitReason)) {
     let mut outages = links.outages.by_voter.subscribe();
     loop {
-        let foreign = foreign_voters(links);
+        let foreign = links.foreign_voters();
         if foreign.is_empty() {
             return;
         }
@@ -86,52 +69,8 @@ pub(crate) async fn confirm_members(links: &Links, voters: &[Member]) -> bool {
         return false;
     }
 
-    wait_until_network_confirmed(links).await;
+    links.wait_until_network_confirmed().await;
     true
-}
-
-/// Split-brain guard for observers. Several voters prove a joint bootstrap. A single voter may be
-/// one of several that bootstrapped separately, so the other configured voters get
-/// `DISCOVERY_TIMEOUT` to respond.
-///
-/// # Cancel safety
-///
-/// Cancel safe. The timeout keeps running if a caller gives up.
-pub(super) async fn wait_until_network_confirmed(links: &Links) {
-    let confirmed = &links.split_brain.network_confirmed;
-    // Boxed, because this is part of every request's future.
-    confirmed
-        .get_or_init(|| Box::pin(confirm_network(links)))
-        .await;
-}
-
-async fn confirm_network(links: &Links) {
-    wait_for_voter_link(links).await;
-    let mut changes = links.changes();
-    let mut members = links.contacts.members.subscribe();
-    // If a caller is canceled, the cell reruns this function for the next one. Keep the original
-    // start time, or callers with short timeouts would delay everyone queued behind them.
-    let started_at = links
-        .split_brain
-        .discovery_started_at
-        .get_or_init(Instant::now);
-    let mut deadline = pin!(sleep_until(*started_at + DISCOVERY_TIMEOUT));
-    let configured = links.configured_names();
-    loop {
-        changes.mark_unchanged();
-        let is_single_voter =
-            members.borrow_and_update().len() < 2 && links.linked_voters().len() < 2;
-        let is_linked = |name: &String| links.peer_named(name).is_some();
-        let timed_out = deadline.is_elapsed() && foreign_voters(links).is_empty();
-        if !is_single_voter || configured.iter().all(is_linked) || timed_out {
-            return;
-        }
-        tokio::select! {
-            _ = changes.changed() => {}
-            _ = members.changed() => {}
-            () = &mut deadline, if !deadline.is_elapsed() => {}
-        }
-    }
 }
 
 /// Waits until this observer cannot continue because its voters belong to several clusters, or to a
@@ -173,7 +112,7 @@ fn network_mismatch(links: &Links) -> Option<String> {
             moved.join(", ")
         ));
     }
-    let foreign = foreign_voters(links);
+    let foreign = links.foreign_voters();
     let is_single_voter = links.contacts.members.borrow().len() == 1;
     (is_single_voter && !foreign.is_empty())
         .then(|| split_brain_message(voters.into_iter().chain(foreign)))

@@ -26,9 +26,9 @@ use tokio::time::{Instant, timeout};
 use super::MembershipPosition;
 use super::control::{self, BootstrapState, ControlRequest, ControlResponse};
 use super::identity::{Identity, Member, NetworkProposal};
+use super::link::checked::Purpose;
 use super::link::registry::Links;
 use super::link::{CallError, Peer, kind};
-use super::requests::Purpose;
 use crate::id::{NetworkId, NodeId};
 use wait_reason::{MissingReason, WaitReason, not_linked_reason};
 
@@ -313,7 +313,7 @@ async fn notify(links: &Links, voter: NodeId, request: ControlRequest) -> Result
 
     // The checks may reveal that this leader is an old copy, which would remove the real members.
     let link = links.checked(link, Purpose::Requests).await?;
-    let response = link.notify(&request).await;
+    let response = link.notify(request.encode()).await;
 
     match response.map(|bytes| ControlResponse::decode(&bytes)) {
         Ok(Ok(ControlResponse::Rejected(_))) => Err(CallError::NotJoined(voter)),

@@ -3,7 +3,9 @@
 //! Every frame ends with the sender's synced record number (see `stream`). The first frame of a
 //! stream is additionally followed by its `kind`.
 
+pub(crate) mod checked;
 pub(crate) mod handshake;
+mod local;
 mod outages;
 pub(crate) mod rebind;
 pub(crate) mod registry;

@@ -132,7 +132,7 @@ impl Outages {
 
     /// Returns one of the voters' errors if it is certain that they do not admit this node. That
     /// takes permanent refusals by `quorum` voters, or a refusal or the wrong key from all of
-    /// `voters`.
+    /// `voters`. The last refusal of a voter that `is_dialed` no longer may be out of date.
     ///
     /// A wrong key proves less than a refusal, because it is also what a stale address presents.
     /// A node that `was_accepted` before therefore gives DNS time to catch up. Each redial records
@@ -142,6 +142,7 @@ impl Outages {
         quorum: usize,
         voters: &[String],
         was_accepted: bool,
+        is_dialed: impl Fn(&str) -> bool,
     ) -> Option<LinkError> {
         let has_wrong_key = |outage: &Outage| {
             let LinkError::KeyMismatch { addr } = &outage.last_error else {
@@ -151,10 +152,18 @@ impl Outages {
             let is_host_name = addr.parse::<SocketAddr>().is_err();
             !(was_accepted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent))
         };
-        let is_refusal = |outage: &&Outage| outage.last_error.permanent_refusal().is_some();
+        let is_refusal = |outage: &&Outage| match outage.last_error.permanent_refusal() {
+            // This is the other voter's fault. A voter whose own disk is refused retires instead.
+            Some(Refusal::RolledBack { .. }) | None => false,
+            Some(_) => true,
+        };
 
         let outages = self.by_voter.borrow();
-        let refusals: Vec<&Outage> = outages.values().filter(is_refusal).collect();
+        let current = outages.iter().filter(|(name, _)| is_dialed(name));
+        let refusals: Vec<&Outage> = current
+            .map(|(_, outage)| outage)
+            .filter(is_refusal)
+            .collect();
         let rejecting = |name| {
             let outage = outages.get(name);
             outage.filter(|outage| is_refusal(outage) || has_wrong_key(outage))
@@ -181,8 +190,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wrong_keys_are_final_only_if_no_stale_address_explains_them() {
         let voters = ["a", "b", "c"].map(String::from);
-        let is_final =
-            |outages: &Outages, was_accepted| outages.refusal(2, &voters, was_accepted).is_some();
+        let is_final = |outages: &Outages, was_accepted| {
+            outages
+                .refusal(2, &voters, was_accepted, |_| true)
+                .is_some()
+        };
         for (addr, is_host_name) in [("127.0.0.1:1", false), ("once-0:1", true)] {
             let outages = Outages::default();
             for name in &voters {
@@ -200,6 +212,23 @@ mod tests {
             outages.record(name, Refusal::Expired.into());
         }
         assert!(is_final(&outages, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_copies_and_former_members_do_not_refuse_this_node() {
+        let voters = ["a", "b"].map(String::from);
+        let outages = Outages::default();
+        let refusal = || outages.refusal(1, &voters, true, |name| name != "former");
+
+        for name in &voters {
+            let (actual, expected) = (1, 2);
+            outages.record(name, Refusal::RolledBack { actual, expected }.into());
+        }
+        outages.record("former", Refusal::Expired.into());
+        assert_eq!(refusal(), None);
+
+        outages.record("a", Refusal::Expired.into());
+        assert_eq!(refusal(), Some(Refusal::Expired.into()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
+use super::checked::{CheckedLink, Purpose};
+use super::local::LocalNode;
 use super::outages::Outages;
-use super::split_brain_guard::SplitBrainGuard;
-use super::{Link, Peer, code};
+use super::split_brain_guard::{Evidence, SplitBrainGuard};
+use super::stream::FrameStream;
+use super::{CallError, Link, Peer, code};
 use crate::engine::context::Context;
 use crate::engine::peer::auth::proof::ProofKeys;
 use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
-use crate::engine::peer::local::LocalNode;
 use crate::engine::peer::refusal::Refusal;
 use crate::engine::peer::{Access, Config, Handler, Retirement};
-use crate::engine::transport::{BytePool, HandshakePool, PeerKey};
+use crate::engine::transport::{BytePool, HandshakePool, PeerKey, TransportError};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -264,6 +266,14 @@ impl Links {
         self.contacts.configured_names()
     }
 
+    /// Returns the configured voters that belong to another cluster.
+    pub(in crate::engine::peer) fn foreign_voters(&self) -> Vec<String> {
+        let mut names = self.outages.foreign_voters();
+        let configured = self.configured_names();
+        names.retain(|name| configured.contains(name));
+        names
+    }
+
     /// Returns the voters of the current membership, or the configured voters until it is known.
     pub(crate) fn voters(&self) -> Vec<Contact> {
         self.contacts.voters()
@@ -287,6 +297,90 @@ impl Links {
 
     pub(crate) fn handler(&self) -> Option<Arc<dyn Handler>> {
         self.handler.get()?.upgrade()
+    }
+
+    // Handing out links.
+
+    /// Waits until `link` may carry requests and streams, in either direction. Fails if it closes
+    /// while it is vetted.
+    pub(in crate::engine::peer) async fn checked(
+        &self,
+        link: Arc<Link>,
+        purpose: Purpose,
+    ) -> Result<CheckedLink, TransportError> {
+        // Between voters, either end may be an old copy until the other voters have been consulted.
+        // The waits are boxed, because this function is part of every request's future.
+        if link.joins_voters() && !link.vetted.initialized() {
+            let vetted = Box::pin(async {
+                tokio::select! {
+                    biased;
+                    _ = link.vetted.wait() => Ok(()),
+                    closed = link.connection.closed() => Err(closed),
+                }
+            });
+            vetted.await?;
+        }
+
+        // An observer's voters may belong to separate clusters by mistake.
+        if !self.local.is_voter() && purpose != Purpose::Watch {
+            self.wait_until_network_confirmed().await;
+        }
+
+        Ok(CheckedLink(link))
+    }
+
+    /// Returns the link to a voter once it has passed the checks. Fails immediately unless there is
+    /// one, and both its ends have joined the cluster.
+    pub(crate) async fn voter_link(
+        &self,
+        to: NodeId,
+        purpose: Purpose,
+    ) -> Result<CheckedLink, CallError> {
+        // Never use a link to an observer, which could respond in place of a voter.
+        let link = self.link(to).filter(|link| link.peer.is_voter());
+        let link = link.ok_or(CallError::NoLink(to))?;
+
+        if !link.are_both_joined(self.local.is_voter()) {
+            return Err(CallError::NotJoined(to));
+        }
+        Ok(self.checked(link, purpose).await?)
+    }
+
+    /// Sends a request to a voter: see [`CheckedLink::call`].
+    pub(crate) async fn call(&self, to: NodeId, frame: Vec<u8>) -> Result<Vec<u8>, CallError> {
+        let link = self.voter_link(to, Purpose::Requests).await?;
+        link.call(frame).await
+    }
+
+    /// Opens a long-lived stream to a voter.
+    pub(crate) async fn open(&self, to: NodeId) -> Result<FrameStream, CallError> {
+        let link = self.voter_link(to, Purpose::Requests).await?;
+        link.open().await
+    }
+
+    /// Waits until this observer has ruled out a split brain. Cancel safe.
+    pub(in crate::engine::peer) async fn wait_until_network_confirmed(&self) {
+        if self.split_brain.is_confirmed() {
+            return;
+        }
+
+        let members = self.contacts.members.subscribe();
+        let evidence = || self.split_brain_evidence();
+        Box::pin(self.split_brain.confirm(self.changes(), members, evidence)).await;
+    }
+
+    fn split_brain_evidence(&self) -> Evidence {
+        let member_count = self.contacts.members.borrow().len();
+        let has_several_voters = member_count > 1 || self.linked_voters().len() > 1;
+        let is_linked = |name: &String| self.peer_named(name).is_some();
+
+        if has_several_voters || self.configured_names().iter().all(is_linked) {
+            Evidence::OneCluster
+        } else if self.foreign_voters().is_empty() {
+            Evidence::Incomplete
+        } else {
+            Evidence::SeveralClusters
+        }
     }
 
     // Adding and removing links.

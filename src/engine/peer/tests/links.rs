@@ -8,7 +8,6 @@ use super::super::contacts::LinkError;
 use super::super::limits::VOTER_CLIENT_REQUESTS_MAX;
 use super::super::refusal::Refusal;
 use super::super::rollback::refuse_stale_disk;
-use super::super::split_brain::wait_until_network_confirmed;
 use super::*;
 
 fn voters_in(network: u8) -> [Disk; 3] {
@@ -520,7 +519,7 @@ async fn cancelled_call_does_not_extend_discovery_timeout() {
     wait_until("the observer is linked", || observer.is_linked(id(1))).await;
     // The discovery timeout of 3 s ends during the second call.
     let call = || {
-        let confirmed = wait_until_network_confirmed(&observer);
+        let confirmed = observer.wait_until_network_confirmed();
         tokio::time::timeout(Duration::from_secs(2), confirmed)
     };
     assert!(call().await.is_err());

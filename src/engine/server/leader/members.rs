@@ -133,12 +133,14 @@ pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
         let Response::Levels(levels) = request(MembersRequest::Levels).await else {
             continue;
         };
-        if !levels.awaits_bootstrap(level) {
+
+        let are_all_connected = levels.common().is_some();
+        if levels.network >= level || (are_all_connected && !levels.awaits_bootstrap(level)) {
             return;
         }
 
         // A leader that needs this follower's request also needs every voter to be connected.
-        if is_leader || levels.common().is_some() {
+        if is_leader || are_all_connected {
             request(MembersRequest::RaiseLevel).await;
         }
     }

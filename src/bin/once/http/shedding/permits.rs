@@ -142,10 +142,11 @@ impl Shedder {
             return ApiError::new(StatusCode::TOO_MANY_REQUESTS, message);
         }
 
-        self.metrics.record_refusal(Refusal::NoQuorum);
         if let Some(own_fault) = ApiError::of_state(&self.network) {
             return own_fault;
         }
+
+        self.metrics.record_refusal(Refusal::NoQuorum);
         ApiError::offline(
             "no majority of the voters responded: retry, or try another voter; a change that you \
              sent may still take effect",

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{SetOnce, watch};
 
-use super::identity::{Identity, Member};
-use super::link::handshake::{PeerInfo, VoterInfo};
-use super::retirement::Retirement;
-use super::{Config, VoterStore};
+use super::handshake::{PeerInfo, VoterInfo};
+use crate::engine::peer::identity::{Identity, Member};
+use crate::engine::peer::retirement::Retirement;
+use crate::engine::peer::{Config, VoterStore};
 use crate::engine::transport::PeerKey;
 use crate::id::NodeId;
 use crate::sync::lock;
