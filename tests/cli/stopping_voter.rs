@@ -15,20 +15,17 @@ fn stop_while_requests_wait() -> Vec<&'static str> {
     let voter = HttpVoter::start(":", "");
     let held = voter
         .connect()
-        .request("PUT /api/leases/lock?id=a&ttl=5m", "");
-    let token = &held.json()["token"];
+        .request("PUT /api/leases/lock?id=a&ttl=5m", "a");
+    assert_eq!(held.status, 200, "{}", held.body);
 
     let waiting = [
-        ("cell", "GET /api/cells/empty?wait=30s".to_owned()),
-        ("key", "GET /api/maps/map/empty?wait=30s".to_owned()),
-        (
-            "lease",
-            format!("GET /api/leases/lock?wait=30s&token={token}"),
-        ),
+        ("cell", "GET /api/cells/empty?wait=30s"),
+        ("key", "GET /api/maps/map/empty?wait=30s"),
+        ("lease", "GET /api/leases/lock?wait=30s"),
     ];
     let waiting = waiting.map(|(route, line)| {
         let mut connection = voter.connect();
-        connection.send(&line, TOKEN, 0, "").unwrap();
+        connection.send(line, TOKEN, 0, "").unwrap();
         (route, connection)
     });
     assert_eq!(

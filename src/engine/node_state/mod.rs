@@ -6,47 +6,53 @@
 //!
 //! # What a call does in each state
 //!
-//! A call makes one or more requests. Each is retried until the write timeout, 5 s by default, and
-//! then fails with the cause that [`State::timeout_error`] gives. A command may still commit after
-//! that. A *single* call passes the error on: `write`, `claim`, a read, `get_or_init`, `try_acquire`
-//! or `try_reserve`. A *waiting* call tries again: `wait`, `acquire`, `reserve`, `ensure` or
-//! `get_or_init_exclusive`.
+//! A call makes one or more requests. A request without a response is retried until the write
+//! timeout, 5 s by default, and then fails with the cause that [`State::timeout_error`] gives. A
+//! command may still commit after that.
+//!
+//! A *single* call passes that error on: `write`, `claim`, a read, `get_or_init`, `Task::run`,
+//! `try_acquire` or `try_reserve`. A *waiting* call tries again: `wait`, `acquire`, `reserve`,
+//! `ensure` or `get_or_init_exclusive`.
 //!
 //! | State | `ready()` | A single call | A waiting call |
 //! |---|---|---|---|
 //! | `Serving` | `true` | runs | runs |
 //! | `Joining`, `NoQuorum` | waits | fails at the timeout | waits for a quorum |
-//! | `Refused` | waits | fails, at the timeout at the latest | `wait` and `acquire` keep waiting; the others fail, `ensure` after one attempt |
+//! | `Refused` | waits | fails, at the timeout at the latest | `wait` and `acquire` keep waiting; the others fail when their current request has |
 //! | `Stopped` | `false` | fails immediately, also if it was waiting | fails immediately |
 //!
-//! While `Draining`, `ready()` is `false`. The node still tracks its [`Service`], and calls follow
-//! the row for that, with one exception: a lock, a reservation, an initializer or an action fails
-//! with `NetworkDown` when it would start, unless [`State::accepts_work`] admits it.
+//! A call needs no quorum if this node already has its result, such as the value of a decided cell
+//! or the success of a task. Only `write` always does.
 //!
-//! In every state, a handle that has its cell's value can still be read.
+//! While `Draining`, `ready()` is `false`. The node still tracks its [`Service`], and calls follow
+//! the row for that, except that new work fails with `NetworkDown` unless [`State::accepts_work`]
+//! admits it. A lock is refused before its first request. A reservation, an initializer or an action
+//! is refused when its call has found that there is no result yet.
 //!
 //! # The error that the caller sees
 //!
-//! | Cause | `OnceError` | Other public errors |
-//! |---|---|---|
-//! | `NoResponse`, `Bootstrapping` | `NoQuorum` | `Offline`, or `Unreached` from `get_or_init` |
-//! | `Overloaded` | `Overloaded` | `Offline` or `Unreached` |
-//! | `Refused` | `Refused` | `Refused` if the type has it; otherwise `Offline` or `Unreached` |
-//! | `NetworkDown` | `NetworkDown` | `NetworkDown` |
+//! | Cause | `claim_pending` | `reserve`, `try_reserve`, `get_or_init_exclusive` | Other calls |
+//! |---|---|---|---|
+//! | `NoResponse`, `Bootstrapping` | `NoQuorum` | `Offline` | `Offline` |
+//! | `Overloaded` | `Overloaded` | `Offline` | `Offline` |
+//! | `QueueFull` | | `Full` | `Full` or `Busy` |
+//! | `Refused` | `Refused` | `Refused` | `Offline` |
+//! | `NetworkDown` | `NetworkDown` | `NetworkDown` | `NetworkDown` |
 //!
-//! `ClaimError::Offline` keeps the cause. Every other `Offline`, and `Unreached`, is a released
-//! variant without room for one, and converts to `OnceError::NoQuorum`.
+//! In the last column, `get_or_init` says `Unreached` if its initializer has not run, and a task's
+//! claim says `InDoubt` if it may have committed. These are released variants without room for a
+//! cause, so they count as retryable and convert to `OnceError::NoQuorum` if they convert at all.
+//! Only `ClaimError::Offline` keeps the cause, in its `Pending`.
 //!
 //! # Why a call waits or fails although the node is serving
 //!
-//! - Another caller holds its lock, its slot or its task.
+//! - Another caller holds its lock, its slot or its task, or the namespace is full.
 //! - `NoResponse`: the leader or its disk is slow, an outage has just ended, or one has begun that
 //!   the node has not noticed yet.
 //! - `Overloaded`: a request has waited a second for admission, or one was turned away in the last
-//!   ten seconds. While the queue moves, only a call of one request outside an initializer or an
-//!   action times out in it. A waiting call gets `QueueFull` if 100,000 are ahead of it. See
-//!   `client::admission`.
-//! - `Denied`, immediately: the node's ticket does not cover the call.
+//!   ten seconds. Waiting calls, `get_or_init` and `Task::run` stay in the queue for as long as it
+//!   moves, and get `QueueFull` if 100,000 are ahead of them. See `client::admission`.
+//! - `Denied`: the node's ticket does not cover the call, so nothing is sent.
 //! - `Refused`: a voter refuses this one request, or the cluster's feature level is too low for an
 //!   expiring map. If a new cluster is about to raise it, the cause is `Bootstrapping` instead.
 
@@ -83,11 +89,13 @@ pub(crate) enum Service {
     /// The node has served, but now reaches no leader that has a quorum. Any election passes
     /// through this state.
     NoQuorum,
-    /// The voters reject this node, or it has retired its own disk, for this reason.
+    /// The voters reject this node for this reason, or it has *retired* because its disk is an old
+    /// copy or has diverged.
     ///
-    /// A revoked or expired ticket and a retired disk need a new node. The node keeps dialing after
-    /// any other refusal, such as of its secret or its release, so that ends if the voters change.
-    /// A voter that has diverged, or a retired one that is its own quorum, goes on to `Stopped`.
+    /// A revoked or expired ticket and a retired disk need a new node. A refusal of its secret or
+    /// its release ends if the voters change, because the node keeps dialing. Three kinds of node go
+    /// on to `Stopped`: a diverged voter, an old copy that is its own quorum, and an observer whose
+    /// cluster was replaced or has a split brain.
     Refused(Arc<str>),
 }
 
@@ -122,8 +130,8 @@ pub(crate) enum StopCause {
     Dropped,
     #[error("the tokio runtime that ran the node has shut down")]
     RuntimeEnded,
-    /// The node has stopped by itself, for example because its disk failed or it was removed. This
-    /// is also `NetworkStatus::failure`.
+    /// The node has stopped by itself, for example because its disk failed or a leader has
+    /// notified it of its removal. This is also `NetworkStatus::failure`.
     #[error("{0}")]
     Failed(Arc<str>),
 }
@@ -221,7 +229,7 @@ impl State {
     ///
     /// It `is_part_of_begun_work` if an initializer or an action calls it directly, rather than from
     /// a task that it has spawned. The calls of a reservation's holder cannot be told from others,
-    /// so while one is held, every lock and every `get_or_init` counts too (`node::drain::Origin`).
+    /// so while the program holds a `Reservation`, every lock and every `get_or_init` counts too.
     pub(crate) fn accepts_work(&self, is_part_of_begun_work: bool) -> bool {
         match self {
             Self::Running(_) => true,
