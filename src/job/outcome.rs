@@ -47,7 +47,7 @@ impl AttemptResult {
         let from = output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let text = String::from_utf8_lossy(&output[from..]);
         let lines = text.split(['\n', '\r']).filter_map(|line| {
-            let line = line.replace(|c: char| c.is_control(), " ");
+            let line = without_escape_sequences(line).replace(|c: char| c.is_control(), " ");
             let indent = line.len() - line.trim_start_matches(' ').len();
             let words = one_line(&line);
             (!words.is_empty()).then(|| " ".repeat(indent.min(INDENT_MAX)) + &words)
@@ -93,6 +93,33 @@ impl AttemptResult {
 /// Joins the words of `text` with single spaces, for logs, tables and scripts.
 pub(super) fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Removes the sequences that control a terminal, such as colors and hyperlinks. See ECMA-48.
+fn without_escape_sequences(line: &str) -> String {
+    const ESCAPE: char = '\u{1b}';
+    const BELL: char = '\u{7}';
+
+    let mut parts = line.split(ESCAPE);
+    let mut text = String::from(parts.next().unwrap_or_default());
+    for part in parts {
+        if part.starts_with([']', 'P', 'X', '^', '_']) {
+            // A control string ends with a bell, or with the next sequence.
+            text.push_str(part.split_once(BELL).map_or("", |(_, rest)| rest));
+            continue;
+        }
+
+        // Any other sequence has parameters, and then one final character.
+        let last = match part.strip_prefix('[') {
+            Some(control) => control.trim_start_matches(|c| matches!(c, ' '..='?')),
+            None => part.trim_start_matches(|c| matches!(c, ' '..='/')),
+        };
+        text.push_str(
+            last.strip_prefix(|c| matches!(c, '0'..='~'))
+                .unwrap_or(last),
+        );
+    }
+    text
 }
 
 fn suffix(output: &str, bytes_max: usize) -> String {
@@ -150,6 +177,20 @@ mod tests {
         assert!(reason.starts_with("exit code 3: [..] é") && reason.ends_with("é the end"));
         assert!(reason.len() <= ERROR_BYTES_MAX && reason.len() > ERROR_BYTES_MAX - 4);
         assert!(long.reason().len() > 3_000);
+    }
+
+    #[test]
+    fn escape_sequences_are_dropped_whole() {
+        for (output, text) in [
+            ("\x1b[1;31mred\x1b[0m [1m]", "red [1m]"),
+            ("\x1b[?25l\x1b[2Kbar\x1b(B\x1b7é", "baré"),
+            ("\x1b]8;;file:///a\x1b\\link\x1b]8;;\x1b\\!", "link!"),
+            ("\x1b]0;title\x07text", "text"),
+            ("a\x1b]0;unterminated\nb\x1b[3\nc\x1bé\x1b", "a\nb\ncé"),
+        ] {
+            let result = AttemptResult::failed("").with_output(output.as_bytes());
+            assert_eq!(result.output, text);
+        }
     }
 
     #[test]
