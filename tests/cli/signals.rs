@@ -110,6 +110,20 @@ fn voter_exits_cleanly_on_sighup_unless_it_is_ignored() {
     assert_eq!(voter.process.try_wait().unwrap(), None);
 }
 
+/// Log rotation sends SIGUSR1. The commands of jobs must still get the default action.
+#[apply(test_case!)]
+fn voter_disregards_the_user_signals() {
+    let mut voter = Voter::start(":", "");
+    signal(&voter.process, Signal::SIGUSR1);
+    signal(&voter.process, Signal::SIGUSR2);
+    if let Some(ignored) = mask_of(&voter.process.id().to_string(), "SigIgn:") {
+        assert!(!has(ignored, Signal::SIGUSR1));
+    }
+
+    signal(&voter.process, Signal::SIGTERM);
+    assert_eq!(voter.process.wait().unwrap().code(), Some(0));
+}
+
 /// Another process is in the middle of a change, and stopped there.
 #[apply(test_case!)]
 fn signal_ends_a_wait_for_the_store_and_nothing_is_claimed() {

@@ -1,4 +1,4 @@
-//! The signals that shut a voter down gracefully.
+//! The signals that shut a voter down gracefully, and those that it disregards.
 
 use std::io;
 
@@ -8,6 +8,10 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{self, SignalKind};
 
 use super::child::{install_handlers, is_ignored};
+
+/// Scripts send these to every daemon, for example to rotate logs, and by default they would kill
+/// the voter. They are caught instead of ignored, because job commands would inherit the latter.
+const DISREGARDED_SIGNALS: [Signal; 2] = [Signal::SIGUSR1, Signal::SIGUSR2];
 
 /// Listeners for SIGTERM, SIGINT and, unless it is ignored, SIGHUP, in that order.
 pub(crate) struct StopSignals(Vec<unix::Signal>);
@@ -26,6 +30,11 @@ impl StopSignals {
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let _context = runtime.enter();
         let listen = |signal: &Signal| unix::signal(SignalKind::from_raw(*signal as i32));
+
+        // tokio's handler outlives its listener.
+        for signal in DISREGARDED_SIGNALS.iter().filter(|it| !is_ignored(**it)) {
+            drop(listen(signal)?);
+        }
         install_handlers(&caught, || caught.iter().map(listen).collect()).map(Self)
     }
 
