@@ -48,7 +48,7 @@ fn parse_voter(text: &str) -> Result<(String, String), String> {
 Example, on one machine:
   once serve &
   (umask 077; once ticket > ticket)
-  once --ticket-file ticket run db-init -- run-migrations
+  once --ticket-file ticket run db-init --fail-on-signal -- run-migrations
 
 Example, on each of three hosts with its own name:
   once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\

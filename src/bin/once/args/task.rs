@@ -74,7 +74,7 @@ pub(crate) struct DeleteArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  once reset db-init && once run db-init -- run-migrations
+  once reset db-init && once run db-init --fail-on-signal -- run-migrations
   once reset backup --every day
   once reset --abandoned        # asks first, on a terminal")]
 pub(crate) struct ResetArgs {
