@@ -27,7 +27,10 @@ pub use local::{ClaimLocks, LocalState, is_corruption};
 
 // The processes of a command.
 pub mod supervisor {
-    pub use crate::supervisor::{Entry, Process, Work, describe, has_proc};
+    pub use crate::supervisor::{
+        Entry, LookError, MARKER_ENV, Process, SETTLE_TIMEOUT, STOP_WORK_SIGNAL, SUPERVISOR_THREAD,
+        Work, describe, exempt_this_process, has_proc,
+    };
 }
 
 // Jobs.

@@ -10,16 +10,16 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, OnceLock};
 
-use nix::unistd::{Pid, User};
+use nix::unistd::{Pid, User, geteuid};
 use process_wrap::tokio::{CommandWrap, CommandWrapper, ProcessSession};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
 use super::outcome::{AttemptResult, OutputTail};
-use super::supervised::{GRACE_TIMEOUT, Record, Supervised};
+use super::supervised::{GRACE_TIMEOUT, Record, Supervised, warn_if_marker_is_unreadable};
 pub(super) use super::supervised::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::engine::state_machine::task::{Failure, Outcome};
-use crate::supervisor::MARKER_ENV;
+use crate::supervisor::{Entry, MARKER_ENV, describe, describe_first};
 
 /// Prefix of the voter's environment variables. They include secrets, so commands do not inherit
 /// them.
@@ -42,6 +42,9 @@ const FIRST_NON_STDIO_FD: i32 = 3;
 /// number is bounded because a background child may keep writing forever.
 const CHUNK_BYTES: usize = 4 * 1024;
 const DRAIN_CHUNKS_MAX: usize = 256;
+
+/// How many ended processes the history names. It has little space, which the error needs too.
+const ENDED_NAMED_MAX: usize = 2;
 
 /// Runs a command with the additional variables `env`, as `user` if given, and captures the end of
 /// its output. If `interrupt` resolves first, terminates the command and returns that result,
@@ -83,6 +86,11 @@ pub(super) async fn command(
         Ok(spawned) => spawned,
         Err(error) => return AttemptResult::failed(format!("cannot start {program:?}: {error}")),
     };
+    if let Some(id) = child.id() {
+        let is_other_user = user.is_some_and(|user| user != geteuid().as_raw());
+        warn_if_marker_is_unreadable(Pid::from_raw(id as i32), is_other_user);
+    }
+
     let mut running = Running::new(child, record);
     let mut tail = OutputTail::default();
     // Reading continues during termination, or a command that logs its cleanup could block.
@@ -90,14 +98,25 @@ pub(super) async fn command(
         read_all(&output, &mut tail).await;
         std::future::pending::<()>().await;
     };
-    let result = tokio::select! {
-        result = running.wait_or_terminate(interrupt) => result,
+    let end = tokio::select! {
+        end = running.wait_or_terminate(interrupt) => end,
         () = reading => unreachable!("the reader never completes"),
     };
     if let Err(error) = read_remaining(output, &mut tail) {
         tracing::warn!(%error, "cannot read the output of {program:?}");
     }
-    result.with_output(tail.as_bytes())
+
+    if !end.ended.is_empty() {
+        let processes = describe(&end.ended);
+        tracing::warn!(key, "ended the unfinished work of {program:?}: {processes}");
+
+        // The result of an interruption says by itself that the work was ended.
+        if !end.is_interrupted {
+            let first = describe_first(ENDED_NAMED_MAX, &end.ended);
+            tail.push(format!("\nonce: ended {first}").as_bytes());
+        }
+    }
+    end.result.with_output(tail.as_bytes())
 }
 
 fn outcome_of(exit_status: io::Result<ExitStatus>) -> Outcome {
@@ -168,6 +187,14 @@ struct Running {
     work: Option<Arc<Supervised>>,
 }
 
+/// How a command's work has ended.
+struct End {
+    result: AttemptResult,
+    is_interrupted: bool,
+    /// The processes that had to be signaled.
+    ended: Vec<Entry>,
+}
+
 impl Running {
     fn new(command: Child, record: Record) -> Self {
         let pid = command.id().map(|id| Pid::from_raw(id as i32));
@@ -175,25 +202,28 @@ impl Running {
         Self { command, work }
     }
 
-    async fn wait_or_terminate(
-        &mut self,
-        interrupt: impl Future<Output = AttemptResult>,
-    ) -> AttemptResult {
-        let (result, is_cut_short) = tokio::select! {
+    async fn wait_or_terminate(&mut self, interrupt: impl Future<Output = AttemptResult>) -> End {
+        let (result, is_interrupted) = tokio::select! {
             biased;
-            status = self.command.wait() => {
-                let outcome = outcome_of(status);
-                // What a failed command has left would run beside the retry or the next tick.
-                let has_failed = !outcome.is_success();
-                (outcome.into(), has_failed)
-            }
+            status = self.command.wait() => (AttemptResult::from(outcome_of(status)), false),
             result = interrupt => (result, true),
         };
-        if is_cut_short && let Some(work) = &self.work {
-            let _ = tokio::join!(work.terminate(GRACE_TIMEOUT), self.command.wait());
+
+        let mut ended = Vec::new();
+        if let Some(work) = &self.work {
+            // What a failed command has left would run beside the retry or the next tick.
+            let has_failed = !result.outcome.is_success();
+            if is_interrupted || (has_failed && !work.settle().await) {
+                (ended, _) = tokio::join!(work.terminate(GRACE_TIMEOUT), self.command.wait());
+            }
         }
         self.work = None;
-        result
+
+        End {
+            result,
+            is_interrupted,
+            ended,
+        }
     }
 }
 

@@ -6,19 +6,21 @@
 //! overwrites the attempt, a deletion removes it, and notifications have none.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use nix::sys::signal::Signal;
 use nix::unistd::{Pid, geteuid, getpid};
 use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::supervisor::{Process, Work, describe};
+use crate::supervisor::{
+    Entry, LookError, Process, SETTLE_TIMEOUT, Work, describe, has_proc, unless_absent,
+};
 
 /// The grace period between SIGTERM and SIGKILL. With one heartbeat interval, it is below the
 /// liveness timeout, so the commands of a worker that shuts down end before another worker retries.
@@ -27,7 +29,8 @@ pub(super) const GRACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which all work ends, unless it cannot be killed.
 pub(super) const TERMINATION_TIMEOUT: Duration = Duration::from_secs(11);
 
-const KILL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause before a step is repeated that has failed for lack of threads, descriptors or memory.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The file of a command. It is removed when this is dropped.
 pub(super) struct Record {
@@ -41,11 +44,12 @@ impl Record {
     /// Records a command before it starts, so that no kill leaves it unrecorded. A failure does not
     /// keep it from starting, because a container may have no writable directory, and needs none.
     pub(super) fn create(scope: u64) -> Self {
-        static WORKER: LazyLock<Option<Process>> = LazyLock::new(|| Process::of(getpid()));
-        let worker = WORKER.map(format_process).unwrap_or_default();
-        let marker = format!("{}{worker}.{:x}", prefix(scope), rand::random::<u64>());
+        let this = this_process();
+        let worker = this.map(format_process).unwrap_or_default();
+        let prefix = prefix(scope).unwrap_or_default();
+        let marker = format!("{prefix}{worker}.{:x}", rand::random::<u64>());
         let path = std::env::temp_dir().join(&marker);
-        let warn = |error: &std::io::Error| {
+        let warn = |error: &io::Error| {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
                 tracing::warn!(
@@ -55,10 +59,22 @@ impl Record {
                 );
             });
         };
-        let file = WORKER.and_then(|_| File::create_new(&path).inspect_err(warn).ok());
+        let file = this.and_then(|_| File::create_new(&path).inspect_err(warn).ok());
         let path = file.is_some().then_some(path);
         Self { marker, path, file }
     }
+}
+
+/// Returns this process's identity. A failure to read it is not cached, because it may be
+/// temporary.
+fn this_process() -> Option<Process> {
+    static THIS: OnceLock<Process> = OnceLock::new();
+    if let Some(this) = THIS.get() {
+        return Some(*this);
+    }
+
+    let this = Process::of(getpid())?;
+    Some(*THIS.get_or_init(|| this))
 }
 
 impl Drop for Record {
@@ -88,94 +104,221 @@ impl Supervised {
         })
     }
 
-    /// Sends SIGTERM, and SIGKILL after `grace`, and waits until all processes have ended. That
-    /// continues if the future is dropped.
-    pub(super) async fn terminate(self: &Arc<Self>, grace: Duration) {
-        let mut ended = std::pin::pin!(async {
-            if self.terminate_on_thread(grace).await.is_err() {
-                // There is no thread to spare.
-                while !self.work.running().is_empty() {
-                    self.work.kill_promptly();
-                    sleep(KILL_INTERVAL).await;
-                }
-            }
-        });
-        if timeout(TERMINATION_TIMEOUT, &mut ended).await.is_err() {
-            tracing::warn!(
-                "waiting for processes of a command that cannot be killed, because they run as \
-                 another user or hang in the kernel: end {}",
-                describe(&self.work.running())
-            );
-            ended.await;
-        }
+    /// Gives what an exited command has left a moment to end by itself, and returns whether it has.
+    pub(super) async fn settle(self: &Arc<Self>) -> bool {
+        let settling = self.on_thread(|work| work.settle_blocking(SETTLE_TIMEOUT, <[_]>::is_empty));
+        settling.await.unwrap_or(false)
     }
 
-    /// Kills the work without waiting for it.
+    /// Sends SIGTERM, and SIGKILL after `grace`, and waits until all processes have ended. That
+    /// continues if the future is dropped. Returns the processes that it has signaled.
+    pub(super) async fn terminate(self: &Arc<Self>, grace: Duration) -> Vec<Entry> {
+        let mut ended = std::pin::pin!(async {
+            while self.terminate_on_thread(grace).await.is_err() {
+                // There is no thread to spare, perhaps because the work has used them up.
+                self.work.kill_promptly();
+                sleep(RETRY_BACKOFF).await;
+            }
+        });
+
+        if timeout(TERMINATION_TIMEOUT, &mut ended).await.is_err() {
+            if let Some(delay) = self.work.explain_delay() {
+                tracing::warn!("{delay}");
+            }
+            ended.await;
+        }
+        self.work.ended()
+    }
+
+    /// Kills the work without waiting for it. Its orphans follow when the search has found them.
     pub(super) fn kill(self: &Arc<Self>) {
         self.work.kill_promptly();
         drop(self.terminate_on_thread(Duration::ZERO));
     }
 
-    /// Uses a thread, because a hung process can block reads of `/proc`, and a runtime's pool has
-    /// fewer threads than a worker has commands.
     fn terminate_on_thread(self: &Arc<Self>, grace: Duration) -> oneshot::Receiver<()> {
-        let (ended_tx, ended_rx) = oneshot::channel();
-        let (this, deadline) = (self.clone(), Instant::now() + grace);
-        let _ = std::thread::Builder::new().spawn(move || {
-            this.work.stop(Signal::SIGTERM);
-            this.work.wait_blocking(deadline, || false);
-            drop(this);
-            let _ = ended_tx.send(());
-        });
-        ended_rx
+        let deadline = Instant::now() + grace;
+        self.on_thread(move |work| work.terminate_blocking(deadline, || false))
     }
+
+    /// Runs `wait` on a new thread, because the runtime's threads send heartbeats, and its blocking
+    /// pool has fewer threads than a worker has commands. The receiver fails if none can be
+    /// started.
+    fn on_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        wait: impl FnOnce(&Work) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (result_tx, result_rx) = oneshot::channel();
+        let this = self.clone();
+        let _ = std::thread::Builder::new().spawn(move || {
+            let result = wait(&this.work);
+            drop(this);
+            let _ = result_tx.send(result);
+        });
+        result_rx
+    }
+}
+
+/// Warns once if this worker cannot read the marker of `command`, and therefore not that of its
+/// orphans either.
+pub(super) fn warn_if_marker_is_unreadable(command: Pid, is_other_user: bool) {
+    static WARNING: Once = Once::new();
+    if !cfg!(target_os = "linux") || WARNING.is_completed() {
+        return;
+    }
+
+    // A command of the same user is not probed: it is unreadable for a moment as it starts or
+    // exits.
+    let is_refused = || {
+        File::open(format!("/proc/{command}/environ")).is_err_and(|error| {
+            matches!(
+                error.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound
+            )
+        })
+    };
+    let (cause, remedy) = if !has_proc() {
+        (
+            "/proc does not show its processes",
+            "mount /proc in its PID namespace",
+        )
+    } else if is_other_user && is_refused() {
+        (
+            "it may not read the environment of another user's processes",
+            "run it as root with CAP_SYS_PTRACE (in Docker, --cap-add SYS_PTRACE)",
+        )
+    } else {
+        return;
+    };
+
+    WARNING.call_once(|| {
+        tracing::warn!(
+            "this worker cannot recognize the orphans of its commands, because {cause}, so they \
+             may run beside the next execution: {remedy}"
+        );
+    });
 }
 
 /// Terminates the unfinished commands of killed workers with this scope, user and machine.
 pub(super) async fn terminate_leftovers(scope: u64) {
-    let (prefix, since) = (prefix(scope), Instant::now());
-    let files = fs::read_dir(std::env::temp_dir()).into_iter().flatten();
-    let leftovers = files
-        .flatten()
-        .filter_map(|file| recover(&file, &prefix, since));
-    let leftovers: Vec<_> = leftovers.collect();
+    let deadline = Instant::now() + TERMINATION_TIMEOUT;
+    let leftovers = loop {
+        match find_leftovers(scope).await {
+            Ok(leftovers) => break leftovers,
+            Err(_) if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
+            Err(error) => {
+                tracing::warn!("commands that a killed worker has left may still run: {error}");
+                return;
+            }
+        }
+    };
+
     let terminating = leftovers.iter().map(|one| one.terminate(GRACE_TIMEOUT));
     // One process that cannot be killed must not keep this worker from all jobs.
     let _ = timeout(TERMINATION_TIMEOUT, join_all(terminating)).await;
-    for stopped in leftovers.iter().filter_map(|one| one.work.stopped()) {
-        if !stopped.is_empty() {
-            let processes = describe(stopped);
+
+    for ended in leftovers.iter().map(|one| one.work.ended()) {
+        if !ended.is_empty() {
+            let processes = describe(&ended);
             tracing::warn!("terminated a command that a killed worker had left: {processes}");
         }
     }
 }
 
-fn recover(file: &fs::DirEntry, prefix: &str, since: Instant) -> Option<Arc<Supervised>> {
-    let marker = file.file_name().into_string().ok()?;
-    let (worker, _) = marker.strip_prefix(prefix)?.split_once('.')?;
-    // Any user can create files here.
-    let metadata = file.metadata().ok()?;
-    let is_own = metadata.is_file() && metadata.uid() == geteuid().as_raw();
-    if !is_own || parse_process(worker)?.is_running() {
-        return None;
+async fn find_leftovers(scope: u64) -> Result<Vec<Arc<Supervised>>, LookError> {
+    let prefix = prefix(scope)?;
+    let dir = match fs::read_dir(std::env::temp_dir()) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => None,
+        dir => unless_absent(dir)?,
+    };
+    let mut files = Vec::new();
+    for file in dir.into_iter().flatten().flatten() {
+        files.extend(LeftFile::read(&file, &prefix)?);
     }
-    let command = parse_process(&fs::read_to_string(file.path()).ok()?);
-    let work = Work::recovered(&marker, command, since)?;
-    let (path, file) = (Some(file.path()), None);
-    let _record = Record { marker, path, file };
-    Some(Arc::new(Supervised { work, _record }))
+    if files.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let recovering = spawn_blocking(move || recover(files));
+    recovering.await.map_err(io::Error::other)?
+}
+
+/// The record of a command whose worker is dead.
+struct LeftFile {
+    marker: String,
+    path: PathBuf,
+    command: Option<Process>,
+}
+
+impl LeftFile {
+    /// Returns `None` if `file` is not such a record.
+    fn read(file: &fs::DirEntry, prefix: &str) -> io::Result<Option<Self>> {
+        let marker = file.file_name().into_string().unwrap_or_default();
+        let worker = marker.strip_prefix(prefix);
+        let Some(worker) = worker.and_then(|rest| parse_process(rest.split_once('.')?.0)) else {
+            return Ok(None);
+        };
+
+        // Any user can create files here.
+        let metadata = file.metadata();
+        let is_own = metadata.is_ok_and(|it| it.is_file() && it.uid() == geteuid().as_raw());
+        if !is_own || worker.is_running()? {
+            return Ok(None);
+        }
+
+        let path = file.path();
+        // If it is gone, another worker has dealt with it.
+        let Some(text) = unless_absent(fs::read(&path))? else {
+            return Ok(None);
+        };
+        let command = parse_process(&String::from_utf8_lossy(&text));
+        Ok(Some(Self {
+            marker,
+            path,
+            command,
+        }))
+    }
+}
+
+fn recover(files: Vec<LeftFile>) -> Result<Vec<Arc<Supervised>>, LookError> {
+    let host = Work::scan_host_blocking()?;
+    let mut found = Vec::new();
+    for file in files {
+        if let Some(work) = Work::recovered(&file.marker, file.command, &host)? {
+            found.push((work, file));
+        }
+    }
+
+    // Dropping a record removes its file, so none is created while a step can still fail.
+    let supervise = |(work, file): (Work, LeftFile)| {
+        let _record = Record {
+            marker: file.marker,
+            path: Some(file.path),
+            file: None,
+        };
+        Arc::new(Supervised { work, _record })
+    };
+    Ok(found.into_iter().map(supervise).collect())
 }
 
 /// Returns how the markers of a scope begin. A process identity is valid only within one boot and
 /// PID namespace, so those are included.
-fn prefix(scope: u64) -> String {
-    static MACHINE: LazyLock<String> = LazyLock::new(|| {
-        let boot = fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
-        let both = [&boot, namespace.as_os_str().as_encoded_bytes()].concat();
-        blake3::hash(&both).to_hex()[..16].into()
-    });
-    format!("once-work-{scope:x}-{}-", *MACHINE)
+fn prefix(scope: u64) -> io::Result<String> {
+    static MACHINE: OnceLock<String> = OnceLock::new();
+    let machine = match MACHINE.get() {
+        Some(machine) => machine,
+        None => {
+            let boot = unless_absent(fs::read("/proc/sys/kernel/random/boot_id"))?;
+            let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+            let both = [
+                &boot.unwrap_or_default(),
+                namespace.as_os_str().as_encoded_bytes(),
+            ]
+            .concat();
+            MACHINE.get_or_init(|| blake3::hash(&both).to_hex()[..16].into())
+        }
+    };
+    Ok(format!("once-work-{scope:x}-{machine}-"))
 }
 
 fn format_process(process: Process) -> String {
@@ -210,7 +353,7 @@ mod tests {
             (!scope, dead, false),
             (scope, dead, true),
         ] {
-            let marker = format!("{}{}.0", prefix(of_scope), format_process(worker));
+            let marker = format!("{}{}.0", prefix(of_scope).unwrap(), format_process(worker));
             let mut command = Command::new("sleep");
             let mut child = command.arg("150").env(MARKER_ENV, &marker).spawn().unwrap();
             // The environment is not readable during an `exec`.

@@ -22,6 +22,8 @@ mod dashboard;
 mod descendants;
 mod dial_turns;
 mod examples;
+#[cfg(target_os = "linux")]
+mod exemptions;
 mod exit_codes;
 mod expiring_maps;
 mod failed_disk;
@@ -54,16 +56,22 @@ mod local_fallback;
 mod local_mode;
 mod lock_order;
 mod locks;
+#[cfg(target_os = "linux")]
+mod log_filters;
 mod lost_state;
 mod manifests;
 mod manual;
 mod members;
 mod nested;
+#[cfg(target_os = "linux")]
+mod nested_stops;
 mod notifications;
 mod openapi_tools;
 mod parity;
 mod pipelines;
 mod pod_namespace;
+#[cfg(target_os = "linux")]
+mod proc_reads;
 mod processes;
 mod proxies;
 mod reference;
@@ -80,6 +88,8 @@ mod stalls;
 mod stopping_voter;
 mod terminal;
 mod tickets;
+#[cfg(target_os = "linux")]
+mod unreadable_proc;
 mod unused_options;
 mod voter;
 mod web;

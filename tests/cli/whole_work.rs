@@ -52,7 +52,7 @@ fn start_voter() -> Voter {
 }
 
 /// Runs a job that executes `bin/work`, unless `fields` say otherwise.
-fn run_job(lab: &Lab, name: &str, fields: Value) {
+pub(super) fn run_job(lab: &Lab, name: &str, fields: Value) {
     let mut job = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["bin/work"]});
     let fields = fields.as_object().unwrap().clone();
     job.as_object_mut().unwrap().extend(fields);
@@ -61,7 +61,7 @@ fn run_job(lab: &Lab, name: &str, fields: Value) {
     lab.once(&format!("jobs run-now {name}")).expect(0);
 }
 
-fn wait_for_status(lab: &Lab, name: &str, status: &str) {
+pub(super) fn wait_for_status(lab: &Lab, name: &str, status: &str) {
     until(format!("{name} is {status}"), || {
         lab.json(&format!("jobs get {name}"))["last"]["status"] == status
     });
@@ -145,6 +145,9 @@ fn failed_command_leaves_no_work_beside_its_retry() {
     run_job(lab, "job", json!({"command": ["bin/fail"]}));
     wait_for_status(lab, "job", "FAILED");
     assert_all_ended(lab, "job");
+    let error = lab.json("jobs get job")["last"]["error"].to_string();
+    assert!(error.contains("once: ended timeout (pid "), "{error}");
+
     lab.once("run task --at-least-once --retries 0 -- bin/fail")
         .expect(1);
     assert_all_ended(lab, "run");

@@ -70,6 +70,7 @@ prerequisites! {
     DEFAULT_SIGNALS: "SIGHUP, SIGINT and SIGQUIT not to be ignored, as they are under nohup or `&`",
         "ulimit -c 0; for s in HUP INT QUIT; do ! sh -c \"kill -$s \\$\\$\" || exit 1; done";
     PRELOAD: "glibc and `cc`, to stall fsync with LD_PRELOAD", "getconf GNU_LIBC_VERSION && cc --version";
+    PROC_CHILDREN: "a kernel with CONFIG_PROC_CHILDREN", "[ -e /proc/$$/task/$$/children ]";
     CURL: "curl", "curl --version";
     JQ: "jq", "jq --version";
     NGINX: "nginx (Debian: nginx-light)", "nginx -v";

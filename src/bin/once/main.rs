@@ -138,6 +138,7 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
         OnceCommand::Man { folder: dir } => write_man_pages(dir),
         OnceCommand::Run(args) => block_on(false, commands::run::run(args, common)),
         OnceCommand::Lock(args) => block_on(false, commands::lock::lock(args, common)),
+        OnceCommand::Exempt(args) => commands::exempt::exempt(args),
         OnceCommand::Apply(args) => block_on(false, commands::tasks::apply(common, args)),
         OnceCommand::Jobs(args) => block_on(false, commands::jobs::jobs(common, &args.command)),
         OnceCommand::Backup(args) => block_on(false, commands::backup::backup(args, common)),
@@ -184,6 +185,7 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
         OnceCommand::Tickets(args) => commands::tickets::tickets(&store, common, args).await,
         OnceCommand::Run(_)
         | OnceCommand::Lock(_)
+        | OnceCommand::Exempt(_)
         | OnceCommand::Apply(_)
         | OnceCommand::Jobs(_)
         | OnceCommand::Serve(_)

@@ -148,6 +148,7 @@ impl<'a> OptionCheck<'a> {
             OnceCommand::Ticket(_) => self.check_offline(&[TICKET_FILE, ANSWER_WITHIN]),
             OnceCommand::ApiService(_) => self.check_offline(&CONNECTION_SETTINGS),
             OnceCommand::Secret(_)
+            | OnceCommand::Exempt(_)
             | OnceCommand::Restore(_)
             | OnceCommand::Completions { .. }
             | OnceCommand::Man { .. } => {

@@ -2,6 +2,7 @@
 
 pub(crate) mod cell;
 pub(crate) mod cluster;
+pub(crate) mod exempt;
 pub(crate) mod ignored;
 pub(crate) mod job;
 pub(crate) mod lock;
@@ -21,6 +22,7 @@ use cluster::{
     ApiServiceArgs, BackupArgs, CellsArgs, KubeconfigArgs, MembersArgs, PageArgs, RestoreArgs,
     SecretArgs, ServeArgs, TicketArgs, TicketsArgs, UpgradeArgs,
 };
+use exempt::ExemptArgs;
 use job::JobsArgs;
 use lock::LockArgs;
 use task::{
@@ -105,6 +107,7 @@ pub(super) enum OnceCommand {
     /// List the locks in the namespace, with their holders and waiters.
     #[command(after_help = "Examples:\n  once locks\n  once locks --json")]
     Locks,
+    Exempt(ExemptArgs),
     Cell(CellArgs),
     Claim(ClaimArgs),
     Finish(FinishArgs),

@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod cell;
 pub(crate) mod cells;
 pub(crate) mod credentials;
+pub(crate) mod exempt;
 pub(crate) mod jobs;
 pub(crate) mod lock;
 pub(crate) mod members;

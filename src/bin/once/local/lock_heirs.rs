@@ -31,7 +31,7 @@ impl Heirs {
         let pids = dirs.filter_map(|dir| dir.file_name().to_str()?.parse().ok());
         let pids = pids.filter(|pid| holds_lock(*pid, &path) == Some(true));
         let processes = pids
-            .filter_map(|pid| Some((pid, Entry::read(pid)?)))
+            .filter_map(|pid| Some((pid, Entry::read(Pid::from_raw(pid as i32)).ok()??)))
             .collect();
         Some(Self { processes, path })
     }

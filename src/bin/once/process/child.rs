@@ -13,7 +13,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
@@ -23,7 +23,9 @@ use nix::sys::signal::{
     signal as set_handler,
 };
 use nix::unistd::{Pid, getpgid, getpgrp};
-use raft_once::internal::supervisor::describe;
+use raft_once::internal::supervisor::{
+    SETTLE_TIMEOUT, STOP_WORK_SIGNAL, SUPERVISOR_THREAD, describe,
+};
 use raft_once::internal::{self, OUTER_CLUSTER};
 use raft_once::task::{Failure, Outcome};
 use rustix::io::Errno;
@@ -31,11 +33,12 @@ use rustix::process::{WaitOptions, wait};
 use signal_hook::flag::register_usize;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::origin::WithOrigin;
+use signal_hook::low_level::siginfo::Origin;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::descendants::Descendants;
-use super::interruption::Interruption;
+use super::descendants::{Descendants, GRACE_TIMEOUT};
+use super::interruption::{HELPER_TIMEOUT, Interruption};
 use super::program::Program;
 use super::signal_origin::is_from_terminal;
 use super::suspension::{SUSPENDING_SIGNALS, Suspension};
@@ -91,11 +94,36 @@ const SIGNALS_MAX: usize = 64;
 /// Bounds the wait for a caught signal, which a full queue may have dropped.
 const DEQUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A caught signal, and whether the terminal sent it to the whole process group.
+/// A caught signal.
 #[derive(Debug, Clone, Copy)]
 struct ReceivedSignal {
     signal: Signal,
-    is_for_group: bool,
+    addressee: Addressee,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Addressee {
+    /// It was sent to this process, which forwards it to the command.
+    Command,
+    /// The terminal sent it to the whole process group.
+    Group,
+    /// An outer `once` or a worker is stopping its work, and leaves this part of it to this
+    /// process.
+    Work,
+}
+
+impl ReceivedSignal {
+    fn new(signal: Signal, origin: &Origin) -> Self {
+        let (signal, addressee) = match signal {
+            STOP_WORK_SIGNAL => (Signal::SIGTERM, Addressee::Work),
+            // The terminal also sends these two to the command, which is not guaranteed for SIGHUP.
+            Signal::SIGINT | Signal::SIGQUIT if is_from_terminal(origin) => {
+                (signal, Addressee::Group)
+            }
+            _ => (signal, Addressee::Command),
+        };
+        Self { signal, addressee }
+    }
 }
 
 /// Runs `install` while `signals` are blocked. signal-hook, which tokio uses too, installs a handler
@@ -135,7 +163,9 @@ impl Signals {
                 .collect()
         };
         let suspending = catchable(&SUSPENDING_SIGNALS);
-        let caught = [catchable(FORWARDED_SIGNALS), suspending.clone()].concat();
+        let mut caught = [catchable(FORWARDED_SIGNALS), suspending.clone()].concat();
+        caught.push(STOP_WORK_SIGNAL);
+
         let unforwarded = Arc::<AtomicUsize>::default();
         let suspension = Arc::<Suspension>::default();
         let mut signals = install_handlers(&caught, || {
@@ -143,27 +173,27 @@ impl Signals {
             for signal in caught.iter().filter(|signal| is_termination(**signal)) {
                 register_usize(*signal as i32, unforwarded.clone(), *signal as usize)?;
             }
+            register_usize(
+                STOP_WORK_SIGNAL as i32,
+                unforwarded.clone(),
+                Signal::SIGTERM as usize,
+            )?;
             suspension.register(&suspending)?;
             SignalsInfo::<WithOrigin>::new(caught.iter().map(|signal| *signal as i32))
         })?;
+
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
         let suspender = suspension.clone();
-        // The thread is detached and exits with the process.
-        std::thread::Builder::new().spawn(move || {
+        // The thread is detached and exits with the process. An outer `once` knows it by its name.
+        let thread = std::thread::Builder::new().name(SUPERVISOR_THREAD.into());
+        thread.spawn(move || {
             for origin in signals.forever() {
                 if let Ok(signal) = Signal::try_from(origin.signal) {
                     if suspending.contains(&signal) {
                         suspender.suspend_blocking(with_default_action);
                         continue;
                     }
-                    // The terminal also sends these two to the command, which is not guaranteed for
-                    // SIGHUP.
-                    let is_for_group = matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
-                        && is_from_terminal(&origin);
-                    let _ = tx.try_send(ReceivedSignal {
-                        signal,
-                        is_for_group,
-                    });
+                    let _ = tx.try_send(ReceivedSignal::new(signal, &origin));
                 }
             }
         })?;
@@ -314,7 +344,7 @@ pub(crate) fn spawn(
     // Spawn the reaper thread first. If that failed afterwards, the command would already have run.
     let (pid_tx, pid_rx) = std::sync::mpsc::sync_channel(1);
     let (exit_tx, exit_rx) = oneshot::channel();
-    let descendants = Descendants::track();
+    let descendants = Descendants::track().map_err(io::Error::other)?;
     let work = descendants.work.clone();
     std::thread::Builder::new().spawn(move || {
         if let Ok(pid) = pid_rx.recv() {
@@ -335,6 +365,7 @@ pub(crate) fn spawn(
         pid,
         exit_rx,
         descendants,
+        is_stopped_from_outside: false,
     })
 }
 
@@ -342,6 +373,8 @@ pub(crate) struct Child {
     pid: Pid,
     exit_rx: oneshot::Receiver<io::Result<ExitStatus>>,
     descendants: Descendants,
+    /// Whether an outer `once` or a worker has asked this process to stop the work.
+    is_stopped_from_outside: bool,
 }
 
 /// How [`Child::wait`] treats the command.
@@ -363,11 +396,7 @@ impl Child {
     /// descendants, and SIGKILL after a grace period.
     pub(crate) fn stopper(&self) -> impl FnOnce(Duration) + use<> {
         let descendants = self.descendants.clone();
-        move |grace| {
-            let deadline = Instant::now() + grace;
-            descendants.stop(false);
-            descendants.kill_at(deadline);
-        }
+        move |grace| descendants.begin_termination(descendants.grace_without_lock(grace))
     }
 
     /// Supervises the command until its work has ended. Returns its outcome, and the termination
@@ -412,12 +441,7 @@ impl Child {
                         signals.unforwarded.store(0, Ordering::SeqCst);
                         interruption = Some(Interruption::now(received.signal, interruption));
                     }
-                    // A signal from the terminal has already reached the command, unless the
-                    // command has its own process group, as `timeout` does.
-                    if !received.is_for_group || getpgid(Some(self.pid)) != Ok(getpgrp()) {
-                        // The command may have just exited.
-                        let _ = kill(self.pid, received.signal);
-                    }
+                    self.forward(received);
                 }
             }
         };
@@ -431,6 +455,45 @@ impl Child {
         )
     }
 
+    fn forward(&mut self, received: ReceivedSignal) {
+        match received.addressee {
+            Addressee::Work => {
+                if !std::mem::replace(&mut self.is_stopped_from_outside, true) {
+                    self.descendants.begin_termination(GRACE_TIMEOUT);
+                }
+            }
+            // It has already reached the command, unless that has its own process group, as
+            // `timeout` does.
+            Addressee::Group if getpgid(Some(self.pid)) == Ok(getpgrp()) => {}
+            Addressee::Group | Addressee::Command => {
+                // The command may have just exited.
+                let _ = kill(self.pid, received.signal);
+            }
+        }
+    }
+
+    /// Returns whether what the exited command has left must be ended. If so, helpers such as a log
+    /// filter have had a moment to end by themselves.
+    async fn is_cut_short(
+        &self,
+        outcome: &Outcome,
+        interruption: Option<Interruption>,
+        rules: &Supervision<'_>,
+    ) -> bool {
+        let settle_timeout = match (outcome, interruption) {
+            (Outcome::Succeeded { .. }, Some(interruption)) if !rules.fails_on_signal => {
+                return interruption.has_cut_short(&self.descendants).await;
+            }
+            (_, Some(_)) => HELPER_TIMEOUT,
+            (Outcome::Failed(Failure::Signal(_)), None) => SETTLE_TIMEOUT,
+            (Outcome::Failed(_), None) if rules.is_retried => SETTLE_TIMEOUT,
+            (_, None) => return false,
+        };
+
+        self.descendants.settle(settle_timeout, |_| false).await;
+        true
+    }
+
     /// Ends what an interrupted command has left running, and returns the work's outcome.
     async fn conclude(
         &self,
@@ -438,27 +501,31 @@ impl Child {
         interruption: Option<Interruption>,
         rules: &Supervision<'_>,
     ) -> Outcome {
-        let work = &self.descendants.work;
-        let is_cut_short = match (&outcome, interruption) {
-            (Outcome::Failed(Failure::Signal(_)), _) => true,
-            (_, None) => rules.is_retried && !outcome.is_success(),
-            (Outcome::Succeeded { .. }, Some(interruption)) if !rules.fails_on_signal => {
-                interruption.has_cut_short(work).await
-            }
-            (_, Some(_)) => true,
+        let is_stopping = self.is_stopped_from_outside || !(rules.is_guarded)();
+        let mut is_cut_short = if is_stopping {
+            rules.fails_on_signal
+        } else {
+            self.is_cut_short(&outcome, interruption, rules).await
         };
+
         let is_guarded = (rules.is_guarded)();
-        if is_cut_short || !is_guarded {
-            self.descendants.stop(is_guarded);
-            self.descendants.wait(rules.note).await;
+        if !is_guarded {
+            let grace = self.descendants.grace_without_lock(GRACE_TIMEOUT);
+            self.descendants.terminate(grace, rules.note).await;
+        } else if is_stopping || is_cut_short {
+            self.descendants.terminate(GRACE_TIMEOUT, rules.note).await;
         }
-        let ended = work.stopped().unwrap_or_default();
+
+        // The command cannot vouch for descendants that were ended under it.
+        let ended = self.descendants.work.ended();
+        is_cut_short |= ended.iter().any(|entry| entry.pid() != self.pid);
         if !ended.is_empty() {
             (rules.note)(&format!(
                 "ended the unfinished work of the command: {}",
-                describe(ended)
+                describe(&ended)
             ));
         }
+
         let Some(Interruption { signal, .. }) = interruption else {
             return outcome;
         };

@@ -7,14 +7,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal;
-use raft_once::internal::supervisor::{Work, describe, has_proc};
+use raft_once::internal::supervisor::{Entry, LookError, Work, has_proc};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, WaitOptions, wait, waitid};
 
 /// How long the descendants of an interrupted command get between SIGTERM and SIGKILL. It leaves
 /// time to record the outcome within the 10 s that `docker stop` allows.
-const GRACE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const GRACE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long killed processes may take to exit before the wait for them is reported.
 const KILL_NOTICE_DELAY: Duration = Duration::from_secs(2);
@@ -28,62 +27,82 @@ pub(super) struct Descendants {
 
 impl Descendants {
     /// Starts tracking. Call this before the command is spawned.
-    pub(super) fn track() -> Self {
+    pub(super) fn track() -> Result<Self, LookError> {
         // If this fails, orphans are out of reach, as on other systems.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);
+
         let has_children = has_children();
-        Self {
-            work: Arc::new(Work::adopted(has_children)),
+        Ok(Self {
+            work: Arc::new(Work::adopted(has_children)?),
             owns_all_children: !has_children,
-        }
+        })
     }
 
-    /// Begins the stop. Work that was suspended when its lock was lost gets no time to clean up,
-    /// because the next holder may be running already.
-    pub(super) fn stop(&self, is_guarded: bool) {
-        if !is_guarded && self.work.is_suspended() {
-            self.work.stop(Signal::SIGKILL);
+    /// Returns the time between SIGTERM and SIGKILL for work whose lock is lost. Work that is
+    /// suspended gets none, because the next holder may be running already.
+    pub(super) fn grace_without_lock(&self, grace: Duration) -> Duration {
+        if self.work.is_suspended() {
+            Duration::ZERO
         } else {
-            self.work.stop(Signal::SIGTERM);
+            grace
         }
     }
 
-    /// Kills what is left at `deadline`. Uses a thread, because the deadline must hold even if the
-    /// runtime is delayed.
-    pub(super) fn kill_at(&self, deadline: Instant) {
+    /// Sends SIGTERM, and SIGKILL after `grace`, without waiting. Uses a thread, because the
+    /// deadline must hold even if the runtime is delayed.
+    pub(super) fn begin_termination(&self, grace: Duration) {
         let work = self.work.clone();
-        let kill = move || work.wait_blocking(deadline, || false);
-        if std::thread::Builder::new().spawn(kill).is_err() {
+        let deadline = Instant::now() + grace;
+        let terminate = move || work.terminate_blocking(deadline, || false);
+        if std::thread::Builder::new().spawn(terminate).is_err() {
             self.work.kill_promptly();
         }
     }
 
-    /// Waits until a stop has ended all processes. The command must have been reaped, or its exit
-    /// status would be lost.
-    pub(super) async fn wait(&self, note: impl Fn(&str)) {
-        let (this, deadline) = (self.clone(), Instant::now() + GRACE_TIMEOUT);
-        let mut reaping = tokio::task::spawn_blocking(move || {
-            this.work.wait_blocking(deadline, || {
+    /// Waits for up to `timeout` until the only running processes are those that `may_stay`, and
+    /// returns whether that has happened. The command must have been reaped, or its exit status
+    /// would be lost.
+    pub(super) async fn settle(
+        &self,
+        timeout: Duration,
+        may_stay: impl Fn(&Entry) -> bool + Send + 'static,
+    ) -> bool {
+        let work = self.work.clone();
+        let settling = tokio::task::spawn_blocking(move || {
+            work.settle_blocking(timeout, |running| {
                 reap();
-                // Unlike a scan, the kernel knows for certain whether any child is left.
-                this.owns_all_children && has_proc() && has_children()
+                running.iter().all(&may_stay)
+            })
+        });
+        settling.await.unwrap_or(false)
+    }
+
+    /// Sends SIGTERM, and SIGKILL after `grace`, and waits until all processes have ended. The
+    /// command must have been reaped.
+    pub(super) async fn terminate(&self, grace: Duration, note: impl Fn(&str)) {
+        let this = self.clone();
+        let deadline = Instant::now() + grace;
+        let mut terminating = tokio::task::spawn_blocking(move || {
+            this.work.terminate_blocking(deadline, || {
+                reap();
+                // Unlike a walk, the kernel knows for certain whether any child is left.
+                this.owns_all_children && !this.work.has_exempt() && has_proc() && has_children()
             });
         });
-        let notice_delay = GRACE_TIMEOUT + KILL_NOTICE_DELAY;
-        if (tokio::time::timeout(notice_delay, &mut reaping).await).is_err() {
-            note(&format!(
-                "waiting for processes of the command that cannot be killed, because they run as \
-                 another user or hang in the kernel: end {}",
-                describe(&self.work.running())
-            ));
-            let _ = reaping.await;
+
+        let notice_delay = grace + KILL_NOTICE_DELAY;
+        if (tokio::time::timeout(notice_delay, &mut terminating).await).is_err() {
+            if let Some(delay) = self.work.explain_delay() {
+                note(&delay);
+            }
+            let _ = terminating.await;
         }
     }
 }
 
 /// Reaps the children that have exited.
-pub(super) fn reap() {
+fn reap() {
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
 }
 

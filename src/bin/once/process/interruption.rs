@@ -4,17 +4,17 @@
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use raft_once::internal::supervisor::{Process, Work};
+use raft_once::internal::supervisor::{Entry, Process};
 
-use super::descendants::reap;
+use super::descendants::Descendants;
 
 /// A command that runs for this long after a signal has handled it, as with a reload. This does not
 /// apply to SIGTERM, after which a graceful shutdown can take any time.
 const CARRY_ON_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long helpers that end with the command, such as a `tee`, get to do so by themselves.
-const SETTLE_TIMEOUT: Duration = Duration::from_millis(250);
-const SETTLE_INTERVAL: Duration = Duration::from_millis(25);
+/// How long helpers that end with the command, such as a `tee`, get to do so by themselves. It is
+/// shorter than after a failure, because the sender of the signal is waiting.
+pub(super) const HELPER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The latest termination signal that the command received.
 #[derive(Clone, Copy)]
@@ -37,21 +37,12 @@ impl Interruption {
     }
 
     /// Returns whether the command, which has just exited with 0, has left work unfinished.
-    pub(super) async fn has_cut_short(self, work: &Work) -> bool {
+    pub(super) async fn has_cut_short(self, descendants: &Descendants) -> bool {
         if self.signal != Signal::SIGTERM && self.at.elapsed() >= CARRY_ON_INTERVAL {
             return false;
         }
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        let is_later = |process| self.boundary.is_some_and(|boundary| process > boundary);
-        loop {
-            reap();
-            if work.running().iter().all(|entry| is_later(entry.process)) {
-                return false;
-            }
-            if Instant::now() >= deadline {
-                return true;
-            }
-            tokio::time::sleep(SETTLE_INTERVAL).await;
-        }
+
+        let is_later = move |entry: &Entry| self.boundary.is_some_and(|it| entry.process > it);
+        !descendants.settle(HELPER_TIMEOUT, is_later).await
     }
 }

@@ -1,0 +1,25 @@
+//! The arguments of `once exempt`.
+
+use std::ffi::OsString;
+
+use clap::Args;
+
+/// Start a service that the surrounding task, lock or job leaves running.
+///
+/// When a command is stopped, or fails in a job, all processes that it has started are ended. Put
+/// `once exempt --` before one that must outlive it, such as a database or a shared ssh master.
+/// That process and its descendants are not ended, suspended or awaited, and no lock protects their
+/// work.
+///
+/// `once exempt` replaces itself with the command, so it neither puts it in the background nor
+/// redirects its output.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples, in the script of a task, lock or job:
+  trap 'once exempt -- pg_ctl start -l postgres.log' EXIT
+  once exempt -- ssh -o ControlMaster=auto -o ControlPersist=1h db1 true")]
+pub(crate) struct ExemptArgs {
+    /// The command and its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}

@@ -1,0 +1,53 @@
+//! `once exempt`: marks this process so that the supervisors above it leave it alone, and replaces
+//! it with the command, whose descendants inherit the mark.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use nix::unistd::setsid;
+use raft_once::internal::supervisor::{MARKER_ENV, exempt_this_process};
+
+use crate::args::exempt::ExemptArgs;
+use crate::error::{CliError, ExitResult, NOT_EXECUTABLE, NOT_FOUND};
+
+/// The first descriptor after the standard streams.
+const FIRST_NON_STDIO_FD: i32 = 3;
+
+/// Returns only if the command could not be started.
+pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
+    let Some((program, arguments)) = args.command.split_first() else {
+        return Err(CliError::usage("no command to run"));
+    };
+    let name = program.display();
+
+    exempt_this_process().map_err(|error| {
+        let message = format!(
+            "cannot exempt {name}: {error}; remove the hard limit on file locks (`ulimit -Hx`)"
+        );
+        CliError::new(NOT_EXECUTABLE, message)
+    })?;
+
+    // A worker signals its command's whole process group. Elsewhere the session is kept, because a
+    // password prompt needs the terminal. The call fails only in the leader of a group, which is
+    // outside the command's group already, or is the command itself.
+    if std::env::var_os(MARKER_ENV).is_some() {
+        let _ = setsid();
+    }
+
+    // A local lock is an inherited file, which the service would hold for as long as it runs.
+    close_fds::set_fds_cloexec(FIRST_NON_STDIO_FD, &[]);
+
+    let error = Command::new(program)
+        .args(arguments)
+        .env_remove(MARKER_ENV)
+        .exec();
+    let code = match error.kind() {
+        io::ErrorKind::NotFound => NOT_FOUND,
+        _ => NOT_EXECUTABLE,
+    };
+    Err(CliError::new(
+        code,
+        format!("{name} could not be started: {error}"),
+    ))
+}

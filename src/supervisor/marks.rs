@@ -1,0 +1,113 @@
+//! The three marks that a supervisor reads from a process.
+//!
+//! | Mark | Meaning | Stored in |
+//! |---|---|---|
+//! | marker | It descends from a job's command | the environment |
+//! | exemption | It is a service that must be left running | a resource limit |
+//! | supervisor | It is a nested `once`, which stops its own work | the name of a thread |
+
+use std::io;
+use std::ops::Range;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use super::procfs::{Entry, read_file};
+
+/// The environment variable by which the orphans of a job's command are recognized.
+pub const MARKER_ENV: &str = "ONCE_WORK_ID";
+
+/// A process with a thread of this name handles [`STOP_WORK_SIGNAL`]. Unlike the program's name, it
+/// survives renaming the binary, and releases that do not know the signal do not have it.
+pub const SUPERVISOR_THREAD: &str = "once-supervisor";
+
+/// Asks a nested `once` to stop all of its work. SIGTERM cannot say that, because `once` forwards
+/// it to the command alone. This signal has no other sender, and is ignored by default.
+pub const STOP_WORK_SIGNAL: Signal = Signal::SIGURG;
+
+/// The soft limits on file locks that mark an exemption: an arbitrary base, plus the ID of the
+/// process that was exempted.
+///
+/// Linux has not enforced this limit since 2.4.25, all descendants inherit it, and any user can
+/// read it. An environment variable would not do, because an ssh master overwrites its environment
+/// with its title, and ssh-agent makes it unreadable.
+const EXEMPT_LIMITS: Range<u64> = 0x6f00_0000..0x7000_0000;
+
+const LOADING_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Returns the value of [`MARKER_ENV`] with which a process was started, if it may be read. Waits
+/// until `deadline` for a process in the middle of an `exec`, as an orphan often is when its
+/// command has just exited. The read itself blocks if the process hangs in the kernel.
+pub(super) fn read_marker(pid: Pid, deadline: Instant) -> io::Result<Option<Vec<u8>>> {
+    // An `exec` that begins and ends during a read cuts it short unnoticed, so two must agree.
+    let mut was_missing = false;
+    loop {
+        let Some(environment) = read_file(format_args!("{pid}/environ"))? else {
+            return Ok(None);
+        };
+        let mut variables = environment.split(|byte| *byte == 0);
+        let marker = variables.find_map(|variable| {
+            variable
+                .strip_prefix(MARKER_ENV.as_bytes())?
+                .strip_prefix(b"=")
+        });
+        if let Some(marker) = marker {
+            return Ok(Some(marker.into()));
+        }
+
+        let is_loading =
+            environment.is_empty() && Entry::read(pid)?.is_some_and(|it| it.is_loading);
+        if is_loading && Instant::now() < deadline {
+            was_missing = false;
+            sleep(LOADING_INTERVAL);
+        } else if was_missing {
+            return Ok(None);
+        } else {
+            was_missing = true;
+        }
+    }
+}
+
+/// Returns whether one of a process's `threads` is named [`SUPERVISOR_THREAD`].
+pub(super) fn is_supervisor(pid: Pid, threads: &[Pid]) -> io::Result<bool> {
+    for thread in threads.iter().filter(|thread| **thread != pid) {
+        let name = read_file(format_args!("{pid}/task/{thread}/comm"))?.unwrap_or_default();
+        if name.trim_ascii_end() == SUPERVISOR_THREAD.as_bytes() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Exempts this process and its future descendants from the supervisors above it.
+pub fn exempt_this_process() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::process::{Resource, getrlimit, setrlimit};
+
+        let mut limit = getrlimit(Resource::Locks);
+        limit.current = Some(EXEMPT_LIMITS.start + u64::from(std::process::id()));
+        setrlimit(Resource::Locks, limit)?;
+    }
+    Ok(())
+}
+
+/// Returns whether a process is exempt. An exemption that this process has too does not count,
+/// because a `once` in an exempt tmux server must still supervise its own command.
+pub(super) fn is_exempt(pid: Pid) -> io::Result<bool> {
+    match read_exemption(pid)? {
+        Some(exemption) => Ok(read_exemption(Pid::this())? != Some(exemption)),
+        None => Ok(false),
+    }
+}
+
+fn read_exemption(pid: Pid) -> io::Result<Option<u64>> {
+    let limits = read_file(format_args!("{pid}/limits"))?.unwrap_or_default();
+    let limits = String::from_utf8_lossy(&limits);
+
+    let row = limits.split_once("Max file locks");
+    let soft_limit = row.and_then(|(_, row)| row.split_whitespace().next()?.parse().ok());
+    Ok(soft_limit.filter(|limit| EXEMPT_LIMITS.contains(limit)))
+}

@@ -1,0 +1,107 @@
+//! Waits for a command's processes by polling, because they are not all children of this process.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::LookError;
+use super::procfs::Entry;
+use super::tree::Tree;
+
+/// How long the processes of a failed command get to end by themselves, as a log filter does when
+/// it has written the last lines of its input.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The wait for the work's end polls with a backoff, because a worker may have a thousand.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// Implements [`Work::settle_blocking`](super::Work::settle_blocking).
+pub(super) fn settle_blocking(
+    tree: &Tree,
+    timeout: Duration,
+    mut is_settled: impl FnMut(&[Entry]) -> bool,
+) -> bool {
+    let began = Instant::now();
+    let deadline = began + timeout;
+    // A short timeout must not fail merely because the host is slow to search.
+    let search_deadline = began + timeout.max(SETTLE_TIMEOUT);
+
+    let mut poll = Poll::new(tree);
+    loop {
+        let is_late = Instant::now() >= deadline;
+        let look = tree.walk(None);
+        let look = look.and_then(|()| poll.search_if_needed(Some(search_deadline)));
+
+        let is_done = is_settled(&tree.known()) && look.is_ok();
+        if is_late && !is_done {
+            return false;
+        }
+        if poll.confirm_or_pause(is_done, Some(deadline)) {
+            return true;
+        }
+    }
+}
+
+/// Paces the rounds of a wait, and decides which of them need a search.
+///
+/// A round can miss a process that forks and exits meanwhile, so what it has not found counts as
+/// absent only if the next round agrees.
+pub(super) struct Poll<'a> {
+    tree: &'a Tree,
+    interval: Duration,
+    is_search_due: bool,
+    was_session_vacant: bool,
+    was_done: bool,
+}
+
+impl<'a> Poll<'a> {
+    pub(super) fn new(tree: &'a Tree) -> Self {
+        Self {
+            tree,
+            interval: POLL_INTERVAL_MIN,
+            is_search_due: true,
+            was_session_vacant: false,
+            was_done: false,
+        }
+    }
+
+    /// Makes the next round search.
+    pub(super) fn demand_search(&mut self) {
+        self.is_search_due = true;
+    }
+
+    /// Searches in the first round, and when the work or its session seems to have ended. Until
+    /// then, more processes would not change the decision to wait.
+    pub(super) fn search_if_needed(&mut self, deadline: Option<Instant>) -> Result<(), LookError> {
+        let tree = self.tree;
+        let session = tree.session();
+        let is_session_vacant = || session.is_some_and(|session| !tree.has_member_in(session));
+
+        if self.is_search_due || self.was_done || tree.is_empty() || is_session_vacant() {
+            tree.search(deadline)?;
+            self.is_search_due = false;
+        }
+
+        // The ID of an empty session is free for reuse.
+        let is_vacant = is_session_vacant();
+        if is_vacant && self.was_session_vacant {
+            tree.set_command(None);
+        }
+        self.was_session_vacant = is_vacant;
+        Ok(())
+    }
+
+    /// Returns `true` if this round and the last were done. If this one was not, sleeps until the
+    /// next, but not beyond `deadline`.
+    pub(super) fn confirm_or_pause(&mut self, is_done: bool, deadline: Option<Instant>) -> bool {
+        let is_confirmed = is_done && self.was_done;
+        self.was_done = is_done;
+
+        if !is_done {
+            let remaining = deadline.map(|at| at.saturating_duration_since(Instant::now()));
+            sleep(self.interval.min(remaining.unwrap_or(Duration::MAX)));
+            self.interval = POLL_INTERVAL_MAX.min(self.interval * 2);
+        }
+        is_confirmed
+    }
+}

@@ -1,0 +1,42 @@
+//! A log filter that outlives its failed script writes the script's last output before it is ended.
+
+use serde_json::json;
+
+use super::voter::Voter;
+use super::whole_work::{run_job, wait_for_status};
+use crate::support::once::Lab;
+
+/// Writes `bin/work`, whose filter writes only after the script has ended with `end`.
+fn prepare(lab: &Lab, end: &str) {
+    let filter = r#"read -rd ''; sleep 0.1; echo "filtered: $REPLY""#;
+    lab.stub(
+        "work",
+        &format!("#!/bin/bash\nexec > >({filter})\necho disk full\n{end}\n"),
+    );
+}
+
+#[apply(test_case!)]
+fn last_output_of_a_failed_job_reaches_its_history() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    prepare(lab, "exit 1");
+
+    run_job(lab, "job", json!({}));
+    wait_for_status(lab, "job", "FAILED");
+    let error = &lab.json("jobs get job")["last"]["error"];
+    assert_eq!(error, "exit code 1: filtered: disk full");
+}
+
+#[apply(test_case!)]
+fn last_output_of_a_failed_task_or_lock_is_written() {
+    for (call, end, code) in [
+        ("run a --at-least-once --retries 0", "exit 1", 1),
+        ("run a", "kill -KILL $$", 137),
+        ("lock a", "kill -KILL $$", 137),
+    ] {
+        let lab = Lab::new();
+        prepare(&lab, end);
+        let out = lab.once(&format!("{call} -- exec bin/work")).expect(code);
+        assert_eq!(out.trim(), "filtered: disk full", "{call}");
+    }
+}
