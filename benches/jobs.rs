@@ -3,12 +3,14 @@
 //!
 //! `cargo bench --features cli --bench jobs [-- CASE...]`. `idle` is 10,000 jobs that are not due,
 //! a number is that many jobs due every second for 30 s, and `spread` is 10,000 jobs of which a
-//! tenth is due each second.
+//! tenth is due each second. `crowded` is 200 commands that succeed or fail on one tick, beside
+//! 5,000 idle processes.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -33,6 +35,9 @@ const WINDOW: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(5);
 /// Each call uses a new connection, and TIME_WAIT limits one address to about 28,000 of those.
 const LISTENERS: usize = 8;
+const IDLE_PROCESSES: usize = 5_000;
+const COMMANDS: usize = 200;
+const COMMANDS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The arrival times of the calls for each job and tick, in microseconds since the Unix epoch.
 type Calls = Arc<Mutex<BTreeMap<(u64, Tick), Vec<u64>>>>;
@@ -139,7 +144,12 @@ impl Cluster {
         let directory = temp_dir();
         let (servers, ticket) = start_once(
             directory.path(),
-            &["--jobs", NAMESPACE, "--allow-local-calls"],
+            &[
+                "--jobs",
+                NAMESPACE,
+                "--allow-local-calls",
+                "--allow-commands",
+            ],
         );
         Self {
             servers,
@@ -319,11 +329,82 @@ async fn sustained(
     network.shutdown().await;
 }
 
+/// Compares failures with successes on a host with many processes. Only a failure makes a worker
+/// look for what the command has left.
+async fn crowded(target: &Target) {
+    let mut idle_processes = Servers(Vec::new());
+    for _ in 0..IDLE_PROCESSES {
+        let sleep = Command::new("sleep").arg("600").spawn();
+        idle_processes.0.push(sleep.expect("sleep starts"));
+    }
+
+    for program in ["true", "false"] {
+        commands_on_one_tick(target, program).await;
+    }
+}
+
+/// Prints how long it takes to record the commands, and whether that disturbs a job that is due
+/// every second.
+async fn commands_on_one_tick(target: &Target, program: &str) {
+    let cluster = Cluster::start();
+    let network = Network::join(&cluster.ticket).await.expect("an observer");
+    let jobs = Jobs::new(&network, NAMESPACE);
+
+    let every_second = json!({
+        "schedule": "* * * * * *", "type": "AT_MOST_ONCE", "isRecurring": true,
+        "api": format!("http://{}/", target.addrs[0]),
+    });
+    let other = create(&jobs, 1, |_| every_second.clone()).await[0];
+    let due = jiff::Timestamp::now() + 2 * GRACE;
+    let schedule = due.strftime("%S %M %H * * *").to_string();
+    let command = json!({
+        "schedule": schedule, "type": "AT_MOST_ONCE", "isRecurring": true, "command": [program],
+    });
+    create(&jobs, COMMANDS, |_| command.clone()).await;
+
+    let due = UNIX_EPOCH + Duration::from_secs(due.as_second() as u64);
+    let until_due = due.duration_since(SystemTime::now());
+    tokio::time::sleep(until_due.expect("the jobs exist before their tick")).await;
+    let began = Instant::now();
+    let before = cluster.usage();
+    target.calls.lock().expect("no thread panics").clear();
+
+    let mut states = BTreeMap::new();
+    while states.values().sum::<usize>() < COMMANDS && began.elapsed() < COMMANDS_TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let all = jobs.list().await.unwrap_or_default();
+        let commands = all.iter().filter(|job| job.id() != other);
+
+        states.clear();
+        for execution in commands.flat_map(Status::history) {
+            if execution.state != State::Running {
+                *states.entry(State::as_str(execution.state)).or_insert(0) += 1;
+            }
+        }
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    let after = cluster.usage();
+
+    tokio::time::sleep(GRACE).await;
+    let calls = std::mem::take(&mut *target.calls.lock().expect("no thread panics"));
+    let mut moments: Vec<u64> = calls.into_values().flatten().collect();
+    moments.extend([us(due), us(SystemTime::now())]);
+    moments.sort_unstable();
+    let gaps = moments.windows(2).map(|pair| pair[1] - pair[0]);
+    let gap = Duration::from_micros(gaps.max().unwrap_or(0));
+
+    println!("{COMMANDS} times `{program}` on one tick, beside {IDLE_PROCESSES} idle processes:");
+    println!("  {states:?} after {seconds:.1} s");
+    println!("  longest gap between calls of the job that is due every second: {gap:.1?}");
+    print_usage(&before, &after);
+    network.shutdown().await;
+}
+
 fn main() {
     let mut cases: Vec<_> = std::env::args().skip(1).collect();
     cases.retain(|arg| !arg.starts_with('-'));
     if cases.is_empty() {
-        cases = ["idle", "250", "500", "1000", "2000", "spread"]
+        cases = ["idle", "250", "500", "1000", "2000", "spread", "crowded"]
             .map(Into::into)
             .into();
     }
@@ -333,6 +414,7 @@ fn main() {
         for case in cases {
             match case.as_str() {
                 "idle" => idle(&target).await,
+                "crowded" => crowded(&target).await,
                 "spread" => {
                     let spread = |n: usize| {
                         let seconds = (0..6).map(|ten| (ten * 10 + n % 10).to_string());
@@ -341,7 +423,9 @@ fn main() {
                     sustained(&target, JOBS_IDLE, JOBS_IDLE / 10, spread).await;
                 }
                 count => {
-                    let count = count.parse().expect("idle, spread, or how many jobs");
+                    let count = count
+                        .parse()
+                        .expect("idle, spread, crowded, or how many jobs");
                     sustained(&target, count, count, |_| "* * * * * *".into()).await;
                 }
             }
