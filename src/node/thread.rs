@@ -71,9 +71,7 @@ impl Runtimes {
         };
         Ok(Self {
             node: builder().enable_all().build()?,
-            writer: (builder().max_blocking_threads(1))
-                .on_thread_start(lower_priority)
-                .build()?,
+            writer: builder().max_blocking_threads(1).build()?,
         })
     }
 
@@ -85,14 +83,6 @@ impl Runtimes {
             BlockingPool::new(node.clone(), writer.clone()),
         )
     }
-}
-
-/// Lets the threads that serve requests go first when the CPU is short. The caller keeps a third of
-/// a busy thread's share, so a flush still ends. On other systems, this would affect the process.
-fn lower_priority() {
-    // A sandbox may forbid it, which costs only latency.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::nice(5);
 }
 
 impl NodeThread {

@@ -77,6 +77,48 @@ fn voter_returns_after_a_crash_and_a_reboot_and_not_after_its_removal() {
     assert_eq!(hosts.property("a", VOTER, "Result"), "success");
 }
 
+/// Makes a voter a worker.
+const RUN_JOBS: &str = "printf '%s\\n' ONCE_JOBS=default ONCE_ALLOW_COMMANDS=/usr/bin/touch \\
+    >> /etc/once/voter.env && systemctl restart once";
+
+const JOB: &str = r#"{"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "isRecurring": true,
+    "command": ["/usr/bin/touch", "/var/lib/once/ran"]}"#;
+
+/// A forbidden system call kills the voter, which systemd would then restart.
+#[apply(test_case!)]
+#[requires(DOCKER, SYSTEMD)]
+fn voter_works_under_the_system_call_filter() {
+    let hosts = Hosts::boot(&NAMES);
+    hosts.install_voters();
+    for name in NAMES {
+        hosts.on(name, RUN_JOBS).expect(0);
+    }
+    let save_job = format!("echo '{JOB}' > /tmp/job.json");
+    hosts.on("a", &save_job).expect(0);
+
+    let secret = "--secret-file /etc/once/secret";
+    let ticket = format!("once ticket --may admin {secret} --voters {}", hosts.voters);
+    for line in ["jobs apply -f /tmp/job.json", "backup /tmp/backup"] {
+        let line = format!("ONCE_TICKET=$({ticket}) once {line}");
+        until(&line, || hosts.on("a", &line).code == Some(0));
+    }
+    until("the job has run", || {
+        let has_run_on = |name| hosts.on(name, "test -e /var/lib/once/ran").code == Some(0);
+        NAMES.into_iter().any(has_run_on)
+    });
+
+    for name in NAMES {
+        // A filter has no effect on a kernel without seccomp.
+        let pid = hosts.property(name, VOTER, "MainPID");
+        let filtered = format!("grep -x 'Seccomp:.2' /proc/{pid}/status");
+        hosts.on(name, &filtered).expect(0);
+        assert_eq!(hosts.property(name, VOTER, "NRestarts"), "0");
+
+        hosts.on(name, "systemctl stop once").expect(0);
+        assert_eq!(hosts.property(name, VOTER, "Result"), "success");
+    }
+}
+
 /// Makes the timer fire every second instead of every night.
 const SOON: &str = "mkdir /etc/systemd/system/archiver.timer.d
 cat > /etc/systemd/system/archiver.timer.d/soon.conf <<END
