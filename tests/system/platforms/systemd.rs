@@ -100,7 +100,9 @@ fn voter_works_under_the_system_call_filter() {
     let ticket = format!("once ticket --may admin {secret} --voters {}", hosts.voters);
     for line in ["jobs apply -f /tmp/job.json", "backup /tmp/backup"] {
         let line = format!("ONCE_TICKET=$({ticket}) once {line}");
-        until(&line, || hosts.on("a", &line).code == Some(0));
+        until(&line, || {
+            (hosts.on("a", &line).code == Some(0)).then_some(())
+        });
     }
     until("the job has run", || {
         let has_run_on = |name| hosts.on(name, "test -e /var/lib/once/ran").code == Some(0);

@@ -105,7 +105,7 @@ impl StateDatabase {
             let stored = StoredRows::open(&database, None)?;
             Ok((stored, database, format))
         };
-        let result = file.with_early_fsyncs(|| catch_unwind(AssertUnwindSafe(open)));
+        let result = catch_unwind(AssertUnwindSafe(open));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
         let (stored, database, format) = result.map_err(to_open_error)?;
         match format.as_deref() {
@@ -206,13 +206,20 @@ impl StateDatabase {
     ) -> Result<T, StorageError> {
         let mut writer = lock(&self.writer);
         let started_at = Instant::now();
-        let result = self.guarded_write(|| {
+        let result = self.guarded(|| {
             let frozen = lock(&self.current).memtable.freeze();
             lock(&self.current).flushes.running = Some((started_at, frozen.bytes()));
             let transaction = self.begin_write(durability)?;
             if let Some(at) = frozen.at {
                 let batch_rows = self.config.batch_rows;
-                write_memtable(&transaction, &mut writer, &frozen, at, batch_rows)?;
+                write_memtable(
+                    &transaction,
+                    &self.file,
+                    &mut writer,
+                    &frozen,
+                    at,
+                    batch_rows,
+                )?;
             }
             let output = change(&transaction, &mut writer)?;
             transaction.commit()?;
@@ -275,10 +282,10 @@ impl StateDatabase {
         if !self.needs_migration() {
             return Ok(false);
         }
-        self.guarded_write(|| {
+        self.guarded(|| {
             // Only a durable commit lets redb reuse the pages of the plain rows.
             let transaction = self.begin_write(Durability::Immediate)?;
-            layout::migrate(&transaction, self.config.maintenance_step_rows)?;
+            layout::migrate(&transaction, &self.file, self.config.maintenance_step_rows)?;
             transaction.commit()?;
             self.reopen_stored(&writer.key_filters)?;
             Ok(true)
@@ -312,14 +319,6 @@ impl StateDatabase {
             StorageError::Closed => error,
             failure => self.health.fail(failure),
         })
-    }
-
-    /// Works like [`guarded`](Self::guarded) for write transactions. The caller holds `writer`.
-    fn guarded_write<T>(
-        &self,
-        transactions: impl FnOnce() -> Result<T, Error>,
-    ) -> Result<T, StorageError> {
-        self.file.with_early_fsyncs(|| self.guarded(transactions))
     }
 
     /// Runs a redb operation, and distinguishes corruption from other failures.

@@ -5,6 +5,7 @@ use redb::{Error, WriteTransaction};
 use super::key_filters::KeyFilters;
 use super::layout;
 use super::memtable::Memtable;
+use super::page_file::PageFile;
 use super::retention::IndexSize;
 use super::tables::{BATCHES, MEMBERSHIP, META, RowChange, encode_batch, is_compact, raise_format};
 use crate::engine::state_machine::level;
@@ -21,6 +22,7 @@ pub(super) struct WriterState {
 /// incremental snapshots.
 pub(super) fn write_memtable(
     transaction: &WriteTransaction,
+    file: &PageFile,
     writer: &mut WriterState,
     changes: &Memtable,
     at: LogPosition,
@@ -52,13 +54,14 @@ pub(super) fn write_memtable(
         let row = changed.value.map(|value| (ends[batch], value));
         RowChange { key, row }
     });
-    layout::write_rows(transaction, row_changes)?;
+    layout::write_rows(transaction, file, row_changes)?;
 
     let mut stored_batches = transaction.open_table(BATCHES)?;
     for (version, keys) in ends.iter().zip(batches) {
         let batch = encode_batch(at.term, &keys, has_compact_batches);
         writer.index_size.add(&batch);
         stored_batches.insert(version, batch.as_slice())?;
+        file.sync_early();
     }
     Ok(())
 }

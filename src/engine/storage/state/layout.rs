@@ -9,6 +9,7 @@ use std::ops::Bound;
 use redb::{Error, ReadableTable, WriteTransaction};
 
 use super::compact;
+use super::page_file::PageFile;
 use super::tables::{Bytes, BytesTable, INCOMING, META, ROWS, RowChange, is_compact, split_row};
 
 /// Rows are written in chunks, which bounds the temporary memory. The size limit applies to rows
@@ -19,6 +20,7 @@ const CHUNK_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Applies changes that are sorted by key.
 pub(super) fn write_rows<'a>(
     transaction: &WriteTransaction,
+    file: &PageFile,
     changes: impl Iterator<Item = RowChange<'a>>,
 ) -> Result<(), Error> {
     let may_be_compact = is_compact(&transaction.open_table(META)?)?;
@@ -31,15 +33,16 @@ pub(super) fn write_rows<'a>(
             .is_some_and(|first| first <= change.key);
         if is_plain || !may_be_compact {
             write_plain(&mut plain, &change)?;
+            file.sync_early();
             continue;
         }
         chunk.push(change);
         if chunk.len() == CHUNK_ROWS_MAX {
-            compact::write(transaction, &chunk)?;
+            compact::write(transaction, file, &chunk)?;
             chunk.clear();
         }
     }
-    compact::write(transaction, &chunk)
+    compact::write(transaction, file, &chunk)
 }
 
 fn write_plain(plain: &mut BytesTable<'_>, change: &RowChange<'_>) -> Result<(), Error> {
@@ -56,22 +59,26 @@ fn write_plain(plain: &mut BytesTable<'_>, change: &RowChange<'_>) -> Result<(),
 }
 
 /// Moves up to `rows_max` of the first plain rows to the compact layout. Requires format 3.
-pub(super) fn migrate(transaction: &WriteTransaction, rows_max: usize) -> Result<(), Error> {
+pub(super) fn migrate(
+    transaction: &WriteTransaction,
+    file: &PageFile,
+    rows_max: usize,
+) -> Result<(), Error> {
     let mut plain = transaction.open_table(ROWS)?;
     let chunk = Chunk::read(&plain, Bound::Unbounded, rows_max)?;
     if let Some(last) = chunk.last_key() {
-        compact::write(transaction, &chunk.changes()?)?;
+        compact::write(transaction, file, &chunk.changes()?)?;
         plain.retain_in(..=last, |_, _| false)?;
     }
     Ok(())
 }
 
 /// Applies the staged rows of an incremental snapshot.
-pub(super) fn merge_staged(transaction: &WriteTransaction) -> Result<(), Error> {
+pub(super) fn merge_staged(transaction: &WriteTransaction, file: &PageFile) -> Result<(), Error> {
     let staged = transaction.open_table(INCOMING)?;
     let mut chunk = Chunk::read(&staged, Bound::Unbounded, CHUNK_ROWS_MAX)?;
     while let Some(last) = chunk.last_key() {
-        write_rows(transaction, chunk.changes()?.into_iter())?;
+        write_rows(transaction, file, chunk.changes()?.into_iter())?;
         chunk = Chunk::read(&staged, Bound::Excluded(last), CHUNK_ROWS_MAX)?;
     }
     drop(staged);

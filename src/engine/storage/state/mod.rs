@@ -326,6 +326,7 @@ impl VoterState {
         self.shared.write(Durability::None, |transaction, writer| {
             let keys = page.rows.iter().map(|(key, _)| key);
             keys.for_each(|key| writer.key_filters.insert(key));
+            self.shared.file.sync_early();
             pages::stage_page(transaction, page)
         })?;
         self.next_page_request()
@@ -337,7 +338,7 @@ impl VoterState {
             .shared
             .write(Durability::Immediate, |transaction, writer| {
                 writer.index_size = IndexSize::default();
-                pages::install(transaction, at, membership)
+                pages::install(transaction, &self.shared.file, at, membership)
             })?;
         if is_installed {
             Ok(())

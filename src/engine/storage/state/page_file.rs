@@ -16,12 +16,15 @@
 //! Invariant: after a failed write or fsync, every call fails. redb discards the errors of the
 //! writes that its readers make, and Linux reports a failed writeback only once, so a later commit
 //! would succeed without those pages.
+//!
+//! Invariant: a write never fsyncs. redb writes while it holds a lock that its readers take, and a
+//! reader may be the Raft thread. Transactions call [`PageFile::sync_early`] between their steps
+//! instead.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
-use std::thread::{self, ThreadId};
 
 use redb::{BackendError, StorageBackend};
 
@@ -52,9 +55,10 @@ pub(super) struct PageFile {
     /// Whether redb has finished creating the database. Until then `state.head` is not written, so
     /// a crash starts over.
     is_initialized: AtomicBool,
+    /// Locked during an early fsync, so only write transactions may use it.
     writeback: Mutex<Writeback>,
-    /// The thread that runs a write transaction, which alone may fsync early.
-    writer_thread: Mutex<Option<ThreadId>>,
+    /// The bytes written that `writeback` has not counted yet.
+    uncounted_bytes: AtomicUsize,
     /// The first failed write or fsync.
     failure: OnceLock<String>,
 }
@@ -104,7 +108,7 @@ impl PageFile {
             metadata: Mutex::new(metadata),
             is_initialized: AtomicBool::new(!is_new),
             writeback: Mutex::default(),
-            writer_thread: Mutex::default(),
+            uncounted_bytes: AtomicUsize::new(0),
             failure: OnceLock::new(),
         };
         Ok((Arc::new(file), is_new))
@@ -133,17 +137,16 @@ impl PageFile {
         read(&self.files).is_none()
     }
 
-    /// Runs write transactions, whose writes may fsync early. Those of readers never do, because a
-    /// reader may be the Raft thread. Calls must not overlap.
-    pub(super) fn with_early_fsyncs<T>(&self, transactions: impl FnOnce() -> T) -> T {
-        *lock(&self.writer_thread) = Some(thread::current().id());
-        let output = transactions();
-        *lock(&self.writer_thread) = None;
-        output
-    }
+    /// Fsyncs the pages if enough have been written: see [`Writeback`]. A write transaction calls
+    /// this between two calls into redb, where it holds no lock that a reader needs.
+    pub(super) fn sync_early(&self) {
+        let bytes = self.uncounted_bytes.swap(0, Ordering::Relaxed);
+        if bytes == 0 {
+            return;
+        }
 
-    fn is_writer_thread(&self) -> bool {
-        *lock(&self.writer_thread) == Some(thread::current().id())
+        // A failure is remembered, and fails the transaction at its next access to the file.
+        let _ = self.change(|files| lock(&self.writeback).on_write(bytes, || files.pages.sync()));
     }
 
     /// Fails if any write or fsync has failed.
@@ -317,13 +320,9 @@ impl StorageBackend for Backend {
         if self.0.has_written(offset, data, &checksums)? {
             return Ok(());
         }
-        self.0.change(|Files { pages, .. }| {
-            pages.write_at(offset, data)?;
-            if self.0.is_writer_thread() {
-                lock(&self.0.writeback).on_write(data.len(), || pages.sync())?;
-            }
-            Ok(())
-        })?;
+        self.0.change(|files| files.pages.write_at(offset, data))?;
+        (self.0.uncounted_bytes).fetch_add(data.len(), Ordering::Relaxed);
+
         let first = page_at(offset);
         let mut metadata = self.0.metadata();
         for (page, checksum) in (first..).zip(checksums) {

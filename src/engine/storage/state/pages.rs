@@ -12,6 +12,7 @@ use std::ops::Bound;
 use redb::{CursorError, Error, ReadOnlyTable, ReadableTable, WriteTransaction};
 
 use super::layout;
+use super::page_file::PageFile;
 use super::stored::StoredRows;
 use super::tables::{
     BATCHES, BytesTable, INCOMING, MEMBERSHIP, META, TRANSFER, batch_keys, decode, encode,
@@ -334,6 +335,7 @@ fn last_batch(transaction: &WriteTransaction) -> Result<Option<u64>, Error> {
 /// did.
 pub(super) fn install(
     transaction: &WriteTransaction,
+    file: &PageFile,
     at: LogPosition,
     membership: &[u8],
 ) -> Result<bool, Error> {
@@ -356,7 +358,7 @@ pub(super) fn install(
     if snapshot.is_full {
         layout::replace_with_staged(transaction)?;
     } else {
-        layout::merge_staged(transaction)?;
+        layout::merge_staged(transaction, file)?;
     }
     // The snapshot carries no change index, so followers behind `at` need a full snapshot from this
     // voter.

@@ -16,6 +16,7 @@ mod record;
 
 use redb::{Error, ReadOnlyTable, ReadTransaction, ReadableTable, WriteTransaction};
 
+use super::page_file::PageFile;
 use super::tables::{
     Bytes, BytesTable, COMPACT_TOTALS, HEAP, INDEX, META, RowChange, StoredRowVisitor, decode,
     encode, split_row,
@@ -150,6 +151,7 @@ impl CompactRows {
 /// Applies changes that are sorted by key.
 pub(super) fn write(
     transaction: &WriteTransaction,
+    file: &PageFile,
     changes: &[RowChange<'_>],
 ) -> Result<(), Error> {
     if changes.is_empty() {
@@ -158,7 +160,7 @@ pub(super) fn write(
     let mut meta = transaction.open_table(META)?;
     let mut totals = read_totals(&meta)?.unwrap_or_default();
     let mut heap = transaction.open_table(HEAP)?;
-    let locations = append_values(&mut heap, changes, &mut totals.next_id)?;
+    let locations = append_values(&mut heap, file, changes, &mut totals.next_id)?;
     let index_rows = changes.iter().zip(locations).map(|(change, location)| {
         let row = change.row.map(|(version, value)| {
             let id = location.map_or(0, |(_, id)| id);
@@ -177,7 +179,7 @@ pub(super) fn write(
     let mut unused = Vec::new();
     block_table::update(
         &mut transaction.open_table(INDEX)?,
-        index_rows,
+        index_rows.inspect(|_| file.sync_early()),
         &mut |old| {
             totals.rows = totals.rows.saturating_sub(1);
             unused.extend(IndexRow::decode(old)?.heap_key()?);
@@ -186,6 +188,7 @@ pub(super) fn write(
     )?;
     unused.sort_unstable();
     let deletions = unused.iter().map(|key| (key, None::<&[u8]>));
+    let deletions = deletions.inspect(|_| file.sync_early());
     block_table::update(&mut heap, deletions, &mut |_| Ok(()))?;
     meta.insert(COMPACT_TOTALS, encode(&totals).as_slice())?;
     Ok(())
@@ -194,6 +197,7 @@ pub(super) fn write(
 /// Appends the large values to the heap. Returns the kind and ID of each change that has one.
 fn append_values(
     heap: &mut BytesTable<'_>,
+    file: &PageFile,
     changes: &[RowChange<'_>],
     next_id: &mut u64,
 ) -> Result<Vec<Option<(u8, u64)>>, Error> {
@@ -217,6 +221,7 @@ fn append_values(
             None => (IN_HEAP, value),
         };
         packer.push(heap, &next_id.to_be_bytes(), stored)?;
+        file.sync_early();
         locations[position] = Some((kind, *next_id));
         *next_id += 1;
     }

@@ -13,6 +13,7 @@ mod memory;
 #[cfg(all(unix, feature = "own-tests"))]
 mod released;
 mod scrub;
+mod slow_fsyncs;
 mod space;
 mod transfer;
 
