@@ -1,8 +1,9 @@
 //! Tests a path to a QUIC server without a handshake.
 //!
 //! A server responds to a packet of an unknown QUIC version with a version negotiation (RFC 9000,
-//! section 6), which needs neither state nor cryptography. The RFC lets it ignore a small packet,
-//! but noq responds to those too, in every release of ours.
+//! section 6), which needs neither state nor cryptography. It must drop such a packet of less than
+//! 1,200 bytes (section 5.2.2), but noq 1.6 responds to those too. Only the diagnosis of a small
+//! MTU relies on that.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -41,9 +42,10 @@ impl Probe {
         Ok(Self { socket, remote })
     }
 
-    /// Returns whether the server responds to one of several small packets.
+    /// Returns whether the server responds to a packet of either size.
     pub(super) async fn gets_response(&self) -> bool {
         for _ in 0..ROUNDS {
+            self.send(LARGE_BYTES).await;
             self.send(SMALL_BYTES).await;
             let round_end = Instant::now() + ROUND_INTERVAL;
             if timeout_at(round_end, self.receive()).await.is_ok() {
