@@ -17,20 +17,37 @@ use tokio::time::{Instant, Sleep, Timeout};
 
 static FALLBACK: OnceLock<Handle> = OnceLock::new();
 
+/// How often a caller tries to start the fallback runtime while the process lacks a thread or a
+/// file descriptor for it.
+const START_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Provides a runtime context until the guard is dropped, unless the thread has one.
 fn enter() -> Option<EnterGuard<'static>> {
     if Handle::try_current().is_ok() {
         return None;
     }
-    if FALLBACK.get().is_none()
-        && let Err(error) = start_fallback()
-    {
-        tracing::error!(%error, "cannot start a runtime for calls from outside tokio");
+    if FALLBACK.get().is_none() {
+        wait_for_fallback();
     }
     FALLBACK.get().map(Handle::enter)
 }
 
+/// Blocks until the fallback runtime has started. Without it a timer would panic, and not every
+/// caller can return an error.
 #[cold]
+fn wait_for_fallback() {
+    let Err(error) = start_fallback() else { return };
+    tracing::warn!(
+        %error,
+        "a call from outside tokio waits for a thread and file descriptors for its timers; if that \
+         lasts, raise the process's limits"
+    );
+
+    while FALLBACK.get().is_none() && start_fallback().is_err() {
+        thread::sleep(START_INTERVAL);
+    }
+}
+
 fn start_fallback() -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {

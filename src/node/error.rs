@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::engine::peer::{ScopeError, SecretError, TicketError, VoterListError};
-use crate::engine::storage::OpenError;
+use crate::engine::storage::{OpenError, shortage};
 use crate::engine::transport::TransportError;
 use crate::limits::LimitError;
 
@@ -112,9 +112,9 @@ pub enum NetworkError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The data directory cannot be created or written.
-    #[error("{} cannot be written: {source}; check who owns it and that it is a local disk",
-            dir.display())]
+    /// The data directory cannot be created or written, or the process lacks the file descriptors
+    /// or threads for it.
+    #[error("{} cannot be written: {source}; {}", dir.display(), unwritable_remedy(source))]
     DataDirUnwritable {
         /// The data directory.
         dir: PathBuf,
@@ -199,6 +199,10 @@ impl From<LimitError> for NetworkError {
     }
 }
 
+fn unwritable_remedy(source: &io::Error) -> &'static str {
+    shortage::remedy(source).unwrap_or("check who owns it and that it is a local disk")
+}
+
 fn secret_missing(addr: &SocketAddr) -> String {
     let advice = "give all nodes the same secret (Secret::generate() makes one)";
     // A node that binds loopback needs no secret, so that address stands for a ticket.
@@ -226,6 +230,9 @@ impl NetworkError {
         match error {
             OpenError::InUse { .. } => Self::DataDirInUse { dir },
             OpenError::Unwritable { source, .. } => Self::DataDirUnwritable { dir, source },
+            OpenError::Io { source, .. } if shortage::remedy(&source).is_some() => {
+                Self::DataDirUnwritable { dir, source }
+            }
             OpenError::Io { .. } => Self::Disk {
                 dir,
                 reason: error.to_string(),

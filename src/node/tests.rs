@@ -6,6 +6,7 @@ mod disks;
 mod divergence;
 mod expiry;
 mod failed_fsyncs;
+mod failed_opens;
 mod false_refusals;
 mod health;
 mod hostile;

@@ -1,7 +1,11 @@
 //! The dedicated thread on which a node runs its sockets, connections and Raft. This isolates them
 //! from the application's runtime, and a message wakes only one thread.
+//!
+//! A node starts every thread that it depends on before it serves, because the process may later be
+//! unable to start one. Further blocking threads only add concurrency.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -63,16 +67,21 @@ struct Runtimes {
 }
 
 impl Runtimes {
-    fn new() -> io::Result<Self> {
+    fn new(is_voter: bool) -> io::Result<Self> {
         let builder = || {
             let mut builder = Builder::new_current_thread();
             builder.thread_keep_alive(IDLE_THREAD_TTL);
             builder
         };
-        Ok(Self {
-            node: builder().enable_all().build()?,
-            writer: builder().max_blocking_threads(1).build()?,
-        })
+        let node = builder().enable_all().build()?;
+        let writer = builder().max_blocking_threads(1).build()?;
+
+        // An observer needs this one too, because iroh closes its sockets there.
+        start_blocking_thread(&node)?;
+        if is_voter {
+            start_blocking_thread(&writer)?;
+        }
+        Ok(Self { node, writer })
     }
 
     fn handles(&self) -> (Handle, BlockingPool) {
@@ -85,8 +94,15 @@ impl Runtimes {
     }
 }
 
+/// Starts the first blocking thread of a runtime. When the OS refuses a thread, tokio queues the
+/// work for one that exists, but panics if there is none.
+fn start_blocking_thread(runtime: &Runtime) -> io::Result<()> {
+    let spawn = AssertUnwindSafe(|| drop(runtime.spawn_blocking(|| ())));
+    catch_unwind(spawn).map_err(|_| io::ErrorKind::WouldBlock.into())
+}
+
 impl NodeThread {
-    pub(super) async fn start() -> io::Result<Self> {
+    pub(super) async fn start(is_voter: bool) -> io::Result<Self> {
         let stop = CancellationToken::new();
         let exited = CancellationToken::new();
         let thread_stop = stop.clone();
@@ -100,12 +116,11 @@ impl NodeThread {
             let _exit_guard = exit_guard;
             // Build the runtimes on this thread, because dropping one inside an async task panics,
             // as would happen if spawning failed.
-            let runtimes = Runtimes::new();
-            let handles = runtimes.as_ref().map(Runtimes::handles);
-            let has_caller = tx.send(handles.map_err(|error| error.kind())).is_ok();
-            if let Ok(runtimes) = runtimes
-                && has_caller
-            {
+            let runtimes = match Runtimes::new(is_voter) {
+                Ok(runtimes) => runtimes,
+                Err(error) => return drop(tx.send(Err(error))),
+            };
+            if tx.send(Ok(runtimes.handles())).is_ok() {
                 // Dropping the runtimes afterwards waits for disk I/O in progress.
                 runtimes.node.block_on(thread_stop.cancelled());
             }
@@ -210,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_use_one_thread_despite_many_readers() {
-        let node = NodeThread::start().await.unwrap();
+        let node = NodeThread::start(true).await.unwrap();
         let (blocking, barrier) = (node.blocking(), Arc::new(Barrier::new(4)));
         for _ in 0..4 {
             let barrier = barrier.clone();

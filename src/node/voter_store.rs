@@ -149,9 +149,8 @@ impl Store {
         let bytes = match file.read().map_err(open_error)? {
             Some(bytes) => bytes,
             None => {
-                let names = disk
-                    .list()
-                    .map_err(|error| NetworkError::invalid_data(&dir, &error))?;
+                let unlisted = OpenError::io("its files cannot be listed");
+                let names = disk.list().map_err(unlisted).map_err(open_error)?;
                 // A voter writes its identity first, so this is an unfinished restore or a partial
                 // deletion.
                 if names.iter().any(|file_name| is_data(file_name)) {

@@ -15,7 +15,7 @@ use super::world::{World, addr};
 /// The labels are also the keys of the event counts. "doom" schedules a crash between two task
 /// polls, "held disk" stalls fsyncs, "disk away" and "old disk" substitute an empty or a
 /// rolled-back disk, and "power fails at a change" cuts the power during a disk operation.
-const FAULTS: [(&str, u32); 32] = [
+const FAULTS: [(&str, u32); 33] = [
     ("kill", 5),
     ("power cut", 5),
     ("doom", 6),
@@ -36,6 +36,7 @@ const FAULTS: [(&str, u32); 32] = [
     ("held disk", 3),
     ("failing disk", 2),
     ("full disk", 2),
+    ("no descriptors", 6),
     ("power fails at a change", 6),
     ("clock jump", 4),
     ("backup", 6),
@@ -137,6 +138,11 @@ impl World {
             "full disk" if is_up => {
                 let bytes = self.rng.random_range(0..10_000);
                 self.voters[n].disk.run_out_of_space(bytes, 4);
+                true
+            }
+            "no descriptors" if is_up => {
+                let opens = self.rng.random_range(0..3);
+                self.voters[n].disk.fail_opens(opens, 3);
                 true
             }
             "power fails at a change" if is_up => {

@@ -20,7 +20,7 @@ const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 500 };
 
 /// The minimum count of each event per 16 seeds, about a third of the usual count. A fault that is
 /// never injected proves nothing.
-const MIN_COVERAGE: [(&str, u64); 37] = [
+const MIN_COVERAGE: [(&str, u64); 38] = [
     ("acknowledged", 600),
     ("won", 15),
     ("lost", 600),
@@ -31,6 +31,7 @@ const MIN_COVERAGE: [(&str, u64); 37] = [
     ("held disk", 5),
     ("failing disk", 3),
     ("full disk", 3),
+    ("opens failed", 35),
     ("power fails at a change", 10),
     ("leases acquired", 60),
     ("slots gained", 100),

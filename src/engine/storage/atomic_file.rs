@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::disk::Disk;
 use super::error::OpenError;
+use super::shortage::wait_for_descriptor;
 
 const MAGIC: [u8; 8] = *b"oncefile";
 const VERSION: u8 = 1;
@@ -61,7 +62,7 @@ impl AtomicFile {
     }
 
     /// Replaces the contents; they are durable when this returns. After an error or a crash the
-    /// file holds the old contents or the new ones.
+    /// file holds the old contents or the new ones. Blocks while no file descriptor is free.
     pub(crate) fn replace(&self, contents: &[u8]) -> Result<(), OpenError> {
         let result = self.write(contents);
         result.map_err(OpenError::io(format!("{} cannot be written", self.name)))
@@ -71,15 +72,19 @@ impl AtomicFile {
         if contents.len() > CONTENTS_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
+
         let temp_name = format!("{}.new", self.name);
-        let file = self.disk.open(&temp_name)?;
+        let file = wait_for_descriptor(|| self.disk.open(&temp_name))?;
         // A crash may have left an earlier temporary file.
         file.set_len(0)?;
         let header = make_header(VERSION, contents);
         file.write_at(0, &[&header, contents].concat())?;
         file.sync()?;
+        // The directory may need this descriptor.
+        drop(file);
+
         self.disk.rename(&temp_name, self.name)?;
-        self.disk.sync_dir()
+        wait_for_descriptor(|| self.disk.sync_dir())
     }
 }
 

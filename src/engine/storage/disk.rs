@@ -24,8 +24,8 @@ pub(crate) trait Disk: Send + Sync {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
-    /// Releases the data directory to other processes. Afterward, this handle cannot open, rename
-    /// or remove files.
+    /// Releases the data directory to other processes. Afterward, this handle cannot list, open,
+    /// rename or remove files, nor fsync the directory.
     fn close(&self) {}
     /// Waits for simulated fsync latency. Async callers await this before they fsync, because
     /// simulated time does not advance while a thread is blocked.

@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::shortage;
+
 /// Why a storage operation failed. It is cheap to clone, because every queued write receives a
 /// copy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,7 +69,7 @@ fn remedy(error: &io::Error) -> &'static str {
             "it belongs to another user: make the user of this process the owner of the data \
              directory and its contents (chown -R)"
         }
-        _ => "free disk space or repair the disk, then restart",
+        _ => shortage::remedy(error).unwrap_or("free disk space or repair the disk, then restart"),
     }
 }
 
@@ -83,7 +85,7 @@ impl OpenError {
         }
     }
 
-    pub(super) fn io(context: impl Into<String>) -> impl Fn(io::Error) -> Self {
+    pub(crate) fn io(context: impl Into<String>) -> impl Fn(io::Error) -> Self {
         let context = context.into();
         move |source| Self::Io {
             context: context.clone(),

@@ -108,11 +108,16 @@ impl DataDir {
 
     /// Returns the path of a file, or an error if the directory is closed.
     fn path(&self, name: &str) -> io::Result<PathBuf> {
+        self.check_open()?;
+        Ok(self.dir.join(name))
+    }
+
+    fn check_open(&self) -> io::Result<()> {
         if self.is_closed.load(SeqCst) {
             let reason = "the data directory is closed";
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, reason));
         }
-        Ok(self.dir.join(name))
+        Ok(())
     }
 }
 
@@ -129,6 +134,7 @@ fn check_locked(
 
 impl Disk for DataDir {
     fn list(&self) -> io::Result<Vec<String>> {
+        self.check_open()?;
         let mut names = Vec::new();
         for (dir, prefix) in [(self.dir.clone(), ""), (self.dir.join(LOG_DIR), "log/")] {
             if !prefix.is_empty() && !self.has_log_dir.load(SeqCst) {
@@ -168,6 +174,7 @@ impl Disk for DataDir {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
+        self.check_open()?;
         if self.has_log_dir.load(SeqCst) {
             sync_dir(&self.dir.join(LOG_DIR))?;
         }
@@ -325,6 +332,8 @@ mod tests {
         assert!(disk.open("other").is_err());
         assert!(disk.rename("state", "other").is_err());
         assert!(disk.remove("state").is_err());
+        // A wait for a descriptor relies on these.
+        assert!(disk.list().is_err() && disk.sync_dir().is_err());
         assert!(next.list().unwrap().contains(&"state".into()));
     }
 

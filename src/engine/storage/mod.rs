@@ -12,6 +12,7 @@ mod log;
 mod memory;
 mod overlay;
 pub(crate) mod permissions;
+pub(crate) mod shortage;
 #[cfg(any(test, feature = "testing"))]
 #[cfg_attr(
     not(test),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::{NetworkBuilder, build_ticket};
 use crate::engine::peer::voter_list::{VoterList, check_network_name};
 use crate::engine::peer::{Access, Secret, Ticket, TicketScope};
+use crate::engine::storage::shortage;
 use crate::engine::transport::{MultiTransport, Transport, public_key};
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
@@ -164,8 +165,12 @@ async fn spawn_node(
     let thread = if is_for_tests || is_simulated(&builder) {
         NodeThread::current()
     } else {
-        let thread = NodeThread::start().await;
-        thread.map_err(|error| thread_error(format!("cannot start the node's thread: {error}")))?
+        NodeThread::start(voter.is_some()).await.map_err(|error| {
+            let remedy = shortage::remedy(&error).unwrap_or("check the process's limits");
+            thread_error(format!(
+                "cannot start the node's threads: {error}; {remedy}"
+            ))
+        })?
     };
     let node_thread = thread.clone();
     let start = async move {

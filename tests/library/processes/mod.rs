@@ -6,4 +6,6 @@ mod logging;
 mod members;
 mod rebind;
 #[cfg(target_os = "linux")]
+mod shortages;
+#[cfg(target_os = "linux")]
 mod shutdown;

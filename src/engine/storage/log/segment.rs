@@ -11,6 +11,7 @@ use super::record::{HEADER_BYTES, LogRecord, NUMBER_MAX};
 use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::engine::storage::disk::{Disk, DiskFile};
 use crate::engine::storage::error::OpenError;
+use crate::engine::storage::shortage::wait_for_descriptor;
 use crate::engine::storage::{LogEntry, LogPosition};
 
 pub(super) const HEAD_BYTES: usize = 4096;
@@ -90,6 +91,7 @@ pub(super) struct Segment {
 
 impl Segment {
     /// Creates an empty segment. Both the file and its directory entry are durable on return.
+    /// Blocks while the process has no free descriptor.
     pub(super) fn create(
         disk: &dyn Disk,
         number: u32,
@@ -101,12 +103,12 @@ impl Segment {
             first_sequence,
             state: state.clone(),
         };
-        let file = disk.open(&segment_name(number))?;
+        let file = wait_for_descriptor(|| disk.open(&segment_name(number)))?;
         // Discard what an interrupted earlier attempt may have left.
         file.set_len(0)?;
         file.write_at(0, &head.encode())?;
         file.sync()?;
-        disk.sync_dir()?;
+        wait_for_descriptor(|| disk.sync_dir())?;
         Ok(Self {
             number,
             id: head.id,

@@ -5,6 +5,8 @@ use std::io;
 
 use tokio::time::Instant;
 
+use crate::engine::storage::shortage::NO_DESCRIPTOR;
+
 /// A kind of injected fault. Tests count them to prove coverage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::engine::storage) enum Fault {
@@ -22,6 +24,8 @@ pub(in crate::engine::storage) enum Fault {
     NameLost,
     SyncFailed,
     ReadFailed,
+    /// A file or the directory could not be opened for lack of a descriptor.
+    OpenFailed,
     NoSpace,
     /// The disk filled up in the middle of a write.
     ShortWrite,
@@ -44,6 +48,7 @@ pub(super) struct Faults {
     /// When an fsync of this process failed.
     pub(super) sync_failed_at: Option<Instant>,
     reads: Option<FaultWindow>,
+    opens: Option<FaultWindow>,
     /// Here `successes` counts bytes, and `failures` counts calls.
     space: Option<FaultWindow>,
     pub(super) changes: u64,
@@ -69,6 +74,13 @@ impl Faults {
 
     pub(super) fn fail_reads(&mut self, successes: u64, failures: u64) {
         self.reads = Some(FaultWindow {
+            successes,
+            failures,
+        });
+    }
+
+    pub(super) fn fail_opens(&mut self, successes: u64, failures: u64) {
+        self.opens = Some(FaultWindow {
             successes,
             failures,
         });
@@ -121,6 +133,14 @@ impl Faults {
         if next_call_fails(&mut self.reads) {
             self.count(Fault::ReadFailed, 1);
             return Err(io::Error::other("the read failed"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn open(&mut self) -> io::Result<()> {
+        if next_call_fails(&mut self.opens) {
+            self.count(Fault::OpenFailed, 1);
+            return Err(io::Error::from_raw_os_error(NO_DESCRIPTOR[0]));
         }
         Ok(())
     }

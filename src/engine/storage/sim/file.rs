@@ -13,11 +13,13 @@ use crate::engine::storage::disk::{Disk, DiskFile};
 
 impl Disk for SimDisk {
     fn list(&self) -> io::Result<Vec<String>> {
+        self.state().faults.open()?;
         Ok(self.files())
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state();
+        state.faults.open()?;
         let inode = match state.names.get(name) {
             Some(&inode) => inode,
             None => {
@@ -58,6 +60,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.lock_for_sync();
+        state.faults.open()?;
         state.faults.change()?;
         state.faults.sync()?;
         if !state.ignores_syncs {

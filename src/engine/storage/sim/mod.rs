@@ -111,6 +111,17 @@ impl SimDisk {
         self.state().faults.fail_reads(after, failures);
     }
 
+    /// Fails `failures` operations that need a file descriptor, after `after` more have succeeded.
+    /// The shortage is counted in calls, because simulated time stands still while a thread waits.
+    pub(crate) fn fail_opens(&self, after: u64, failures: u64) {
+        self.state().faults.fail_opens(after, failures);
+    }
+
+    /// Returns how many operations have failed for lack of a descriptor.
+    pub(crate) fn failed_opens(&self) -> u64 {
+        self.faults().get(&Fault::OpenFailed).copied().unwrap_or(0)
+    }
+
     /// Fails `refusals` operations for lack of space, after `after_bytes` more are written.
     /// Overwrites also consume space, as on a copy-on-write file system.
     pub(crate) fn run_out_of_space(&self, after_bytes: u64, refusals: u64) {
@@ -209,13 +220,15 @@ impl SimDisk {
         self.state().faults.counts()
     }
 
-    /// Returns labeled counts of the unsynced data that power cuts have destroyed.
+    /// Returns labeled counts of the unsynced data that power cuts have destroyed, and of the
+    /// failed opens.
     pub(crate) fn losses(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let label = |fault: Fault| match fault {
             Fault::PageLost => Some("pages lost"),
             Fault::PageTorn => Some("pages torn"),
             Fault::LengthLost => Some("lengths lost"),
             Fault::NameLost => Some("names lost"),
+            Fault::OpenFailed => Some("opens failed"),
             _ => None,
         };
         let faults = self.faults().into_iter();
