@@ -20,6 +20,7 @@ use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
     Acquire, INTERNAL_PREFIX, LeaseCommand, LeaseState, LeaseStep, check_holder, check_ttl,
 };
+use crate::engine::state_machine::task::ClaimId;
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 use crate::node::drain::{Activity, Origin};
@@ -35,11 +36,23 @@ const ROOM_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::
 pub(super) async fn try_acquire(
     leases: &Leases,
     name: &str,
-    hint: ClaimHint,
 ) -> Result<ControlFlow<Lease, Version>, LeaseError> {
-    Acquisition::of_lock(leases, name, hint)?
-        .try_acquire()
-        .await
+    let acquisition = Acquisition::of_lock(leases, name, ClaimHint::None)?;
+    acquisition.try_acquire().await
+}
+
+/// Works like [`try_acquire`] for a caller that comes back when the lease is released. It keeps
+/// `turned_away` from one attempt to the next: see [`Attempts::turned_away`].
+pub(super) async fn try_acquire_as_waiter(
+    leases: &Leases,
+    name: &str,
+    turned_away: &mut Option<ClaimId>,
+) -> Result<ControlFlow<Lease, Version>, LeaseError> {
+    let acquisition = Acquisition::of_lock(leases, name, ClaimHint::Waits)?;
+    *lock(&acquisition.0.turned_away) = turned_away.take();
+    let outcome = acquisition.try_acquire().await;
+    *turned_away = lock(&acquisition.0.turned_away).take();
+    outcome
 }
 
 /// Waits until the lease is acquired. A node's callers contend one at a time, so that a release
@@ -66,6 +79,10 @@ struct Attempts {
     /// A claim of which a delayed copy could still take the lease. The next attempt sends it again,
     /// because releasing it would add load. Dropping it releases it.
     unconfirmed: Mutex<Option<Lease>>,
+    /// The ID of a claim that the leader has turned away. The next attempt repeats it, by which the
+    /// leader tells a waiter that is late from one that has left: see `lease_turns`. That is safe,
+    /// because such a claim is never released, and a delayed copy fails its version check.
+    turned_away: Mutex<Option<ClaimId>>,
     /// Set if the caller has left during a request. It is dropped last, after any release has
     /// begun.
     abandoned: Mutex<Option<PendingRelease>>,
@@ -107,6 +124,7 @@ impl Acquisition {
             origin: origin.unless_nested(),
             ttl_ms,
             unconfirmed: Mutex::default(),
+            turned_away: Mutex::default(),
             abandoned: Mutex::default(),
         })))
     }
@@ -224,6 +242,12 @@ impl Drop for Acquisition {
 }
 
 impl Attempts {
+    fn next_claim(&self) -> ClaimId {
+        let network = self.leases.subscription().network();
+        let turned_away = lock(&self.turned_away).take();
+        turned_away.unwrap_or_else(|| self.hint.claim_id(network.random_id()))
+    }
+
     /// Sends one command. This continues if the caller is canceled, and dropping the output then
     /// releases the lease.
     async fn send(&self, permit: Permit) -> Result<Outcome, LeaseError> {
@@ -236,7 +260,7 @@ impl Attempts {
         let mut lease = unconfirmed.unwrap_or_else(|| Lease {
             session: self.leases.session(),
             name: self.name.clone(),
-            claim: self.hint.claim_id(network.random_id()),
+            claim: self.next_claim(),
             token: Version::ZERO,
             is_released: false,
         });
@@ -264,8 +288,12 @@ impl Attempts {
             }
         };
         subscription.observe_version(version, None);
-        // No release is needed, because a delayed copy of the command fails its version check.
-        lease.is_released = matches!(state, LeaseState::Held | LeaseState::Changed);
+
+        if matches!(state, LeaseState::Held | LeaseState::Changed) {
+            // No release is needed, because a delayed copy of the command fails its version check.
+            lease.is_released = true;
+            *lock(&self.turned_away) = Some(lease.claim);
+        }
         Ok(match state {
             LeaseState::Acquired(token) => {
                 if (lease.session).record_acquisition(sent_at, lease.claim, self.label.clone()) {

@@ -123,7 +123,7 @@ use std::time::Duration;
 
 use crate::engine::client::LeasePageResponse;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{AsOf, ClaimHint, StateQuery};
+use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::id::{GroupId, Version};
@@ -259,6 +259,8 @@ impl Leases {
     /// # Cancel safety
     ///
     /// This method is cancel safe. An acquisition that was in flight is released in the background.
+    /// The lease is still kept for this node once, for 50 ms, or longer if this call was too late
+    /// for earlier turns.
     pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, LeaseError> {
         let name = name.into();
         check_lease_name(&name).map_err(invalid)?;
@@ -284,9 +286,7 @@ impl Leases {
         if self.shared.options.is_fifo {
             return LeaseQueue::new(self, &name).try_acquire().await;
         }
-        Ok(acquire::try_acquire(self, &name, ClaimHint::None)
-            .await?
-            .break_value())
+        Ok(acquire::try_acquire(self, &name).await?.break_value())
     }
 
     /// Acquires the lease and runs `work`. If the lease is lost, stops the work, and restarts it

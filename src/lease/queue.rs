@@ -15,8 +15,9 @@ use super::{Holder, Lease, LeaseError, Leases, RECHECK_INTERVAL, acquire, watch}
 use crate::backoff::Backoff;
 use crate::engine::client::Call;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{AsOf, ClaimHint};
+use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
+use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 use crate::subscription::NameWatcher;
 
@@ -87,11 +88,9 @@ impl<'a> LeaseQueue<'a> {
     pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
         let (_, queue) = self.read(AsOf::Now).await?;
         if queue.is_empty() {
-            Ok(
-                acquire::try_acquire(self.leases, self.name, ClaimHint::None)
-                    .await?
-                    .break_value(),
-            )
+            Ok(acquire::try_acquire(self.leases, self.name)
+                .await?
+                .break_value())
         } else {
             Ok(None)
         }
@@ -145,9 +144,7 @@ impl<'a> LeaseQueue<'a> {
             if taken.contains(&name) {
                 continue;
             }
-            if let ControlFlow::Break(entry) =
-                acquire::try_acquire(self.leases, &name, ClaimHint::None).await?
-            {
+            if let ControlFlow::Break(entry) = acquire::try_acquire(self.leases, &name).await? {
                 return Ok(entry);
             }
             // A concurrent waiter took the name. Retry immediately, because later waiters overtake
@@ -166,8 +163,9 @@ impl<'a> LeaseQueue<'a> {
         let network = self.leases.subscription().network();
         let mut watcher = NameWatcher::new(self.leases.subscription());
         let mut backoff = Backoff::AFTER_TIMEOUT;
+        let mut turned_away = None;
         loop {
-            let attempt = self.try_acquire_at_head(token, &identity);
+            let attempt = self.try_acquire_at_head(token, &identity, &mut turned_away);
             match Call::begun(attempt).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
                 Ok(ControlFlow::Continue((blocker, version))) => {
@@ -189,12 +187,14 @@ impl<'a> LeaseQueue<'a> {
         &self,
         token: Version,
         identity: impl Fn() -> String,
+        turned_away: &mut Option<ClaimId>,
     ) -> Result<ControlFlow<Lease, (String, Version)>, LeaseError> {
         let (version, mut entries) = self.read_monotonic().await?;
         match entries.iter().position(|(_, row)| row.changed == token) {
             Some(0) => {
                 let leases = self.leases.identity(identity());
-                let attempt = acquire::try_acquire(&leases, self.name, ClaimHint::Waits).await?;
+                let attempt =
+                    acquire::try_acquire_as_waiter(&leases, self.name, turned_away).await?;
                 Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
             }
             Some(position) => {

@@ -25,7 +25,6 @@ use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
 use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
 use crate::id::Version;
@@ -264,7 +263,7 @@ impl Rebalancer {
             });
         }
         let acquire = |slot: u32| async move {
-            let result = acquire::try_acquire(leases, &slot.to_string(), ClaimHint::None).await;
+            let result = acquire::try_acquire(leases, &slot.to_string()).await;
             (slot, result)
         };
         let mut acquired = iter(moves.acquire)

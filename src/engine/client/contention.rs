@@ -3,6 +3,9 @@
 //! Neither mechanism affects who holds a lease, which only the leader decides. A *line* lets few of
 //! many callers contend at a time. A *pending release* keeps a caller from mistaking this node's
 //! own abandoned claim for another holder.
+//!
+//! A line ends when its caller has the lease. The callers of a reservation queue on the mutex
+//! `View::contending` instead, which the holder keeps, so that they send nothing while it works.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};

@@ -62,14 +62,43 @@ async fn no_node_starves_however_far_it_is_from_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn distant_fifo_waiter_gets_a_turn_among_near_waiters() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let distant = cluster.observer().await.unwrap();
+    cluster.net().set_delay(ms(5), ms(5));
+    for voter in cluster.voters() {
+        (cluster.net()).set_latency(distant.local_addr(), voter.local_addr(), ms(100));
+    }
+
+    let contend = async |node| {
+        loop {
+            take_turn(&locks(node)).await;
+        }
+    };
+    let in_order = locks(&distant).in_order();
+    tokio::select! {
+        _ = join_all(cluster.voters().iter().map(contend)) => {}
+        turn = timeout(ms(5_000), take_turn(&in_order)) => turn.unwrap(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiter_that_has_left_delays_the_next_holder_briefly_and_once() {
     let cluster = Cluster::start(3).await.unwrap();
-    let (leases, other) = (locks(cluster.voter(0)), locks(cluster.voter(1)));
-    let lock = leases.acquire("stock").await.unwrap();
-    assert!(timeout(ms(500), other.acquire("stock")).await.is_err());
-    lock.release().await.unwrap();
-    timeout(ms(70), take_turn(&leases)).await.unwrap();
-    timeout(ms(20), take_turn(&leases)).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    let leases = locks(cluster.voter(0));
+    let voter = locks(cluster.voter(1));
+
+    for other in [voter.in_order(), voter, locks(&observer)] {
+        for _ in 0..8 {
+            let lock = leases.acquire("stock").await.unwrap();
+            assert!(timeout(ms(200), other.acquire("stock")).await.is_err());
+            lock.release().await.unwrap();
+
+            timeout(ms(70), take_turn(&leases)).await.unwrap();
+            timeout(ms(20), take_turn(&leases)).await.unwrap();
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,10 @@
 //! The leader remembers which nodes it has turned away. When the lease is free, it delays every
 //! other node's request until those ahead have had time to come back. This is only ever a delay, so
 //! no guarantee depends on it, and a new leader simply starts new lines.
+//!
+//! The leader is not told when a waiter gives up, so it cannot tell that from a distant node until
+//! the node is back. A call that is still waiting repeats its claim ID, and gets more time for its
+//! next turn. Any other ID is a new call, which starts with the shortest time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,10 +17,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::engine::state_machine::lease::LeaseName;
+use crate::engine::state_machine::task::ClaimId;
 use crate::id::{GroupId, NodeId};
 use crate::sync::lock;
 
-/// How long a node may take to notice a release and come back. It doubles each time that the node
+/// How long a node may take to notice a release and come back. It doubles each time that one call
 /// is late, up to the maximum, so that a distant node gets its turns too.
 const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 const TURN_TIMEOUT_MAX: Duration = Duration::from_millis(1_600);
@@ -45,6 +50,8 @@ struct Line {
 
 struct Waiter {
     node: NodeId,
+    /// Identifies the node's call that was last turned away.
+    claim: ClaimId,
     seen_at: Instant,
     turn_timeout: Duration,
     /// Whether it has missed a turn and not been seen since. It may have been canceled.
@@ -113,7 +120,7 @@ impl LeaseTurns {
     }
 
     /// Records that `node` was turned away and will come back.
-    pub(super) fn record_waiter(&self, key: LeaseKey, node: NodeId) {
+    pub(super) fn record_waiter(&self, key: LeaseKey, node: NodeId, claim: ClaimId) {
         let mut lines = lock(&self.0);
         if lines.len() >= LINES_MAX && !lines.contains_key(&key) {
             lines.retain(|_, line| line.has_live_waiter());
@@ -122,12 +129,20 @@ impl LeaseTurns {
                 lines.clear();
             }
         }
-        let (waiters, seen_at) = (&mut lines.entry(key).or_default().waiters, Instant::now());
+
+        let waiters = &mut lines.entry(key).or_default().waiters;
+        let seen_at = Instant::now();
         if let Some(waiter) = waiters.iter_mut().find(|it| it.node == node) {
-            (waiter.seen_at, waiter.is_absent) = (seen_at, false);
+            if waiter.claim != claim {
+                waiter.claim = claim;
+                waiter.turn_timeout = TURN_TIMEOUT_MIN;
+            }
+            waiter.seen_at = seen_at;
+            waiter.is_absent = false;
         } else if waiters.len() < WAITERS_MAX {
             waiters.push(Waiter {
                 node,
+                claim,
                 seen_at,
                 turn_timeout: TURN_TIMEOUT_MIN,
                 is_absent: false,

@@ -77,7 +77,7 @@ impl LeaseLeader<'_> {
             ended.has_acquired = is_acquired(&response);
         }
         if !is_acquired(&response) && ClaimHint::of(request.claim) == ClaimHint::Waits {
-            turns.record_waiter(key.clone(), session.node);
+            turns.record_waiter(key.clone(), session.node, request.claim);
         }
         Ok(response)
     }

@@ -7,6 +7,8 @@ use tokio::time::advance;
 
 use super::*;
 
+const CLAIM: ClaimId = ClaimId([0; 16]);
+
 fn key(lease: usize) -> LeaseKey {
     (GroupId::of_leases("shop"), lease.to_string())
 }
@@ -19,7 +21,7 @@ fn node(id: usize) -> NodeId {
 fn line_of(nodes: impl IntoIterator<Item = usize>) -> LeaseTurns {
     let turns = LeaseTurns::default();
     for id in nodes {
-        turns.record_waiter(key(0), node(id));
+        turns.record_waiter(key(0), node(id), CLAIM);
     }
     turns
 }
@@ -53,7 +55,16 @@ async fn late_waiter_is_skipped_until_it_returns_and_then_gets_more_time() {
     for delay_ms in [50, 100, 200, 400, 800, 1_600, 1_600] {
         assert_eq!(acquire(&turns, 2).await.as_millis(), delay_ms);
         assert_eq!(acquire(&turns, 2).await, Duration::ZERO);
-        turns.record_waiter(key(0), node(1));
+        turns.record_waiter(key(0), node(1), CLAIM);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_call_does_not_inherit_the_time_of_an_earlier_one() {
+    let turns = line_of([1]);
+    for call in 1..5 {
+        assert_eq!(acquire(&turns, 2).await, TURN_TIMEOUT_MIN);
+        turns.record_waiter(key(0), node(1), ClaimId([call; 16]));
     }
 }
 
@@ -90,12 +101,12 @@ async fn full_table_evicts_abandoned_lines_or_else_all_lines() {
     for (age, kept) in [(WAITER_TTL, 1), (Duration::ZERO, 0)] {
         let turns = LeaseTurns::default();
         for lease in 0..LINES_MAX {
-            turns.record_waiter(key(lease), node(1));
+            turns.record_waiter(key(lease), node(1), CLAIM);
         }
         advance(age).await;
-        turns.record_waiter(key(0), node(1));
+        turns.record_waiter(key(0), node(1), CLAIM);
         assert_eq!(line_count(&turns), LINES_MAX);
-        turns.record_waiter(key(LINES_MAX), node(1));
+        turns.record_waiter(key(LINES_MAX), node(1), CLAIM);
         assert_eq!(line_count(&turns), kept + 1);
     }
 }
