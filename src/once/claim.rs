@@ -1,13 +1,13 @@
 //! Claims: proposals that report whether they won.
 //!
-//! A proposal's ID is its idempotency key. Invariant: every retry of a `Pending` on the same slot
-//! sends the same ID and the same bytes.
+//! A proposal's ID is its idempotency key. Invariant: every claim of one slot with one `Pending`
+//! has the same nonce, which is the random part of that ID.
 
 use std::fmt;
 use std::sync::Arc;
 
 use crate::engine::node_state::OfflineCause;
-use crate::engine::state_machine::{CellName, Op, Proposal, WatchKey};
+use crate::engine::state_machine::{CellName, Op, Proposal, Record, WatchKey};
 use crate::id::{ProposalId, Version};
 
 /// The result of a [`claim`](crate::Once::claim).
@@ -53,7 +53,8 @@ impl<T> Claim<T> {
 /// cancellation. `claim(value)` creates one implicitly, and returns it in
 /// [`ClaimError::Offline`](crate::ClaimError::Offline) if the claim times out.
 ///
-/// A `Pending` is bound to one cell or one slot of a map. On any other, it makes a new proposal.
+/// A `Pending` can be used on several cells and slots of maps, in any order. It makes a separate
+/// proposal for each, so it can win more than one, and it recognizes each win when it returns.
 ///
 /// A `Pending` cannot be cloned or serialized, so it does not outlive its process.
 ///
@@ -90,6 +91,21 @@ impl BoundProposal {
         self.proposal.id
     }
 
+    /// Returns whether `record` is this proposal's. Only the nonce counts, because the rest of the
+    /// ID changes if the value is encoded again, or if an HTTP client retries at another voter.
+    pub(super) fn has_won(&self, record: &Record) -> bool {
+        record.proposal.id.random == self.id().random
+    }
+
+    /// Returns the nonce of the same `Pending` on another slot.
+    ///
+    /// A nonce is one random number of the `Pending`, XORed with the hash of the slot. A `Pending`
+    /// thus finds each earlier nonce again without remembering the slots that it has visited.
+    fn nonce_on(&self, key: &WatchKey) -> [u8; 16] {
+        let nonce = u128::from_le_bytes(self.id().random);
+        (nonce ^ hash_of(&self.key) ^ hash_of(key)).to_le_bytes()
+    }
+
     /// Builds the write operation. `name` labels the cell for operators.
     pub(crate) fn op(&self, name: Option<Box<CellName>>) -> Op {
         Op::Set {
@@ -98,6 +114,14 @@ impl BoundProposal {
             name,
         }
     }
+}
+
+fn hash_of(key: &WatchKey) -> u128 {
+    let mut hash = [0; 16];
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(key.group.as_bytes()).update(&key.slot);
+    hasher.finalize_xof().fill(&mut hash);
+    u128::from_le_bytes(hash)
 }
 
 impl<T> Pending<T> {
@@ -112,13 +136,8 @@ impl<T> Pending<T> {
         self.value
     }
 
-    /// Returns the random part of the proposal's ID.
-    pub(super) fn nonce(&self) -> Option<[u8; 16]> {
-        Some(self.bound.as_ref()?.id().random)
-    }
-
     /// Returns the existing proposal if it is bound to `key`. Otherwise creates one with
-    /// `new_proposal` and binds it.
+    /// `new_proposal`, because each cell has its own encoding and size limit, and binds it.
     pub(crate) fn bind_to<E>(
         &mut self,
         key: &WatchKey,
@@ -128,7 +147,12 @@ impl<T> Pending<T> {
         if let Some(bound) = existing.filter(|bound| bound.key == *key) {
             return Ok(bound.clone());
         }
-        let proposal = new_proposal(&self.value)?;
+
+        let mut proposal = new_proposal(&self.value)?;
+        if let Some(previous) = existing {
+            proposal.id.random = previous.nonce_on(key);
+        }
+
         let bound = Arc::new(BoundProposal {
             key: key.clone(),
             proposal,
@@ -197,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_on_other_cell_binds_new_proposal() {
+    fn each_cell_has_its_own_proposal_also_after_a_visit_to_another() {
         let mut pending = Pending::from(7);
         let first = pending
             .bind_to(&watch_key(1, &[]), proposal_with_id(1))
@@ -207,11 +231,11 @@ mod tests {
             .unwrap();
         assert_ne!(first.id(), other.id());
         assert_eq!(other.key, watch_key(2, &[]));
-        // Returning to the first cell must not inherit a win of the first proposal.
+
         let rebound = pending
             .bind_to(&watch_key(1, &[]), proposal_with_id(3))
             .unwrap();
-        assert_ne!(first.id(), rebound.id());
+        assert_eq!(first.id(), rebound.id());
     }
 
     #[test]

@@ -375,7 +375,8 @@ where
     }
 
     /// Works like [`claim`](Self::claim), but borrows the proposal, so that the call can be
-    /// canceled and repeated. Every call with the same [`Pending`] gets the same result.
+    /// canceled and repeated. Every call on this cell with the same [`Pending`] gets the same
+    /// result.
     ///
     /// ```
     /// use std::time::Duration;

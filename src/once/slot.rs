@@ -152,10 +152,7 @@ impl SlotWriter<'_> {
         let metrics = &self.subscription.network().client().metrics;
         let outcome = self.submit(pending).await;
         match &outcome {
-            // An HTTP client may retry at another voter, which changes the rest of the ID.
-            Ok(it) if pending.nonce() == Some(it.record.proposal.id.random) => {
-                metrics.claims_won.increment();
-            }
+            Ok(outcome) if outcome.is_won => metrics.claims_won.increment(),
             Ok(_) => metrics.claims_lost.increment(),
             Err(ProposalError::Request(RequestError::Offline(OfflineCause::Refused(_)))) => {}
             Err(ProposalError::Request(RequestError::Offline(_) | RequestError::QueueFull)) => {
@@ -206,7 +203,7 @@ impl SlotWriter<'_> {
         };
         let error = match (self.cached_record().cloned(), result) {
             (Some(record), _) | (None, Ok(Some(record))) => {
-                let is_won = record.proposal.id == bound.id();
+                let is_won = bound.has_won(&record);
                 return Ok(ProposalOutcome { record, is_won });
             }
             // The state machine always replies with a record, so treat its absence as an unknown

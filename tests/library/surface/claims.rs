@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use raft_once::{Claim, ClaimError, InitError, Once, Version};
+use raft_once::{Claim, ClaimError, InitError, Once, OnceMap, Pending, Version};
 
 use super::{alone, network};
 
@@ -140,4 +140,34 @@ async fn pending_claim_from_elsewhere_is_a_new_one_here() {
     }
     alone.shutdown().await;
     network.shutdown().await;
+}
+
+#[tokio::test]
+async fn pending_recognizes_its_wins_after_visits_to_other_cells() {
+    let network = network().await;
+    let [first, second, taken] = ["a", "b", "c"].map(|id| Once::<u32>::writer(&network, id));
+    let map = OnceMap::<u8, u32>::writer(&network, "map");
+    taken.write(1).await.unwrap();
+
+    let mut pending = Pending::from(1);
+    let mut visit_all = async || {
+        [
+            first.claim_pending(&mut pending).await.unwrap(),
+            map.claim_pending(7, &mut pending).await.unwrap(),
+            taken.claim_pending(&mut pending).await.unwrap(),
+            second.claim_pending(&mut pending).await.unwrap(),
+        ]
+    };
+    let claims = visit_all().await;
+    assert_eq!(
+        claims.each_ref().map(Claim::is_won),
+        [true, true, false, true]
+    );
+    assert_eq!(visit_all().await, claims);
+
+    // An equal value is still another proposal.
+    let mut other = Pending::from(1);
+    for cell in [&first, &second] {
+        assert!(!cell.claim_pending(&mut other).await.unwrap().is_won());
+    }
 }
