@@ -479,8 +479,15 @@ impl Drop for Node {
         self.state.report(Event::Stop(StopCause::Dropped));
 
         let links = self.links.clone();
-        // Close the connections explicitly, so that peers need not wait for a timeout.
-        let close = async move { links.close("the program has dropped the node").await };
+        let log = self.store.as_ref().map(|store| store.log.clone());
+        let close = async move {
+            // Close the connections explicitly, so that peers need not wait for a timeout.
+            links.close("the program has dropped the node").await;
+            // The log's thread would otherwise keep the data directory beyond the node's.
+            if let Some(log) = log {
+                log.close().await;
+            }
+        };
         self.thread.stop_after(close);
     }
 }

@@ -11,7 +11,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -26,23 +25,6 @@ use crate::sync::lock;
 /// Keeps blocking threads alive indefinitely, because the process may later be unable to spawn new
 /// ones.
 const IDLE_THREAD_TTL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// How long a start waits for dropped nodes to release their ports and data directories.
-const DROPPED_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The threads of nodes that were dropped without a shutdown. Each token fires when one has ended.
-static DROPPED: Mutex<Vec<CancellationToken>> = Mutex::new(Vec::new());
-
-/// Returns a future that waits for the nodes of this process that are closing now, if there are
-/// any.
-pub(super) fn dropped_nodes_closed() -> Option<impl Future<Output = ()>> {
-    let mut closing = lock(&DROPPED).clone();
-    closing.retain(|ended| !ended.is_cancelled());
-    (!closing.is_empty()).then_some(async move {
-        let ended = closing.iter().map(CancellationToken::cancelled);
-        let _ = tokio::time::timeout(DROPPED_TIMEOUT, join_all(ended)).await;
-    })
-}
 
 /// A handle to a node's thread. Dropping the last clone ends the thread and all its tasks.
 #[derive(Clone)]
@@ -160,6 +142,11 @@ impl NodeThread {
         self.blocking.clone()
     }
 
+    /// Returns a token that is canceled when the dedicated thread has exited, if there is one.
+    pub(super) fn exited(&self) -> Option<CancellationToken> {
+        Some(self.thread.as_ref()?.exited.clone())
+    }
+
     /// Declares that the storage is open, after which a dedicated thread must not fsync. Call this
     /// on that thread.
     pub(super) fn forbid_fsync(&self) {
@@ -191,11 +178,7 @@ impl NodeThread {
     /// Runs `future` as the thread's last work. Called when the last handle to a node is dropped,
     /// possibly outside any runtime.
     pub(super) fn stop_after(&self, future: impl Future<Output = ()> + Send + 'static) {
-        if let Some(thread) = &self.thread {
-            let mut dropped = lock(&DROPPED);
-            dropped.retain(|ended| !ended.is_cancelled());
-            dropped.push(thread.exited.clone());
-            drop(dropped);
+        if self.thread.is_some() {
             let keep_alive = self.clone();
             self.runtime.spawn(async move {
                 future.await;

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::occupants::{self, Occupants, Resource};
 use super::{NetworkBuilder, build_ticket};
 use crate::engine::peer::voter_list::{VoterList, check_network_name};
 use crate::engine::peer::{Access, Secret, Ticket, TicketScope};
@@ -12,7 +13,7 @@ use crate::engine::transport::{MultiTransport, Transport, public_key};
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
 use crate::node::start::{Node, NodeConfig};
-use crate::node::thread::{NodeThread, dropped_nodes_closed};
+use crate::node::thread::NodeThread;
 use crate::node::voter_store::DataLocation;
 use crate::node::{Network, NetworkError, addresses};
 
@@ -20,17 +21,14 @@ use crate::node::{Network, NetworkError, addresses};
 /// only on loopback.
 const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
 
-/// Starts the node. If its port or data directory is busy while a dropped node of this process is
-/// still closing, waits for that node and retries once.
+/// Starts the node. If another node of this process occupies its port or data directory, waits for
+/// that node and retries once.
 pub(super) async fn start(builder: NetworkBuilder) -> Result<Network, NetworkError> {
-    // Taken before the attempt, because a node may finish closing while the attempt fails.
-    let dropped_closed = dropped_nodes_closed();
-    match (try_start(builder.clone()).await, dropped_closed) {
-        (Err(NetworkError::Bind { .. } | NetworkError::DataDirInUse { .. }), Some(closed)) => {
-            closed.await;
-            try_start(builder).await
-        }
-        (result, _) => result,
+    // Taken before the attempt, because a node may exit while the attempt fails.
+    let occupants = Occupants::now();
+    match try_start(builder.clone()).await {
+        Err(error) if occupants.wait_for_cause_of(&error).await => try_start(builder).await,
+        result => result,
     }
 }
 
@@ -172,9 +170,25 @@ async fn spawn_node(
             ))
         })?
     };
+
+    // Recorded before they are taken, because a start that is canceled continues on its thread.
+    let exited = thread.exited();
+    let occupy = move |resource| {
+        if let Some(exited) = &exited {
+            occupants::record(resource, exited);
+        }
+    };
+    occupy(Resource::Port(addr.port()));
+    if let Some((_, DataLocation::Dir(dir))) = &voter {
+        occupy(Resource::DataDir(dir.clone()));
+    }
+
     let node_thread = thread.clone();
     let start = async move {
         let transport = bind_transport(&builder, key_seed, &addrs).await?;
+        if addr.port() == 0 {
+            occupy(Resource::Port(transport.local_addr().port()));
+        }
         let rng_seed = random_bytes(&builder);
         let ticket = make_ticket(transport.local_addr());
         let result = Node::start(NodeConfig {

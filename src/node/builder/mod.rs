@@ -2,6 +2,7 @@
 
 mod environment;
 mod launch;
+mod occupants;
 
 use std::borrow::Borrow;
 use std::net::SocketAddr;
@@ -256,14 +257,19 @@ impl NetworkBuilder {
     /// Starts the node. Returns once the address is bound and the data directory is loaded, without
     /// waiting for other nodes.
     ///
+    /// If another node of this process has the port or the data directory, this first waits up to
+    /// 10 s for that node to end. A node whose handles were dropped ends once it has released its
+    /// leases and committed its values, which needs a quorum. To free both in any case, call
+    /// [`shutdown`](Network::shutdown) instead of dropping it.
+    ///
     /// # Errors
     ///
     /// Returns a [`NetworkError`] that says what to change. Nothing is left running.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops the node. Its data directory may stay locked until a recovery in
-    /// progress has finished.
+    /// Dropping the future stops the node. Its port and data directory stay in use until a recovery
+    /// in progress has finished, for which the next start waits as above.
     pub async fn start(self) -> Result<Network, NetworkError> {
         boxed_in_runtime(launch::start(self)).await
     }

@@ -87,13 +87,12 @@ async fn directory_that_another_node_of_this_process_uses_is_refused() {
     let first = solo("127.0.0.1:0", dir.path()).start().await.unwrap();
     let cell = Once::<u64>::writer(&first, "cell");
     cell.write(1).await.unwrap();
-    for _ in 0..2 {
-        let error = refused(solo("127.0.0.1:0", dir.path())).await;
-        assert!(
-            matches!(error, NetworkError::DataDirInUse { .. }),
-            "{error:?}"
-        );
-    }
+    // This start tries twice, so it also shows that a refusal leaves the lock in place.
+    let error = refused(solo("127.0.0.1:0", dir.path())).await;
+    assert!(
+        matches!(error, NetworkError::DataDirInUse { .. }),
+        "{error:?}"
+    );
     assert!(Once::<u64>::writer(&first, "other").write(2).await.is_ok());
     first.shutdown().await;
     let second = solo("127.0.0.1:0", dir.path()).start().await.unwrap();
