@@ -90,6 +90,25 @@ use start::Node;
 /// network.shutdown().await;
 /// # Ok(()) }
 /// ```
+///
+/// # Blocking calls
+///
+/// Calls work on any executor, and from plain threads with `futures::executor::block_on`. On a
+/// thread of a tokio runtime, a call takes its timers and its cooperative budget from that runtime,
+/// so **blocking that thread on a call can hang beyond every timeout**. Synchronous code that a
+/// task may call, such as a `Drop`, must block a new thread instead:
+///
+/// ```
+/// use raft_once::Once;
+///
+/// fn is_first(cell: &Once<u64>) -> bool {
+///     let claim = || futures::executor::block_on(cell.claim(1));
+///     let joined = std::thread::scope(|scope| scope.spawn(claim).join());
+///     matches!(joined, Ok(Ok(claim)) if claim.is_won())
+/// }
+/// ```
+///
+/// That needs a node with a thread of its own, which one from [`new`](Self::new) lacks.
 #[derive(Clone)]
 pub struct Network {
     node: Arc<Node>,
@@ -99,6 +118,9 @@ impl Network {
     /// Starts a cluster of one in-memory voter, for tests and experiments. It binds an ephemeral
     /// loopback port and generates its own secret. Other nodes can join with its
     /// [`ticket`](Self::ticket).
+    ///
+    /// The node runs on the tokio runtime that calls this, and stops with it. To keep one in a
+    /// `static` for several tests, start it from a plain thread.
     ///
     /// # Errors
     ///

@@ -186,6 +186,9 @@ impl NetworkBuilder {
 
     /// Keeps this voter's data in memory, so that a restart counts as a lost disk. This suits
     /// tests, and clusters whose voters start and stop together.
+    ///
+    /// If it is the only voter, it has no thread of its own, like [`Network::new`]: it runs on the
+    /// tokio runtime that starts it, and stops with that runtime.
     pub fn in_memory(mut self) -> Self {
         self.storage = Some(DataLocation::Memory);
         self

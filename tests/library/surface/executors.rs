@@ -94,6 +94,22 @@ async fn plain_thread_times_out_and_notices_a_shutdown() {
     assert!(plain.join().unwrap());
 }
 
+/// The recipe in the rustdoc of `Network`. Without the new thread, the budget of the task would end
+/// after 128 steps, and no timeout would fire.
+#[tokio::test]
+async fn task_that_blocks_its_runtime_can_call_through_a_new_thread() {
+    fn block_new_thread<T: Send>(call: impl Future<Output = T> + Send) -> T {
+        thread::scope(|scope| scope.spawn(|| block_on(call)).join().unwrap())
+    }
+
+    let network = alone(5).await;
+    let cell = Once::<u32>::writer(&network, "cell");
+    for _ in 0..150 {
+        let written = block_new_thread(cell.write(1));
+        assert!(matches!(written, Err(Error::Offline(1))));
+    }
+}
+
 #[test]
 fn node_that_was_started_outside_tokio_outlives_the_runtimes_that_use_it() {
     static SHARED: LazyLock<Network> = LazyLock::new(|| {
