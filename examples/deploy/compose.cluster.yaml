@@ -9,6 +9,7 @@ services:
     command: ["serve"]
     init: true # Reaps the orphaned processes of jobs.
     stop_grace_period: 1m # Running jobs get time to finish.
+    mem_limit: 1g # Add what the commands of jobs need.
     environment:
       ONCE_VOTER: ${ONCE_VOTER}
       ONCE_VOTERS: ${ONCE_VOTERS}

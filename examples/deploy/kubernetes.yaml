@@ -80,6 +80,8 @@ spec:
       - name: once
         image: once:latest
         args: ["serve"]
+        # Add what the commands of jobs need.
+        resources: {requests: {memory: 256Mi}, limits: {memory: 1Gi}}
         # By then, the Service sends it no new requests.
         lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}

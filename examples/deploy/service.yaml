@@ -36,6 +36,8 @@ spec:
       containers:
       - name: orders
         image: orders:latest
+        # For the voter. Add what your service needs.
+        resources: {requests: {memory: 256Mi}, limits: {memory: 1Gi}}
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         env:
         # The name of a pod is its host name, so all replicas have the same environment.

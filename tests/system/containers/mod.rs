@@ -3,6 +3,7 @@
 mod compose;
 mod excerpts;
 mod image;
+mod memory;
 mod published_ports;
 mod reference;
 mod voters;
