@@ -38,8 +38,8 @@ impl Spawner {
         let context = self.context.clone();
         let mut batch = Batch(Some(self.arrived.clone()));
         self.context.spawn(async move {
-            for arrived in batch.take() {
-                context.spawn(arrived);
+            for waiting in batch.take() {
+                context.spawn(waiting);
             }
         });
     }
