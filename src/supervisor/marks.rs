@@ -24,7 +24,8 @@ pub const MARKER_ENV: &str = "ONCE_WORK_ID";
 pub const SUPERVISOR_THREAD: &str = "once-supervisor";
 
 /// Asks a nested `once` to stop all of its work. SIGTERM cannot say that, because `once` forwards
-/// it to the command alone. This signal has no other sender, and is ignored by default.
+/// it to the command alone. This signal is ignored by default, so a `once` that is not nested does
+/// not catch it.
 pub const STOP_WORK_SIGNAL: Signal = Signal::SIGURG;
 
 /// The soft limits on file locks that mark an exemption: an arbitrary base, plus the ID of the

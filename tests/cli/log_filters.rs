@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::voter::Voter;
 use super::whole_work::{run_job, wait_for_status};
-use crate::support::once::Lab;
+use crate::support::once::{Lab, ended};
 
 /// Writes `bin/work`, whose filter writes only after the script has ended with `end`.
 fn prepare(lab: &Lab, end: &str) {
@@ -39,4 +39,20 @@ fn last_output_of_a_failed_task_or_lock_is_written() {
         let out = lab.once(&format!("{call} -- exec bin/work")).expect(code);
         assert_eq!(out.trim(), "filtered: disk full", "{call}");
     }
+}
+
+/// As in a container, which ends with its first process.
+#[apply(test_case!)]
+#[requires(PID_NAMESPACES)]
+fn last_output_of_a_failed_task_is_written_before_pid_1_exits() {
+    let lab = Lab::new();
+    prepare(&lab, "exit 1");
+
+    let mut unshare = lab.command("unshare");
+    unshare
+        .args(["-pf", "--mount-proc", env!("CARGO_BIN_EXE_once")])
+        .args(["run", "a", "--"])
+        .arg(lab.path("bin/work"));
+    let out = ended(unshare.spawn().unwrap()).expect(1);
+    assert_eq!(out.trim(), "filtered: disk full");
 }

@@ -46,6 +46,16 @@ fn signal_to_the_outer_call_leaves_the_inner_task_failed() {
 }
 
 #[apply(test_case!)]
+fn call_that_is_not_nested_ignores_the_request_to_stop() {
+    let lab = Lab::new();
+    lab.stub("work", "#!/bin/sh\nkill -URG $PPID\nsleep 0.5\n");
+
+    lab.once("run a --fail-on-signal -- exec bin/work")
+        .expect(0);
+    assert_eq!(lab.state_of("a"), "succeeded");
+}
+
+#[apply(test_case!)]
 fn stop_of_a_job_reaches_a_nested_command_once() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;

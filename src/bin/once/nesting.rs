@@ -4,6 +4,7 @@
 //! must not silently fall back from the outer cluster to local state.
 
 use raft_once::internal::OUTER_CLUSTER;
+use raft_once::internal::supervisor::MARKER_ENV;
 
 use crate::output::console;
 
@@ -30,6 +31,11 @@ pub(super) fn env_var(id: &str) -> (&'static str, String) {
     let mut ids: Vec<&str> = outer.split_whitespace().chain([id]).collect();
     ids.drain(..ids.len().saturating_sub(NESTING_MAX));
     (INSIDE_ENV, ids.join(" "))
+}
+
+/// Returns whether this process is part of the work of a task, a lock or a job.
+pub(super) fn is_nested() -> bool {
+    !outer_ids().is_empty() || std::env::var_os(MARKER_ENV).is_some()
 }
 
 fn outer_ids() -> String {

@@ -43,6 +43,7 @@ use super::program::Program;
 use super::signal_origin::is_from_terminal;
 use super::suspension::{SUSPENDING_SIGNALS, Suspension};
 use crate::args::CommonArgs;
+use crate::nesting;
 use crate::store::TaskStore;
 
 /// Environment variables that hold credentials. They are removed by default, because a command acts
@@ -164,7 +165,12 @@ impl Signals {
         };
         let suspending = catchable(&SUSPENDING_SIGNALS);
         let mut caught = [catchable(FORWARDED_SIGNALS), suspending.clone()].concat();
-        caught.push(STOP_WORK_SIGNAL);
+
+        // Only an outer `once` or a worker means it as a request. Without one, it stays ignored.
+        let is_nested = nesting::is_nested();
+        if is_nested {
+            caught.push(STOP_WORK_SIGNAL);
+        }
 
         let unforwarded = Arc::<AtomicUsize>::default();
         let suspension = Arc::<Suspension>::default();
@@ -173,11 +179,13 @@ impl Signals {
             for signal in caught.iter().filter(|signal| is_termination(**signal)) {
                 register_usize(*signal as i32, unforwarded.clone(), *signal as usize)?;
             }
-            register_usize(
-                STOP_WORK_SIGNAL as i32,
-                unforwarded.clone(),
-                Signal::SIGTERM as usize,
-            )?;
+            if is_nested {
+                register_usize(
+                    STOP_WORK_SIGNAL as i32,
+                    unforwarded.clone(),
+                    Signal::SIGTERM as usize,
+                )?;
+            }
             suspension.register(&suspending)?;
             SignalsInfo::<WithOrigin>::new(caught.iter().map(|signal| *signal as i32))
         })?;
@@ -185,7 +193,10 @@ impl Signals {
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
         let suspender = suspension.clone();
         // The thread is detached and exits with the process. An outer `once` knows it by its name.
-        let thread = std::thread::Builder::new().name(SUPERVISOR_THREAD.into());
+        let mut thread = std::thread::Builder::new();
+        if is_nested {
+            thread = thread.name(SUPERVISOR_THREAD.into());
+        }
         thread.spawn(move || {
             for origin in signals.forever() {
                 if let Ok(signal) = Signal::try_from(origin.signal) {
@@ -487,6 +498,11 @@ impl Child {
             (_, Some(_)) => HELPER_TIMEOUT,
             (Outcome::Failed(Failure::Signal(_)), None) => SETTLE_TIMEOUT,
             (Outcome::Failed(_), None) if rules.is_retried => SETTLE_TIMEOUT,
+            // The exit of PID 1 kills every process of its container, including a log filter.
+            (Outcome::Failed(_), None) if std::process::id() == 1 => {
+                self.descendants.settle(SETTLE_TIMEOUT, |_| false).await;
+                return false;
+            }
             (_, None) => return false,
         };
 
