@@ -85,13 +85,13 @@ mod scripts;
 mod signals;
 mod split_brain;
 mod stalls;
-mod stopping_voter;
 mod terminal;
 mod tickets;
 #[cfg(target_os = "linux")]
 mod unreadable_proc;
 mod unused_options;
 mod voter;
+mod voter_states;
 mod web;
 #[cfg(target_os = "linux")]
 mod whole_work;

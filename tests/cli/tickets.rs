@@ -283,3 +283,20 @@ fn ticket_file_may_begin_with_a_byte_order_mark() {
         .write_private("marked", &format!("\u{feff}{ticket}\r\n"));
     voter.lab.once("list --ticket-file marked").expect(0);
 }
+
+#[apply(test_case!)]
+fn holder_whose_ticket_is_revoked_does_not_blame_the_quorum() {
+    let mut voter = Voter::start(":", "");
+    take_ticket(&mut voter, "--name web");
+    let holder = voter
+        .lab
+        .start_line("lock l --ttl 10s -- echo x > held; until_go");
+    voter.lab.until_written("held");
+
+    voter.lab.ticket = Some(voter.lab.path("ticket"));
+    voter.lab.once("tickets revoke web").expect(0);
+
+    let stopped = ended(holder);
+    let cause = "the lock is lost, because the ticket web was revoked";
+    assert!(stopped.err.contains(cause), "{stopped:?}");
+}

@@ -62,7 +62,7 @@ impl CliError {
     }
 
     /// Appends what the node knows to an `UNAVAILABLE` error. If the node has failed, its failure
-    /// replaces the message.
+    /// replaces the message, and so does a refusal where the message blames the quorum.
     pub(super) fn with_reason(mut self, network: &Network) -> Self {
         if self.code != UNAVAILABLE {
             return self;
@@ -72,6 +72,10 @@ impl CliError {
         }
 
         let reason = match network.permanent_fault() {
+            Some(refusal) if self.is_unanswered => {
+                let message = format!("{refusal}. A change that was sent may still take effect");
+                return Self::new(UNAVAILABLE, message);
+            }
             Some(refusal) => refusal,
             None if self.is_unanswered => network.diagnose().reason(),
             None => network.diagnose().missing(),

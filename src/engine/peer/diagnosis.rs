@@ -62,6 +62,11 @@ impl Diagnosis {
         }
     }
 
+    /// Returns what this node is waiting for before it can take part, if anything.
+    pub fn waiting_for(&self) -> Option<&str> {
+        Some(self.waiting_for.as_str()).filter(|reason| !reason.is_empty())
+    }
+
     /// Describes what this node is waiting for, or else the voters that it cannot use and why. The
     /// result is empty if nothing is missing.
     pub fn missing(&self) -> String {

@@ -122,7 +122,7 @@ async fn draining_node_is_not_ready_but_finishes_its_work() {
 
 #[tokio::test(start_paused = true)]
 async fn revoked_ticket_is_the_cause_of_the_state_and_of_each_error() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let mut cluster = Cluster::start(3).await.unwrap();
     let ticket = cluster.voter(0).ticket_for(TicketScope::run().name("web"));
     let node = Network::join_simulated(ticket.unwrap(), cluster.net()).await;
     let node = node.unwrap();
@@ -151,6 +151,11 @@ async fn revoked_ticket_is_the_cause_of_the_state_and_of_each_error() {
             "{error}"
         );
     }
+
+    // The ticket stays revoked while nobody can say so.
+    (0..3).for_each(|voter| cluster.kill(voter));
+    sleep(ms(120_000)).await;
+    assert_eq!(node.state().to_string(), format!("refused: {cause}"));
 }
 
 #[tokio::test(start_paused = true)]

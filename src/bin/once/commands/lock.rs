@@ -160,10 +160,10 @@ async fn run_command(
     let (name, json) = (&args.name, common.json);
     let stop = child.stopper();
     let lost = async {
-        let Some(lease) = lease else {
+        let (Some(lease), TaskStore::Cluster(cluster)) = (lease, store) else {
             return std::future::pending().await;
         };
-        let cause = wait_for_loss(lease, args.ttl).await;
+        let cause = wait_for_loss(cluster, lease, args.ttl).await;
         // Another process may acquire the lock after a fifth of the TTL, so the grace period is a
         // tenth.
         stop(args.ttl / 10);
@@ -205,7 +205,7 @@ async fn run_command(
 
 /// Waits until the lease is lost, and returns the cause. A timer that fires late reveals any
 /// suspension, including SIGSTOP and a frozen container, which no handler sees.
-async fn wait_for_loss(lease: &Lease, ttl: Duration) -> &'static str {
+async fn wait_for_loss(cluster: &Cluster, lease: &Lease, ttl: Duration) -> String {
     let mut continued_at = None;
     loop {
         let began = Instant::now();
@@ -215,8 +215,10 @@ async fn wait_for_loss(lease: &Lease, ttl: Duration) -> &'static str {
         }
         match continued_at {
             _ if !is_lost => {}
-            Some(at) if at.elapsed() < ttl => return "`once` was suspended and could not renew it",
-            _ => return "no majority of the voters answers",
+            Some(at) if at.elapsed() < ttl => {
+                return "`once` was suspended and could not renew it".into();
+            }
+            _ => return cluster.outage_cause(),
         }
     }
 }

@@ -105,11 +105,15 @@ impl ApiError {
             )));
         }
 
-        let is_stopping = matches!(
-            network.state(),
-            NodeState::Draining | NodeState::Stopped { .. }
-        );
-        is_stopping.then(Self::stopping)
+        match network.state() {
+            NodeState::Draining | NodeState::Stopped { .. } => Some(Self::stopping()),
+            NodeState::Joining { .. } => network.diagnose().waiting_for().map(|reason| {
+                Self::offline(format!(
+                    "this voter has not joined its cluster, so retry or try another one: {reason}"
+                ))
+            }),
+            _ => None,
+        }
     }
 
     /// Returns a 400 error for `field`, or for the whole request if `field` is empty.

@@ -176,6 +176,12 @@ impl Cluster {
         }
     }
 
+    /// Says why requests get no response, as a clause of a longer message.
+    pub(crate) fn outage_cause(&self) -> String {
+        let fault = self.network.permanent_fault();
+        fault.unwrap_or_else(|| "no majority of the voters answers".into())
+    }
+
     /// Waits until the voters reject the ticket or the node fails, and returns the reason.
     async fn wait_for_refusal(&self) -> String {
         let mut states = self.network.watch_state();

@@ -214,7 +214,7 @@ pub(super) async fn deliver_or_save(
             let message = format!("{error}; {advice}, given a ticket that allows it");
             return Err(CliError::new(FAILED, message));
         }
-        TaskError::Offline => "no majority of the voters answers".into(),
+        TaskError::Offline => cluster.outage_cause(),
         _ => error.to_string(),
     };
     let message = format!(

@@ -63,7 +63,15 @@ impl Outages {
                 retirement: None,
                 logged: Vec::new(),
             });
-            outage.last_error = error.clone();
+            // A ticket does not become valid again because the voter has become unreachable.
+            let is_ticket_over = matches!(
+                outage.last_error,
+                LinkError::Refused(Refusal::Revoked { .. } | Refusal::Expired)
+            );
+            if !is_ticket_over || error.permanent_refusal().is_some() {
+                outage.last_error = error.clone();
+            }
+
             if matches!(error, LinkError::KeyMismatch { .. }) {
                 outage.key_mismatch_since.get_or_insert_with(Instant::now);
             }

@@ -1,12 +1,13 @@
-//! A voter that stops gracefully says so, instead of blaming the quorum.
+//! A voter that is stopping or has not joined says so, instead of blaming the quorum.
 
 use std::collections::BTreeSet;
 
 use nix::sys::signal::Signal;
 
-use super::http_voter::HttpVoter;
-use super::web::TOKEN;
-use crate::support::once::signal;
+use super::http_voter::{Connection, HttpVoter};
+use super::web::{TOKEN, addr_of};
+use crate::support::once::{KillOnDrop, Lab, signal};
+use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
 /// Stops a voter while a request waits at each kind of route, and returns the routes that responded.
@@ -58,4 +59,27 @@ fn waiting_requests_are_told_that_the_voter_is_stopping() {
         routes.extend(stop_while_requests_wait());
         routes.len() == 3
     });
+}
+
+#[apply(test_case!)]
+fn voter_that_waits_for_bootstrap_names_the_missing_voter() {
+    let lab = Lab::new();
+    lab.once("secret --out secret").expect(0);
+    lab.write_private("token", TOKEN);
+    let script = format!(
+        "exec $0 serve --voter a --voters a={},absent={} --secret-file secret --data-dir data \
+         --http 127.0.0.1:0 --http-token-file token 2> log",
+        free_addr(),
+        free_addr()
+    );
+    let mut serve = lab.command("sh");
+    serve.args(["-c", &script, env!("CARGO_BIN_EXE_once")]);
+    let _voter = KillOnDrop(serve.spawn().unwrap());
+
+    let response = Connection::open(addr_of(&lab, "log")).request("PUT /api/cells/cell", "1");
+
+    assert_eq!(response.status, 503, "{}", response.body);
+    for part in ["this voter has not joined", "absent"] {
+        assert!(response.body.contains(part), "{}", response.body);
+    }
 }
