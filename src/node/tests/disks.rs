@@ -102,7 +102,11 @@ async fn request_backs_off_after_raft_core_stops() {
         assert!(polls < 1_000, "busy loop");
         request.as_mut().poll(cx)
     });
-    assert_eq!(response.await, Err(RequestError::NO_RESPONSE));
+
+    // The node stops with its core, which ends the request before its deadline.
+    assert_eq!(response.await, Err(RequestError::NetworkDown));
+    assert!(node.status().failure.is_some());
+    assert!(Instant::now() < deadline);
 }
 
 /// Schedule 8: truncating uncommitted entries shortens a healthy disk's log, which is not a
