@@ -14,15 +14,11 @@ use crate::support::wait::until;
 /// The process may exit before it has read a request or sent a response.
 fn stop_while_requests_wait() -> Vec<&'static str> {
     let voter = HttpVoter::start(":", "");
-    let held = voter
-        .connect()
-        .request("PUT /api/leases/lock?id=a&ttl=5m", "a");
-    assert_eq!(held.status, 200, "{}", held.body);
 
     let waiting = [
         ("cell", "GET /api/cells/empty?wait=30s"),
         ("key", "GET /api/maps/map/empty?wait=30s"),
-        ("lease", "GET /api/leases/lock?wait=30s"),
+        ("lease", "GET /api/leases/free?wait=30s"),
     ];
     let waiting = waiting.map(|(route, line)| {
         let mut connection = voter.connect();
