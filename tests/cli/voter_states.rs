@@ -63,8 +63,9 @@ fn voter_that_waits_for_bootstrap_names_the_missing_voter() {
     lab.once("secret --out secret").expect(0);
     lab.write_private("token", TOKEN);
     let script = format!(
-        "exec $0 serve --voter a --voters a={},absent={} --secret-file secret --data-dir data \
-         --http 127.0.0.1:0 --http-token-file token 2> log",
+        "exec $0 serve --voter a --voters a={},absent={},c={} --secret-file secret \
+         --data-dir data --http 127.0.0.1:0 --http-token-file token 2> log",
+        free_addr(),
         free_addr(),
         free_addr()
     );

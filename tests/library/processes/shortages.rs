@@ -99,14 +99,19 @@ async fn first_call_from_outside_tokio_waits_for_its_timers() {
 async fn started_nodes_need_no_further_thread() {
     use nix::unistd::{Uid, setuid};
 
+    const NOBODY: u32 = 65_534;
+
     if !alone() {
         return;
     }
-    // The limit does not apply to root.
-    if Uid::effective().is_root() {
-        setuid(Uid::from_raw(65_534)).unwrap();
-    }
+
+    // The limit does not apply to root. The other user may be unable to create the directory.
     let dir = tempfile::tempdir().unwrap();
+    if Uid::effective().is_root() {
+        std::os::unix::fs::chown(dir.path(), Some(NOBODY), None).unwrap();
+        setuid(Uid::from_raw(NOBODY)).unwrap();
+    }
+
     let node = voter(&dir.path().join("a")).start().await.unwrap();
     let observer = Network::join(node.ticket()).await.unwrap();
 
