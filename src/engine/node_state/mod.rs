@@ -228,7 +228,7 @@ impl State {
     /// Returns whether a lock, a reservation, an initializer or an action may start.
     ///
     /// It `is_part_of_begun_work` if an initializer or an action calls it directly, rather than from
-    /// a task that it has spawned. The calls of a reservation's holder cannot be told from others,
+    /// a task that it has spawned. The calls of a reservation's holder look like any others,
     /// so while the program holds a `Reservation`, every lock and every `get_or_init` counts too.
     pub(crate) fn accepts_work(&self, is_part_of_begun_work: bool) -> bool {
         match self {

@@ -152,7 +152,7 @@ async fn revoked_ticket_is_the_cause_of_the_state_and_of_each_error() {
         );
     }
 
-    // The ticket stays revoked while nobody can say so.
+    // The ticket stays revoked while no voter is reachable.
     (0..3).for_each(|voter| cluster.kill(voter));
     sleep(ms(120_000)).await;
     assert_eq!(node.state().to_string(), format!("refused: {cause}"));

@@ -5,7 +5,7 @@
 //! other node's request until those ahead have had time to come back. This is only ever a delay, so
 //! no guarantee depends on it, and a new leader simply starts new lines.
 //!
-//! The leader is not told when a waiter gives up, so it cannot tell that from a distant node until
+//! The leader gets no notice if a waiter gives up, so it cannot tell that from a distant node until
 //! the node is back. A call that is still waiting repeats its claim ID, and gets more time for its
 //! next turn. Any other ID is a new call, which starts with the shortest time.
 
