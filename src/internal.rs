@@ -59,6 +59,9 @@ pub use crate::engine::transport::RelayUrl;
 pub use crate::lease::queue::LeaseQueue;
 pub use crate::node::join::briefly as join_briefly;
 
+// Stopping voters and their clients together.
+pub use crate::node::joint_stop::{track_execution, wait_for_work_of_peers};
+
 // Utilities.
 pub use crate::backoff::Backoff;
 pub use crate::job::json::without_rust_types;

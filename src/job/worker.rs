@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::call::ActionRunner;
 use super::changes::wait_for_changes;
@@ -36,6 +37,7 @@ use crate::engine::state_machine::job::{
 };
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
+use crate::node::drain::Activity;
 
 /// The longest time that the loop sleeps, because the leader's clock may be adjusted at any time.
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -193,7 +195,10 @@ impl Worker {
         let mut changes = wait_for_changes(self.client.clone(), Version::ZERO);
         let client = self.client.clone();
         let mut heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
+        let mut _work = None;
         while !self.is_stopping || !self.is_idle() {
+            _work = self.track_work();
+
             let sleep_for = Duration::from_millis(self.sleep_ms());
             tokio::select! {
                 () = &mut stop, if !self.is_stopping => self.is_stopping = true,
@@ -238,6 +243,19 @@ impl Worker {
     /// claim may be this worker's to run and a notification may already be recorded as sent.
     fn is_idle(&self) -> bool {
         self.steps.is_empty() && self.running.is_empty() && self.notifications.is_empty()
+    }
+
+    /// Returns a guard that keeps stopping voters in the quorum, if an outcome is still to be
+    /// recorded.
+    fn track_work(&self) -> Option<TaskTrackerToken> {
+        let drain = self.client.subscription.network().drain();
+        if self.is_idle() {
+            None
+        } else if self.is_stopping {
+            Some(drain.track(Activity::LastExecution))
+        } else {
+            Some(drain.track(Activity::Execution))
+        }
     }
 
     fn sleep_ms(&self) -> u64 {

@@ -15,6 +15,7 @@ use super::error::invalid;
 use super::{Lease, LeaseError, LeaseOptions, Leases, RECHECK_INTERVAL};
 use crate::backoff::Backoff;
 use crate::engine::client::{AcquireResponse, Call, FromResponse, PendingRelease, Permit};
+use crate::engine::node_state::State;
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
@@ -64,6 +65,27 @@ pub(super) async fn acquire(leases: &Leases, name: &str) -> Result<Lease, LeaseE
     contention.in_line(name, 1, contend).await
 }
 
+/// Runs a call that joins an election, unless the node begins to stop first.
+///
+/// While the program holds a reservation, a stopping node admits every lock, because it may belong
+/// to that reservation's work. A standby would then win the election, only to be stopped moments
+/// later.
+pub(super) async fn unless_stopping<T>(
+    leases: &Leases,
+    join: impl Future<Output = Result<T, LeaseError>>,
+) -> Result<T, LeaseError> {
+    if Origin::current() == Origin::Nested {
+        return join.await;
+    }
+
+    let state = leases.subscription().network().state_cell();
+    tokio::select! {
+        biased;
+        _ = state.wait_until(State::is_stopping) => Err(LeaseError::NetworkDown),
+        result = join => result,
+    }
+}
+
 /// One call's attempts to acquire a lease.
 pub(super) struct Acquisition(Arc<Attempts>);
 
@@ -101,7 +123,7 @@ enum Outcome {
 impl Acquisition {
     fn of_lock(leases: &Leases, name: &str, hint: ClaimHint) -> Result<Self, LeaseError> {
         let label = (!name.starts_with(INTERNAL_PREFIX)).then(|| name.into());
-        Self::new(leases, name, label, hint, Origin::Unknown)
+        Self::new(leases, name, label, hint)
     }
 
     /// Must be called by the caller's own task, which may be inside an initializer or an action.
@@ -110,7 +132,6 @@ impl Acquisition {
         name: &str,
         label: Option<Arc<str>>,
         hint: ClaimHint,
-        origin: Origin,
     ) -> Result<Self, LeaseError> {
         let LeaseOptions { identity, ttl, .. } = &leases.shared.options;
         let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
@@ -121,7 +142,7 @@ impl Acquisition {
             name: name.into(),
             label,
             hint,
-            origin: origin.unless_nested(),
+            origin: Origin::current(),
             ttl_ms,
             unconfirmed: Mutex::default(),
             turned_away: Mutex::default(),

@@ -326,8 +326,8 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// Fails like [`acquire`](Self::acquire), including with [`LeaseError::NetworkDown`] after
-    /// shutdown.
+    /// Fails like [`acquire`](Self::acquire), and with [`LeaseError::NetworkDown`] if the node
+    /// begins to [shut down](crate::Network::shutdown) while it is a standby.
     ///
     /// # Panics
     ///
@@ -391,8 +391,10 @@ impl Leases {
         F: FnOnce(Arc<Lease>) -> Fut,
         Fut: Future,
     {
+        let lease = acquire::unless_stopping(self, self.acquire(name)).await?;
+
         // Held here too, because `work` may drop its clone.
-        let lease = Arc::new(self.acquire(name).await?);
+        let lease = Arc::new(lease);
         tokio::select! {
             biased;
             () = lease.lost() => Ok(None),
@@ -416,7 +418,7 @@ impl Leases {
     pub async fn share(&self, slots: Range<u32>) -> Result<Share, LeaseError> {
         // Members are identified by session, so each share needs its own, and only one.
         let leases = self.derive(|options| options.session_acquisitions_max = usize::MAX);
-        Share::join(leases, slots).await
+        acquire::unless_stopping(self, Share::join(leases, slots)).await
     }
 
     /// Returns the current holder of every held lease, ordered by lease name.

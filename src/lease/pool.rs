@@ -16,14 +16,13 @@ use tokio::time::Instant;
 use super::acquire::Acquisition;
 use super::session::Session;
 use super::{Lease, LeaseError, Leases};
-use crate::engine::client::Call;
+use crate::engine::client::{Call, Contention};
 use crate::engine::node_state::State;
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::lease::LeaseStep;
 use crate::executor::timeout;
 use crate::id::GroupId;
 use crate::node::Network;
-use crate::node::drain::Origin;
 use crate::sync::lock;
 
 /// Keeps `End` cheap to apply, and limits the finished leases that one node holds.
@@ -64,6 +63,11 @@ impl LeasePool {
         Self(Leases { shared })
     }
 
+    /// Returns the lines of this node's callers, each named after the lease that they want.
+    pub(crate) fn contention(&self) -> &Contention {
+        &self.0.subscription().view().contention
+    }
+
     /// Waits until the lease is acquired. Calls `on_wait` before it waits for anything.
     pub(crate) async fn acquire(
         &self,
@@ -81,7 +85,7 @@ impl LeasePool {
     fn acquisition(&self, target: &Target) -> Result<Acquisition, LeaseError> {
         let hint = ClaimHint::of_reservation(target.group, Call::depth());
         let label = Some(target.store_id.clone());
-        Acquisition::new(&self.0, &target.lease_name, label, hint, Origin::New)
+        Acquisition::new(&self.0, &target.lease_name, label, hint)
     }
 
     /// Releases a lease within [`RELEASE_DELAY`].

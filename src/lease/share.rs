@@ -24,7 +24,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::assignment::{Moves, member_name, rebalance};
 use super::error::invalid;
 use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
-use crate::engine::node_state::RequestError;
+use crate::engine::node_state::{RequestError, State};
 use crate::engine::state_machine::task::ClaimId;
 use crate::executor::sleep;
 use crate::id::Version;
@@ -215,14 +215,21 @@ impl Rebalancer {
         name: &str,
         mut member: Lease,
     ) -> Result<(), LeaseError> {
+        let state = leases.subscription().network().state_cell();
         loop {
             tokio::select! {
                 biased;
                 () = member.lost() => {}
+                // A stopping node takes no more slots, and keeps its own for the grace period.
+                _ = state.wait_until(State::is_stopping) => member.lost().await,
                 result = self.run_rebalancing(leases, slots, &member) => return result,
             }
             self.shared.lose_all(false);
             drop(member);
+            if state.get().is_stopping() {
+                return Err(LeaseError::NetworkDown);
+            }
+
             member = loop {
                 match acquire::acquire(leases, name).await {
                     Err(LeaseError::Full) => wait_for_capacity(leases).await?,

@@ -1,11 +1,13 @@
 //! The order of a graceful shutdown, up to the point at which the node disconnects:
 //!
 //! 1. **Refuse new work:** locks, reservations, initializers and actions.
-//! 2. **Let begun work finish**, for the grace period. Calls inside it are not new work, and all
-//!    leases stay valid because it may rely on any of them.
+//! 2. **Let begun work finish**, for the grace period. The calls that it makes are not new work (see
+//!    [`Origin`]), and all leases stay valid because it may rely on any of them.
 //! 3. **Report every lease and reservation as lost**, and give their holders a second to react.
 //! 4. **Commit** the values, outcomes and releases, for as long as the cluster makes progress.
 //! 5. **Free the leases** that the program still holds.
+//! 6. **Stay in the quorum**, if this is a voter, while other nodes finish their work. They may be
+//!    stopping too: see `peer::work`.
 //!
 //! The node's state shows the step to everything that must react to it.
 //!
@@ -15,22 +17,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::engine::client::{Call, Client};
-use crate::engine::node_state::{DrainStep, Event, StateCell};
+use crate::engine::node_state::{DrainStep, Event, State, StateCell};
+use crate::engine::peer::{self, Links, Work, WorkSource};
 
 pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(1);
 
 /// The wait of step 3.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bounds steps 3 to 5.
+/// Bounds steps 3 to 6.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long those steps continue without a response: while the node has a quorum, and otherwise.
+/// How long steps 3 to 5 continue without a response: while the node has a quorum, and otherwise.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -43,30 +46,44 @@ pub(crate) enum Activity {
     Closure,
     /// A `Reservation` in the program's hands.
     Reservation,
+    /// One that was granted during the shutdown.
+    LateReservation,
     /// Requests that finish or undo work.
     Cleanup,
     /// A session that holds leases.
     Session,
+    /// The executions of a job worker, or the command of `once run`. Their owner ends them before it
+    /// shuts the node down, so only other nodes wait for them.
+    Execution,
+    /// Those of a job worker that is stopping.
+    LastExecution,
 }
 
-const WORK: [Activity; 2] = [Activity::Closure, Activity::Reservation];
+const ACTIVITIES: usize = 7;
 
-/// Whether a call belongs to work that had begun before the shutdown.
+/// What the grace period is for.
+const WORK: [Activity; 3] = [
+    Activity::Closure,
+    Activity::Reservation,
+    Activity::LateReservation,
+];
+
+/// Where a call comes from, which decides whether it is part of work that has begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// It is inside an initializer or an action.
     Nested,
-    /// It may come from the holder of a `Reservation`, whose calls look like any others. Refusing
-    /// it would fail that work, and admitting it costs little: a lock, or a plain initializer.
-    Unknown,
-    New,
+    /// It is anywhere else. The calls of a reservation's holder look like any others, because a
+    /// `Reservation` can move between tasks. While one is held, every call therefore counts as part
+    /// of its work.
+    TopLevel,
 }
 
 impl Origin {
-    /// Returns the origin of the current call, which is `self` unless it is nested.
-    pub(crate) fn unless_nested(self) -> Self {
+    /// Must be called by the caller's own task.
+    pub(crate) fn current() -> Self {
         match Call::depth() {
-            0 => self,
+            0 => Self::TopLevel,
             _ => Self::Nested,
         }
     }
@@ -76,7 +93,7 @@ pub(crate) struct Drain {
     pub(super) grace: Duration,
     state: Arc<StateCell>,
     /// By [`Activity`].
-    trackers: [TaskTracker; 4],
+    trackers: [TaskTracker; ACTIVITIES],
 }
 
 impl Drain {
@@ -95,37 +112,79 @@ impl Drain {
 
     /// Works like [`track`](Self::track), unless a shutdown refuses a call of this origin.
     pub(crate) fn accept(&self, activity: Activity, origin: Origin) -> Option<TaskTrackerToken> {
+        if activity == Activity::Reservation {
+            return self.accept_reservation(origin);
+        }
+
         // A shutdown changes the state and then counts, so either it sees the guard or this sees it.
         let guard = self.track(activity);
         self.accepts(origin).then_some(guard)
     }
 
+    /// A reservation that is granted during the shutdown admits every call except another
+    /// reservation. Otherwise the requests of a busy service would admit each other until the grace
+    /// period ends, and the last ones would be cut short.
+    fn accept_reservation(&self, origin: Origin) -> Option<TaskTrackerToken> {
+        let guard = self.track(Activity::Reservation);
+        let state = self.state.get();
+        if !state.is_stopping() {
+            return Some(guard);
+        }
+
+        let late = self.track(Activity::LateReservation);
+        drop(guard);
+        let is_part_of_begun_work = origin == Origin::Nested || self.has(Activity::Reservation);
+        state.accepts_work(is_part_of_begun_work).then_some(late)
+    }
+
     pub(crate) fn accepts(&self, origin: Origin) -> bool {
         let state = self.state.get();
-        let is_part_of_begun_work = match origin {
-            Origin::Nested => true,
-            Origin::Unknown => self.count(Activity::Reservation) > 0,
-            Origin::New => false,
-        };
+        if !state.is_stopping() {
+            return true;
+        }
+
+        let is_part_of_begun_work = origin == Origin::Nested
+            || self.has(Activity::Reservation)
+            || self.has(Activity::LateReservation);
         state.accepts_work(is_part_of_begun_work)
     }
 
-    /// Takes steps 2 to 5. The caller has taken the first.
-    pub(super) async fn run(&self, client: &Client) {
-        self.trackers.iter().for_each(|tracker| _ = tracker.close());
-        // Work that ends early leaves the rest of its second to an election.
-        let has_work = WORK.iter().any(|activity| self.count(*activity) > 0);
-        let stalls_from = Instant::now() + self.grace.min(DEFAULT_GRACE) * u32::from(has_work);
+    /// Takes steps 2 to 6. The caller has taken the first.
+    pub(super) async fn run(&self, client: &Client, links: &Links) {
+        let grace_ends_at = Instant::now() + self.grace;
+        self.finish_own_work(client).await;
+
+        self.state.report(Event::Drain(DrainStep::Staying));
+        if links.local.is_voter() && !self.grace.is_zero() {
+            let waiting = peer::wait_for_work_of_peers(links, grace_ends_at);
+            let _ = timeout_at(grace_ends_at + FINISH_TIMEOUT, waiting).await;
+        }
+    }
+
+    async fn finish_own_work(&self, client: &Client) {
+        for tracker in &self.trackers {
+            tracker.close();
+        }
+
+        // Work that ends just as an election begins must not be given up for lack of a quorum, so
+        // stalls count only from the end of the default grace period.
+        let mut stalls_from = Instant::now();
+        if WORK.iter().any(|activity| self.has(*activity)) {
+            stalls_from += self.grace.min(DEFAULT_GRACE);
+        }
         let _ = timeout(self.grace, self.wait_for(&WORK)).await;
 
         self.state.report(Event::Drain(DrainStep::Committing));
         tokio::select! {
             biased;
-            () = self.finish() => {}
+            () = self.commit_and_free() => {}
             () = wait_for_stall(client, &self.state, stalls_from.max(Instant::now())) => {}
             () = sleep(FINISH_TIMEOUT) => {}
         }
-        let [running, reservations] = WORK.map(|activity| self.count(activity));
+
+        let running = self.count(Activity::Closure);
+        let reservations =
+            self.count(Activity::Reservation) + self.count(Activity::LateReservation);
         if running + reservations > 0 {
             tracing::warn!(
                 running,
@@ -135,10 +194,11 @@ impl Drain {
         }
     }
 
-    async fn finish(&self) {
+    async fn commit_and_free(&self) {
         let _ = timeout(HANDOVER_TIMEOUT, self.wait_for(&WORK)).await;
         self.wait_for(&[Activity::Cleanup]).await;
-        if self.count(Activity::Closure) == 0 {
+
+        if !self.has(Activity::Closure) {
             self.state.report(Event::Drain(DrainStep::Freeing));
             self.wait_for(&[Activity::Session, Activity::Cleanup]).await;
         }
@@ -148,10 +208,34 @@ impl Drain {
         self.trackers[activity as usize].len()
     }
 
+    fn has(&self, activity: Activity) -> bool {
+        self.count(activity) > 0
+    }
+
     /// Waits until none of these remains. One may start another, so all are checked again.
     async fn wait_for(&self, activities: &[Activity]) {
-        while let Some(activity) = activities.iter().find(|it| self.count(**it) > 0) {
+        while let Some(activity) = activities.iter().find(|it| self.has(**it)) {
             self.trackers[*activity as usize].wait().await;
+        }
+    }
+}
+
+impl WorkSource for Drain {
+    fn work(&self) -> Work {
+        // A lease alone is no work: it may be held for as long as the node runs.
+        let needs_quorum = [
+            Activity::Closure,
+            Activity::Reservation,
+            Activity::Execution,
+            Activity::Cleanup,
+        ];
+
+        match self.state.get() {
+            State::Draining(DrainStep::Staying, _) | State::Stopped(_) => Work::Idle,
+            State::Draining(..) => Work::Finishing,
+            State::Running(_) if self.has(Activity::LastExecution) => Work::Finishing,
+            State::Running(_) if needs_quorum.iter().any(|it| self.has(*it)) => Work::Running,
+            State::Running(_) => Work::Idle,
         }
     }
 }

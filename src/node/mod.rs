@@ -13,6 +13,8 @@ pub(crate) mod drain;
 mod error;
 mod health;
 pub(crate) mod join;
+#[cfg(all(feature = "cli", unix))]
+pub(crate) mod joint_stop;
 mod members;
 mod monitor;
 #[cfg(any(test, all(feature = "cli", unix)))]
@@ -478,15 +480,19 @@ impl Network {
     ///    new locks, reservations, initializers and actions fail with `NetworkDown`.
     /// 2. Running initializers, actions and [`Reservation`](crate::Reservation)s get the
     ///    [grace period](NetworkBuilder::shutdown_grace), one second by default, to finish. They
-    ///    keep their locks, and calls inside an initializer or an action still work. So do all
-    ///    locks and `get_or_init` while a reservation is held.
+    ///    keep their locks, and their own calls are not new work. That applies to the calls inside
+    ///    an initializer or an action and, while a reservation is held, to all others except `lead`
+    ///    and `share`. A reservation that is granted meanwhile does not admit further reservations.
     /// 3. Every lease and reservation reports that it is lost, and exclusive initializers are
     ///    dropped. Work that remains gets one more second.
     /// 4. Computed values, outcomes and releases are committed while the cluster makes progress,
     ///    for up to 20 seconds. Without a quorum, steps 3 and 4 take one second.
     /// 5. Leases and reservations that the program still holds are freed. If an initializer or an
     ///    action is still running and may rely on them, they expire after their TTL instead.
-    /// 6. A voter transfers its leadership, and the node closes its connections and files.
+    /// 6. A voter stays in the quorum while other nodes finish such work, so that all replicas can
+    ///    stop together. It waits until its grace period ends, and for a node that is stopping too,
+    ///    until that has committed its results.
+    /// 7. A voter transfers its leadership, and the node closes its connections and files.
     ///
     /// This takes at most 27 seconds longer than the grace period. When it returns, none of the
     /// node's tasks, sockets or files remain. Handles can still read the values they have, and all

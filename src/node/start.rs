@@ -82,7 +82,7 @@ pub(crate) struct Node {
     pub(super) job_rules: JobRules,
     /// The random ID of this incarnation, which is part of every proposal ID.
     pub(super) boot_id: [u8; 16],
-    pub(super) drain: Drain,
+    pub(super) drain: Arc<Drain>,
     /// The leases of the reservations, whose type belongs to a higher layer.
     pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     /// Only counts them: see `retries`.
@@ -143,6 +143,8 @@ impl Node {
             metrics.clone(),
         );
         links.context.spawn(subscriber_task);
+        let drain = Arc::new(Drain::new(config.shutdown_grace, node_state.clone()));
+        links.set_work_source(&drain);
 
         let node = Arc::new(Self {
             boot_id: links.context.random(),
@@ -158,7 +160,7 @@ impl Node {
             clock: config.clock,
             #[cfg(feature = "jobs")]
             job_rules: config.job_rules,
-            drain: Drain::new(config.shutdown_grace, node_state.clone()),
+            drain,
             state: node_state,
             initializer_leases: Mutex::default(),
             calls_in_backoff: TaskTracker::new(),
@@ -296,7 +298,7 @@ impl Node {
     /// connections, socket, disk.
     async fn stop(&self, deadline: Instant) {
         // A node that has failed has nothing left to drain.
-        let drain = self.drain.run(&self.client);
+        let drain = self.drain.run(&self.client, &self.links);
         self.context
             .shutdown_token()
             .run_until_cancelled(drain)

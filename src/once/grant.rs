@@ -16,10 +16,10 @@ use crate::engine::state_machine::{Op, Proposal, Record};
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, RELEASE_DELAY};
 
-/// The locks that make one caller the holder of a slot: the lease, and two on this node.
+/// The locks that make one caller the holder of a slot: the lease, and one on this node.
 pub(super) struct Locks {
     pub(super) lease: Lease,
-    pub(super) local: [OwnedMutexGuard<()>; 2],
+    pub(super) initializing: OwnedMutexGuard<()>,
 }
 
 pub(crate) struct Grant {
@@ -70,13 +70,16 @@ impl Grant {
         // slot has a value, because no caller then needs the lease. An entry with a shorter TTL
         // would be vacant but still locked, so its lease is released immediately.
         let outlasts_lease = (self.slot.expiring()).is_none_or(|it| it.ttl() >= RELEASE_DELAY);
-        let Locks { lease, local } = self.locks;
+        let Locks {
+            lease,
+            initializing,
+        } = self.locks;
         if committed.is_ok() && outlasts_lease {
             self.pool.finish(lease);
         } else {
             drop(lease);
         }
-        drop(local);
+        drop(initializing);
         let _ = tx.send(committed);
     }
 }

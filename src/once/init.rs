@@ -63,7 +63,7 @@ where
     let is_allowed = network.client().authorize_write(subscription.group());
     is_allowed.map_err(|denied| InitError::Claim(ClaimError::Denied(None, denied)))?;
     // A graceful shutdown waits for the value, so that no other node has to compute it.
-    let running = (network.drain()).accept(Activity::Closure, Origin::Unknown.unless_nested());
+    let running = (network.drain()).accept(Activity::Closure, Origin::current());
     let running = running.ok_or(InitError::Claim(ClaimError::NetworkDown))?;
     // `init` may fail because another node was faster, for example with "already exists". Subscribe
     // now, so that the view receives that decision. Querying after the failure would hold `E`

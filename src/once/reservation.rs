@@ -94,7 +94,7 @@ impl<T> Reservation<T> {
         async move {
             let span = grant.slot.writer().span();
             let released = grant.locks.lease.propose_release().instrument(span).await;
-            drop((grant.locks.local, grant.work));
+            drop((grant.locks.initializing, grant.work));
             released.map_err(OnceError::of_request)
         }
     }

@@ -1,11 +1,10 @@
 //! Reserving a cell or one slot of a map: one holder at a time in the cluster.
 //!
-//! A caller that finds no value takes three locks, always in this order:
+//! The callers of one node that find no value form a line, so that they send one acquisition between
+//! them. The first takes two locks, always in this order:
 //!
-//! 1. The view's `contending` mutex, so that the callers of one node send one acquisition between
-//!    them.
-//! 2. A lease that is named after the slot, which excludes the other nodes.
-//! 3. The view's `initializing` mutex, which excludes a plain `get_or_init` on this node.
+//! 1. A lease that is named after the slot, which excludes the other nodes.
+//! 2. The view's `initializing` mutex, which excludes every other initializer on this node.
 //!
 //! It then reads the slot again (`read_under`), because the previous holder may have committed a
 //! value and released the lease since the first read. Only if the slot is still empty does it get a
@@ -80,6 +79,7 @@ pub(crate) async fn reserve(
             locked = lock(&slot, &pool, &on_wait) => locked,
             reason = network.state_cell().wait_for_refusal() => Err(ReserveError::Refused(reason)),
         };
+        let locked = read_if_turned_away(&slot, locked).await;
         grant(slot, pool, locked, activity)
     };
     Call::waiting(call.instrument(span)).await
@@ -101,7 +101,12 @@ pub(crate) async fn try_reserve(
             locked = try_lock(&slot, &pool) => locked.transpose(),
             reason = network.state_cell().wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
         };
-        (locked.map(|result| grant(slot, pool, result, Activity::Reservation))).transpose()
+        let Some(locked) = locked else {
+            return Ok(None);
+        };
+
+        let locked = read_if_turned_away(&slot, locked).await;
+        grant(slot, pool, locked, Activity::Reservation).map(Some)
     };
     let result = timeout(
         network.write_timeout(),
@@ -127,6 +132,23 @@ async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
     }
 }
 
+/// Reads the slot if a shutdown has refused its lease. A decided slot needs no lease, but this node
+/// may not have its value yet, for example if it is an observer that has just opened the cell.
+async fn read_if_turned_away(
+    slot: &OwnedSlot,
+    locked: Result<DecidedOr<Locks>, ReserveError>,
+) -> Result<DecidedOr<Locks>, ReserveError> {
+    if !matches!(locked, Err(ReserveError::NetworkDown)) {
+        return locked;
+    }
+
+    // Boxed, because every reservation's future would otherwise have room for this rare read.
+    match Box::pin(slot.writer().read_decision(AsOf::Now)).await {
+        Ok(Some(record)) => Ok(Break(record)),
+        Ok(None) | Err(_) => locked,
+    }
+}
+
 /// Turns the locks into a grant unless the node is shutting down. A decision that has arrived
 /// meanwhile replaces any error.
 fn grant(
@@ -135,7 +157,7 @@ fn grant(
     locked: Result<DecidedOr<Locks>, ReserveError>,
     activity: Activity,
 ) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
-    let work = (slot.subscription.network().drain()).accept(activity, Origin::New.unless_nested());
+    let work = (slot.subscription.network().drain()).accept(activity, Origin::current());
     let error = match locked {
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
         Ok(Continue(_)) if work.is_none() => ReserveError::NetworkDown,
@@ -170,29 +192,48 @@ async fn lock(
 ) -> Result<DecidedOr<Locks>, ReserveError> {
     // Before waiting for the lock, so that callers are refused concurrently.
     check_supported(slot).await?;
-    let subscription = &slot.subscription;
-    let (network, view) = (subscription.network(), subscription.view());
-    let contending = view.contending.clone().try_lock_owned().ok();
-    if contending.is_none() || !network.state_cell().get().has_quorum() {
+
+    let target = target(slot);
+    let has_quorum = slot.subscription.network().state_cell().get().has_quorum();
+    if !has_quorum || pool.contention().has_line(&target.lease_name) {
         on_wait();
         Call::restart();
     }
-    let contending = match contending {
-        Some(guard) => guard,
-        None => (subscription.unless_down(view.contending.clone().lock_owned())).await?,
-    };
-    let target = target(slot);
+
+    let contend = lock_as_first(slot, pool, &target, on_wait);
+    let line = pool.contention().in_line(&target.lease_name, 1, contend);
+    slot.subscription.unless_down(line).await?
+}
+
+/// Works like [`lock`] for the caller that is first in this node's line.
+async fn lock_as_first(
+    slot: &OwnedSlot,
+    pool: &LeasePool,
+    target: &Target,
+    on_wait: &impl Fn(),
+) -> Result<DecidedOr<Locks>, ReserveError> {
+    let (network, view) = (slot.subscription.network(), slot.subscription.view());
+
+    // Send nothing while another caller of this node is at work on the slot.
+    if view.initializing.try_lock().is_err() {
+        on_wait();
+        Call::restart();
+        drop(view.initializing.lock().await);
+    }
+
     loop {
         network.state_cell().wait_for_quorum().await?;
-        let lease = (pool.acquire(&target, on_wait).await).map_err(ReserveError::of_lease)?;
+        let lease = (pool.acquire(target, on_wait).await).map_err(ReserveError::of_lease)?;
         // Locked after the lease, so that plain `get_or_init` never waits for another node's lease.
-        let initializing = view.initializing.clone().lock_owned();
-        let initializing = subscription.unless_down(initializing).await?;
+        let initializing = view.initializing.clone().lock_owned().await;
+
         match read_under(&lease, slot).await {
             Ok(Some(record)) => return Ok(Break(record)),
             Ok(None) => {
-                let local = [initializing, contending];
-                return Ok(Continue(Locks { lease, local }));
+                return Ok(Continue(Locks {
+                    lease,
+                    initializing,
+                }));
             }
             Err(RequestError::Offline(_)) => Call::restart(),
             Err(error) => return Err(error.into()),
@@ -207,6 +248,7 @@ async fn try_lock(
 ) -> Result<Option<DecidedOr<Locks>>, ReserveError> {
     check_supported(slot).await?;
     let (network, view) = (slot.subscription.network(), slot.subscription.view());
+
     // Without a quorum, no subscription brings an observer the value of a cell that it has just
     // opened.
     if view.key.group.is_cell() && !network.client().is_voter() {
@@ -215,21 +257,46 @@ async fn try_lock(
             return Ok(Some(Break(record)));
         }
     }
-    let target = target(slot);
+
     // During an outage this sends nothing, so it leaves no acquisition to be released.
     network.state_cell().wait_for_quorum().await?;
-    if let Ok(contending) = view.contending.clone().try_lock_owned()
-        && let Some(lease) = (pool.try_acquire(&target).await).map_err(ReserveError::of_lease)?
-        && let Ok(initializing) = view.initializing.clone().try_lock_owned()
-    {
-        let local = [initializing, contending];
-        return Ok(Some(match read_under(&lease, slot).await? {
+
+    let target = target(slot);
+    let contend = try_lock_as_first(slot, pool, &target);
+    let attempt = pool.contention().if_first(&target.lease_name, contend);
+    if let Some(locks) = attempt.await.transpose()?.flatten() {
+        return Ok(Some(match read_under(&locks.lease, slot).await? {
             Some(record) => Break(record),
-            None => Continue(Locks { lease, local }),
+            None => Continue(locks),
         }));
     }
+
     // A lease outlasts its holder's commit, which this node may not have applied yet.
     Ok(slot.writer().read_decision(AsOf::Now).await?.map(Break))
+}
+
+/// Takes the locks, if both are free, for the caller that is first in this node's line.
+async fn try_lock_as_first(
+    slot: &OwnedSlot,
+    pool: &LeasePool,
+    target: &Target,
+) -> Result<Option<Locks>, ReserveError> {
+    let mutex = &slot.subscription.view().initializing;
+    if mutex.try_lock().is_err() {
+        return Ok(None);
+    }
+
+    let acquired = pool.try_acquire(target).await;
+    let Some(lease) = acquired.map_err(ReserveError::of_lease)? else {
+        return Ok(None);
+    };
+    let Ok(initializing) = Arc::clone(mutex).try_lock_owned() else {
+        return Ok(None);
+    };
+    Ok(Some(Locks {
+        lease,
+        initializing,
+    }))
 }
 
 /// Reads the slot for the new holder of its lease. Fails with `Offline` if the slot is empty and the

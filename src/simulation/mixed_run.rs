@@ -1,12 +1,13 @@
 //! Plays the mixed workload in the simulator, on voters that serve few requests a second.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep};
 
-use super::mixed::{Mix, play};
+use super::mixed::{Caller, Mix, play};
 use super::world::World;
 
 const EPISODES: usize = 2;
@@ -31,6 +32,7 @@ pub(super) async fn play_episodes(world: &mut World, mix: &Mix) -> Result<(), St
         let (episode, nodes) = (mix.episode(&mut world.rng, number), world.networks());
         tracing::info!(target: "simulation", ?episode);
         set_service_rate(world, Some(SERVICE_RATE));
+        let stoppable = stoppable_callers(world);
         let index = world.rng.random_range(0..nodes.len());
         let voters = world.voters.iter_mut().flat_map(|it| &mut it.incarnation);
         let incarnation = voters.chain(&mut world.observers).nth(index);
@@ -39,7 +41,7 @@ pub(super) async fn play_episodes(world: &mut World, mix: &Mix) -> Result<(), St
         // A crash ends the episode by dropping the sender.
         let (playing, mut ended) = oneshot::channel::<()>();
         incarnation.clients.spawn(async move {
-            play(episode, caller, nodes, false).await;
+            play(episode, caller, nodes, stoppable, false).await;
             drop(playing);
         });
         let faults_end_at = Instant::now() + FAULTS_DURATION;
@@ -60,6 +62,18 @@ pub(super) async fn play_episodes(world: &mut World, mix: &Mix) -> Result<(), St
     set_service_rate(world, None);
     world.ledger.stop();
     Ok(())
+}
+
+/// Returns the callers of all nodes, unless the run has faults. A crash would end the episode while
+/// the other nodes are still stopping.
+fn stoppable_callers(world: &World) -> Vec<Arc<Caller>> {
+    if !world.ledger.is_calm {
+        return Vec::new();
+    }
+
+    let voters = world.voters.iter().flat_map(|it| &it.incarnation);
+    let nodes = voters.chain(&world.observers);
+    nodes.filter_map(|it| it.caller.clone()).collect()
 }
 
 fn set_service_rate(world: &World, per_second: Option<u32>) {

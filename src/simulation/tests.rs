@@ -86,12 +86,13 @@ const MIN_RESERVATION_COVERAGE: [(&str, u64); 5] = [
 ];
 
 /// The minimum counts per 16 seeds with the mixed workload.
-const MIN_MIX_COVERAGE: [(&str, u64); 6] = [
+const MIN_MIX_COVERAGE: [(&str, u64); 7] = [
     ("nested calls", 1_000),
     ("mixed calls canceled", 300),
     ("retries after a failure", 30),
     ("runtimes stalled", 3),
     ("shutdowns under load", 5),
+    ("shutdowns of all nodes", 1),
     ("values computed during a shutdown", 300),
 ];
 

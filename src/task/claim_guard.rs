@@ -58,7 +58,7 @@ impl<'a> ClaimGuard<'a> {
     /// Claims the task. After an error, the next call retries the same claim.
     pub(super) async fn claim(&mut self) -> Result<Claimed, TaskError> {
         let drain = self.client.backend.subscription().network().drain();
-        let origin = Origin::New.unless_nested();
+        let origin = Origin::current();
         let before_send = |read_version| {
             let _cleanup =
                 (drain.accept(Activity::Cleanup, origin)).ok_or(TaskError::NetworkDown)?;

@@ -317,6 +317,37 @@ fn sigterm_drains_the_running_jobs() {
 }
 
 #[apply(test_case!)]
+fn running_job_is_recorded_when_all_voters_are_stopped_together() {
+    let mut cluster = Cluster::start();
+    std::fs::write(cluster.lab.path("job.json"), long_job()).unwrap();
+    let id = cluster.lab.once("jobs create -f job.json").expect(0);
+    runner(&cluster, &id);
+
+    for at in 0..3 {
+        cluster.terminate(at);
+    }
+    for at in 0..3 {
+        until("the voter drains", || {
+            cluster.has_logged(at, "starting no new jobs").then_some(())
+        });
+    }
+    // The idle voters must stay beyond the second that they give a worker which is not stopping.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    std::fs::write(cluster.lab.path("go"), "").unwrap();
+    for at in 0..3 {
+        assert_eq!(cluster.wait_for_exit(at, false), Some(0));
+        assert!(!cluster.has_logged(at, "stopping the jobs that are still running"));
+    }
+
+    for at in 0..3 {
+        cluster.serve(at);
+    }
+    cluster.wait_for_quorum();
+    let last = cluster.lab.json(&format!("jobs get {id}"))["last"].clone();
+    assert_eq!(last["status"], "SUCCESS", "{last}");
+}
+
+#[apply(test_case!)]
 fn second_sigterm_kills_running_jobs_and_their_descendants() {
     let mut cluster = Cluster::start();
     std::fs::write(cluster.lab.path("job.json"), long_job()).unwrap();

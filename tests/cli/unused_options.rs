@@ -82,7 +82,7 @@ fn voter_reports_the_settings_of_workers_if_it_runs_no_jobs() {
     };
     assert_eq!(
         reported("--drain 5s -n shop"),
-        ["ONCE_ON_FAILURE", "--drain", "--namespace"]
+        ["ONCE_ON_FAILURE", "--namespace"]
     );
     assert_eq!(reported("--drain 5s --jobs shop -n shop"), [""; 0]);
 }

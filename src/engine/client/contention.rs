@@ -3,9 +3,6 @@
 //! Neither mechanism affects who holds a lease, which only the leader decides. A *line* lets few of
 //! many callers contend at a time. A *pending release* keeps a caller from mistaking this node's
 //! own abandoned claim for another holder.
-//!
-//! A line ends when its caller has the lease. The callers of a reservation queue on the mutex
-//! `View::contending` instead, which the holder keeps, so that they send nothing while it works.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -38,6 +35,14 @@ struct Line {
 impl Line {
     fn has_stalled(&self) -> bool {
         lock(&self.probed_at).is_some_and(|at| at.elapsed() >= PROBE_INTERVAL)
+    }
+
+    async fn run_at_front<T>(&self, contend: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            output = self.respond_to_probes() => output,
+            output = contend => output,
+        }
     }
 
     async fn respond_to_probes<T>(&self) -> T {
@@ -78,24 +83,35 @@ impl Contention {
         width: usize,
         contend: impl Future<Output = T>,
     ) -> T {
-        let new_line = || Line {
-            front: Semaphore::new(width),
-            probe: Notify::new(),
-            probed_at: Mutex::default(),
-        };
         loop {
-            let line = lock(&self.lines).get_or_insert(name, |it| !it.has_stalled(), new_line);
+            let line = self.line(name, width);
             let _front = tokio::select! {
                 biased;
                 permit = line.front.acquire() => permit,
                 () = line.wait_until_stalled() => continue,
             };
-            return tokio::select! {
-                biased;
-                output = line.respond_to_probes() => output,
-                output = contend => output,
-            };
+            return line.run_at_front(contend).await;
         }
+    }
+
+    /// Runs `contend` if no other caller is in the line called `name`.
+    pub(crate) async fn if_first<T>(
+        &self,
+        name: &str,
+        contend: impl Future<Output = T>,
+    ) -> Option<T> {
+        let line = self.line(name, 1);
+        let _front = line.front.try_acquire().ok()?;
+        Some(line.run_at_front(contend).await)
+    }
+
+    fn line(&self, name: &str, width: usize) -> Arc<Line> {
+        let new_line = || Line {
+            front: Semaphore::new(width),
+            probe: Notify::new(),
+            probed_at: Mutex::default(),
+        };
+        lock(&self.lines).get_or_insert(name, |line| !line.has_stalled(), new_line)
     }
 
     pub(crate) fn has_line(&self, name: &str) -> bool {

@@ -58,8 +58,6 @@ pub struct View {
     /// Held by the one caller on this node that may run an initializer for this slot. It is
     /// allocated on first use, which most views never see.
     pub(crate) initializing: LazyLock<Arc<Mutex<()>>>,
-    /// Held by the one caller on this node that competes for the lease of a reservation.
-    pub(crate) contending: LazyLock<Arc<Mutex<()>>>,
     /// The callers on this node that want a lease, if the key is a namespace of leases.
     pub(crate) contention: LazyLock<Box<Contention>>,
 }
@@ -85,7 +83,6 @@ impl View {
             is_awaited: AtomicBool::new(false),
             denied,
             initializing: LazyLock::default(),
-            contending: LazyLock::default(),
             contention: LazyLock::default(),
         })
     }

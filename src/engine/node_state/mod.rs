@@ -27,7 +27,8 @@
 //! While `Draining`, `ready()` is `false`. The node still tracks its [`Service`], and calls follow
 //! the row for that, except that new work fails with `NetworkDown` unless [`State::accepts_work`]
 //! admits it. A lock is refused before its first request. A reservation, an initializer or an action
-//! is refused when its call has found that there is no result yet.
+//! is refused when its call has found that there is no result yet. Reads, writes and claims are not
+//! work: they are over after one request.
 //!
 //! # The error that the caller sees
 //!
@@ -120,6 +121,8 @@ pub(crate) enum DrainStep {
     Committing,
     /// The leases that the program still holds are freed.
     Freeing,
+    /// This node's own work is over. A voter stays while other nodes need it for theirs.
+    Staying,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -227,9 +230,7 @@ impl State {
 
     /// Returns whether a lock, a reservation, an initializer or an action may start.
     ///
-    /// It `is_part_of_begun_work` if an initializer or an action calls it directly, rather than from
-    /// a task that it has spawned. The calls of a reservation's holder look like any others,
-    /// so while the program holds a `Reservation`, every lock and every `get_or_init` counts too.
+    /// `node::drain::Origin` decides whether it `is_part_of_begun_work`.
     pub(crate) fn accepts_work(&self, is_part_of_begun_work: bool) -> bool {
         match self {
             Self::Running(_) => true,

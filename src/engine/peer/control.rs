@@ -1,5 +1,6 @@
 //! The peer layer's own requests, and their handler: bootstrap, notices of membership changes, and
-//! questions about other voters. They need no `Handler`, so they work before Raft has started.
+//! queries about a node. They need no `Handler`, so they work on observers and before Raft has
+//! started.
 //!
 //! Only voters may send these requests, except for `Unreachable`, which any linked node may send.
 
@@ -39,6 +40,9 @@ pub(crate) enum ControlRequest {
     /// Requests the synced record numbers that this voter remembers of the others. Releases before
     /// 0.1.4 reject it.
     RecordNumbers,
+    /// Requests whether the node, which may be an observer, needs a quorum for work that it has
+    /// begun. Releases before 0.1.5 reject it.
+    Work,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -53,6 +57,17 @@ pub(crate) enum ControlResponse {
         /// The index of the last membership entry that the voter knows to be committed.
         members_index: u64,
     },
+    Work(Work),
+}
+
+/// Whether a node has begun work whose result it must still record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Work {
+    Idle,
+    /// It has such work, and may begin more at any time.
+    Running,
+    /// It has such work and is stopping, so it will soon be idle.
+    Finishing,
 }
 
 /// The state that decides whether a voter can found a cluster.
@@ -102,6 +117,7 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
         Ok(ControlRequest::Unreachable) => {
             ControlResponse::Unreachable(AtMost::new(unreachable_voters(links)))
         }
+        Ok(ControlRequest::Work) if peer.is_voter() => ControlResponse::Work(links.local_work()),
         Ok(request) if links.local.is_voter() && peer.is_voter() => {
             handle_voter_request(links, peer, request).await
         }
@@ -132,7 +148,7 @@ async fn handle_voter_request(
                 members_index,
             };
         }
-        ControlRequest::Unreachable => {
+        ControlRequest::Unreachable | ControlRequest::Work => {
             return ControlResponse::Rejected(ProposalRejection::Retry);
         }
         ControlRequest::Propose { proposal, previous } => {

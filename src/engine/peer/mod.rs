@@ -32,6 +32,7 @@ mod split_brain;
 #[cfg(test)]
 mod tests;
 pub(crate) mod voter_list;
+mod work;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,6 +51,7 @@ pub use voter_list::VoterListError;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
+pub(crate) use control::Work;
 pub(crate) use diagnosis::{Presence, permanent_refusal};
 pub(crate) use dial::{is_responsive, link_voter, wait_for_voter_link};
 pub(crate) use establish::check_presented_ticket;
@@ -67,6 +69,7 @@ pub(crate) use split_brain::{
     confirm_members, set_closed_to_observers, wait_for_network_mismatch, wait_for_split_brain,
     wait_for_split_brain_resolution,
 };
+pub(crate) use work::wait_for_work_of_peers;
 
 use crate::clock::Clock;
 use crate::engine::transport::Transport;
@@ -152,6 +155,11 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn prepare_rebind(self: Arc<Self>) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(true))
     }
+}
+
+/// Reports the work of this node to a voter that is stopping: see `work`.
+pub(crate) trait WorkSource: Send + Sync + 'static {
+    fn work(&self) -> Work;
 }
 
 /// The configuration that only voters have.

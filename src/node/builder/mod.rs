@@ -224,6 +224,7 @@ impl NetworkBuilder {
 
     /// Sets how long [`Network::shutdown`] waits for running initializers, actions and
     /// reservations. The default is one second, and the wait ends as soon as they have finished.
+    /// A voter also waits for those of other nodes, unless the grace period is zero.
     ///
     /// The rest of a shutdown takes at most 27 seconds, and usually well under one. Allow for both
     /// in your container's termination grace period.

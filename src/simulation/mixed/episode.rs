@@ -2,7 +2,8 @@
 //!
 //! 1. The burst starts, possibly inside an action. Its runtime may cancel it and stop polling.
 //! 2. Meanwhile, other calls of the node must be served.
-//! 3. The burst's calls finish their work together, possibly just after a shutdown has begun.
+//! 3. The burst's calls finish their work together, possibly just after a shutdown of this node or
+//!    of all nodes has begun.
 //! 4. All of it must have cost a bounded number of log entries per call.
 
 use std::sync::Arc;
@@ -28,11 +29,14 @@ const GATHER_TIMEOUT: Duration = Duration::from_secs(12);
 /// The entries of earlier calls, of the episode's own calls, and of the leader's housekeeping.
 const OTHER_ENTRIES_MAX: u64 = 80;
 
-/// `nodes` are all running nodes. With `has_own_thread`, the burst gets a runtime of its own.
+/// `nodes` are all running nodes. `stoppable` has the callers of all of them if the episode may shut
+/// them down together, and is otherwise empty. With `has_own_thread`, the burst gets a runtime of
+/// its own.
 pub(in crate::simulation) async fn play(
     episode: Episode,
     caller: Arc<Caller>,
     nodes: Vec<Network>,
+    stoppable: Vec<Arc<Caller>>,
     has_own_thread: bool,
 ) {
     let ledger = &caller.ledger;
@@ -55,12 +59,22 @@ pub(in crate::simulation) async fn play(
     gather(&burst, &nodes).await;
     if episode.ends_in_shutdown {
         ledger.count("shutdowns under load");
-        let began_at = *caller.shutdown_began_at.get_or_init(Instant::now);
+        let mut stopping = vec![caller.clone()];
+        if episode.stops_all_nodes && !stoppable.is_empty() {
+            ledger.count("shutdowns of all nodes");
+            stopping = stoppable;
+        }
+
+        let began_at = Instant::now();
+        let shutdowns = stopping.iter().map(|caller| {
+            caller.shutdown_began_at.get_or_init(|| began_at);
+            caller.network.shutdown()
+        });
         let finish = async {
             sleep(Duration::from_millis(200)).await;
             burst.signal.token.cancel();
         };
-        tokio::join!(caller.network.shutdown(), finish);
+        tokio::join!(join_all(shutdowns), finish);
         if !has_own_thread && began_at.elapsed() >= Duration::from_secs(30) {
             ledger.report("a shutdown is too slow", &episode);
         }

@@ -131,6 +131,8 @@ pub(in crate::simulation) struct Episode {
     /// Whether the burst is canceled just before that.
     pub(super) is_canceled: bool,
     pub(super) ends_in_shutdown: bool,
+    /// Whether all other nodes then shut down too, if the run can restart them.
+    pub(super) stops_all_nodes: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -208,6 +210,7 @@ impl Mix {
             stalls_after: stalls.then(|| Duration::from_millis(rng.random_range(1..40))),
             is_canceled: stalls && rng.random_bool(0.5),
             ends_in_shutdown: rng.random_bool(0.6),
+            stops_all_nodes: rng.random_bool(0.6),
         }
     }
 }

@@ -66,7 +66,8 @@ async fn run(seed: u64) -> Vec<String> {
         // A voter without a disk cannot restart, so only observers shut down.
         let first = if episode.ends_in_shutdown { 3 } else { 0 };
         let index = rng.random_range(first..nodes.len());
-        play(episode.clone(), callers[index].clone(), nodes.clone(), true).await;
+        let caller = callers[index].clone();
+        play(episode.clone(), caller, nodes.clone(), Vec::new(), true).await;
         if episode.ends_in_shutdown {
             nodes.remove(index);
             callers.remove(index);

@@ -23,6 +23,7 @@ mod init;
 #[cfg(feature = "own-tests")]
 mod initializer_cost;
 mod initializer_shutdown;
+mod joint_shutdown;
 mod lease_lists;
 mod lease_sessions;
 mod leases;

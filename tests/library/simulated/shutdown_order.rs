@@ -8,7 +8,9 @@ use futures::future::join_all;
 use raft_once::lease::{LeaseError, Leases};
 use raft_once::task::{TaskError, Tasks};
 use raft_once::testing::Cluster;
-use raft_once::{ClaimError, Network, NetworkBuilder, Once, OnceMap, Reserve, ReserveError};
+use raft_once::{
+    ClaimError, Network, NetworkBuilder, Once, OnceMap, Reservation, Reserve, ReserveError,
+};
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,6 +30,13 @@ fn locks(node: &Network) -> Leases {
 
 fn map(node: &Network) -> OnceMap<u32, u32> {
     OnceMap::writer(node, "map")
+}
+
+async fn reserve(node: &Network, key: u32) -> Reservation<u32> {
+    match map(node).reserve(key).await.unwrap() {
+        Reserve::Granted(reservation) => reservation,
+        Reserve::Decided(_) => panic!("the key is new"),
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,17 +103,111 @@ async fn begun_work_keeps_its_locks_and_makes_calls_while_new_work_is_refused() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn holder_of_a_reservation_can_take_a_lock_and_commit() {
+async fn holder_of_a_reservation_can_make_any_call_and_commit() {
     let (_cluster, node) = start().await;
-    let Reserve::Granted(reservation) = map(&node).reserve(0).await.unwrap() else {
-        panic!("the key is new");
-    };
+    let reservation = reserve(&node, 0).await;
     let work = async {
         sleep(ms(200)).await;
         let _lock = locks(&node).acquire("stock").await.unwrap();
+        map(&node).get_or_init(1, async || 1).await.unwrap();
+        map(&node)
+            .get_or_init_exclusive(2, async || 2)
+            .await
+            .unwrap();
+        reserve(&node, 3).await.commit(3).await.unwrap();
+        let task = Tasks::new(&node, "tests").task("inner");
+        task.ensure(async |_| Ok::<_, Infallible>(()))
+            .await
+            .unwrap();
+
         reservation.commit(7).await.unwrap()
     };
     assert_eq!(tokio::join!(node.shutdown(), work).1, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reservations_do_not_admit_each_other_until_the_grace_period_ends() {
+    let (_cluster, node) = start().await;
+    let first = reserve(&node, 0).await;
+    let work = async {
+        sleep(ms(100)).await;
+        let second = reserve(&node, 1).await;
+        first.commit(7).await.unwrap();
+
+        let third = map(&node).reserve(2).await;
+        assert_eq!(third.unwrap_err(), ReserveError::NetworkDown);
+        let _lock = locks(&node).acquire("stock").await.unwrap();
+        second.commit(8).await.unwrap()
+    };
+    assert_eq!(tokio::join!(node.shutdown(), work).1, 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_node_wins_no_election_and_takes_no_slot_beside_a_reservation() {
+    let (cluster, node) = start().await;
+    let other = locks(cluster.voter(0));
+    let leadership = other.acquire("leader").await.unwrap();
+    let other_share = other.share(0..1).await.unwrap();
+    sleep(ms(500)).await;
+    let _share = locks(&node).share(0..1).await.unwrap();
+    let reservation = reserve(&node, 0).await;
+
+    let leases = locks(&node);
+    let standby = leases.lead("leader", |_| async { panic!("the stopping node leads") });
+    let step_down = async {
+        sleep(ms(100)).await;
+        drop((leadership, other_share));
+        sleep(ms(500)).await;
+
+        assert_eq!(other.holders().await.unwrap(), []);
+        let late = leases.lead("leader", |_| async {}).await;
+        assert_eq!(late, Err(LeaseError::NetworkDown));
+        reservation.commit(7).await.unwrap();
+    };
+    let shutdown = async {
+        sleep(ms(100)).await;
+        tokio::join!(node.shutdown(), step_down);
+    };
+    let (result, ()): (Result<(), _>, ()) = tokio::join!(standby, shutdown);
+    assert_eq!(result, Err(LeaseError::NetworkDown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_observer_gets_every_result_that_exists() {
+    let (cluster, node) = start().await;
+    let cell = |node, name: &str| Once::<u8>::writer(node, name);
+    let task = |node| Tasks::new(node, "tests").task("done");
+    for name in ["plain", "exclusive", "reserve", "try_reserve"] {
+        cell(cluster.voter(0), name).write(7).await.unwrap();
+    }
+    let succeed = async |_| Ok::<_, Infallible>(());
+    task(cluster.voter(0)).ensure(succeed).await.unwrap();
+
+    // This initializer keeps the node draining, and admits none of the calls below.
+    let slow = cell(&node, "slow");
+    let begun = slow.get_or_init_exclusive(async || {
+        sleep(ms(900)).await;
+        1
+    });
+    let calls = async {
+        let (plain, exclusive) = (cell(&node, "plain"), cell(&node, "exclusive"));
+        assert_eq!(plain.get_or_init(async || 0).await.unwrap(), &7);
+        assert_eq!(
+            exclusive.get_or_init_exclusive(async || 0).await.unwrap(),
+            &7
+        );
+
+        let reserved = cell(&node, "reserve").reserve().await;
+        assert!(matches!(reserved, Ok(Reserve::Decided(7))));
+        let reserved = cell(&node, "try_reserve").try_reserve().await;
+        assert!(matches!(reserved, Ok(Some(Reserve::Decided(7)))));
+        task(&node).ensure(succeed).await.unwrap();
+    };
+    let shutdown = async {
+        sleep(ms(200)).await;
+        tokio::join!(biased; node.shutdown(), calls);
+    };
+    tokio::join!(begun, shutdown).0.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

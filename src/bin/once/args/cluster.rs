@@ -112,8 +112,8 @@ pub(crate) struct ServeArgs {
         hide_env_values = true
     )]
     pub(crate) on_failure: Option<Url>,
-    /// After SIGTERM, SIGINT or SIGHUP, start no new jobs and wait this long for running ones. A
-    /// second signal stops the voter immediately.
+    /// After SIGTERM, SIGINT or SIGHUP, start no new jobs and wait this long for running ones,
+    /// also on other nodes that are stopping. A second signal stops the voter immediately.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, env = "ONCE_DRAIN")]
     pub(crate) drain: Duration,
     /// Serve the HTTP API and the web dashboard on this address. Clients need the API token from

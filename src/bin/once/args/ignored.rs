@@ -33,7 +33,7 @@ const OTHER_SECRET: Setting = Setting(
 const COMMAND_USER: Setting = Setting("command_user", "--command-user", "ONCE_COMMAND_USER");
 
 /// The options of `once serve` that only a worker uses.
-const WORKER_SETTINGS: [Setting; 5] = [
+const WORKER_SETTINGS: [Setting; 4] = [
     COMMAND_USER,
     Setting(
         "allow_local_calls",
@@ -42,7 +42,6 @@ const WORKER_SETTINGS: [Setting; 5] = [
     ),
     Setting("job_secrets", "--job-secrets", "ONCE_JOB_SECRETS"),
     Setting("on_failure", "--on-failure", "ONCE_ON_FAILURE"),
-    Setting("drain", "--drain", "ONCE_DRAIN"),
 ];
 
 /// The options that only a connection to a cluster uses.

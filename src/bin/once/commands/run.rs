@@ -140,6 +140,7 @@ impl Runner<'_> {
             match claim {
                 TaskClaim::Here(held) => {
                     id = new_claim_id();
+                    let _execution = self.store.track_execution();
                     let (result, should_retry) = self.run_attempt(held).await?;
                     if !should_retry {
                         return Ok(result);

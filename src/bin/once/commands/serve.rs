@@ -7,7 +7,8 @@ use futures::FutureExt;
 use futures::future::FusedFuture;
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
-use raft_once::job::Jobs;
+use raft_once::internal::wait_for_work_of_peers;
+use raft_once::job::{Jobs, JobsError};
 use raft_once::{JobRules, Limits, Network, NetworkBuilder, NetworkError};
 use sd_notify::NotifyState;
 use tokio::time::{sleep, timeout};
@@ -123,13 +124,14 @@ async fn run_voter(
         match &args.jobs {
             Some(namespace) => {
                 let jobs = Jobs::new(network, namespace).identity(identity);
-                jobs.work_until(stop.cancelled()).await
+                jobs.work_until(stop.cancelled()).await?;
             }
-            None => {
-                stop.cancelled().await;
-                Ok(())
-            }
+            None => stop.cancelled().await,
         }
+
+        // If all voters are stopped together, the others still need a quorum to record their jobs.
+        wait_for_work_of_peers(network).await;
+        Ok::<_, JobsError>(())
     };
     let mut worker = pin!(worker.fuse());
     let namespace = args.jobs.as_deref().unwrap_or(common.namespace());
@@ -200,7 +202,9 @@ async fn drain(
     }
     tokio::select! {
         () = sleep(args.drain) => {
-            console::note(common.json, "stopping the jobs that are still running");
+            if args.jobs.is_some() {
+                console::note(common.json, "stopping the jobs that are still running");
+            }
         }
         () = signals.next() => {}
     }
@@ -216,6 +220,8 @@ fn voter_builder(
     let mut rules = job_rules(args, common)?;
     rules.concurrency_max = Some(budget.executions);
     builder = builder.job_rules(rules);
+    // `--drain` takes the place of the grace period, and has passed when the shutdown begins.
+    builder = builder.shutdown_grace(Duration::ZERO);
     if let Some(addr) = args.bind {
         builder = builder.bind(addr);
     }

@@ -543,6 +543,15 @@ impl TaskStore {
     pub(super) fn is_cluster(&self) -> bool {
         matches!(self, Self::Cluster(_))
     }
+
+    /// Returns a guard that makes stopping voters wait briefly, so that the outcome of a command
+    /// that is stopped with them can be recorded.
+    pub(super) fn track_execution(&self) -> Option<impl Send + use<>> {
+        match self {
+            Self::Local(_) => None,
+            Self::Cluster(cluster) => Some(raft_once::internal::track_execution(&cluster.network)),
+        }
+    }
 }
 
 fn attach_lock(claim: TaskClaim, lock: Option<File>) -> TaskClaim<HeldClaim> {

@@ -23,7 +23,7 @@ use crate::engine::peer::contacts::{Contact, Contacts, LinkError};
 use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
-use crate::engine::peer::{Access, Config, Handler, Retirement};
+use crate::engine::peer::{Access, Config, Handler, Retirement, Work, WorkSource};
 use crate::engine::transport::{BytePool, HandshakePool, PeerKey, TransportError};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -52,6 +52,7 @@ pub(crate) struct Links {
     /// Incremented when a link to a voter is added or removed.
     changes_tx: watch::Sender<u64>,
     handler: OnceLock<Weak<dyn Handler>>,
+    work_source: OnceLock<Weak<dyn WorkSource>>,
     /// The feature level that a voter must support to be linked.
     required_level: AtomicU32,
     /// The memory that observers can borrow beyond their own shares.
@@ -77,6 +78,7 @@ impl Links {
             table: Mutex::default(),
             changes_tx: watch::Sender::new(0),
             handler: OnceLock::new(),
+            work_source: OnceLock::new(),
             required_level: AtomicU32::new(0),
             observer_pool: BytePool::new(OBSERVER_POOL_BYTES_MAX),
             handshake_pools: [(); 2].map(|()| HandshakePool::new(HANDSHAKES_MAX)),
@@ -297,6 +299,16 @@ impl Links {
 
     pub(crate) fn handler(&self) -> Option<Arc<dyn Handler>> {
         self.handler.get()?.upgrade()
+    }
+
+    pub(crate) fn set_work_source<S: WorkSource>(&self, source: &Arc<S>) {
+        let source: Weak<S> = Arc::downgrade(source);
+        self.work_source.get_or_init(|| source);
+    }
+
+    pub(in crate::engine::peer) fn local_work(&self) -> Work {
+        let source = self.work_source.get().and_then(Weak::upgrade);
+        source.map_or(Work::Idle, |source| source.work())
     }
 
     // Handing out links.

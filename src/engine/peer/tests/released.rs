@@ -4,7 +4,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::super::auth::proof::{ChannelBinding, ProofKeys, ProofKind};
-use super::super::control::{BootstrapState, ControlRequest, ControlResponse};
+use super::super::control::{BootstrapState, ControlRequest, ControlResponse, Work};
 use super::super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use super::super::link::handshake::{
     Hello, PeerInfo, VoterInfo, Welcome, decode_response, encode_response,
@@ -183,6 +183,8 @@ fn bootstrap_lines() -> Vec<Line> {
                 members_index: 9,
             },
         ),
+        request("Work", ControlRequest::Work),
+        response("Work", ControlResponse::Work(Work::Finishing)),
         identity_line("identity of a new disk", new),
         identity_line("identity that has agreed", agreed),
         identity_line("identity that was removed", removed),
