@@ -70,7 +70,7 @@ impl BackupWriter {
     }
 }
 
-fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
+pub(super) fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
     BackupError::Damaged(reason.to_string())
 }
 
@@ -82,10 +82,30 @@ fn read_error(error: io::Error) -> BackupError {
     }
 }
 
-/// Reads and verifies a whole backup, passing each frame to `visit`.
+/// Reads and verifies the next frame. Returns its piece and its size in the file.
+pub(super) fn read_frame(file: &mut impl Read) -> Result<(BackupPiece, u64), BackupError> {
+    let mut header = [0; 8];
+    file.read_exact(&mut header).map_err(read_error)?;
+    let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
+    let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
+    if length > FRAME_BYTES_MAX {
+        return Err(corrupt(&"a frame is too long"));
+    }
+
+    let mut piece = vec![0; length];
+    file.read_exact(&mut piece).map_err(read_error)?;
+    if crc32fast::hash(&piece) != u32::from_le_bytes([c0, c1, c2, c3]) {
+        return Err(corrupt(&"a checksum does not match"));
+    }
+
+    let piece = BackupPiece::decode(&piece).map_err(|error| corrupt(&error))?;
+    Ok((piece, (header.len() + length) as u64))
+}
+
+/// Reads and verifies a whole backup, passing each frame and its offset in the file to `visit`.
 pub(super) fn read(
     file: &File,
-    mut visit: impl FnMut(&BackupPiece) -> Result<(), BackupError>,
+    mut visit: impl FnMut(u64, &BackupPiece) -> Result<(), BackupError>,
 ) -> Result<BackupContents, BackupError> {
     let mut file = BufReader::new(file);
     file.rewind().map_err(BackupError::File)?;
@@ -95,23 +115,14 @@ pub(super) fn read(
         Err(error @ BackupError::File(_)) => return Err(error),
         _ => return Err(corrupt(&"the magic number is missing")),
     }
-    let mut read_frame = || -> Result<BackupPiece, BackupError> {
-        let mut header = [0; 8];
-        file.read_exact(&mut header).map_err(read_error)?;
-        let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
-        let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
-        if length > FRAME_BYTES_MAX {
-            return Err(corrupt(&"a frame is too long"));
-        }
-        let mut piece = vec![0; length];
-        file.read_exact(&mut piece).map_err(read_error)?;
-        if crc32fast::hash(&piece) != u32::from_le_bytes([c0, c1, c2, c3]) {
-            return Err(corrupt(&"a checksum does not match"));
-        }
-        BackupPiece::decode(&piece).map_err(|error| corrupt(&error))
+    let mut offset = MAGIC.len() as u64;
+    let mut next_frame = || -> Result<BackupPiece, BackupError> {
+        let (piece, frame_bytes) = read_frame(&mut file)?;
+        visit(offset, &piece)?;
+        offset += frame_bytes;
+        Ok(piece)
     };
-    let head = read_frame()?;
-    visit(&head)?;
+    let head = next_frame()?;
     let BackupPiece::Head(head) = head else {
         return Err(corrupt(&"the header is missing"));
     };
@@ -124,9 +135,7 @@ pub(super) fn read(
     };
     let mut pages_read = 0;
     loop {
-        let piece = read_frame()?;
-        visit(&piece)?;
-        match piece {
+        match next_frame()? {
             BackupPiece::Page(page) => {
                 pages_read += 1;
                 for row in page.rows() {

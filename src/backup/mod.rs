@@ -228,7 +228,7 @@ pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Bac
     let dir = data_dir.as_ref().to_owned();
     let output = file.try_clone().map_err(BackupError::File)?;
     let has_torn_log = run_blocking(move || {
-        let voter = StoppedVoter::open(&dir)?;
+        let voter = StoppedVoter::open(&dir).map_err(|error| error.into_network_error(&dir))?;
         let has_torn_log = voter.has_torn_log();
         let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
         let pages = voter.backup().map_err(BackupError::from).and_then(|pages| {
@@ -274,7 +274,7 @@ fn write_all(
 /// This function is cancel safe because it only reads.
 pub async fn check(file: &File) -> Result<Backup, BackupError> {
     let file = file.try_clone().map_err(BackupError::File)?;
-    run_blocking(move || read(&file, |_| Ok(())))
+    run_blocking(move || read(&file, |_, _| Ok(())))
         .await
         .map(Backup::from)
 }
@@ -300,9 +300,9 @@ pub async fn restore(
     check_voter_name(&name).map_err(NetworkError::from)?;
     let restored = run_blocking(move || {
         // Verify the whole file before writing anything.
-        read(&file, |_| Ok(()))?;
+        read(&file, |_, _| Ok(()))?;
         let new_voter = RestoringVoter::begin(&dir)?;
-        let contents = read(&file, |piece| match piece {
+        let contents = read(&file, |_, piece| match piece {
             BackupPiece::Page(page) => Ok(new_voter.put_page(page)?),
             _ => Ok(()),
         })?;

@@ -6,12 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use super::NetworkError;
+pub(crate) use super::voter_store::StoppedError;
 use super::voter_store::Store;
 use crate::engine::peer::Identity;
 use crate::engine::raft::replay_entire_log;
 use crate::engine::server::BackupPages;
 
-/// The data of a stopped voter, opened for a backup.
+/// The data of a stopped voter, opened for reading.
 pub(crate) struct StoppedVoter {
     store: Store,
     identity: Identity,
@@ -22,11 +23,10 @@ pub(crate) struct StoppedVoter {
 impl StoppedVoter {
     /// Opens the directory and applies the whole log, including entries that may never have been
     /// committed.
-    pub(crate) fn open(dir: &Path) -> Result<Self, NetworkError> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, StoppedError> {
         let written_at = last_modified(dir).unwrap_or_else(|_| SystemTime::now());
         let (store, identity) = Store::open_stopped(dir)?;
-        let result = replay_entire_log(&store.log, &store.state);
-        result.map_err(|error| NetworkError::invalid_data(dir, &error))?;
+        replay_entire_log(&store.log, &store.state).map_err(StoppedError::Read)?;
         Ok(Self {
             store,
             identity,
@@ -50,7 +50,7 @@ impl StoppedVoter {
         backup.map_err(|error| NetworkError::invalid_data(&self.dir, &error))
     }
 
-    pub(crate) async fn close(self) {
+    pub(crate) async fn close(&self) {
         self.store.close().await;
     }
 }

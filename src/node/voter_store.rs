@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::NetworkError;
-use crate::codec;
+use crate::codec::{self, MalformedError};
 use crate::engine::peer::{Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::{
@@ -77,6 +77,28 @@ pub(super) struct Store {
     pub(super) blocking: BlockingPool,
 }
 
+/// Why the data directory of a stopped voter cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StoppedError {
+    #[error("there is no voter's data in it; check the path")]
+    NoData,
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error(transparent)]
+    Identity(MalformedError),
+    #[error(transparent)]
+    Read(io::Error),
+}
+
+impl StoppedError {
+    pub(crate) fn into_network_error(self, dir: &Path) -> NetworkError {
+        match self {
+            Self::Open(error) => NetworkError::from_open_error(dir, error),
+            other => NetworkError::invalid_data(dir, &other),
+        }
+    }
+}
+
 /// The identity file and its contents.
 struct IdentityFile {
     file: AtomicFile,
@@ -85,14 +107,13 @@ struct IdentityFile {
 }
 
 impl IdentityFile {
-    fn decode(dir: &Path, file: AtomicFile, bytes: &[u8]) -> Result<Self, NetworkError> {
+    fn decode(file: AtomicFile, bytes: &[u8]) -> Result<Self, MalformedError> {
         let contents = match bytes.first() {
             Some(&RETIRED_VERSION) => codec::decode(RETIRED_VERSION, bytes)
                 .map(|(cause, identity)| (Some(cause), identity)),
             _ => Identity::decode(bytes).map(|identity| (None, identity)),
         };
-        let (retirement, identity) =
-            contents.map_err(|error| NetworkError::invalid_data(dir, &error))?;
+        let (retirement, identity) = contents?;
         Ok(Self {
             file,
             identity,
@@ -161,7 +182,8 @@ impl Store {
                 bytes
             }
         };
-        let file = IdentityFile::decode(&dir, file, &bytes)?;
+        let file = IdentityFile::decode(file, &bytes);
+        let file = file.map_err(|error| NetworkError::invalid_data(&dir, &error))?;
         let identity = file.identity.clone();
         if identity.network_name != network || identity.name != name {
             return Err(NetworkError::DataDirOfAnother {
@@ -184,27 +206,23 @@ impl Store {
     }
 
     /// Opens the storage of a stopped voter. All changes stay in memory.
-    pub(super) fn open_stopped(dir: &Path) -> Result<(Self, Identity), NetworkError> {
-        let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
-        let no_data =
-            || NetworkError::invalid_data(dir, &"there is no voter's data in it; check the path");
+    pub(super) fn open_stopped(dir: &Path) -> Result<(Self, Identity), StoppedError> {
         let has_identity = dir.join(IDENTITY).try_exists();
-        if !has_identity.map_err(|error| NetworkError::invalid_data(dir, &error))? {
-            return Err(no_data());
+        if !has_identity.map_err(StoppedError::Read)? {
+            return Err(StoppedError::NoData);
         }
-        let disk = Overlay::over(Arc::new(DataDir::open_read_only(dir).map_err(open_error)?));
+        let disk = Overlay::over(Arc::new(DataDir::open_read_only(dir)?));
         let file = AtomicFile::new(disk.clone(), IDENTITY);
-        let bytes = file.read().map_err(open_error)?.ok_or_else(no_data)?;
-        let file = IdentityFile::decode(dir, file, &bytes)?;
+        let bytes = file.read()?.ok_or(StoppedError::NoData)?;
+        let file = IdentityFile::decode(file, &bytes).map_err(StoppedError::Identity)?;
         let identity = file.identity.clone();
         let log = open_log(
             &disk,
             &identity,
             LogConfig::default(),
             LogWriterMode::Thread,
-        );
-        let log = log.map_err(open_error)?;
-        let state = VoterState::open_in_overlay(&disk).map_err(open_error)?;
+        )?;
+        let state = VoterState::open_in_overlay(&disk)?;
         Ok((Self::new(log, state, file, disk), identity))
     }
 
