@@ -39,6 +39,16 @@ pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name};
 pub use crate::job::new_job::NewJob;
 pub use crate::job::view::{ExecutionView, JobView};
 
+// Stopped data directories and backups.
+pub mod inspect {
+    pub use crate::backup::inspect::{
+        Comparison, Content, Counts, Entry, Holding, InspectError, JobSummary, KnownNames, Loss,
+        Progress, Retired, SOURCES_MAX, Source, SourceSummary, VoterSummary, compare,
+        for_each_entry,
+    };
+    pub use crate::engine::state_machine::entries::EntryKind;
+}
+
 // Limits and constants on which the command must agree with the voters.
 pub use crate::engine::server::{
     AUDIT_TARGET, HEARTBEAT_INTERVAL_MS, LEADER_CHANGES_TARGET, QUORUM_TIMEOUT,

@@ -29,6 +29,9 @@
 //! voters, with empty data directories, using [`Network::set_voters`].
 
 mod format;
+#[cfg(all(feature = "cli", unix))]
+#[allow(missing_docs, reason = "only `internal` exports it")]
+pub(crate) mod inspect;
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,5 @@
-//! Reads the data directory of a stopped voter for a backup, by replaying its log in memory.
-//! The directory is not changed.
+//! Reads the data directory of a stopped voter for a backup or an inspection, by replaying its log
+//! in memory. The directory is not changed.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,6 +11,11 @@ use super::voter_store::Store;
 use crate::engine::peer::Identity;
 use crate::engine::raft::replay_entire_log;
 use crate::engine::server::BackupPages;
+#[cfg(all(feature = "cli", unix))]
+use crate::engine::{
+    peer::Retirement,
+    storage::{StateReader, StorageError},
+};
 
 /// The data of a stopped voter, opened for reading.
 pub(crate) struct StoppedVoter {
@@ -52,6 +57,27 @@ impl StoppedVoter {
 
     pub(crate) async fn close(&self) {
         self.store.close().await;
+    }
+}
+
+#[cfg(all(feature = "cli", unix))]
+impl StoppedVoter {
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(crate) fn retirement(&self) -> Option<Retirement> {
+        self.store.retirement()
+    }
+
+    /// Returns when the log's files were last modified.
+    pub(crate) fn written_at(&self) -> SystemTime {
+        self.written_at
+    }
+
+    /// Returns the rows that a backup would hold.
+    pub(crate) fn read(&self) -> Result<StateReader, StorageError> {
+        self.store.state.read()
     }
 }
 

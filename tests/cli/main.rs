@@ -38,6 +38,7 @@ mod http_semantics;
 mod http_shedding;
 mod http_voter;
 mod idempotency;
+mod inspect;
 #[cfg(target_os = "linux")]
 mod interruptions;
 mod job_failures;

@@ -456,7 +456,8 @@ status: once status --json
 upgrade: once upgrade --json
 ticket: once tickets --json
 revocation: once tickets revoke other --json
-backup: once backup saved --json";
+backup: once backup saved --json
+inspection: once inspect saved --json";
 
 #[apply(test_case!)]
 fn every_json_field_of_the_command_is_listed() {

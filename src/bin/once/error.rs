@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
+use raft_once::internal::inspect::InspectError;
 use raft_once::job::{JobsError, StopError};
 use raft_once::lease::LeaseError;
 use raft_once::task::{ClaimId, Failure, Outcome, State, Status, TaskError};
@@ -170,6 +171,12 @@ impl From<TicketError> for CliError {
 impl ExitCode for io::Error {
     fn exit_code(&self) -> u8 {
         UNAVAILABLE
+    }
+}
+
+impl ExitCode for InspectError {
+    fn exit_code(&self) -> u8 {
+        FAILED
     }
 }
 

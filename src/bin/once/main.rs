@@ -143,6 +143,7 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
         OnceCommand::Jobs(args) => block_on(false, commands::jobs::jobs(common, &args.command)),
         OnceCommand::Backup(args) => block_on(false, commands::backup::backup(args, common)),
         OnceCommand::Restore(args) => block_on(false, commands::backup::restore(args, common)),
+        OnceCommand::Inspect(args) => commands::inspect::inspect(args, common),
         command => block_on(false, dispatch_with_store(command, common)),
     }
 }
@@ -196,6 +197,7 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
         | OnceCommand::Secret(_)
         | OnceCommand::Backup(_)
         | OnceCommand::Restore(_)
+        | OnceCommand::Inspect(_)
         | OnceCommand::Completions { .. }
         | OnceCommand::Man { .. } => {
             Err(CliError::usage("this subcommand does not use a task store"))

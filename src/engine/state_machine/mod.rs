@@ -16,6 +16,8 @@
 //! Start reading at [`apply`].
 
 pub(crate) mod cells;
+#[cfg(all(feature = "cli", unix))]
+pub(crate) mod entries;
 pub(crate) mod expiring;
 #[cfg(test)]
 pub(crate) mod generate;

@@ -149,6 +149,7 @@ impl<'a> OptionCheck<'a> {
             OnceCommand::Secret(_)
             | OnceCommand::Exempt(_)
             | OnceCommand::Restore(_)
+            | OnceCommand::Inspect(_)
             | OnceCommand::Completions { .. }
             | OnceCommand::Man { .. } => {
                 self.check_offline(&CONNECTION_SETTINGS);

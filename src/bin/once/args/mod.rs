@@ -4,6 +4,7 @@ pub(crate) mod cell;
 pub(crate) mod cluster;
 pub(crate) mod exempt;
 pub(crate) mod ignored;
+pub(crate) mod inspect;
 pub(crate) mod job;
 pub(crate) mod lock;
 pub(crate) mod task;
@@ -23,6 +24,7 @@ use cluster::{
     SecretArgs, ServeArgs, TicketArgs, TicketsArgs, UpgradeArgs,
 };
 use exempt::ExemptArgs;
+use inspect::InspectArgs;
 use job::JobsArgs;
 use lock::LockArgs;
 use task::{
@@ -155,6 +157,7 @@ pub(super) enum OnceCommand {
     Cells(CellsArgs),
     Backup(BackupArgs),
     Restore(RestoreArgs),
+    Inspect(InspectArgs),
     /// Print a shell completion script.
     #[command(after_help = "Example:\n  once completions bash > /etc/bash_completion.d/once")]
     Completions {

@@ -121,6 +121,12 @@ pub(super) fn check_change<R: Rows>(
     Ok(exceeds_quota.then_some(JobRefusal::Full))
 }
 
+/// Returns the last version at which a job of the namespace was removed.
+#[cfg(all(feature = "cli", unix))]
+pub(crate) fn removed_at<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
+    Ok(totals(rows, group)?.removed)
+}
+
 pub(super) fn totals<R: Rows>(rows: &R, group: GroupId) -> Result<JobTotals, R::Error> {
     Ok(rows::find(rows, &rows::key(JOB_TOTALS, group, &[]))?.unwrap_or_default())
 }

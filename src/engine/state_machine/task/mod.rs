@@ -35,6 +35,8 @@ pub use record::{
 };
 pub use table::get;
 pub(crate) use table::{ChangedTasks, append_history, changed_at, changes, history, page};
+#[cfg(all(feature = "cli", unix))]
+pub(super) use table::{HISTORY_MAX, removed_at};
 
 /// The most tasks in one namespace, including ended tasks that have not expired.
 pub const TASKS_MAX: u64 = 10_000;

@@ -10,7 +10,7 @@ use crate::engine::state_machine::rows::{
 use crate::id::{GroupId, Version};
 
 /// The most audit history entries per namespace. The oldest are dropped first.
-pub(super) const HISTORY_MAX: usize = 256;
+pub(crate) const HISTORY_MAX: usize = 256;
 
 #[derive(Default, Encode, Decode)]
 pub(super) struct TaskTotals {
@@ -86,6 +86,12 @@ pub(crate) fn history<R: Rows>(rows: &R, group: GroupId) -> Result<Vec<HistoryRo
     let (entries, _) = rows::page(rows, &rows::group_keys(TASK_HISTORY, group))?;
     let history = entries.iter().map(|(_, value)| rows::unpack(value));
     Ok(history.collect::<Result<_, _>>()?)
+}
+
+/// Returns the last version at which a task of the namespace was removed.
+#[cfg(all(feature = "cli", unix))]
+pub(crate) fn removed_at<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
+    Ok(totals(rows, group)?.removed)
 }
 
 pub(super) fn totals<R: Rows>(rows: &R, group: GroupId) -> Result<TaskTotals, R::Error> {

@@ -1,0 +1,85 @@
+//! Counts what choosing each source would lose, and picks the one that loses least.
+//!
+//! The term and the version order only the copies of one history, so they merely break ties.
+
+use std::cmp::Reverse;
+
+use super::ancestry::{Ancestry, Verdict};
+use super::error::InspectError;
+use super::merge::{Progress, merge_entries};
+use super::source::{Counts, Source, is_user_data};
+
+/// The entries of other sources that one source does not have.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Loss {
+    /// The entries that choosing this source would lose.
+    pub lost: Counts,
+    /// How many of the lost entries this source has with another value or state.
+    pub different: u64,
+    /// The entries that are not lost, because they have expired or this source has deleted or
+    /// changed them.
+    pub superseded: u64,
+}
+
+#[derive(Debug, Clone)]
+pub struct Comparison {
+    /// One for each source, in their order.
+    pub losses: Vec<Loss>,
+    /// The index of the source that loses the fewest entries.
+    pub recommended: usize,
+    /// Whether every source loses something. Otherwise the recommended source is the newest.
+    pub has_conflict: bool,
+}
+
+/// Compares the sources in two passes.
+pub fn compare(
+    sources: &[Source],
+    on_progress: &mut dyn FnMut(Progress),
+) -> Result<Comparison, InspectError> {
+    let losses = if sources.len() > 1 {
+        count_losses(sources, on_progress)?
+    } else {
+        vec![Loss::default(); sources.len()]
+    };
+
+    let rank = |index: &usize| {
+        let summary = sources[*index].summary();
+        let has_torn_log = summary.voter.as_ref().is_some_and(|it| it.has_torn_log);
+        let position = Reverse((summary.term, summary.version));
+        (losses[*index].lost.total(), position, has_torn_log)
+    };
+    let recommended = (0..sources.len()).min_by_key(rank).unwrap_or(0);
+
+    Ok(Comparison {
+        has_conflict: losses.iter().all(|loss| loss.lost.total() > 0),
+        losses,
+        recommended,
+    })
+}
+
+fn count_losses(
+    sources: &[Source],
+    on_progress: &mut dyn FnMut(Progress),
+) -> Result<Vec<Loss>, InspectError> {
+    let mut progress = Progress::new(sources, 2);
+    let mut ancestry = Ancestry::infer(sources, &mut progress, on_progress)?;
+
+    let mut losses = vec![Loss::default(); sources.len()];
+    merge_entries(sources, &mut progress, on_progress, |key, rows| {
+        if !is_user_data(key.group) {
+            return Ok(());
+        }
+        for (index, loss) in losses.iter_mut().enumerate() {
+            match ancestry.verdict(index, key, rows)? {
+                Verdict::Kept => {}
+                Verdict::Superseded => loss.superseded += 1,
+                Verdict::Lost => {
+                    loss.lost.add(key.kind);
+                    loss.different += u64::from(rows[index].is_some());
+                }
+            }
+        }
+        Ok::<_, InspectError>(())
+    })?;
+    Ok(losses)
+}

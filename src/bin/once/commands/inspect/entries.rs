@@ -1,0 +1,209 @@
+//! `once inspect --entries`: one JSON line per entry.
+//!
+//! The lines double as an export, so every key and value can be recovered from its field. Bytes are
+//! shown as a string only if encoding that string gives the same bytes.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use raft_once::MapKey;
+use raft_once::internal::inspect::{
+    Content, Entry, EntryKind, JobSummary, KnownNames, Source, for_each_entry,
+};
+use raft_once::internal::{VALUE_BYTES_CAP, decode_value, encode_value, is_self_describing};
+use raft_once::task::Status;
+use serde_json::{Map, Value, json};
+
+use super::progress::ProgressNotes;
+use crate::cell_value::{CELL_TYPE, MAP_TYPE};
+use crate::error::{CliError, ExitResult};
+use crate::output::{console, value_json};
+use crate::resource::Resource;
+
+/// Lines are collected up to this size, to save system calls.
+const BATCH_BYTES: usize = 64 * 1024;
+
+type Object = Map<String, Value>;
+
+pub(super) fn print(sources: &[Source], names: &[String], notes: &mut ProgressNotes) -> ExitResult {
+    let names = [names, &["default".into()]].concat();
+    let known = KnownNames {
+        names: &names,
+        default_map_type: MAP_TYPE,
+    };
+
+    let mut batch = String::new();
+    let mut on_progress = |progress| notes.on_entries(progress);
+    for_each_entry(sources, known, &mut on_progress, |entry| {
+        batch += &console::escape_json(&to_json(sources, &entry).to_string());
+        batch.push('\n');
+
+        if batch.len() >= BATCH_BYTES {
+            console::print(&batch)?;
+            batch.clear();
+        }
+        Ok::<_, CliError>(())
+    })?;
+    console::print(&batch)
+}
+
+/// Returns the line of an entry. With a single source, the content is in the line itself.
+fn to_json(sources: &[Source], entry: &Entry<'_>) -> Value {
+    let mut line = identify(entry);
+    if let [only] = &entry.holdings[..] {
+        line.extend(only.content.iter().flat_map(|it| describe(entry, it)));
+        return line.into();
+    }
+
+    let holdings = sources.iter().zip(&entry.holdings);
+    let holdings = holdings.map(|(source, holding)| {
+        let mut object = fields([
+            ("path", source.summary().path.to_string_lossy().into()),
+            ("present", holding.content.is_some().into()),
+            ("loses", holding.loses.into()),
+        ]);
+        object.extend(holding.content.iter().flat_map(|it| describe(entry, it)));
+        Value::from(object)
+    });
+    line.insert("sources".into(), holdings.collect());
+    line.into()
+}
+
+/// Returns the fields that say which entry this is.
+fn identify(entry: &Entry<'_>) -> Object {
+    let (kind, group_field, key) = match entry.kind {
+        EntryKind::Cell => ("cell", "name", None),
+        EntryKind::MapEntry => ("map", "name", Some(key_field(entry))),
+        EntryKind::ExpiringEntry => ("expiring-map", "name", Some(key_field(entry))),
+        EntryKind::Task => {
+            let name = String::from_utf8_lossy(entry.key);
+            ("task", "namespace", Some(("name", name.into())))
+        }
+        EntryKind::Job => {
+            let id = entry.key.try_into().ok().map(u64::from_be_bytes);
+            ("job", "namespace", Some(("id", id.into())))
+        }
+    };
+
+    let mut object = fields([
+        ("kind", kind.into()),
+        ("group", entry.group.to_string().into()),
+        (group_field, entry.group_name.clone().into()),
+        ("type", entry.type_name.clone().into()),
+    ]);
+    object.extend(fields(key));
+    object
+}
+
+/// Returns the key of a map entry as text, unless the map is known to have another key type.
+fn key_field(entry: &Entry<'_>) -> (&'static str, Value) {
+    let may_be_text = entry.type_name.as_deref().is_none_or(|type_name| {
+        let key_type = type_name
+            .strip_prefix('(')
+            .and_then(|it| it.split_once(", "));
+        key_type.is_some_and(|(key_type, _)| key_type == CELL_TYPE)
+    });
+
+    let mut rest = entry.key;
+    match String::decode(&mut rest) {
+        Some(text) if may_be_text && rest.is_empty() => ("key", text.into()),
+        _ => ("encodedKey", BASE64_STANDARD.encode(entry.key).into()),
+    }
+}
+
+/// Returns the fields that say what one source has.
+fn describe(entry: &Entry<'_>, content: &Content) -> Object {
+    match content {
+        Content::Value {
+            encoded,
+            version,
+            proposed_at_ms,
+            expires_at_ms,
+        } => {
+            let mut object = fields([
+                ("version", version.as_u64().into()),
+                ("proposedAt", format_ms(*proposed_at_ms).into()),
+                ("expiresAt", expires_at_ms.map(format_ms).into()),
+            ]);
+            object.extend(value_fields(entry, encoded));
+            object
+        }
+        Content::Task(status) => describe_task(status),
+        Content::Job(job) => describe_job(job),
+    }
+}
+
+/// Returns a value as `once cell --json` shows it if it is a string, and otherwise as it is stored.
+fn value_fields(entry: &Entry<'_>, encoded: &[u8]) -> Object {
+    let may_be_string = entry.type_name.as_deref().is_none_or(|type_name| {
+        let map_value_type = type_name
+            .strip_suffix(')')
+            .and_then(|it| it.rsplit_once(", "));
+        match (entry.kind, map_value_type) {
+            (EntryKind::Cell, _) | (_, None) => type_name == CELL_TYPE,
+            (_, Some((_, value_type))) => value_type == CELL_TYPE,
+        }
+    });
+
+    if may_be_string && let Some(bytes) = string_bytes(encoded) {
+        return fields([match str::from_utf8(&bytes) {
+            Ok(text) => ("value", text.into()),
+            Err(_) => ("base64", BASE64_STANDARD.encode(&bytes).into()),
+        }]);
+    }
+    fields([
+        ("encoded", BASE64_STANDARD.encode(encoded).into()),
+        ("json", value_json::to_json(encoded).into()),
+    ])
+}
+
+/// Returns the contents of a value that has exactly the encoding of `once cell` and the HTTP API.
+fn string_bytes(encoded: &[u8]) -> Option<Vec<u8>> {
+    if is_self_describing(encoded) {
+        return None;
+    }
+    let bytes: Vec<u8> = decode_value(encoded).ok()?;
+    (encode_value(&bytes, VALUE_BYTES_CAP).ok()? == encoded).then_some(bytes)
+}
+
+/// Returns the parts of the resource that `once get --json` prints.
+fn describe_task(status: &Status) -> Object {
+    // The line names the namespace if it is known, and conditions only restate the status.
+    let mut resource = json!(Resource::of("", status));
+    if let Some(task_status) = resource["status"].as_object_mut() {
+        task_status.remove("conditions");
+    }
+
+    fields([
+        ("version", status.version.as_u64().into()),
+        ("labels", resource["metadata"]["labels"].take()),
+        ("annotations", resource["metadata"]["annotations"].take()),
+        ("spec", resource["spec"].take()),
+        ("status", resource["status"].take()),
+    ])
+}
+
+fn describe_job(job: &JobSummary) -> Object {
+    fields([
+        ("version", job.version.as_u64().into()),
+        ("name", job.name.clone().into()),
+        ("schedule", job.schedule.clone().into()),
+        ("timezone", job.timezone.clone().into()),
+        ("command", job.command.clone().into()),
+        ("api", job.url.clone().into()),
+        ("paused", job.is_paused.into()),
+        ("lastRun", job.last_run.clone().into()),
+    ])
+}
+
+/// Builds an object from the fields that are not null.
+fn fields(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Object {
+    let present = pairs.into_iter().filter(|(_, value)| !value.is_null());
+    present.map(|(name, value)| (name.into(), value)).collect()
+}
+
+fn format_ms(unix_ms: u64) -> String {
+    let at = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
+    console::format_time(at.unwrap_or(UNIX_EPOCH))
+}
