@@ -1,7 +1,7 @@
 //! Finds the name and the type of a group, whose ID is a hash of them.
 //!
-//! - The names of cells are stored, but sorted by name, whereas entries are listed by group ID. They
-//!   are joined through a [`Window`], which reads all names again whenever the listing leaves it.
+//! - The names of cells are stored, but sorted by name, whereas entries are listed by group ID.
+//!   They are joined through a [`Window`], which is refilled whenever the listing leaves it.
 //! - The names of maps and namespaces are not stored, so they are recognized only among those that
 //!   the operator supplies. The library records a map's store ID as a hash, with its type.
 

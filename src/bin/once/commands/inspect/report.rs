@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use crate::output::console;
 
-pub(super) const TORN_LOG: &str = "the last write of its log is incomplete or corrupt, and was left \
-    out. Unless the voter crashed during that write, it may have been acknowledged";
+pub(super) const TORN_LOG: &str = "the last write of its log is incomplete or corrupt, and was \
+    left out. Unless the voter crashed during that write, it may have been acknowledged";
 
 const NEXT_STEP: &str = "Next step: keep every source, and follow \"Disaster recovery\" in \
     docs/operations.md.";
