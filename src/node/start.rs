@@ -257,20 +257,8 @@ impl Node {
 
     /// Stops the node after a fatal condition. Does nothing during or after a shutdown.
     fn fail(&self, reason: String) {
-        if self.state.get().is_stopping() {
-            return;
-        }
-
-        // Log first, because a program may exit as soon as it sees the state.
-        if self.links.local.identity().borrow().is_removed {
-            tracing::info!(reason, "this node is stopping");
-        } else {
-            tracing::error!(reason, "this node is stopping");
-        }
-        if !self
-            .state
-            .report(Event::Stop(StopCause::Failed(reason.into())))
-        {
+        let cause = StopCause::Failed(reason.into());
+        if !self.state.report(Event::Stop(cause)) {
             return;
         }
 

@@ -110,6 +110,23 @@ fn voter_exits_cleanly_on_sighup_unless_it_is_ignored() {
     assert_eq!(voter.process.try_wait().unwrap(), None);
 }
 
+#[apply(test_case!)]
+#[requires(DEFAULT_SIGNALS)]
+fn voter_logs_the_signal_that_stops_it() {
+    for (sent, options) in [
+        (Signal::SIGTERM, ""),
+        (Signal::SIGHUP, ""),
+        (Signal::SIGINT, "--jobs default"),
+    ] {
+        let mut voter = Voter::start(":", options);
+        signal(&voter.process, sent);
+
+        let log = std::io::read_to_string(voter.process.stderr.take().unwrap()).unwrap();
+        let line = format!("once: shutting down on {sent}");
+        assert_eq!(log.matches(&line).count(), 1, "{log}");
+    }
+}
+
 /// Log rotation sends SIGUSR1. The commands of jobs must still get the default action.
 #[apply(test_case!)]
 fn voter_disregards_the_user_signals() {

@@ -305,13 +305,34 @@ impl StateCell {
         let has_leader = self.links.local.is_voter() && next.route() == Some(Route::Direct);
         self.links.config.metrics.has_leader.set(has_leader.into());
 
-        // Publish first, so that a call whose task is canceled finds the cause.
+        // Log before publishing, because a program may exit as soon as it sees the state.
+        if let State::Stopped(cause) = &next {
+            self.log_stop(cause);
+        }
+
+        // Publish before canceling, so that a call whose task is canceled finds the cause.
         let has_stopped = next.has_stopped();
         self.state.send_replace(next);
         if has_stopped {
             self.links.context.shutdown_token().cancel();
         }
         true
+    }
+
+    /// Writes the one line that every stop leaves.
+    fn log_stop(&self, cause: &StopCause) {
+        let reason = cause.to_string();
+        let local = &self.links.local;
+        let is_removed = local.identity().borrow().is_removed;
+
+        if matches!(cause, StopCause::Failed(_)) && !is_removed {
+            tracing::error!(reason, "this node is stopping");
+        } else if local.is_voter() {
+            tracing::info!(reason, "this node is stopping");
+        } else {
+            // Observers come and go, as each call of `once` is one.
+            tracing::debug!(reason, "this node is stopping");
+        }
     }
 
     fn derive_service(&self, observations: &Observations) -> Service {

@@ -12,6 +12,7 @@ mod many_waits;
 mod operations;
 mod round_trip;
 mod spans;
+mod stop_logs;
 mod type_names;
 mod unavailable;
 

@@ -78,7 +78,10 @@ pub(crate) async fn serve(
     }
     let started = tokio::select! {
         started = builder.start() => started,
-        () = signals.next() => return Ok(0),
+        signal = signals.next() => {
+            console::note(common.json, &format!("shutting down on {signal}"));
+            return Ok(0);
+        }
     };
     let network = match started {
         // Exit with 0, as when the voter was removed. Signal readiness first, because systemd
@@ -192,21 +195,24 @@ async fn drain(
     mut signals: StopSignals,
     stop: &CancellationToken,
 ) {
-    signals.next().await;
+    let signal = signals.next().await;
     // Both the kernel and the shell may send a SIGHUP for a closed terminal.
     signals.ignore_hangups();
     stop.cancel();
+
+    let mut text = format!("shutting down on {signal}");
     if args.jobs.is_some() {
-        let text = "shutting down: starting no new jobs, and waiting for the running ones";
-        console::note(common.json, text);
+        text += ": starting no new jobs, and waiting for the running ones";
     }
+    console::note(common.json, &text);
+
     tokio::select! {
         () = sleep(args.drain) => {
             if args.jobs.is_some() {
                 console::note(common.json, "stopping the jobs that are still running");
             }
         }
-        () = signals.next() => {}
+        _ = signals.next() => {}
     }
 }
 

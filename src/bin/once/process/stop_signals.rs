@@ -14,7 +14,7 @@ use super::child::{install_handlers, is_ignored};
 const DISREGARDED_SIGNALS: [Signal; 2] = [Signal::SIGUSR1, Signal::SIGUSR2];
 
 /// Listeners for SIGTERM, SIGINT and, unless it is ignored, SIGHUP, in that order.
-pub(crate) struct StopSignals(Vec<unix::Signal>);
+pub(crate) struct StopSignals(Vec<(Signal, unix::Signal)>);
 
 impl StopSignals {
     /// Starts catching the signals. Call it before the runtime starts its threads: see
@@ -35,11 +35,18 @@ impl StopSignals {
         for signal in DISREGARDED_SIGNALS.iter().filter(|it| !is_ignored(**it)) {
             drop(listen(signal)?);
         }
-        install_handlers(&caught, || caught.iter().map(listen).collect()).map(Self)
+
+        let listeners: Vec<_> = install_handlers(&caught, || caught.iter().map(listen).collect())?;
+        Ok(Self(caught.into_iter().zip(listeners).collect()))
     }
 
-    pub(crate) async fn next(&mut self) {
-        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    /// Waits for one of the signals, and returns it.
+    pub(crate) async fn next(&mut self) -> Signal {
+        let listeners = self.0.iter_mut();
+        let arrivals = listeners.map(|(_, listener)| Box::pin(listener.recv()));
+        let (_, index, _) = select_all(arrivals).await;
+
+        self.0[index].0
     }
 
     pub(crate) fn ignore_hangups(&mut self) {
