@@ -20,7 +20,7 @@ groups:
   - alert: OnceStateCorrupt
     expr: raft_once_state_corrupt > 0
     annotations:
-      summary: "The state of {{ $labels.node }} of {{ $labels.network }} is corrupt. Replace that voter."
+      summary: "The state of {{ $labels.node }} of {{ $labels.network }} is corrupt. Run `once status`."
   - alert: OnceVoterDiverged
     expr: max by (network) (raft_once_diverged_voters) > 0
     annotations:

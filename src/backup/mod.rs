@@ -288,7 +288,7 @@ pub async fn check(file: &File) -> Result<Backup, BackupError> {
 /// # Errors
 ///
 /// After [`BackupError::Damaged`] or [`BackupError::File`], nothing was written. After
-/// [`BackupError::DataDir`], empty the directory before you retry.
+/// [`BackupError::DataDir`], move the directory aside before you retry.
 ///
 /// # Cancel safety
 ///

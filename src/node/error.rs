@@ -149,8 +149,8 @@ pub enum NetworkError {
     },
     /// The cluster has removed this voter, or replaced its disk.
     #[error(
-        "the network has removed the voter whose data is in {}; empty this directory to start a \
-         new voter",
+        "the network has removed the voter whose data is in {}; move this directory aside to \
+         start a new voter",
         dir.display()
     )]
     Removed {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::Network;
 use crate::engine::client::{FromResponse, MembersResponse};
 use crate::engine::node_state::{RequestError, impl_from_request_error};
-use crate::engine::peer::bootstrap::wait_reason::{QUORUM_LOSS_ADVICE, has_quorum_lost_data};
+use crate::engine::peer::bootstrap::wait_reason::{has_quorum_lost_data, quorum_loss_message};
 use crate::engine::peer::{Denied, VoterListError};
 use crate::engine::protocol::{MemberStatus, MembersRequest, RequestBody};
 use crate::engine::raft::MembersRefused;
@@ -46,7 +46,7 @@ pub enum MembersError {
     NetworkDown,
     /// Quorum loss: most voters are running with an empty disk, so no leader can be elected to
     /// change the membership.
-    #[error("{}", QUORUM_LOSS_ADVICE)]
+    #[error("{}", quorum_loss_message())]
     MostLost,
 }
 

@@ -50,7 +50,8 @@ impl RestoringVoter {
             .list()
             .map_err(|error| NetworkError::invalid_data(dir, &error))?;
         if names.iter().any(|name| name == IDENTITY) {
-            let reason = "it already contains a voter's data; restore into an empty directory";
+            let reason = "it already contains a voter's data; move it aside, or restore into an \
+                          empty directory";
             return Err(NetworkError::invalid_data(dir, &reason));
         }
         if names.iter().any(|name| is_data(name)) {

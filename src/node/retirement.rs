@@ -13,13 +13,12 @@ use crate::engine::server::Server;
 /// Long enough for every reachable voter to dial again, also one whose last attempt is timing out.
 const DIVERGED_LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A copy that is its own quorum accepts writes until a witness connects.
-pub(super) const SOLE_VOTER_ADVICE: &str =
-    "It may have accepted writes alone, so first save them with `once backup --data-dir`";
+/// A copy that is its own quorum accepts writes until a witness connects, also in earlier runs.
+pub(super) const SOLE_VOTER_WARNING: &str = "It may have accepted writes alone";
 
-/// Stores the verdict and stops Raft and all reads. The links are closed already.
-pub(super) async fn retire(cause: Retirement, store: &Arc<Store>, server: &Server) {
-    tracing::error!("{cause}");
+/// Logs `reason`, stores the verdict, and stops Raft and all reads. The links are closed already.
+pub(super) async fn retire(cause: Retirement, reason: &str, store: &Arc<Store>, server: &Server) {
+    tracing::error!("{reason}");
 
     let task_store = store.clone();
     // A failure poisons the log, which stops the voter.

@@ -42,7 +42,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(27);
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stop reason of a voter that is no longer a member.
-const REMOVED: &str = "the network has removed this voter; its data directory can be deleted";
+const REMOVED: &str = "the network has removed this voter; if you did not remove it, keep its data \
+    directory and run `once status`";
 
 /// The validated configuration of a node that is about to start.
 pub(super) struct NodeConfig {
@@ -377,12 +378,13 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
             cause = links.local.wait_for_retirement() => cause,
             reason = run => return reason,
         };
-        retirement::retire(cause, &store, &server).await;
+        let reason = links.local.describe_retirement().unwrap_or_default();
+        retirement::retire(cause, &reason, &store, &server).await;
         if members.is_sole_voter(links.local.id()) {
-            return format!("{cause}. {}", retirement::SOLE_VOTER_ADVICE);
+            return format!("{reason}. {}", retirement::SOLE_VOTER_WARNING);
         }
         retirement::stay_for_peers(cause).await;
-        cause.to_string()
+        reason
     };
     let reason = tokio::select! {
         // Report the root cause first, because a failed disk also stops Raft.

@@ -55,8 +55,8 @@ pub struct NetworkStatus {
     /// Set while this node makes calls faster than the cluster serves them: one has waited a second
     /// for admission, or was refused within the last ten seconds.
     pub overload: Option<String>,
-    /// Whether the cluster has removed this voter. If so, it has stopped and its data can be
-    /// deleted.
+    /// Whether the cluster has removed this voter. If so, it has stopped, and its data directory
+    /// cannot start a voter again.
     pub removed: bool,
     /// The voters, ordered by name.
     pub voters: Vec<VoterStatus>,

@@ -20,8 +20,8 @@ use crate::codec::{self, MalformedError};
 use crate::engine::peer::{Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::{
-    AtomicFile, DataDir, Disk, Log, LogConfig, LogWriterMode, MemoryDisk, OpenError, Overlay,
-    StateConfig, VoterState,
+    AtomicFile, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, MemoryDisk, OpenError,
+    Overlay, StateConfig, VoterState,
 };
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -33,8 +33,8 @@ pub(super) const IDENTITY: &str = "identity";
 const RETIRED_VERSION: u8 = 2;
 
 /// The error for a directory that has data but no identity.
-pub(super) const UNFINISHED: &str =
-    "a restore into it was not finished, or files are missing; empty it, then restore again";
+pub(super) const UNFINISHED: &str = "a restore into it was not finished, or files are missing; \
+    put the files back, or move it aside before you restore again or replace the voter";
 
 /// How often a voter checks that its data directory still exists.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -71,6 +71,7 @@ pub(super) struct Store {
     /// The index of the last committed membership at the start. After a crash, the first
     /// links are vetted before it has been applied again.
     committed_members_index: Option<u64>,
+    last_entry_at_start: Option<LogPosition>,
     identity: Mutex<IdentityFile>,
     disk: Arc<dyn Disk>,
     /// Runs the saves of the identity, and reads of the log.
@@ -231,6 +232,7 @@ impl Store {
         let committed_members_index =
             raft::committed_members_index(&log, &state, &members_at_start);
         Self {
+            last_entry_at_start: log.last(),
             log,
             state,
             members_at_start,
@@ -304,6 +306,10 @@ impl VoterStore for Store {
 
     fn has_log(&self) -> bool {
         self.log.last().is_some() || self.log.vote().is_some()
+    }
+
+    fn has_new_entries(&self) -> bool {
+        self.log.last() != self.last_entry_at_start
     }
 
     fn members_index(&self) -> u64 {

@@ -32,7 +32,7 @@ fn missing_state_file_prevents_reruns_until_the_rest_is_deleted() {
     for line in [run, "check migrate", "list", "create other"] {
         let refused = lab.once(line);
         assert!(refused.err.contains("it is missing"), "{line}: {refused:?}");
-        let advice = "delete once.db* and claims in ";
+        let advice = "move once.db* and claims out of ";
         assert!(refused.err.contains(advice), "{line}: {refused:?}");
         refused.expect(69);
     }

@@ -113,7 +113,7 @@ fn cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
     voters.until_status(1, "1 of 3 voters down: the next loss stops all writes");
     std::fs::remove_dir_all(voters.lab.path("data-c")).unwrap();
     voters.serve_listed(2);
-    voters.until_status(1, "once members replace c");
+    voters.until_status(1, "next: run `once members replace c`");
     voters.lab.once("members replace c").expect(0);
     voters.until_status(0, "all voters are up");
     let members = voters.lab.json("members --json");
@@ -145,7 +145,10 @@ fn cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
     serve.args(args.split(' ')).env_remove("ONCE_TICKET_FILE");
     serve.env("NOTIFY_SOCKET", voters.lab.path("notify"));
     let output = ended(serve.spawn().unwrap());
-    assert!(output.err.contains("empty this directory"), "{output:?}");
+    assert!(
+        output.err.contains("move this directory aside"),
+        "{output:?}"
+    );
     output.expect(0);
     let mut notification = [0; 64];
     let length = socket.recv(&mut notification).unwrap();

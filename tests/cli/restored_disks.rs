@@ -54,6 +54,8 @@ fn refused_disk_forms_no_quorum_with_the_returning_voter() {
     cluster.serve(A);
     assert_eq!(decide(&cluster, "k", "second"), "first");
     until_status_says(&cluster, 1, "is an old copy");
+    until_status_says(&cluster, 1, "next: stop b, move its data directory aside");
+    assert!(!cluster.has_logged(B, "has acknowledged writes"));
 }
 
 #[apply(test_case!)]
@@ -82,7 +84,7 @@ fn status_tells_refused_voters_from_silent_ones() {
     cluster.serve(B);
     cluster.serve(C);
     let summary = "too few voters can vote: b is refused because of its disk, c is refused because \
-                   of its disk; keep every data directory";
+                   of its disk\nnext: keep every data directory";
     until_status_says(&cluster, 69, summary);
 }
 
@@ -177,6 +179,7 @@ fn copy_that_has_written_much_alone_exits_when_one_witness_returns() {
     cluster.serve(B);
     assert_eq!(cluster.wait_for_exit(A, false), Some(69));
     assert!(cluster.has_logged(A, "this voter has diverged"));
+    assert!(cluster.has_logged(A, "has acknowledged writes since it started"));
     cluster.serve(C);
     assert_eq!(decide(&cluster, "k", "third"), "first");
 }

@@ -106,7 +106,7 @@ fn lost_disks_and_a_replaced_cluster_are_reported() {
         voters.lose_disk(at);
         voters.serve(at, &all);
     }
-    let advice = "most voters have lost their data: see docs/operations.md#quorum-loss";
+    let advice = "most voters have lost their data: keep every data directory";
     for line in [
         "members replace b",
         "status",

@@ -337,8 +337,8 @@ impl StateCell {
 
     fn derive_service(&self, observations: &Observations) -> Service {
         // This comes first, because a retired voter that is its own quorum leads until Raft stops.
-        if let Some(cause) = self.links.local.retirement() {
-            return Service::Refused(cause.to_string().into());
+        if let Some(reason) = self.links.local.describe_retirement() {
+            return Service::Refused(reason.into());
         }
         if let Some(route) = observations.route {
             return Service::Serving(route);

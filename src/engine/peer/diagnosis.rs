@@ -2,13 +2,14 @@
 //! It sends no request. Every message about a missing quorum is derived from this.
 
 use super::bootstrap::wait_reason::{
-    QUORUM_LOSS_ADVICE, WaitReason, has_quorum_lost_data, is_bootstrapping, observer_wait_reason,
+    WaitReason, has_quorum_lost_data, is_bootstrapping, observer_wait_reason, quorum_loss_message,
     unjoined_advice,
 };
 use super::contacts::{Contact, LinkError};
 use super::link::Peer;
 use super::link::registry::Links;
 use super::refusal::Refusal;
+use super::reported_fault::NO_DATA;
 use super::split_brain::{describe_network_mismatch, knows_members};
 use crate::id::NodeId;
 
@@ -121,19 +122,10 @@ impl Diagnosis {
         });
         let absent = absent.collect::<Vec<_>>().join(", ");
 
-        if !self.is_quorum(|presence| presence != Presence::Unreachable) {
-            return format!("no majority of the voters answers: {absent}");
-        }
-
-        // Replacing a voter needs a quorum, which only those that still have their data can form.
-        let has_data = |presence| !matches!(presence, Presence::Unjoined | Presence::Retired);
-        if self.is_quorum(has_data) {
+        if self.is_quorum(|presence| presence != Presence::Unreachable) {
             format!("too few voters can vote: {absent}")
         } else {
-            format!(
-                "too few voters can vote: {absent}; keep every data directory, and see \
-                 docs/operations.md#quorum-loss"
-            )
+            format!("no majority of the voters answers: {absent}")
         }
     }
 
@@ -154,8 +146,8 @@ impl Diagnosis {
 }
 
 fn describe_wait(links: &Links, startup: &WaitReason) -> String {
-    if let Some(cause) = links.local.retirement() {
-        return cause.to_string();
+    if let Some(reason) = links.local.describe_retirement() {
+        return reason;
     }
 
     let reason = if links.local.is_voter() {
@@ -164,7 +156,7 @@ fn describe_wait(links: &Links, startup: &WaitReason) -> String {
         observer_wait_reason(links)
     };
     match reason {
-        WaitReason::Nothing if has_quorum_lost_data(links) => QUORUM_LOSS_ADVICE.into(),
+        WaitReason::Nothing if has_quorum_lost_data(links) => quorum_loss_message(),
         WaitReason::Nothing => String::new(),
         reason => reason.to_string(),
     }
@@ -209,9 +201,9 @@ fn describe_unjoined(links: &Links, peer: &Peer, name: &str) -> String {
     if is_bootstrapping(links, peer) {
         "it is still joining the cluster".into()
     } else if has_quorum_lost_data(links) {
-        "its data directory is empty".into()
+        NO_DATA.into()
     } else {
-        format!("its data directory is empty; {}", unjoined_advice(name))
+        format!("{NO_DATA}; {}", unjoined_advice(name))
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) enum ProposalRejection {
     /// The voter accepted an earlier proposal that may have succeeded.
     #[error(
         "already agreed to bootstrap a cluster with other disks, and that cluster may exist; if \
-         those disks are gone, empty its data directory"
+         those disks are gone, move its data directory aside and restart it"
     )]
     AlreadyPromised,
 }

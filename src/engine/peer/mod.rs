@@ -8,6 +8,7 @@
 //! A link is bound to the IDs that both ends presented in the handshake, so a request reaches
 //! exactly the disk that it was addressed to. Start reading at `Links`.
 
+pub(crate) mod advice;
 mod auth;
 pub(crate) mod bootstrap;
 mod broken_links;
@@ -105,6 +106,10 @@ pub(crate) trait VoterStore: Send + Sync + 'static {
     }
     /// Returns whether this voter's log holds a vote or an entry.
     fn has_log(&self) -> bool;
+    /// Returns whether this voter has stored log entries since it started.
+    fn has_new_entries(&self) -> bool {
+        false
+    }
     /// Returns the index of the last membership entry that this voter knows to be committed.
     fn members_index(&self) -> u64 {
         0

@@ -1,5 +1,6 @@
 //! The reasons for refusing a link, each with advice for the operator.
 
+use super::advice::KEEP_DATA_ADVICE;
 use crate::codec::{Decode, Encode};
 use crate::id::NetworkId;
 
@@ -33,20 +34,20 @@ pub(crate) enum Refusal {
     NotAVoter,
     /// Two different clusters have the same name and secret.
     #[error(
-        "the two nodes belong to different clusters ({theirs} and {ours}); if one node is \
-         outdated, empty its data directory, or give an observer a new ticket"
+        "the two nodes belong to different clusters ({theirs} and {ours}); give an observer a new \
+         ticket; if the outdated node is a voter, {KEEP_DATA_ADVICE}"
     )]
     NetworkMismatch { theirs: NetworkId, ours: NetworkId },
     /// The voter's log is shorter than it previously reported, so it may have forgotten a vote.
     #[error(
         "the refused voter's disk is an old copy (it ends at record {actual}, not {expected}); \
-         empty its data directory, start it, and run `once members replace`"
+         {KEEP_DATA_ADVICE}"
     )]
     RolledBack { actual: u64, expected: u64 },
     /// Another live process has the same voter ID.
     #[error(
-        "another process is running with a copy of the same data; stop one of them and empty its \
-         data directory"
+        "another process is running with a copy of the same data; stop one of them, \
+         {KEEP_DATA_ADVICE}"
     )]
     Duplicate,
     /// The refusing voter has reached its limit of observer links.
@@ -98,7 +99,7 @@ mod tests {
             (Refusal::NotAVoter, "start it under its own name", false),
             (
                 Refusal::NetworkMismatch { theirs, ours },
-                "empty its data directory",
+                "keep its data directory",
                 false,
             ),
             (
@@ -106,7 +107,7 @@ mod tests {
                     actual: 1,
                     expected: 2,
                 },
-                "empty its data directory",
+                "keep its data directory",
                 false,
             ),
             (Refusal::Duplicate, "stop one of them", false),

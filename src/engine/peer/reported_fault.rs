@@ -13,6 +13,15 @@ pub(crate) const CANNOT_CATCH_UP: &str = "it cannot catch up";
 /// Part of the message of `Retirement::Diverged`.
 const DIVERGED: &str = "this voter has diverged";
 
+/// Part of the messages of `Retirement::OldCopy` and `Refusal::RolledBack`.
+const OLD_COPY: &str = "is an old copy";
+
+/// Part of the message of `Refusal::NetworkMismatch`.
+const OTHER_CLUSTER: &str = "belong to different clusters";
+
+/// Begins the report of a voter that runs without its data.
+pub(super) const NO_DATA: &str = "its data directory is empty";
+
 /// Part of the message of `LinkError::Unresponsive`.
 const NO_ANSWER: &str = "no answer";
 
@@ -23,19 +32,27 @@ pub enum ReportedFault {
     CannotCatchUp,
     /// It has stopped because it decided other values than the leader.
     Diverged,
+    /// It is refused, because its disk is an old copy or belongs to another cluster.
+    RefusedDisk,
+    /// It runs with an empty data directory.
+    NoData,
     /// No packet has come back from it.
     NoAnswer,
     Other,
 }
 
 impl ReportedFault {
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         if text.starts_with(CATCHING_UP) {
             Self::CatchingUp
         } else if text.starts_with(CANNOT_CATCH_UP) {
             Self::CannotCatchUp
         } else if text.contains(DIVERGED) {
             Self::Diverged
+        } else if text.contains(OLD_COPY) || text.contains(OTHER_CLUSTER) {
+            Self::RefusedDisk
+        } else if text.starts_with(NO_DATA) {
+            Self::NoData
         } else if text.contains(NO_ANSWER) {
             Self::NoAnswer
         } else {
@@ -47,8 +64,9 @@ impl ReportedFault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::peer::Retirement;
     use crate::engine::peer::contacts::LinkError;
+    use crate::engine::peer::{Refusal, Retirement};
+    use crate::id::NetworkId;
 
     #[test]
     fn messages_of_this_release_are_recognized() {
@@ -60,9 +78,15 @@ mod tests {
             parse(LinkError::Retired(Retirement::Diverged)),
             ReportedFault::Diverged
         );
-        assert_eq!(
-            parse(LinkError::Retired(Retirement::OldCopy)),
-            ReportedFault::Other
-        );
+
+        let (actual, expected) = (1, 2);
+        let (theirs, ours) = (NetworkId([1; 16]), NetworkId([2; 16]));
+        for refused in [
+            LinkError::Retired(Retirement::OldCopy),
+            LinkError::Refused(Refusal::RolledBack { actual, expected }),
+            LinkError::Refused(Refusal::NetworkMismatch { theirs, ours }),
+        ] {
+            assert_eq!(parse(refused), ReportedFault::RefusedDisk);
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! A retired voter closes every connection with the cause. All releases show that text, and this
 //! one also recognizes the close code.
 
+use super::advice::KEEP_DATA_ADVICE;
 use crate::codec::{Decode, Encode};
 use crate::engine::transport::Closed;
 
@@ -11,15 +12,14 @@ use crate::engine::transport::Closed;
 pub(crate) enum Retirement {
     /// Another voter remembers a later log record of this disk.
     #[error(
-        "the refused voter's disk was rolled back and is an old copy; stop that voter, empty its \
-         data directory, start it, and run `once members replace`"
+        "the refused voter's disk is an old copy: it was rolled back, or the end of its log is \
+         corrupt; {KEEP_DATA_ADVICE}"
     )]
     OldCopy,
     /// The voter's history differs from a leader's, after a rollback that was not detected in time.
     #[error(
         "this voter has diverged: it decided other values than the Raft leader, because some \
-         voter's disk was restored from a copy; keep its data directory, and see \
-         docs/operations.md#diverged-voters"
+         voter's disk was restored from a copy; {KEEP_DATA_ADVICE}"
     )]
     Diverged,
 }

@@ -11,7 +11,8 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use super::bootstrap::wait_reason::{SPLIT_BRAIN_ADVICE, WaitReason};
+use super::advice::RECOVERY_ADVICE;
+use super::bootstrap::wait_reason::WaitReason;
 use super::identity::Member;
 use super::link::registry::Links;
 
@@ -38,9 +39,11 @@ pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
     }
 }
 
-/// Waits until every voter of another cluster has linked to this one, for example after its disk
-/// was emptied. One that is merely down still counts, because it may have its data. Passes the
-/// remaining voters to `report`.
+/// Waits until every voter of another cluster has linked to this one, for example with a new data
+/// directory. Passes the remaining voters to `report`.
+///
+/// One that no longer responds still counts, because it may only be partitioned from this voter
+/// and keep serving its own cluster.
 pub(crate) async fn wait_for_split_brain_resolution(links: &Links, report: impl Fn(WaitReason)) {
     let mut outages = links.outages.by_voter.subscribe();
     loop {
@@ -123,7 +126,7 @@ fn split_brain_message(voters: impl IntoIterator<Item = String>) -> String {
     let voters: Vec<String> = voters.into_iter().collect();
     format!(
         "split brain: the voters {} belong to different clusters, so nothing is done; \
-         {SPLIT_BRAIN_ADVICE}",
+         {RECOVERY_ADVICE}",
         voters.join(", ")
     )
 }

@@ -71,7 +71,8 @@ pub enum MembersRefused {
     /// No replacement for the voter is running.
     #[error(
         "{name} is not running, or the other voters reject it (see `once status`); start it with \
-         an empty data directory, or with the data it has replicated since, then retry"
+         an empty data directory, or with the data it has replicated since, then retry. Move a \
+         refused directory aside, and keep it"
     )]
     NoNewDisk {
         /// The voter's name.

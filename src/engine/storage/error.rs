@@ -19,8 +19,8 @@ pub enum StorageError {
     /// A page of the state does not match its checksum, or the disk cannot read it. A restart does
     /// not help.
     #[error(
-        "the stored data is corrupt: {0}; replace this voter: stop it, empty its data directory, \
-         start it and run `once members replace NAME`. If it is the only voter, restore a backup"
+        "the stored data is corrupt: {0}; keep the data directory, and run `once status`, which \
+         says whether you can replace this voter (`once members replace`)"
     )]
     Corrupt(Arc<str>),
     /// The data is intact, but this build cannot decode it.
@@ -54,8 +54,8 @@ pub(crate) enum OpenError {
     )]
     Version { found: u64, supported: u64 },
     #[error(
-        "an older build wrote it, and this build cannot read it; run the older build, or start a \
-         new cluster with empty data directories"
+        "an older build wrote it, and this build cannot read it; run the older build, or move the \
+         data directories aside and start a new cluster"
     )]
     OlderBuild,
 }
@@ -79,8 +79,8 @@ impl OpenError {
         Self::Corrupt {
             context: context.into(),
             remedy: "this voter has lost data that it had acknowledged. If a file is missing, put \
-                 it back. Otherwise do not use its data directory again, and replace the voter \
-                 (`once members replace`) or restore a backup"
+                 it back. Otherwise keep the data directory, and run `once status`, which says \
+                 whether you can replace the voter (`once members replace`)"
                 .into(),
         }
     }

@@ -223,7 +223,7 @@ async fn rolled_back_disk_is_rejected() {
     let status = restored.status();
     assert!(!status.is_connected, "{status:#?}");
     let reason = status.voters[0].error.as_ref().unwrap();
-    assert!(reason.contains("empty its data directory"), "{reason}");
+    assert!(reason.contains("keep its data directory"), "{reason}");
     assert_eq!(cluster.write('c', "0", 7).await, 0);
     // Its original disk is still accepted.
     cluster.kill('b');

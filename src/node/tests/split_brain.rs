@@ -218,7 +218,7 @@ async fn quorum_loss_advice_points_to_disaster_recovery() {
     for node in cluster.nodes.values().chain([&observer]) {
         let status = node.status();
         assert!(
-            node.diagnose().reason().contains("#quorum-loss"),
+            node.diagnose().reason().contains("#disaster-recovery"),
             "{status:#?}"
         );
         let mut errors = status

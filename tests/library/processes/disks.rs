@@ -196,7 +196,7 @@ fn expect_refusal(node: &Node, voter: &str, reason: &str) {
             !is_connected && error.contains(reason)
         },
     );
-    let remedy = ["once members replace", "empty its data directory"];
+    let remedy = ["once members replace", "keep its data directory"];
     assert!(
         remedy.iter().any(|phrase| error.contains(phrase)),
         "{} reports no remedy for {voter}: {error}",
@@ -249,7 +249,7 @@ fn voter_with_an_empty_disk_is_excluded_until_its_data_is_back() {
         waiting_for.contains("was bootstrapped with a, b, and")
     });
     assert!(
-        waiting_for.contains("restore its original disk or run `once members replace c`"),
+        waiting_for.contains("put back its original disk or run `once members replace c`"),
         "{waiting_for}"
     );
     assert_excluded(cluster.node(2));

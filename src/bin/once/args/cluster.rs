@@ -301,7 +301,8 @@ pub(crate) enum MembersCommand {
     Set(SetVotersArgs),
     /// Replace a voter that lost its disk. Start it with an empty data directory first.
     ///
-    /// The old disk can never vote again. If the disk may come back, wait for it instead.
+    /// The other voters need a quorum. If the voter still has a data directory, move it aside and
+    /// keep it. The old disk can never vote again, so if it may come back, wait for it instead.
     #[command(after_help = "Example:\n  once members replace c")]
     Replace {
         /// The name of the voter.
@@ -366,7 +367,7 @@ Example, after all voters of the old cluster have stopped permanently:
   once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once
   # generate a new secret and ticket first. When `once status` shows a as the leader,
-  # start b and c with empty data directories, then
+  # move the data directories of b and c aside, start them, then
   once --ticket-file ticket members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400")]
 pub(crate) struct RestoreArgs {
     /// The backup file.

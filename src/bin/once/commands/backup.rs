@@ -42,7 +42,7 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
     if args.data_dir.is_some() {
         let text = format!(
             "this voter's data ends at version {} in term {}, and may lack changes from before the \
-             backup's time. The newest backup has the highest term, and then the highest version",
+             backup's time. `once inspect` compares it with the data of other voters",
             saved.version, saved.term
         );
         console::note(common.json, &text);
@@ -115,7 +115,8 @@ pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
     let text = format!(
         "changes after version {} are lost, and {} jobs are paused. Start this voter with a new \
          secret: with the old one, returning old voters take over and revoked tickets work again. \
-         Start the other voters with empty data directories, and add them with `once members set`",
+         Move the other voters' data directories aside, start them, and add them with `once members \
+         set`: see docs/operations.md#disaster-recovery",
         restored.version, restored.active_jobs
     );
     console::note(common.json, &text);

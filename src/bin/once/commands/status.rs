@@ -3,14 +3,19 @@
 //! It combines the leader's view of the members with a probe of each voter, and falls back to this
 //! node's own view if no leader responds. Failure tolerance accounts for partial partitions.
 
+mod next_step;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_once::internal::{Diagnosis, ReportedFault};
-use raft_once::{BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth};
+use raft_once::{
+    BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth, VoterStatus,
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::next_step::Condition;
 use super::members::{is_blocked, members_json, require_cluster, role};
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
@@ -67,6 +72,12 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         console::print_json(&object)?;
         return Ok(code);
     }
+
+    let next = choose_next_step(members.as_deref(), &status);
+    let next = match next {
+        Some(step) if !summary.ends_with(&step) => format!("next: {}\n", console::escape(&step)),
+        _ => String::new(),
+    };
     let table = match members {
         Some(members) => leader_view_table(&members, &status),
         None => local_view_table(&status),
@@ -89,8 +100,71 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         Some(console::escape(&text) + "\n")
     });
     let skewed: String = skewed.collect();
-    console::print(&format!("{table}{broken}{skewed}{summary}\n"))?;
+    console::print(&format!("{table}{broken}{skewed}{summary}\n{next}"))?;
     Ok(code)
+}
+
+/// Returns what the operator should do next, if a voter needs attention.
+fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) -> Option<String> {
+    match members {
+        Some(members) => {
+            let voters = members.iter().filter(is_voter);
+            let voters = voters.map(|member| (&*member.name, member_condition(member, status)));
+            next_step::with_leader(&voters.collect::<Vec<_>>())
+        }
+        // This node has stopped, and its failure has the remedy.
+        None if status.failure.is_some() => None,
+        None => {
+            let voters = status.voters.iter();
+            let voters = voters.map(|voter| (&*voter.name, observed_condition(voter)));
+            let is_bootstrapping = !status.waiting_for.is_empty();
+            next_step::without_leader(&voters.collect::<Vec<_>>(), is_bootstrapping)
+        }
+    }
+}
+
+fn is_voter(member: &&MemberStatus) -> bool {
+    matches!(member.role, MemberRole::Leader | MemberRole::Voter)
+}
+
+fn member_condition(member: &MemberStatus, status: &NetworkStatus) -> Condition {
+    let Some(error) = &member.error else {
+        return Condition::Voting;
+    };
+    if let Some(condition) = Condition::of_data_error(error) {
+        return condition;
+    }
+
+    // A voter that lags is connected to the leader, even if this node does not reach it.
+    if member.fault() == Some(ReportedFault::CatchingUp) || is_blocked(member) {
+        return Condition::Voting;
+    }
+    observed(member, status).map_or(Condition::Unreachable, observed_condition)
+}
+
+/// Returns this node's own view of a member.
+fn observed<'a>(member: &MemberStatus, status: &'a NetworkStatus) -> Option<&'a VoterStatus> {
+    status.voters.iter().find(|voter| voter.name == member.name)
+}
+
+fn observed_condition(voter: &VoterStatus) -> Condition {
+    if !voter.linked {
+        let condition = voter.error.as_deref().and_then(Condition::of_data_error);
+        condition.unwrap_or(Condition::Unreachable)
+    } else if voter.health.is_some_and(|health| health.is_state_corrupt) {
+        Condition::Corrupt
+    } else {
+        Condition::Voting
+    }
+}
+
+/// Removes the advice from an error about a voter's data, because the next step replaces it. A
+/// leader of an earlier release would advise emptying the directory.
+fn without_advice(error: &str) -> &str {
+    match (Condition::of_data_error(error), error.split_once("; ")) {
+        (Some(_), Some((cause, _))) => cause,
+        _ => error,
+    }
 }
 
 /// Returns the voters that any other one reports as diverged, and makes that their error. Such a
@@ -140,6 +214,11 @@ async fn with_health(
                 member.error = None;
             }
             member.error = health.fault().or(member.error.take());
+        } else if member.error.is_some() {
+            // The leader may not have dialed a voter again since it restarted with unusable data.
+            let error = observed(member, &status).and_then(|voter| voter.error.clone());
+            let data_error = error.filter(|error| Condition::of_data_error(error).is_some());
+            member.error = data_error.or(member.error.take());
         }
     }
     (Some(members), status)
@@ -182,14 +261,12 @@ fn broken_pairs(status: &NetworkStatus, links: Vec<BrokenLink>) -> Vec<BrokenLin
     pairs
 }
 
-/// Returns the last line of `once status`, and its exit code.
+/// Returns the summary of `once status`, and its exit code.
 fn summarize_health(
     members: &[MemberStatus],
     broken: &[BrokenLink],
     status: &NetworkStatus,
 ) -> (String, u8) {
-    let is_voter =
-        |member: &&MemberStatus| matches!(member.role, MemberRole::Leader | MemberRole::Voter);
     let voters = members.iter().filter(is_voter);
     let total = voters.clone().count();
     let mut up = Vec::new();
@@ -206,7 +283,11 @@ fn summarize_health(
             }
             Some(health) if health.is_disk_stalled => faults.push(format!("{name} cannot fsync")),
             Some(health) if health.is_behind => faults.push(format!("{name} is behind")),
-            _ => down += 1,
+            _ => match member_condition(voter, status) {
+                Condition::Refused => faults.push(format!("{name} is refused because of its disk")),
+                Condition::NoData => faults.push(format!("{name} has no data")),
+                _ => down += 1,
+            },
         }
     }
     if down > 0 {
@@ -280,7 +361,7 @@ fn status_row([name, addr, role, state]: [&str; 4], health: Option<VoterHealth>)
 
 fn leader_view_table(members: &[MemberStatus], status: &NetworkStatus) -> String {
     let rows = members.iter().map(|member| {
-        let state = member.error.as_deref().unwrap_or("up");
+        let state = member.error.as_deref().map_or("up", without_advice);
         let cells = [&*member.name, &member.addr, role(member), state];
         status_row(cells, health_of(member, status))
     });
@@ -294,7 +375,7 @@ fn local_view_table(status: &NetworkStatus) -> String {
         let state = if voter.linked {
             fault.as_deref().unwrap_or("answers")
         } else {
-            voter.error.as_deref().unwrap_or("no link")
+            voter.error.as_deref().map_or("no link", without_advice)
         };
         status_row([&voter.name, &voter.addr, "voter", state], voter.health)
     });

@@ -345,7 +345,7 @@ fn data_loss_error(path: &Path, reason: &str) -> CliError {
     let dir = path.parent().unwrap_or(path).display();
     let reason = format!(
         "{reason}, so it is unknown which tasks have run. Restore a good copy. If all its tasks \
-         may run again, delete {DATABASE_FILE}* and {CLAIMS_DIR} in {dir}"
+         may run again, move {DATABASE_FILE}* and {CLAIMS_DIR} out of {dir}"
     );
     unavailable_error(path, &reason)
 }

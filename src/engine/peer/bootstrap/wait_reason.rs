@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::engine::peer::advice::{KEEP_DATA_ADVICE, RECOVERY_ADVICE};
 use crate::engine::peer::contacts::LinkError;
 use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
@@ -34,14 +35,14 @@ pub(crate) enum WaitReason {
     /// including this one, have empty disks.
     #[error(
         "the cluster was bootstrapped with {}, and the data directories of most voters are \
-         empty; if they are new, run `once members set`; otherwise {QUORUM_LOSS_ADVICE}",
+         empty; if they are new, run `once members set`; otherwise {RECOVERY_ADVICE}",
         members.join(", ")
     )]
     QuorumUnjoined { members: Vec<String> },
     /// This voter is the only member of its cluster, and these configured voters belong to another.
     #[error(
         "split brain: this voter is alone in its cluster and will not lead, because these \
-         configured voters belong to another cluster: {}; {SPLIT_BRAIN_ADVICE}",
+         configured voters belong to another cluster: {}; {KEEP_DATA_ADVICE}",
         _0.join(", ")
     )]
     SplitBrain(Vec<String>),
@@ -65,7 +66,7 @@ pub(crate) enum MissingReason {
     Unresponsive,
     #[error("was started with the voters {}; start every voter with the same list", _0.join(", "))]
     ListMismatch(Vec<String>),
-    #[error("has a log but no cluster ID; restore its data directory")]
+    #[error("has a log but no cluster ID; {KEEP_DATA_ADVICE}")]
     HasLog,
     #[error("is about to bootstrap the cluster")]
     IsProposer,
@@ -73,13 +74,10 @@ pub(crate) enum MissingReason {
     Rejected(ProposalRejection),
 }
 
-/// The advice shown for a split brain.
-pub(crate) const SPLIT_BRAIN_ADVICE: &str = "keep the data of one cluster, empty the data \
-    directories of the other voters, and restart them: see docs/operations.md#split-brain";
-
-/// The advice shown after quorum loss, when no leader can be elected to replace a voter.
-pub(crate) const QUORUM_LOSS_ADVICE: &str =
-    "most voters have lost their data: see docs/operations.md#quorum-loss";
+/// Returns the message for quorum loss, when no leader can be elected to replace a voter.
+pub(crate) fn quorum_loss_message() -> String {
+    format!("most voters have lost their data: {RECOVERY_ADVICE}")
+}
 
 /// Returns whether a quorum of this node's cluster is running with empty disks.
 pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
@@ -102,7 +100,7 @@ pub(crate) fn is_bootstrapping(links: &Links, peer: &Peer) -> bool {
 /// Returns the advice for a voter with an empty disk in a cluster that is already bootstrapped.
 pub(crate) fn unjoined_advice(name: &str) -> String {
     format!(
-        "if it is new, run `once members set`; otherwise restore its original disk or run `once \
+        "if it is new, run `once members set`; otherwise put back its original disk or run `once \
          members replace {name}`"
     )
 }

@@ -143,6 +143,21 @@ impl LocalNode {
         self.retirement.get().copied()
     }
 
+    /// Explains why this voter has retired, if it has, and whether its disk may hold writes that
+    /// the other voters lack.
+    pub(crate) fn describe_retirement(&self) -> Option<String> {
+        let cause = self.retirement()?;
+
+        if self.store().is_some_and(|store| store.has_new_entries()) {
+            Some(format!(
+                "{cause}. It has acknowledged writes since it started, which the other voters may \
+                 lack"
+            ))
+        } else {
+            Some(cause.to_string())
+        }
+    }
+
     pub(crate) async fn wait_for_retirement(&self) -> Retirement {
         *self.retirement.wait().await
     }

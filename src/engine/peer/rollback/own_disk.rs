@@ -26,7 +26,7 @@ pub(super) async fn check_own_membership(links: &Links, index: u64) {
         && store.members_index() != index
         && store.leads_alone_without(links.local.id(), index).await
     {
-        // Not `OldCopy`, whose remedy would delete what this voter has decided meanwhile.
+        // Not `OldCopy`, because this voter has decided values of its own meanwhile.
         links.retire(Retirement::Diverged);
     }
 }

@@ -206,7 +206,7 @@ async fn voters_of_two_networks_refuse_each_other() {
     })
     .await;
     assert!(a.peers().is_empty() && b.peers().is_empty());
-    assert!(other.to_string().contains("empty its data directory"));
+    assert!(other.to_string().contains("keep its data directory"));
 }
 
 #[tokio::test(start_paused = true)]

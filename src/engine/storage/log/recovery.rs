@@ -92,8 +92,8 @@ pub(super) fn recover(
             segment = segment_name(last),
             offset = end.used,
             "dropping an incomplete write at the end of the log. That is expected after a crash \
-             during a write; otherwise the disk has corrupted an acknowledged record: check it, \
-             and bring the other voters up"
+             during a write. Otherwise the disk has corrupted an acknowledged record, and the \
+             other voters may refuse it as an old copy: check the disk, and run `once status`"
         );
     }
 

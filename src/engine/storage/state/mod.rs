@@ -158,7 +158,7 @@ impl VoterState {
             ))),
             _ if at.is_some() && !log.has_records => Err(OpenError::Corrupt {
                 context: "there is a state and no log: files are missing".into(),
-                remedy: "restore the whole directory, or empty it and start as a new voter".into(),
+                remedy: "put them back, or keep the data directory and run `once status`".into(),
             }),
             _ => Ok(()),
         }

@@ -92,7 +92,7 @@ fn leftover_journal_prevents_creating_a_new_database() {
     let error = Database::open_to_write(&dir, &CancellationToken::new())
         .err()
         .unwrap();
-    assert!(error.message.contains("delete"), "{}", error.message);
+    assert!(error.message.contains("move once.db"), "{}", error.message);
     fs::remove_file(journal).unwrap();
     Database::open_to_write(&dir, &CancellationToken::new()).unwrap();
 }

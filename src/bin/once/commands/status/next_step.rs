@@ -1,0 +1,146 @@
+//! Chooses the one action with which `once status` ends.
+//!
+//! Other messages defer to it, because the remedy for a refused disk depends on the whole cluster:
+//! only a Raft leader can replace a voter. Without one, the refused directories may hold the only
+//! copies of acknowledged values.
+//!
+//! Invariant: no step destroys data, so a step is also safe if the cluster has changed since.
+
+use raft_once::internal::{RECOVERY_ADVICE, ReportedFault};
+
+/// What an operator must know about a voter. With a leader, the first of these is repaired first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Condition {
+    /// It has stopped because it decided other values than the leader.
+    Diverged,
+    /// Its disk is an old copy, or belongs to another cluster.
+    Refused,
+    /// It runs with an empty data directory.
+    NoData,
+    /// It is down or out of reach, and may still have its data.
+    Unreachable,
+    /// It still votes, but its state is corrupt.
+    Corrupt,
+    /// It votes, although it may be slow or behind.
+    Voting,
+}
+
+impl Condition {
+    /// Returns the condition of a voter with this error, if the error is about its data.
+    pub(super) fn of_data_error(error: &str) -> Option<Self> {
+        match ReportedFault::parse(error) {
+            ReportedFault::Diverged => Some(Self::Diverged),
+            ReportedFault::RefusedDisk => Some(Self::Refused),
+            ReportedFault::NoData => Some(Self::NoData),
+            _ => None,
+        }
+    }
+
+    fn is_refused(self) -> bool {
+        matches!(self, Self::Diverged | Self::Refused)
+    }
+}
+
+/// A voter's name and condition.
+pub(super) type Voter<'a> = (&'a str, Condition);
+
+/// Returns the next step in a cluster whose leader responds, if it needs one.
+pub(super) fn with_leader(voters: &[Voter<'_>]) -> Option<String> {
+    let &(name, condition) = voters.iter().min_by_key(|(_, condition)| *condition)?;
+    let confirm = format!("run `once members replace {name}`");
+    let replace = format!("move its data directory aside, start it again, and {confirm}");
+
+    match condition {
+        Condition::Diverged => Some(format!(
+            "stop {name}, {replace}; then restart the applications. To continue with the values of \
+             {name} instead, {RECOVERY_ADVICE}"
+        )),
+        // No other voter has the data.
+        Condition::Corrupt if voters.len() == 1 => Some(RECOVERY_ADVICE.into()),
+        Condition::Refused | Condition::Corrupt => Some(format!("stop {name}, {replace}")),
+        Condition::NoData => Some(format!(
+            "{confirm}, unless you can put back the original disk of {name}"
+        )),
+        Condition::Unreachable => Some(format!(
+            "start {name}, or repair its connection. If it cannot start with its data, {replace}"
+        )),
+        Condition::Voting => None,
+    }
+}
+
+/// Returns the next step in a cluster in which no leader responds, if the voters' conditions explain
+/// that. While it `is_bootstrapping`, the voters that respond have no data.
+pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Option<String> {
+    let names_of = |matches: fn(Condition) -> bool| -> Vec<&str> {
+        let matching = voters.iter().filter(|(_, condition)| matches(*condition));
+        matching.map(|(name, _)| *name).collect()
+    };
+    let refused = names_of(Condition::is_refused);
+    let empty = names_of(|condition| condition == Condition::NoData);
+    let unreachable = names_of(|condition| condition == Condition::Unreachable);
+
+    // A refused disk proves that the cluster has existed, so voters that wait to bootstrap it have
+    // lost their data.
+    let may_have_data = if is_bootstrapping && !refused.is_empty() {
+        unreachable.len()
+    } else {
+        voters.len() - refused.len() - empty.len()
+    };
+
+    if may_have_data <= voters.len() / 2 {
+        Some(RECOVERY_ADVICE.into())
+    } else if unreachable.is_empty() {
+        None
+    } else {
+        Some(format!(
+            "start {}, or repair the network. If no quorum can start with its data, \
+             {RECOVERY_ADVICE}",
+            unreachable.join(" and ")
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Condition::{Corrupt, Diverged, NoData, Refused, Unreachable, Voting};
+    use super::*;
+
+    fn named(conditions: &[Condition]) -> Vec<Voter<'static>> {
+        let names = ["a", "b", "c", "d", "e"].into_iter();
+        names.zip(conditions.iter().copied()).collect()
+    }
+
+    #[test]
+    fn leader_repairs_a_missing_voter_before_a_corrupt_one_is_stopped() {
+        for (conditions, start) in [
+            (&[Voting, Voting, Refused][..], "stop c, move its data"),
+            (&[Diverged, Voting, Voting], "stop a, move its data"),
+            (&[Voting, Corrupt, Voting], "stop b, move its data"),
+            (&[Voting, Corrupt, Unreachable], "start c"),
+            (&[Voting, Corrupt, NoData], "run `once members replace c`"),
+            (&[Corrupt], RECOVERY_ADVICE),
+        ] {
+            let step = with_leader(&named(conditions)).unwrap();
+            assert!(step.starts_with(start), "{conditions:?}: {step}");
+        }
+        assert_eq!(with_leader(&named(&[Voting; 3])), None);
+    }
+
+    #[test]
+    fn recovery_is_advised_only_if_no_quorum_can_have_its_data() {
+        for (conditions, is_bootstrapping, start) in [
+            ([Refused, Refused, Voting], false, RECOVERY_ADVICE),
+            ([Diverged, NoData, Unreachable], false, RECOVERY_ADVICE),
+            ([Voting, Refused, Unreachable], false, "start c,"),
+            ([Voting, Unreachable, Unreachable], false, "start b and c,"),
+            ([Voting, Voting, Unreachable], true, "start c,"),
+            ([Voting, Voting, Refused], true, RECOVERY_ADVICE),
+        ] {
+            let step = without_leader(&named(&conditions), is_bootstrapping).unwrap();
+            assert!(step.starts_with(start), "{conditions:?}: {step}");
+            assert!(!step.contains("replace"), "{conditions:?}: {step}");
+        }
+        let electing = named(&[Voting, Voting, Refused]);
+        assert_eq!(without_leader(&electing, false), None);
+    }
+}

@@ -1,0 +1,13 @@
+//! What messages tell an operator to do about a voter whose data the cluster cannot use.
+//!
+//! Invariant: no advice destroys data. A refused directory may hold the only copy of acknowledged
+//! values, and replacing its voter needs a quorum. One voter knows neither fact for certain, so its
+//! messages defer to `once status`, which sees the whole cluster.
+
+/// The advice of a message that does not know whether a quorum remains.
+pub(crate) const KEEP_DATA_ADVICE: &str =
+    "keep its data directory, and run `once status` for the next step";
+
+/// The advice once it is known that no Raft leader can replace a voter.
+pub const RECOVERY_ADVICE: &str =
+    "keep every data directory, and follow docs/operations.md#disaster-recovery";
