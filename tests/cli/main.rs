@@ -21,6 +21,7 @@ mod dashboard;
 #[cfg(target_os = "linux")]
 mod descendants;
 mod dial_turns;
+mod disasters;
 mod examples;
 #[cfg(target_os = "linux")]
 mod exemptions;

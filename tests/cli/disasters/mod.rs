@@ -1,0 +1,242 @@
+//! Tests the advice itself: a seed draws a disaster, and an operator follows the messages.
+//!
+//! `RAFT_ONCE_DISASTER_SEEDS` sets the number of seeds, and `RAFT_ONCE_DISASTER_FIRST` the first.
+
+mod hosts;
+mod operator;
+mod script;
+
+use std::fs;
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+
+use self::hosts::{ALL, DATA_DIR, Hosts};
+use self::operator::Operator;
+use crate::support::once::NAMES;
+
+/// Runs a disaster with each seed. It gets the voters in a random order.
+fn check(disaster: fn(&mut StdRng, [usize; 3]) -> Hosts) {
+    let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first: u64 = setting("RAFT_ONCE_DISASTER_FIRST", 0);
+
+    for seed in first..first + setting("RAFT_ONCE_DISASTER_SEEDS", 1) {
+        println!("disaster seed {seed}");
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut order = ALL;
+        order.shuffle(&mut rng);
+
+        let mut hosts = disaster(&mut rng, order);
+        let values = hosts.values_on_disk();
+        assert!(!values.is_empty());
+
+        Operator::new(&mut hosts).repair();
+        assert_served_or_kept(&hosts, &values);
+    }
+}
+
+fn assert_served_or_kept(hosts: &Hosts, values: &[(String, String)]) {
+    let kept = entries_of_kept_directories(hosts);
+
+    for (cell, value) in values {
+        let served = hosts.lab.once(&format!("cell {cell}"));
+        assert!(
+            served.out.trim() == value || kept.contains(value),
+            "{value} of {cell} is lost; the cluster has {served:?}, and the kept directories:\n{kept}"
+        );
+    }
+}
+
+/// Returns what `once inspect` lists in the directories that were moved aside.
+fn entries_of_kept_directories(hosts: &Hosts) -> String {
+    let files = ALL.map(|at| fs::read_dir(hosts.path(at, "")).unwrap());
+    let paths = files.into_iter().flatten().map(|file| file.unwrap().path());
+    let kept = paths.filter(|path| path.is_dir() && !path.ends_with(DATA_DIR));
+
+    // This fails for the directory of a voter that has never had data.
+    let list = |path: &str| hosts.lab.once(&format!("inspect --entries {path}")).out;
+    kept.map(|path| list(path.to_str().unwrap())).collect()
+}
+
+#[apply(test_case!)]
+fn snapshots_from_different_moments() {
+    check(|rng, order| {
+        let mut hosts = Hosts::running();
+        for at in order {
+            hosts.snapshot(&[at]);
+            hosts.write(rng.random_range(4..8));
+        }
+
+        ALL.into_iter().for_each(|at| hosts.kill(at));
+        ALL.into_iter().for_each(|at| hosts.restore_snapshot(at));
+        ALL.into_iter().for_each(|at| hosts.start(at));
+        hosts
+    });
+}
+
+/// Two restored voters acknowledge new values before the third returns with a later snapshot.
+#[apply(test_case!)]
+fn late_voter() {
+    check(|rng, [first, second, late]| {
+        let mut hosts = Hosts::running();
+        hosts.snapshot(&[first, second]);
+        hosts.write(rng.random_range(8..16));
+        hosts.snapshot(&[late]);
+
+        ALL.into_iter().for_each(|at| hosts.kill(at));
+        ALL.into_iter().for_each(|at| hosts.restore_snapshot(at));
+        hosts.start(first);
+        hosts.start(second);
+        hosts.write(rng.random_range(1..4));
+        hosts
+    });
+}
+
+/// Loses these disks. Their voters have either restarted without data, or are still down.
+fn lose_disks(rng: &mut StdRng, lost: &[usize]) -> Hosts {
+    let mut hosts = Hosts::running();
+    hosts.write(rng.random_range(1..4));
+
+    lost.iter().for_each(|at| hosts.lose_disk(*at));
+    for &at in lost {
+        if rng.random() {
+            hosts.start(at);
+        }
+    }
+    hosts
+}
+
+#[apply(test_case!)]
+fn one_lost_disk() {
+    check(|rng, order| lose_disks(rng, &order[..1]));
+}
+
+#[apply(test_case!)]
+fn two_lost_disks() {
+    check(|rng, order| lose_disks(rng, &order[..2]));
+}
+
+/// After two disks are lost, a backup is restored with the old secret beside the surviving voter.
+#[apply(test_case!)]
+fn split_brain_after_a_restore() {
+    check(|rng, [restored, empty, _]| {
+        let mut hosts = Hosts::running();
+        hosts.lab.once("backup nightly").expect(0);
+        hosts.write(rng.random_range(1..4));
+        hosts.lose_disk(restored);
+        hosts.lose_disk(empty);
+
+        let name = NAMES[restored];
+        let restore = format!("restore nightly --voter {name} --data-dir hosts/{name}/{DATA_DIR}");
+        hosts.lab.once(&restore).expect(0);
+        hosts.start(restored);
+        hosts
+    });
+}
+
+/// Each voter lists only itself, and decides one cell differently.
+#[apply(test_case!)]
+fn split_brain_after_separate_bootstraps() {
+    check(|rng, order| {
+        let mut hosts = Hosts::new();
+        for at in order {
+            let own = hosts.voters[at].clone();
+            hosts.start_with_list(at, &own);
+            hosts.use_ticket_for(&own);
+            hosts.write_cell("contested");
+            hosts.write(rng.random_range(0..3));
+        }
+
+        hosts.use_ticket_for(&hosts.voters.join(","));
+        hosts
+    });
+}
+
+/// A restored voter and one that was down decide a cell again while the only witness is away.
+#[apply(test_case!)]
+fn two_histories() {
+    check(|rng, [witness, restored, absent]| {
+        let mut hosts = Hosts::running();
+        hosts.kill(absent);
+        hosts.snapshot(&[restored]);
+        hosts.write_cell("contested");
+        hosts.write(rng.random_range(1..3));
+        hosts.stop(witness);
+
+        hosts.restore_snapshot(restored);
+        hosts.start(restored);
+        hosts.start(absent);
+        hosts.write_cell("contested");
+        // With these, the restored disk passes the record at which the witness last saw it.
+        hosts.write(rng.random_range(12..16));
+        hosts
+    });
+}
+
+#[apply(test_case!)]
+fn corrupt_last_record() {
+    check(|rng, [corrupt, ..]| {
+        let mut hosts = Hosts::running();
+        hosts.write(rng.random_range(1..4));
+
+        hosts.corrupt_last_record(corrupt);
+        hosts
+    });
+}
+
+#[apply(test_case!)]
+fn snapshots_of_frozen_voters_are_simply_restored() {
+    let mut hosts = Hosts::running();
+    let lab = hosts.lab.clone();
+
+    // The voters are frozen in the middle of writes.
+    let writes = "i=0; while [ ! -e done ]; do once cell busy-$i x; echo >> busy; i=$((i+1)); done";
+    let before = hosts.acknowledged.clone();
+    std::thread::scope(|scope| {
+        scope.spawn(|| lab.script(writes));
+        lab.until_written("busy");
+        hosts.snapshot(&ALL);
+        fs::write(lab.path("done"), "").unwrap();
+    });
+    hosts.write(5);
+
+    ALL.into_iter().for_each(|at| hosts.kill(at));
+    ALL.into_iter().for_each(|at| hosts.restore_snapshot(at));
+    ALL.into_iter().for_each(|at| hosts.start(at));
+
+    hosts.write(1);
+    hosts.wait_until_healthy();
+    assert_served_or_kept(&hosts, &before);
+}
+
+#[apply(test_case!)]
+fn script_that_fails_halfway_starts_no_voter_and_can_run_again() {
+    let mut hosts = Hosts::running();
+    let values = hosts.acknowledged.clone();
+
+    // The first voter's directory has been moved aside when its restore fails.
+    let once = env!("CARGO_BIN_EXE_once");
+    let link = hosts.lab.path("bin/once");
+    let fails = hosts.path(0, "restore-fails");
+    hosts.lab.script("true").expect(0);
+    fs::remove_file(link).unwrap();
+    let stub = format!(
+        "#!/bin/sh\n[ \"$1\" = restore ] && [ -e restore-fails ] && exit 1\nexec '{once}' \"$@\"\n"
+    );
+    hosts.lab.stub("once", &stub);
+    fs::write(&fails, "").unwrap();
+
+    let (is_success, _) = script::run(&mut hosts);
+    assert!(!is_success);
+    assert!(!hosts.path(0, DATA_DIR).exists());
+    assert!(!ALL.into_iter().any(|at| hosts.is_running(at)));
+
+    fs::remove_file(fails).unwrap();
+    script::recover(&mut hosts);
+    hosts.wait_until_healthy();
+    for (cell, value) in values {
+        let served = hosts.lab.once(&format!("cell {cell}")).expect(0);
+        assert_eq!(served.trim(), value);
+    }
+}

@@ -1,0 +1,113 @@
+//! Runs the recovery script of docs/operations.md, of which only three settings are changed.
+//!
+//! `ssh` and `systemctl` are stand-ins on the PATH. The latter passes each request to the test in a
+//! file, so that the voters remain children of the test.
+
+use std::fs;
+use std::io::Write;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use super::hosts::{ALL, DATA_DIR, Hosts};
+use crate::manual::block;
+use crate::support::once::KillOnDrop;
+use crate::support::wait::until;
+
+const SSH: &str = r#"#!/bin/sh
+cd "$LAB/hosts/${1#root@}" && exec env -i PATH="$PATH" sh -c "$2"
+"#;
+
+const SYSTEMCTL: &str = r#"#!/bin/sh
+echo "$1" > request.new && mv request.new request
+while [ -e request ]; do sleep 0.02; done
+"#;
+
+const PROMPT: &str = "Type the name of the backup";
+
+/// Runs the script to its end, and chooses the backup that `once inspect` recommends. Later
+/// commands use the new admin ticket.
+pub fn recover(hosts: &mut Hosts) {
+    let (is_success, output) = run(hosts);
+    assert!(is_success, "the script has failed");
+
+    let ticket = output.rsplit_once("Its tickets are ").unwrap().1;
+    let ticket = ticket.split(' ').next().unwrap();
+    hosts.lab.ticket = Some(hosts.lab.path("recovery").join(ticket));
+}
+
+/// Returns whether the script has succeeded, and its output.
+pub fn run(hosts: &mut Hosts) -> (bool, String) {
+    let mut script = spawn(hosts);
+    let mut keyboard = script.stdin.take();
+    let output_path = hosts.lab.path("recovery/output");
+    let output = || fs::read_to_string(&output_path).unwrap();
+
+    let status = until("the script ends", || {
+        serve_systemctl(hosts);
+
+        if let Some(mut keyboard) = keyboard.take_if(|_| output().contains(PROMPT)) {
+            writeln!(keyboard, "{}", recommended_backup(hosts)).unwrap();
+        }
+        script.try_wait().unwrap()
+    });
+
+    let output = output();
+    hosts.transcript.push(format!("$ sh recover.sh\n{output}"));
+    (status.success(), output)
+}
+
+fn spawn(hosts: &Hosts) -> KillOnDrop {
+    let lab = &hosts.lab;
+    lab.stub("ssh", SSH);
+    lab.stub("systemctl", SYSTEMCTL);
+
+    let mut text = block("docs/operations.md", "# recover.sh");
+    for (printed, here) in [
+        (
+            "a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400",
+            hosts.voters.join(",").as_str(),
+        ),
+        ("/var/lib/once/voter", DATA_DIR),
+        ("/etc/once/secret", "secret"),
+    ] {
+        assert_eq!(text.matches(printed).count(), 1, "{printed}");
+        text = text.replace(printed, here);
+    }
+    fs::create_dir_all(lab.path("recovery")).unwrap();
+    fs::write(lab.path("recovery/recover.sh"), text).unwrap();
+
+    let output = fs::File::create(lab.path("recovery/output")).unwrap();
+    let inherited = std::env::var("PATH").unwrap();
+    let path = format!("{}:{inherited}", lab.path("bin").display());
+    let mut command = lab.command("/bin/sh");
+    command
+        .arg("recover.sh")
+        .current_dir(lab.path("recovery"))
+        .env("PATH", path)
+        .env("LAB", lab.path(""))
+        .stdin(Stdio::piped())
+        .stdout(output.try_clone().unwrap())
+        .stderr(output);
+    KillOnDrop(command.spawn().unwrap())
+}
+
+fn serve_systemctl(hosts: &mut Hosts) {
+    for at in ALL {
+        let request = hosts.path(at, "request");
+        match fs::read_to_string(&request).as_deref().map(str::trim) {
+            Ok("disable") => hosts.stop(at),
+            Ok("enable") => hosts.start(at),
+            Ok(other) => panic!("unknown request: systemctl {other}"),
+            Err(_) => continue,
+        }
+        fs::remove_file(request).unwrap();
+    }
+}
+
+fn recommended_backup(hosts: &Hosts) -> String {
+    let inspect = "cd recovery && once inspect --json *.backup";
+    let report: Value = serde_json::from_str(&hosts.lab.script(inspect).expect(0)).unwrap();
+
+    report["recommended"].as_str().unwrap().into()
+}
