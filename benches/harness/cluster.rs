@@ -8,35 +8,20 @@ use super::{temp_dir, voter_addresses};
 pub struct Cluster {
     pub voters: Vec<Network>,
     pub observer: Network,
-    config: Config,
-}
-
-struct Config {
-    addresses: Vec<(&'static str, String)>,
-    directory: TempDir,
-}
-
-impl Config {
-    async fn start_voter(&self, index: usize) -> Network {
-        let (name, _) = self.addresses[index];
-        let builder = Network::builder("bench")
-            .voters(self.addresses.clone())
-            .name(name)
-            .data_dir(self.directory.path().join(name));
-        builder.start().await.expect("the voter starts")
-    }
+    _directory: TempDir,
 }
 
 impl Cluster {
     /// Starts the nodes, and waits until all are ready.
     pub async fn start() -> Self {
-        let config = Config {
-            addresses: voter_addresses(),
-            directory: temp_dir(),
-        };
+        let (addresses, directory) = (voter_addresses(), temp_dir());
         let mut voters = Vec::new();
-        for index in 0..config.addresses.len() {
-            voters.push(config.start_voter(index).await);
+        for (name, _) in &addresses {
+            let builder = Network::builder("bench")
+                .voters(addresses.clone())
+                .name(*name)
+                .data_dir(directory.path().join(name));
+            voters.push(builder.start().await.expect("the voter starts"));
         }
         for voter in &voters {
             assert!(voter.ready().await);
@@ -48,15 +33,8 @@ impl Cluster {
         Self {
             voters,
             observer,
-            config,
+            _directory: directory,
         }
-    }
-
-    /// Shuts a voter down, starts it on its data, and waits until it is ready.
-    pub async fn restart(&mut self, index: usize) {
-        self.voters[index].shutdown().await;
-        self.voters[index] = self.config.start_voter(index).await;
-        assert!(self.voters[index].ready().await);
     }
 
     pub async fn stop(self) {

@@ -1,5 +1,6 @@
 //! Process metrics from `/proc`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,13 +16,21 @@ pub fn resident(id: u32) -> Result<u64> {
     Ok(kib.parse::<u64>()? * 1024)
 }
 
-/// Returns how many bytes a process has written to files.
-pub fn written_bytes(id: u32) -> Result<u64> {
-    let io = std::fs::read_to_string(format!("/proc/{id}/io"))?;
-    let line = io
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes: "));
-    Ok(line.context("a process without write_bytes")?.parse()?)
+/// Returns how many bytes the block device that holds `path` has received, from all processes.
+///
+/// A process's own `write_bytes` does not measure the disk: Linux adds a whole folio, of up to
+/// 64 KiB, whenever any part of it becomes dirty.
+pub fn device_written_bytes(path: &Path) -> Result<u64> {
+    const SECTOR_BYTES: u64 = 512;
+
+    let device = rustix::fs::stat(path)?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))
+        .with_context(|| format!("{} is not on a block device", path.display()))?;
+
+    // The sectors written are the seventh field.
+    let sectors = stat.split_whitespace().nth(6).context("truncated stat")?;
+    Ok(sectors.parse::<u64>()? * SECTOR_BYTES)
 }
 
 /// Returns the CPU time of all threads of a process.

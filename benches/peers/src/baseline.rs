@@ -14,7 +14,7 @@ use crate::child::Worker;
 use crate::format;
 use crate::host::Host;
 use crate::load::Load;
-use crate::ours::VOTERS;
+use crate::ours::{Store, VOTERS};
 use crate::report::section::Table;
 use crate::run::Run;
 use crate::samples::Samples;
@@ -26,17 +26,20 @@ use crate::{ports, proc};
 /// How claims arrive.
 #[derive(Clone, Copy)]
 enum Arrivals {
-    /// Each of so many clients waits for its response.
+    /// Each of this many clients waits for its response.
     Clients(u64),
-    /// So many a second, whether or not earlier ones have a response.
+    /// Each of this many clients reserves a key of an expiring map, and then commits its value.
+    Reservations(u64),
+    /// This many a second, whether or not earlier ones have a response.
     Rate(u64),
 }
 
 /// Each with the claims of one turn.
-const CASES: [(Arrivals, u64); 5] = [
+const CASES: [(Arrivals, u64); 6] = [
     (Arrivals::Clients(1), 200),
     (Arrivals::Clients(64), 10_000),
     (Arrivals::Clients(256), 10_000),
+    (Arrivals::Reservations(64), 2_500),
     (Arrivals::Rate(1_000), 300),
     (Arrivals::Rate(5_000), 1_500),
 ];
@@ -54,6 +57,8 @@ pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Ta
         "Baseline's",
         "Median",
         "Baseline's",
+        "Packets per claim",
+        "Baseline's",
     ]);
     for (arrivals, count) in CASES {
         let mut clusters = [
@@ -61,13 +66,16 @@ pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Ta
             Cluster::start(baseline, &hosts, &run.directory("baseline")).await?,
         ];
         let mut samples = [Samples::default(), Samples::default()];
+        let mut packets = [0, 0];
         for cluster in &mut clusters {
             cluster.claim(arrivals, run.all(count, 1)).await?;
         }
         let before = [clusters[0].cpu_time()?, clusters[1].cpu_time()?];
         for round in 0..run.plan.rounds {
             for build in [round % 2, 1 - round % 2] {
+                let packets_before = proc::packets()?;
                 let turn = clusters[build].claim(arrivals, run.all(count, 1)).await?;
+                packets[build] += proc::packets()? - packets_before;
                 samples[build].add(turn);
             }
         }
@@ -78,6 +86,7 @@ pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Ta
         let cpu = [cpu_per_claim(0)?, cpu_per_claim(1)?];
         let mut row = vec![match arrivals {
             Arrivals::Clients(clients) => format!("{clients} waiting clients"),
+            Arrivals::Reservations(clients) => format!("{clients} clients that reserve"),
             Arrivals::Rate(rate) => format!("{} offered", format::rate(rate as f64)),
         }];
         row.extend(cpu.map(format::duration));
@@ -89,6 +98,14 @@ pub async fn compare(run: &mut Run, baseline: &Path, is_zone: bool) -> Result<Ta
                 .filter_map(Samples::median)
                 .map(format::duration),
         );
+        row.extend([0, 1].map(|build| {
+            let per_claim = packets[build] as f64 / samples[build].count() as f64;
+            if is_zone {
+                "-".into()
+            } else {
+                format!("{per_claim:.2}")
+            }
+        }));
         table.rows.push(row);
     }
     Ok(table)
@@ -133,6 +150,10 @@ impl Cluster {
         let request = match arrivals {
             Arrivals::Clients(clients) => {
                 format!("claim cells {}", Load { clients, ..load }.to_words())
+            }
+            Arrivals::Reservations(clients) => {
+                let store = Store::Reserved(Duration::from_secs(3_600));
+                format!("claim {store} {}", Load { clients, ..load }.to_words())
             }
             Arrivals::Rate(rate) => format!("offer {rate} {}", load.to_words()),
         };

@@ -220,11 +220,8 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "concurrency" => workloads::concurrency::measure(run).await,
         "steady" => workloads::steady::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
-        "idle" => workloads::idle::measure(run).await,
         "failover" => workloads::failover::measure(run).await,
-        "slots" => workloads::slots::measure(run).await,
         "reads" => workloads::reads::measure(run).await,
-        "many" => workloads::many::measure(run).await,
         _ => bail!("{workload}: no such workload"),
     }
 }

@@ -15,19 +15,17 @@ Measures raft-once beside etcd, hiqlite and Redis on this machine, and prints Ma
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
-                   idempotency, overload, concurrency, steady, tails, claims, idle, many,
-                   slots, reads [default: all but steady and tails]
+                   idempotency, overload, concurrency, steady, tails, claims, reads
+                   [default: all but steady and tails]
   --out DIR        Also save the report as DIR/benchmarks.md
   --baseline FILE  Instead, compare CPU per claim in loopback and zone with another build of this
                    program, in 20 turns or --rounds, and print the result
   --quick          Use small sizes, as a smoke test
   --rounds N       Turns per system and client count [default: 5]
   --turn-ms N      Duration of a turn [default: 1500]
-  --operations N   End a turn after N claims [default: 5000 in claims and many]
+  --operations N   End a turn after N claims [default: 5000 in claims]
   --kills N        Raft leaders killed in failover [default: 5]
   --sizes N,...    Cell counts in footprint, ascending [default: 20000,100000]
-  --cells N        Cells in many [default: 100000]
-  --slots N        Map entries in slots [default: 100000]
   --minutes N      Duration of steady [default: 20], or of a voter's downtime in tails [default: 10]
   --entries N,...  Map sizes in tails, ascending [default: 1000000]
   --expiring N     Entries that expire together in tails [default: 1000000]
@@ -43,14 +41,12 @@ A missing system is skipped. benches/peers/README.md says how to install them.
 const BASELINE_ROUNDS: u32 = 20;
 
 /// The options that take numbers.
-const SIZES: [&str; 10] = [
+const SIZES: [&str; 8] = [
     "--rounds",
     "--turn-ms",
     "--operations",
     "--kills",
     "--sizes",
-    "--cells",
-    "--slots",
     "--minutes",
     "--entries",
     "--expiring",
@@ -155,8 +151,6 @@ impl Options {
                 }
                 "--kills" => plan.kills = number as usize,
                 "--sizes" => plan.sizes = numbers.iter().copied().map(u64::from).collect(),
-                "--cells" => plan.many_cells = number.into(),
-                "--slots" => plan.many_slots = number.into(),
                 "--minutes" => {
                     plan.steady.intervals = number;
                     plan.tails.downtime = number * Duration::from_secs(60);
@@ -202,20 +196,19 @@ mod tests {
 
     #[test]
     fn options_are_parsed_or_rejected() {
-        let options = parse("--quick --only idle,reads").expect("both workloads exist");
+        let options = parse("--quick --only http,reads").expect("both workloads exist");
         assert!(options.quick && options.runs("reads") && !options.runs("claims"));
         let options = parse("").expect("none is needed");
         assert!(options.runs("claims") && !options.runs("steady"));
-        let options = parse("--cells 1000000 --sizes 5,7").expect("numbers");
-        assert_eq!(options.plan().many_cells, 1_000_000);
+        let options = parse("--kills 3 --sizes 5,7").expect("numbers");
+        assert_eq!(options.plan().kills, 3);
         assert_eq!(options.plan().sizes, [5, 7]);
         for wrong in [
             "--only nothing",
             "--only",
             "--fast",
-            "--cells",
-            "--cells 0",
-            "--slots 0",
+            "--kills",
+            "--kills 0",
             "--rounds 1,2",
             "--sizes 7,5",
             "--minutes 5",

@@ -137,9 +137,6 @@ impl Writer {
                 ensure!(claim.is_won(), "a new map entry was already claimed");
                 Ok(())
             }
-            #[cfg(feature = "baseline")]
-            Self::Reserved(_) => bail!("this build has no reservations"),
-            #[cfg(not(feature = "baseline"))]
             Self::Reserved(map) => {
                 let reserved = map.reserve(random_key(number)).await?;
                 let raft_once::Reserve::Granted(reservation) = reserved else {

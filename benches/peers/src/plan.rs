@@ -105,14 +105,9 @@ pub struct Plan {
     pub clients: u64,
     /// Operations before each measurement that are not counted.
     pub warm_up: u64,
-    /// The number of cells or keys in `idle`.
-    pub stored: u64,
-    /// The number of cells in `many`, and of map entries in `slots`.
-    pub many_cells: u64,
-    pub many_slots: u64,
     /// The wait before measuring an idle cluster, which takes a snapshot after 10 s without writes.
     pub settle: Duration,
-    /// The window over which idle CPU use is measured.
+    /// The window over which CPU use without a quorum is measured.
     pub watch: Duration,
     /// Leaders killed.
     pub kills: usize,
@@ -142,9 +137,6 @@ impl Plan {
             ],
             clients: 64,
             warm_up: 50,
-            stored: 20_000,
-            many_cells: 100_000,
-            many_slots: 100_000,
             settle: Duration::from_secs(15),
             watch: Duration::from_secs(10),
             kills: 5,
@@ -179,9 +171,6 @@ impl Plan {
             within: Duration::from_millis(300),
             turn_operations: 500,
             warm_up: 5,
-            stored: 500,
-            many_cells: 2_000,
-            many_slots: 2_000,
             settle: Duration::from_secs(1),
             watch: Duration::from_secs(1),
             kills: 1,

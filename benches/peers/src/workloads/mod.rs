@@ -8,12 +8,9 @@ pub mod failover;
 pub mod footprint;
 pub mod http;
 pub mod idempotency;
-pub mod idle;
-pub mod many;
 pub mod native;
 pub mod overload;
 pub mod reads;
-pub mod slots;
 pub mod steady;
 pub mod tails;
 mod turns;
@@ -24,7 +21,7 @@ use crate::format;
 use crate::systems::{ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 16] = [
+pub const ALL: [(&str, &[&str]); 13] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
@@ -37,9 +34,6 @@ pub const ALL: [(&str, &[&str]); 16] = [
     ("steady", &[OURS]),
     ("tails", &[ONCE, ETCD]),
     ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
-    ("idle", &[OURS, ETCD, REDIS]),
-    ("many", &[OURS]),
-    ("slots", &[OURS]),
     ("reads", &[]),
 ];
 

@@ -1,5 +1,6 @@
 //! What happens to a cluster while the writes arrive.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -45,8 +46,13 @@ pub trait Cluster {
     async fn wait_for_removal(&mut self) -> Result<()>;
 }
 
-/// Runs the events of the plan, and returns a row for each.
-pub async fn run(system: &str, cluster: &mut impl Cluster, plan: &Tails) -> Result<Table> {
+/// Runs the events of the plan, and returns a row for each. The servers' data is in `directory`.
+pub async fn run(
+    system: &str,
+    cluster: &mut impl Cluster,
+    directory: &Path,
+    plan: &Tails,
+) -> Result<Table> {
     let header = [
         system,
         "Takes",
@@ -55,7 +61,7 @@ pub async fn run(system: &str, cluster: &mut impl Cluster, plan: &Tails) -> Resu
         "Highest",
         "Failed",
         "Memory",
-        "Written per write",
+        "Written per write and server",
     ];
     let mut table = Table::new(&header);
     for name in NAMES.into_iter().filter(|name| plan.has_event(name)) {
@@ -71,7 +77,7 @@ pub async fn run(system: &str, cluster: &mut impl Cluster, plan: &Tails) -> Resu
         // Of the leader, or else of a server that stays up.
         let is_leader_stable = !name.starts_with("leader");
         let id = cluster.process_id(if is_leader_stable { leader } else { client })?;
-        let written = proc::written_bytes(id)?;
+        let written_before = proc::device_written_bytes(directory)?;
         let endpoint = cluster.endpoint(client);
         let event = async {
             sleep(plan.margin).await;
@@ -84,7 +90,8 @@ pub async fn run(system: &str, cluster: &mut impl Cluster, plan: &Tails) -> Resu
             eprintln!("a write failed: {failure:#}");
         }
         let latencies = &outcome.latencies;
-        let written = (proc::written_bytes(id)? - written) as f64 / latencies.count() as f64;
+        let written = proc::device_written_bytes(directory)? - written_before;
+        let written = written as f64 / latencies.count() as f64 / 3.0;
         let row = vec![
             name.into(),
             format::duration(takes),

@@ -27,12 +27,13 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         let directory = plan.keep.clone().unwrap_or_else(|| run.directory("tails"));
         let mut map = LargeMap::start(&program, &directory).await?;
         tables.push(map.fill(&plan).await?);
-        tables.push(events::run(ONCE, &mut map, &plan).await?);
+        tables.push(events::run(ONCE, &mut map, &directory, &plan).await?);
         tables.extend(map.restore_backup().await?);
     }
     if let Some(program) = run.available.etcd.clone() {
-        let mut etcd = Etcd::start(&program, run.directory("etcd")).await?;
-        match events::run(ETCD, &mut etcd, &plan).await {
+        let directory = run.directory("etcd");
+        let mut etcd = Etcd::start(&program, directory.clone()).await?;
+        match events::run(ETCD, &mut etcd, &directory, &plan).await {
             Ok(table) => tables.push(table),
             Err(error) => errors.push(format!("{ETCD}: {error:#}")),
         }
