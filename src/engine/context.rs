@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::runtime::Handle;
@@ -59,6 +60,11 @@ impl Context {
 
     /// Spawns a task that is canceled on shutdown.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// tokio compiles its task code once for each type of future, so this gives it only one.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let shutdown = self.shutdown.clone();
         let task = async move {
             shutdown.run_until_cancelled(task).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::commit::commit_until;
+use super::commit::commit_slot;
 use crate::engine::client::{ReadIndexResponse, has_level, known_level};
 use crate::engine::node_state::{OfflineCause, RequestError};
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
@@ -85,7 +85,7 @@ impl ExpiringSlots {
             let now = TimeBounds::default();
             let op = Op::Expiring(ExpiringCommand { now, step });
             // A stale claim advances the view, so the next one names a later version.
-            let reply = commit_until(&self.map, op, deadline).await?;
+            let reply = commit_slot(&self.map, op, deadline).await?;
             if reply.record.is_some() {
                 return Ok(reply);
             }

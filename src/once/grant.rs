@@ -8,7 +8,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
-use super::slot::{self, OwnedSlot, SlotWriter};
+use super::slot::{OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
 use crate::engine::client::Call;
 use crate::engine::node_state::RequestError;
@@ -47,8 +47,9 @@ impl Grant {
         let (tx, rx) = oneshot::channel();
         let subscription = self.slot.subscription.clone();
         let network = subscription.network();
-        let (span, _work) = (self.slot.writer().span(), self.work.take());
-        network.spawn_cleanup(self.commit_and_release(proposal, tx).instrument(span));
+        // The cleanup is tracked before this guard is dropped, so a shutdown sees one of the two.
+        let _work = self.work.take();
+        network.spawn_cleanup(self.commit_and_release(proposal, tx).in_current_span());
         async move {
             let committed = rx.await.unwrap_or(Err(Uncommitted::NetworkDown));
             committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
@@ -64,7 +65,6 @@ impl Grant {
         let committed = Call::begun(commit(&writer, proposal)).await;
         if let Ok(record) = &committed {
             self.slot.observe(record);
-            writer.after_decision(Some(record), record.version);
         }
         // The pool frees leases in batches, up to `RELEASE_DELAY` later. That is harmless while the
         // slot has a value, because no caller then needs the lease. An entry with a shorter TTL
@@ -97,7 +97,7 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
     let retry = async {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            let result = slot::commit(subscription, writer.expiring(), op.clone()).await;
+            let result = writer.commit(op.clone()).await;
             let cached = subscription.view().record().cloned();
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),

@@ -17,7 +17,7 @@ use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKe
 use crate::id::Version;
 
 use super::claim::{Claim, Pending};
-use super::commit::commit_until;
+use super::commit::commit_slot;
 use super::config::OnceConfig;
 use super::error::{Error, ProposalError};
 use super::expiring::ExpiringSlots;
@@ -237,17 +237,28 @@ impl SlotWriter<'_> {
     }
 
     /// Commits an operation. Later reads on this node observe its effect.
-    async fn commit(&self, op: Op) -> Result<Reply, RequestError> {
-        let reply = commit(self.subscription, self.expiring(), op)
-            .instrument(self.span())
-            .await?;
+    pub(super) async fn commit(&self, op: Op) -> Result<Reply, RequestError> {
+        let subscription = self.subscription;
+        let reply = match (self.expiring(), op) {
+            (Some(expiring), Op::Set { slot, proposal, .. }) => {
+                expiring
+                    .claim(slot, proposal)
+                    .instrument(self.span())
+                    .await?
+            }
+            (_, op) => {
+                let committing = commit_slot(subscription, op, subscription.deadline());
+                committing.instrument(self.span()).await?
+            }
+        };
+
         self.after_decision(reply.record.as_deref(), reply.version);
         Ok(reply)
     }
 
     /// Checks in the background that the store ID has no other type, if the command at `version`
     /// was the one that decided the slot.
-    pub(super) fn after_decision(&self, record: Option<&Record>, version: Version) {
+    fn after_decision(&self, record: Option<&Record>, version: Version) {
         if record.is_none_or(|record| record.version != version) {
             return;
         }
@@ -324,19 +335,6 @@ impl SlotWriter<'_> {
     /// Returns whether the subscription is to this slot rather than to its whole map.
     fn is_subscribed_to_slot(&self) -> bool {
         self.subscription.view().key.slot == self.slot
-    }
-}
-
-/// Commits a write to a slot of the subscription's group, and makes it visible through every handle
-/// on this node.
-pub(super) async fn commit(
-    subscription: &Subscription,
-    expiring: Option<&ExpiringSlots>,
-    op: Op,
-) -> Result<Reply, RequestError> {
-    match (expiring, op) {
-        (Some(expiring), Op::Set { slot, proposal, .. }) => expiring.claim(slot, proposal).await,
-        (_, op) => commit_until(subscription, op, subscription.deadline()).await,
     }
 }
 

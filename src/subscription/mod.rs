@@ -108,16 +108,8 @@ impl Subscription {
     /// Commits an operation within the write timeout and returns the response as `R`. Unlike
     /// `propose`, it suits operations that the leader may resolve without a commit.
     pub(crate) async fn commit<R: FromResponse>(&self, op: Op) -> Result<R, RequestError> {
-        self.commit_until(op, self.deadline()).await
-    }
-
-    /// Commits an operation before `deadline`, for a call that may need several.
-    pub(crate) async fn commit_until<R: FromResponse>(
-        &self,
-        op: Op,
-        deadline: Instant,
-    ) -> Result<R, RequestError> {
-        let proposal = self.network.client().propose(self.group(), op, deadline);
+        let client = self.network.client();
+        let proposal = client.propose(self.group(), op, self.deadline());
         R::from_response(self.run_request(pin!(proposal)).await?)
     }
 
@@ -177,7 +169,7 @@ impl Subscription {
 
     /// Runs `request` unless the node shuts down. It is borrowed because an `async fn` stores a
     /// future that it takes by value twice, and every caller up the stack copies all of that.
-    async fn run_request<R>(
+    pub(crate) async fn run_request<R>(
         &self,
         request: Pin<&mut impl Future<Output = Result<R, RequestError>>>,
     ) -> Result<R, RequestError> {

@@ -2,7 +2,7 @@
 //! others wait here, where waiting costs the voters nothing.
 //!
 //! ```text
-//! caller -> room in its lane? -- yes ------> a task of the node sends the request
+//! caller -> room in its lane? -- yes ------> the node's runner sends the request
 //!                 | no                          ^
 //!                 v                             |
 //!           bounded queue -> scheduler ---------+
@@ -20,8 +20,8 @@
 
 mod call;
 mod queue;
+mod runner;
 mod scheduler;
-mod spawner;
 mod window;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,8 +39,8 @@ pub(super) use call::Rank;
 pub(super) use scheduler::Lane;
 
 use queue::Position;
+use runner::Runner;
 use scheduler::{Priority, Scheduler};
-use spawner::Spawner;
 
 use crate::engine::context::Context;
 use crate::engine::node_state::{RequestError, StateCell};
@@ -66,7 +66,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Admission {
     state: Mutex<State>,
-    spawner: Spawner,
+    runner: Runner,
     context: Arc<Context>,
     node_state: Arc<StateCell>,
     metrics: Arc<NodeMetrics>,
@@ -154,14 +154,14 @@ impl Admission {
         };
         Arc::new(Self {
             state: Mutex::new(state),
-            spawner: Spawner::new(context.clone()),
+            runner: Runner::start(&context),
             context,
             node_state,
             metrics,
         })
     }
 
-    /// Runs `send` in a task of the node once it is admitted. It must be polled in a runtime
+    /// Runs `send` on the node's thread once it is admitted. It must be polled in a runtime
     /// context.
     ///
     /// An error means that `send` was not called, or that the node's runtime has stopped. If this
@@ -196,7 +196,7 @@ impl Admission {
         };
         let output = if let Some(weight) = admitted_weight {
             let permit = self.permit(lane, priority, weight, deadline, caller_has_left);
-            self.spawner.spawn(start(permit));
+            self.runner.run(start(permit));
             self.receive(rx, deadline).await
         } else {
             let request = QueuedRequest {
@@ -211,7 +211,7 @@ impl Admission {
         output
     }
 
-    /// Runs a request that needs no admission in a task of the node, until this future is dropped.
+    /// Runs a request that needs no admission on the node's thread, until this future is dropped.
     /// It may hold one of a link's streams or of the disk's threads, which other callers need.
     pub(super) async fn run_exempt<T: Send + 'static>(
         &self,
@@ -227,7 +227,7 @@ impl Admission {
             };
             let _ = tx.send(output);
         };
-        self.spawner.spawn(task.in_current_span().boxed());
+        self.runner.run(task.in_current_span().boxed());
         self.receive(rx, deadline).await
     }
 
@@ -341,7 +341,7 @@ impl Admission {
                 self.permit(next.lane, next.priority, weight, deadline, caller_has_left);
             permit.queued_at = next.queued_at;
             if deadline > now {
-                self.context.spawn((request.start)(permit));
+                self.runner.run((request.start)(permit));
             } else {
                 drop((request.start, permit));
             }
