@@ -9,6 +9,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use super::error::invalid;
@@ -60,7 +61,7 @@ pub(super) async fn try_acquire_as_waiter(
 /// wakes one of them.
 pub(super) async fn acquire(leases: &Leases, name: &str) -> Result<Lease, LeaseError> {
     let acquisition = Acquisition::of_lock(leases, name, ClaimHint::Waits)?;
-    let contend = Call::waiting(Box::pin(acquisition.acquire(|| {})));
+    let contend = Call::waiting(acquisition.acquire(|| {}).boxed());
     let contention = &leases.subscription().view().contention;
     contention.in_line(name, 1, contend).await
 }
@@ -180,7 +181,7 @@ impl Acquisition {
                 Some(outcome) => outcome,
                 None => {
                     on_wait();
-                    Box::pin(self.wait_for_room()).await
+                    self.wait_for_room().boxed().await
                 }
             };
             match outcome {
@@ -244,7 +245,7 @@ impl Acquisition {
                 Outcome::Acquired(lease) if lease.is_held() => return Ok(Some(Break(lease))),
                 // The session has ended meanwhile. Release the lease first, or the retry would find
                 // it held by this very process.
-                Outcome::Acquired(lease) => _ = Box::pin(lease.release()).await,
+                Outcome::Acquired(lease) => _ = lease.release().boxed().await,
                 Outcome::Held(version) => return Ok(Some(Continue(version))),
                 Outcome::Full => return Ok(None),
                 Outcome::Retry => {}

@@ -188,7 +188,7 @@ impl HealthMonitor {
             response_times.push(elapsed);
             reports.extend(report.map(|report| (voter, report)));
         }
-        response_times.sort();
+        response_times.sort_unstable();
         let applied = reports.values().map(|report| report.base.applied);
         let committed = applied.fold(committed, u64::max);
         let health = reports.into_iter().map(|(voter, full)| {

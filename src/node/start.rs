@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Timeout, timeout_at};
 use tokio_util::task::TaskTracker;
@@ -266,7 +267,7 @@ impl Node {
         // Close the connections, or peers would keep waiting for responses. Spawn rather than
         // await, because closing waits for the calling task.
         let links = self.links.clone();
-        tokio::spawn(async move { links.close("this voter has stopped").await });
+        tokio::spawn(async move { links.close("this voter has stopped").await }.boxed());
     }
 
     pub(super) async fn shut_down(self: &Arc<Self>) {
@@ -277,7 +278,7 @@ impl Node {
         let stop = async move {
             node.stop_once.get_or_init(|| node.stop(deadline)).await;
         };
-        self.thread.run_to_end(stop).await;
+        self.thread.run_to_end(stop.boxed()).await;
 
         // A hung disk can keep the thread from exiting.
         let _ = wait_for_disk(deadline, self.thread.close()).await;
@@ -367,7 +368,9 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
     let run = async {
         match bootstrap::run(&links, |reason| _ = state.report(Event::Startup(reason))).await {
             Ok(outcome) => {
-                run_raft(outcome, &members, &links, &store, &server, &state, timing).await
+                run_raft(outcome, &members, &links, &store, &server, &state, timing)
+                    .boxed()
+                    .await
             }
             Err(error) => error.to_string(),
         }
@@ -420,7 +423,7 @@ async fn run_raft(
         listener: Arc::downgrade(server) as Weak<dyn raft::ApplyListener>,
         blocking: store.blocking.clone(),
     });
-    let raft = match started.await {
+    let raft = match started.boxed().await {
         Ok(raft) => raft,
         Err(error) => return error.to_string(),
     };

@@ -171,7 +171,7 @@ impl NodeThread {
     /// so this call polls the future too.
     pub(super) async fn run_to_end(&self, future: impl Future<Output = ()> + Send + 'static) {
         let shared = future.shared();
-        self.runtime.spawn(shared.clone());
+        self.runtime.spawn(shared.clone().boxed());
         self.run(shared).await;
     }
 
@@ -180,10 +180,11 @@ impl NodeThread {
     pub(super) fn stop_after(&self, future: impl Future<Output = ()> + Send + 'static) {
         if self.thread.is_some() {
             let keep_alive = self.clone();
-            self.runtime.spawn(async move {
+            let last_work = async move {
                 future.await;
                 drop(keep_alive);
-            });
+            };
+            self.runtime.spawn(last_work.boxed());
         }
     }
 

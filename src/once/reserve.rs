@@ -18,6 +18,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, OnceLock};
 
+use futures::FutureExt;
 use tracing::Instrument;
 
 use super::error::ReserveError;
@@ -143,7 +144,7 @@ async fn read_if_turned_away(
     }
 
     // Boxed, because every reservation's future would otherwise have room for this rare read.
-    match Box::pin(slot.writer().read_decision(AsOf::Now)).await {
+    match slot.writer().read_decision(AsOf::Now).boxed().await {
         Ok(Some(record)) => Ok(Break(record)),
         Ok(None) | Err(_) => locked,
     }

@@ -578,9 +578,12 @@ impl Client {
             .filter(|_| voter == self.links.local.id());
         match (local, command) {
             (Some(server), Some(decoded)) => {
-                Box::pin(server.handle_command(body.clone(), decoded, deadline)).await
+                server
+                    .handle_command(body.clone(), decoded, deadline)
+                    .boxed()
+                    .await
             }
-            (Some(server), None) => Box::pin(server.handle(body.clone(), deadline)).await,
+            (Some(server), None) => server.handle(body.clone(), deadline).boxed().await,
             (None, decoded) => {
                 let request = Request::new(body.clone(), HOPS_MAX, deadline);
                 let proposal = decoded.as_ref().and_then(|it| it.op.proposal());

@@ -3,6 +3,7 @@
 use std::io;
 
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 /// A handle to a node's blocking thread pools. Without pools, work runs inline on the caller's
 /// thread.
@@ -31,7 +32,7 @@ impl BlockingPool {
     /// Runs `work` in the background. It is dropped if the runtime has shut down.
     pub(crate) fn spawn(&self, work: impl FnOnce() + Send + 'static) {
         match &self.0 {
-            Some(threads) => drop(threads.shared.spawn_blocking(work)),
+            Some(threads) => spawn_boxed(&threads.shared, Box::new(work)),
             None => work(),
         }
     }
@@ -62,8 +63,18 @@ async fn run_on<T: Send + 'static>(
     runtime: Option<&Handle>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
-    match runtime {
-        Some(runtime) => runtime.spawn_blocking(work).await.map_err(io::Error::other),
-        None => Ok(work()),
-    }
+    let Some(runtime) = runtime else {
+        return Ok(work());
+    };
+
+    let (sender, output) = oneshot::channel();
+    spawn_boxed(runtime, Box::new(move || _ = sender.send(work())));
+
+    let lost = |_| io::Error::other("the disk work has panicked, or its thread has stopped");
+    output.await.map_err(lost)
+}
+
+/// Takes a trait object, because tokio compiles its task code once for each type of closure.
+fn spawn_boxed(runtime: &Handle, work: Box<dyn FnOnce() + Send>) {
+    runtime.spawn_blocking(work);
 }

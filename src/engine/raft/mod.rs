@@ -46,6 +46,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -195,11 +196,11 @@ impl Raft {
             state_store,
         );
         let core = log_filter
-            .run(core)
+            .run(core.boxed())
             .await
             .map_err(|error| to_error(&error))?;
         let (status, publish_status) = status::watch(core.clone());
-        tokio::spawn(publish_status);
+        spawn(publish_status);
         let (proposals, queued_proposals) = proposals::queue();
         let this = Arc::new(Self {
             local_id,
@@ -235,19 +236,21 @@ impl Raft {
         queued_proposals: mpsc::Receiver<Proposal>,
     ) {
         let weak = || Arc::downgrade(self);
-        tokio::spawn(self.log_filter.run(status::run_core_monitor(weak())));
-        tokio::spawn(proposals::run_proposer(weak(), queued_proposals));
-        tokio::spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
-        tokio::spawn(snapshots::run_fill_trigger(weak()));
-        tokio::spawn(scrubber::run_scrubber(weak()));
-        tokio::spawn(membership_reconciler::run_membership_reconciler(weak()));
-        tokio::spawn(election::run_election_timer(weak(), election));
-        tokio::spawn(check_quorum::run_check_quorum(weak(), gate, timing));
+        spawn(self.log_filter.run(status::run_core_monitor(weak())));
+        spawn(proposals::run_proposer(weak(), queued_proposals));
+        spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
+        spawn(snapshots::run_fill_trigger(weak()));
+        spawn(scrubber::run_scrubber(weak()));
+        spawn(membership_reconciler::run_membership_reconciler(weak()));
+        spawn(election::run_election_timer(weak(), election));
+        spawn(check_quorum::run_check_quorum(weak(), gate, timing));
     }
 
     /// Calls into openraft. Returns `None` if the core has stopped or stops during the call.
-    async fn call<F: Future>(&self, call: impl FnOnce(OpenRaft) -> F) -> Option<F::Output> {
-        let call = self.log_filter.run(call(self.core.clone()));
+    async fn call<F: Future + Send>(&self, call: impl FnOnce(OpenRaft) -> F) -> Option<F::Output> {
+        // openraft's futures are large. Unless their types are erased, the code that drops them is
+        // compiled again for every caller.
+        let call = self.log_filter.run(call(self.core.clone()).boxed());
         tokio::select! {
             biased;
             () = self.core_stopped.cancelled() => None,
@@ -518,10 +521,15 @@ impl Raft {
             self.transfer_leadership().await;
         }
         self.log_filter.mark_stopping();
-        if let Err(error) = self.log_filter.run(self.core.try_shutdown()).await {
+        if let Err(error) = self.log_filter.run(self.core.try_shutdown().boxed()).await {
             tracing::error!(%error, "the Raft core of this voter panicked");
         }
     }
+}
+
+/// Spawns a task without its type, because tokio compiles its task code once for each.
+fn spawn(task: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(task.boxed());
 }
 
 /// Maps openraft's result for a proposed entry to a `WriteError`.
@@ -567,6 +575,6 @@ impl Drop for Raft {
         let shutdown = async move {
             let _ = core.shutdown().await;
         };
-        self.runtime.spawn(self.log_filter.run(shutdown));
+        self.runtime.spawn(self.log_filter.run(shutdown).boxed());
     }
 }

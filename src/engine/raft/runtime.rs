@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::time::Duration;
 
+use futures::FutureExt;
 use openraft::OptionalSend;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::{
@@ -49,7 +50,8 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future.with_current_subscriber())
+        // Boxed, because tokio compiles its task code once for each type of future.
+        TokioRuntime::spawn(future.with_current_subscriber().boxed())
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

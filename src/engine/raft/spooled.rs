@@ -29,7 +29,7 @@ impl SpooledFrames {
         let (writer, reader) = state.spool()?;
         let pool = blocking.clone();
         let blocking = blocking.clone();
-        tokio::spawn(async move {
+        super::spawn(async move {
             // Prefer the state's writer thread, because this refills redb's cache. Write one frame
             // per call, because the voter may be waiting for that thread.
             let mut is_writer_busy = false;

@@ -330,7 +330,9 @@ impl Server {
         if validated.from.is_some() {
             self.rate.serve().await;
         }
-        Box::pin(self.read(voter, as_of, query, validated.deadline)).await
+        self.read(voter, as_of, query, validated.deadline)
+            .boxed()
+            .await
     }
 
     async fn read(

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -119,7 +120,7 @@ impl RequestQueue {
                 let link = self.links.voter_link(to, Purpose::Requests).await?;
                 link.call_for_client(frame, is_heartbeat).await
             };
-            Box::pin(call).await.ok()
+            call.boxed().await.ok()
         };
         // The voter may have executed the request even though no response arrived.
         let response = response.and_then(|bytes| Response::decode(&bytes).ok());

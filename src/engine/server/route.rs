@@ -12,10 +12,12 @@
 //! [`Route::expired`]. No voter is tried twice, because retries are the client's job.
 //!
 //! A future is as large as its largest branch, and each request allocates and moves its own. Every
-//! branch but the leader's slot write is therefore boxed.
+//! branch but the leader's slot write is therefore boxed, as a trait object, so that its drop code is
+//! compiled only once.
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use tokio::time::{Instant, sleep_until};
 
 use super::leader::jobs::JobLeader;
@@ -110,7 +112,7 @@ impl<'a> Route<'a> {
         #[cfg(test)]
         self.server.rate.serve().await;
         if !self.is_local() {
-            return Box::pin(self.forward(request)).await;
+            return self.forward(request).boxed().await;
         }
         let leader = &self.voter.leader;
         let result = match (&request.body, &request.command) {
@@ -122,7 +124,7 @@ impl<'a> Route<'a> {
                     self.server.disk_reads.prefetch_listing(&request.body).await;
                     dispatch_in_term(leader, request).await
                 };
-                Box::pin(prefetched).await
+                prefetched.boxed().await
             }
         };
         result.unwrap_or_else(|error| match error {
@@ -206,11 +208,14 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
             return commit(leader, bytes, command).await;
         }
         RequestBody::ReadIndex => Response::ReadIndex(leader.confirm_leadership().await?),
-        RequestBody::Tasks { group, query } => {
-            Response::Tasks(TaskLeader(leader).handle_query(group, query).await?)
-        }
+        RequestBody::Tasks { group, query } => Response::Tasks(
+            TaskLeader(leader)
+                .handle_query(group, query)
+                .boxed()
+                .await?,
+        ),
         RequestBody::Jobs { group, query } => {
-            Response::Jobs(JobLeader(leader).handle_query(group, query).await?)
+            Response::Jobs(JobLeader(leader).handle_query(group, query).boxed().await?)
         }
         RequestBody::Leases { group, query } => {
             Response::Leases(LeaseLeader(leader).handle_query(group, query).await?)
@@ -219,7 +224,9 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
             Response::ReadIndex(expiry::expire_if_due(leader, key).await?)
         }
         RequestBody::Members(request) => {
-            return members::handle_request(leader, request, validated.deadline).await;
+            return members::handle_request(leader, request, validated.deadline)
+                .boxed()
+                .await;
         }
         RequestBody::Read { .. } | RequestBody::Clock => return Err(LeaderError::NotLeader),
     })
@@ -242,8 +249,8 @@ async fn commit(
         tracing::info!(target: super::AUDIT_TARGET, ?group, "{command}");
     }
     match command.op {
-        Op::Task(step) => TaskLeader(leader).commit(group, step).await,
-        Op::JobStep(step) => JobLeader(leader).commit(group, step).await,
+        Op::Task(step) => TaskLeader(leader).commit(group, step).boxed().await,
+        Op::JobStep(step) => JobLeader(leader).commit(group, step).boxed().await,
         Op::Lease(step) => LeaseLeader(leader).commit(group, step).await,
         Op::Set { .. } | Op::Touch { .. } | Op::Expiring(_) | Op::Level(_) => {
             write(leader, &command, &bytes).await

@@ -375,7 +375,7 @@ mod tests {
         disk.remove("state").unwrap();
         disk.sync_dir().unwrap();
         let mut names = disk.list().unwrap();
-        names.sort();
+        names.sort_unstable();
         assert_eq!(names, ["lock", "log/1"]);
         let mut bytes = [7; 8];
         disk.open("log/1").unwrap().read_at(0, &mut bytes).unwrap();

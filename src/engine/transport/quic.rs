@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use iroh::endpoint::{
     ConnectError, ConnectOptions, ConnectWithOptsError, ConnectingError, ConnectionError, VarInt,
@@ -95,7 +96,7 @@ impl IrohTransport {
             connections.clone(),
             accepted_tx,
         );
-        let acceptor = AbortOnDropHandle::new(tokio::spawn(acceptor_loop));
+        let acceptor = AbortOnDropHandle::new(tokio::spawn(acceptor_loop.boxed()));
         Ok(Self {
             current,
             acceptor: AsyncMutex::new(Some(acceptor)),

@@ -205,7 +205,7 @@ impl Admission {
                 caller_has_left,
                 start: Box::new(start),
             };
-            Box::pin(self.run_queued(lane, priority, request, rx)).await
+            self.run_queued(lane, priority, request, rx).boxed().await
         };
         caller.waiting_since = None;
         output
