@@ -95,32 +95,6 @@ impl Voter {
             ["surge", kind, first, count] => {
                 surge::run(&self.network, kind, first.parse()?, count.parse()?).await
             }
-            ["fill", first, count, clients] => {
-                let network = self.network.clone();
-                let claim = move |cell| {
-                    let network = network.clone();
-                    async move { ours::claim(&network, cell, value(VALUE_BYTES)).await }
-                };
-                load::all(first.parse()?, count.parse()?, clients.parse()?, claim).await?;
-                Ok(String::new())
-            }
-            ["fill-slots", first, count, clients] => {
-                let map = ours::map(&self.network);
-                let claim = move |slot| {
-                    let map = map.clone();
-                    async move { ours::claim_slot(&map, slot, value(VALUE_BYTES)).await }
-                };
-                load::all(first.parse()?, count.parse()?, clients.parse()?, claim).await?;
-                Ok(String::new())
-            }
-            ["knows-slot", slot] => {
-                ours::map(&self.network).wait(&slot.parse()?).await?;
-                Ok(String::new())
-            }
-            ["knows", cell] => {
-                ours::cell(&self.network, cell.parse()?).wait().await?;
-                Ok(String::new())
-            }
             ["probe", first] => {
                 self.prober = Some(probe(&self.network, first.parse()?));
                 Ok(String::new())
