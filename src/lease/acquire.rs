@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::error::invalid;
@@ -230,7 +231,13 @@ impl Acquisition {
     }
 
     /// Returns `None` if there is no room for the lease.
-    async fn attempt(&self) -> Result<Option<ControlFlow<Lease, Version>>, LeaseError> {
+    ///
+    /// The future is boxed so that it is compiled here, and not again in every service.
+    fn attempt(&self) -> BoxFuture<'_, Result<Option<ControlFlow<Lease, Version>>, LeaseError>> {
+        self.send_until_settled().boxed()
+    }
+
+    async fn send_until_settled(&self) -> Result<Option<ControlFlow<Lease, Version>>, LeaseError> {
         let subscription = self.0.leases.subscription();
         loop {
             // A node that stopped before the response arrived could not release the lease.

@@ -51,7 +51,7 @@ use crate::engine::node_state::StateCell;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{self, BrokenLink, Diagnosis, Secret, Ticket, TicketScope};
 use crate::engine::protocol::MembersRequest;
-use crate::executor::boxed_in_runtime;
+use crate::executor::{boxed_in_runtime, in_runtime};
 #[cfg(feature = "jobs")]
 use crate::id::NetworkId;
 use crate::id::{NodeId, ProposalId};
@@ -502,7 +502,7 @@ impl Network {
     ///
     /// If the future is dropped, the shutdown continues. Call this again to wait for its end.
     pub async fn shutdown(&self) {
-        boxed_in_runtime(self.node.shut_down()).await;
+        in_runtime(self.node.shut_down()).await;
     }
 
     /// Waits until this node has stopped because it was shut down, its disk failed, its history

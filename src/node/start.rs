@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Timeout, timeout_at};
 use tokio_util::task::TaskTracker;
@@ -270,7 +271,12 @@ impl Node {
         tokio::spawn(async move { links.close("this voter has stopped").await }.boxed());
     }
 
-    pub(super) async fn shut_down(self: &Arc<Self>) {
+    /// The future is boxed so that it is compiled here, and not again in every service.
+    pub(super) fn shut_down(self: &Arc<Self>) -> BoxFuture<'_, ()> {
+        self.drain_and_stop().boxed()
+    }
+
+    async fn drain_and_stop(self: &Arc<Self>) {
         let deadline = Instant::now() + self.drain.grace + SHUTDOWN_TIMEOUT;
         self.state.report(Event::Drain(DrainStep::Grace));
 

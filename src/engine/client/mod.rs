@@ -9,6 +9,9 @@
 //! ```
 //!
 //! Start reading at `Client::propose` for writes, and at `Client::request` for everything else.
+//!
+//! Both return a boxed future. The body of an `async fn` is compiled in the crate that awaits it, so
+//! every service would otherwise compile the client, and through it the server, a second time.
 
 mod admission;
 mod cluster_level;
@@ -30,6 +33,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -173,15 +177,19 @@ impl Client {
     }
 
     /// Commits a command.
-    pub async fn propose(
-        self: &Arc<Self>,
+    pub fn propose<'a>(
+        self: &'a Arc<Self>,
         group: GroupId,
         op: Op,
         deadline: Instant,
-    ) -> Result<Response, RequestError> {
-        let (rank, client) = (Rank::of_op(&op), self.clone());
-        let send = move |permit| async move { client.propose_admitted(group, op, permit).await };
-        self.admit_ranked(rank, deadline, send).await?
+    ) -> BoxFuture<'a, Result<Response, RequestError>> {
+        let client = self.clone();
+        Box::pin(async move {
+            let rank = Rank::of_op(&op);
+            let send =
+                move |permit| async move { client.propose_admitted(group, op, permit).await };
+            self.admit_ranked(rank, deadline, send).await?
+        })
     }
 
     /// Runs `send` once a command is admitted, for a caller that cannot build its command earlier.
@@ -283,7 +291,15 @@ impl Client {
     }
 
     /// Sends a request, retrying until a voter serves it or the deadline passes.
-    pub async fn request(
+    pub fn request<'a>(
+        self: &'a Arc<Self>,
+        body: RequestBody,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Response, RequestError>> {
+        self.admit_and_send(body, deadline).boxed()
+    }
+
+    async fn admit_and_send(
         self: &Arc<Self>,
         body: RequestBody,
         deadline: Instant,

@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
+
 use super::occupants::{self, Occupants, Resource};
 use super::{NetworkBuilder, build_ticket};
 use crate::engine::peer::voter_list::{VoterList, check_network_name};
@@ -23,7 +25,13 @@ const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
 
 /// Starts the node. If another node of this process occupies its port or data directory, waits for
 /// that node and retries once.
-pub(super) async fn start(builder: NetworkBuilder) -> Result<Network, NetworkError> {
+///
+/// The future is boxed so that it is compiled here, and not again in every service.
+pub(super) fn start(builder: NetworkBuilder) -> BoxFuture<'static, Result<Network, NetworkError>> {
+    Box::pin(start_with_retry(builder))
+}
+
+async fn start_with_retry(builder: NetworkBuilder) -> Result<Network, NetworkError> {
     // Taken before the attempt, because a node may exit while the attempt fails.
     let occupants = Occupants::now();
     match try_start(builder.clone()).await {

@@ -18,7 +18,7 @@ use crate::engine::peer::{Contact, Secret, SecretError, Ticket, TicketScope};
 use crate::engine::raft::Timing;
 use crate::engine::storage::LogConfig;
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
-use crate::executor::boxed_in_runtime;
+use crate::executor::in_runtime;
 use crate::limits::{JobRules, Limits};
 
 /// Configures and starts a node. Created by [`Network::builder`], [`from_env`](Self::from_env) or
@@ -275,7 +275,7 @@ impl NetworkBuilder {
     /// Dropping the future stops the node. Its port and data directory stay in use until a recovery
     /// in progress has finished, for which the next start waits as above.
     pub async fn start(self) -> Result<Network, NetworkError> {
-        boxed_in_runtime(launch::start(self)).await
+        in_runtime(launch::start(self)).await
     }
 
     /// Creates a ticket for applications, with [`TicketScope::run`]. This needs only the voter list
