@@ -71,7 +71,7 @@ pub use crate::lease::queue::LeaseQueue;
 pub use crate::node::join::briefly as join_briefly;
 
 // Stopping voters and their clients together.
-pub use crate::node::joint_stop::{track_execution, wait_for_work_of_peers};
+pub use crate::node::joint_stop::{Execution, wait_for_work_of_peers};
 
 // Utilities.
 pub use crate::backoff::Backoff;

@@ -76,10 +76,6 @@ pub(super) async fn unless_stopping<T>(
     leases: &Leases,
     join: impl Future<Output = Result<T, LeaseError>>,
 ) -> Result<T, LeaseError> {
-    if Origin::current() == Origin::Nested {
-        return join.await;
-    }
-
     let state = leases.subscription().network().state_cell();
     tokio::select! {
         biased;

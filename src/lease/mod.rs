@@ -128,6 +128,7 @@ use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
+use crate::node::drain::Origin;
 use crate::subscription::Subscription;
 use crate::sync::lock;
 
@@ -391,7 +392,12 @@ impl Leases {
         F: FnOnce(Arc<Lease>) -> Fut,
         Fut: Future,
     {
-        let lease = acquire::unless_stopping(self, self.acquire(name)).await?;
+        // Inside an initializer or an action, this is a lock of work that has begun.
+        let acquiring = self.acquire(name);
+        let lease = match Origin::current() {
+            Origin::Nested => acquiring.await?,
+            Origin::TopLevel => acquire::unless_stopping(self, acquiring).await?,
+        };
 
         // Held here too, because `work` may drop its clone.
         let lease = Arc::new(lease);

@@ -50,16 +50,18 @@ pub(crate) enum Activity {
     LateReservation,
     /// Requests that finish or undo work.
     Cleanup,
+    /// The background check for a second type name, which is not worth another node's wait.
+    TypeCheck,
     /// A session that holds leases.
     Session,
     /// The executions of a job worker, or the command of `once run`. Their owner ends them before it
     /// shuts the node down, so only other nodes wait for them.
     Execution,
-    /// Those of a job worker that is stopping.
+    /// Such an execution whose owner is stopping.
     LastExecution,
 }
 
-const ACTIVITIES: usize = 7;
+const ACTIVITIES: usize = 8;
 
 /// What the grace period is for.
 const WORK: [Activity; 3] = [
@@ -196,7 +198,8 @@ impl Drain {
 
     async fn commit_and_free(&self) {
         let _ = timeout(HANDOVER_TIMEOUT, self.wait_for(&WORK)).await;
-        self.wait_for(&[Activity::Cleanup]).await;
+        self.wait_for(&[Activity::Cleanup, Activity::TypeCheck])
+            .await;
 
         if !self.has(Activity::Closure) {
             self.state.report(Event::Drain(DrainStep::Freeing));

@@ -1,15 +1,38 @@
 //! Lets the command take part in the last step of a shutdown, in which voters stay for the work of
 //! other nodes: see `drain`. Its own work, a child process, is unknown to the library.
 
+use std::sync::OnceLock;
+
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Network;
 use super::drain::{Activity, DEFAULT_GRACE};
 use crate::engine::peer;
 
-/// Keeps stopping voters in the quorum for their grace period, until the result is dropped.
-pub fn track_execution(network: &Network) -> impl Send + use<> {
-    network.drain().track(Activity::Execution)
+/// Keeps stopping voters in the quorum for their grace period, until it is dropped.
+pub struct Execution {
+    network: Network,
+    _running: TaskTrackerToken,
+    stopping: OnceLock<TaskTrackerToken>,
+}
+
+impl Execution {
+    /// Reports that this node runs a command whose outcome it must record.
+    pub fn begin(network: &Network) -> Self {
+        Self {
+            network: network.clone(),
+            _running: network.drain().track(Activity::Execution),
+            stopping: OnceLock::new(),
+        }
+    }
+
+    /// Reports that the execution is being stopped, so that the voters wait for its outcome.
+    pub fn mark_stopping(&self) {
+        let drain = self.network.drain();
+        self.stopping
+            .get_or_init(|| drain.track(Activity::LastExecution));
+    }
 }
 
 /// Waits until no other node needs this voter. The wait for a node that is stopping has no limit,

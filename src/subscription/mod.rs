@@ -19,6 +19,7 @@ use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
+use crate::node::drain::Activity;
 
 pub(crate) use name_watcher::NameWatcher;
 pub(crate) use stream::impl_stream;
@@ -80,7 +81,11 @@ impl Subscription {
     pub(crate) fn push_type_check(&self, is_write: bool, check: impl FnOnce() -> TypeCheck) {
         let client = self.network.client();
         if let Some(worker) = TypeChecks::push(client, self.group(), is_write, check) {
-            self.network.spawn_cleanup(worker);
+            let guard = self.network.drain().track(Activity::TypeCheck);
+            self.network.spawn(async move {
+                worker.await;
+                drop(guard);
+            });
         }
     }
 

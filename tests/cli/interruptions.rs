@@ -78,3 +78,21 @@ fn command_that_exits_with_0_after_a_lost_lock_is_no_success() {
     // On a slow machine, SIGKILL may come before the trap.
     assert!(matches!(stopped.code, Some(79 | 137)), "{stopped:?}");
 }
+
+#[apply(test_case!)]
+fn voters_that_are_stopped_with_a_run_stay_until_its_outcome_is_recorded() {
+    let mut cluster = Cluster::start();
+    // The cleanup outlasts the second that voters give a node which is not stopping.
+    let script = "trap 'sleep 3; exit 0' TERM; echo x > out; until_go";
+    let once = start(&cluster.lab, &format!("run a -- {script}"));
+
+    signal(&once, Signal::SIGTERM);
+    for at in 0..3 {
+        cluster.terminate(at);
+    }
+
+    ended(once).expect(0);
+    for at in 0..3 {
+        assert_eq!(cluster.wait_for_exit(at, false), Some(0));
+    }
+}

@@ -6,17 +6,24 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::Handler;
 use crate::engine::peer::MembershipPosition;
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
-use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::link::{Peer, kind};
 use crate::engine::peer::voter_list::VOTERS_MAX;
 use crate::id::{NetworkId, NodeId};
 
 const VERSION: u8 = 1;
+
+/// How long a node may take to report its work before it counts as dead, and so as having none.
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// As many as a log remembers, including those of former voters.
 const RECORD_NUMBERS_MAX: usize = 128;
@@ -60,8 +67,9 @@ pub(crate) enum ControlResponse {
     Work(Work),
 }
 
-/// Whether a node has begun work whose result it must still record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+/// Whether a node has begun work whose result it must still record. A later variant makes a
+/// stopping voter wait longer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) enum Work {
     Idle,
     /// It has such work, and may begin more at any time.
@@ -111,13 +119,42 @@ pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
     unreachable.take(VOTERS_MAX).collect()
 }
 
+/// Returns the response to a stopping voter: this node's work, or else that of its observers.
+async fn report_work(links: &Links) -> Work {
+    let local = links.local_work();
+    if local != Work::Idle {
+        return local;
+    }
+
+    // Half the time, so that one dead observer does not make this voter look dead too.
+    let peers = links.peers();
+    let observers = peers.iter().filter(|peer| !peer.is_voter());
+    let requests = observers.map(|peer| request_work(links, peer.id, WORK_TIMEOUT / 2));
+    let responses = join_all(requests).await;
+    responses.into_iter().flatten().max().unwrap_or(Work::Idle)
+}
+
+/// Returns `None` if the node has left, is unresponsive or runs a release before 0.1.5.
+pub(super) async fn request_work(links: &Links, node: NodeId, limit: Duration) -> Option<Work> {
+    let link = links.link(node)?;
+    let request = link.request(kind::CONTROL, ControlRequest::Work.encode());
+    let response = timeout(limit, request).await.ok()?.ok()?;
+
+    match ControlResponse::decode(&response) {
+        Ok(ControlResponse::Work(work)) => Some(work),
+        _ => None,
+    }
+}
+
 /// Handles an encoded request. A malformed or unauthorized one is rejected.
 pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u8]) -> Vec<u8> {
     let response = match ControlRequest::decode(request) {
         Ok(ControlRequest::Unreachable) => {
             ControlResponse::Unreachable(AtMost::new(unreachable_voters(links)))
         }
-        Ok(ControlRequest::Work) if peer.is_voter() => ControlResponse::Work(links.local_work()),
+        Ok(ControlRequest::Work) if peer.is_voter() => {
+            ControlResponse::Work(report_work(links).await)
+        }
         Ok(request) if links.local.is_voter() && peer.is_voter() => {
             handle_voter_request(links, peer, request).await
         }

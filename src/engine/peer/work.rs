@@ -7,22 +7,21 @@
 //! It also waits for a node that is not stopping, because signals do not arrive at the same moment,
 //! and a service may finish its requests before it calls `shutdown`. Such a node may never become
 //! idle, so that wait ends with the grace period.
+//!
+//! An observer may not be connected to every voter, because it has just started or is backing off
+//! after an outage. Each voter therefore also responds for its own observers.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::control::{ControlRequest, ControlResponse, Work};
-use super::link::kind;
+use super::control::{WORK_TIMEOUT, Work, request_work};
 use super::link::registry::Links;
 use crate::backoff::Backoff;
 use crate::id::NodeId;
 
-/// How long a node may take to respond before it counts as dead, and so as having no work.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
 /// Waits until no connected node needs this voter. `grace_ends_at` limits the wait for nodes that
 /// keep running. The caller must limit the wait for those that are stopping.
@@ -40,22 +39,10 @@ async fn wait_for_work_of(links: &Links, node: NodeId, grace_ends_at: Instant) {
         let delay = backoff.next_delay();
         let grace_left = || grace_ends_at.saturating_duration_since(Instant::now());
 
-        match request_work(links, node).await {
+        match request_work(links, node, WORK_TIMEOUT).await {
             Some(Work::Finishing) => sleep(delay).await,
             Some(Work::Running) if !grace_left().is_zero() => sleep(delay.min(grace_left())).await,
             Some(Work::Running | Work::Idle) | None => return,
         }
-    }
-}
-
-/// Returns `None` if the node has left, is unresponsive or runs a release before 0.1.5.
-async fn request_work(links: &Links, node: NodeId) -> Option<Work> {
-    let link = links.link(node)?;
-    let request = link.request(kind::CONTROL, ControlRequest::Work.encode());
-    let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()?;
-
-    match ControlResponse::decode(&response) {
-        Ok(ControlResponse::Work(work)) => Some(work),
-        _ => None,
     }
 }

@@ -509,8 +509,22 @@ impl Raft {
             let mut status = self.status.clone();
             let leader_changed = status
                 .wait_for(|status| status.leader.is_some_and(|leader| leader != self.local_id));
+
+            // The successor leaves too if all voters are stopping.
+            let mut link_changes = self.links.changes();
+            let successor_left = async {
+                while self.links.is_linked(NodeId::from_u64(successor)) {
+                    let _ = link_changes.changed().await;
+                }
+            };
+
             // If the transfer does not finish in time, a regular election follows.
-            let _ = tokio::time::timeout(LEADER_TRANSFER_TIMEOUT, leader_changed).await;
+            tokio::select! {
+                biased;
+                _ = leader_changed => {}
+                () = successor_left => {}
+                () = tokio::time::sleep(LEADER_TRANSFER_TIMEOUT) => {}
+            }
         }
         true
     }

@@ -79,6 +79,21 @@ async fn work_of_any_node_is_recorded_when_all_stop_together() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn work_of_an_observer_that_has_dialed_only_one_voter_is_recorded() {
+    let (net, mut nodes) = start().await;
+    let builder = NetworkBuilder::from_ticket(nodes[0].ticket()).simulated(&net);
+    let observer = builder.shutdown_grace(GRACE).start().await.unwrap();
+    nodes.push(observer.clone());
+    let stop = async {
+        // It dials the second voter after 250 ms.
+        sleep(ms(220)).await;
+        shut_down(&nodes).await
+    };
+
+    tokio::join!(work(&observer, ms(2_000)), stop);
+}
+
+#[tokio::test(start_paused = true)]
 async fn work_that_ends_with_the_grace_period_is_recorded() {
     let (_net, nodes) = start().await;
     let stop = async {
@@ -120,6 +135,33 @@ async fn voter_stays_no_longer_than_the_grace_period_for_a_node_that_keeps_runni
 
     let status = Tasks::new(&nodes[2], "tests").list().await.unwrap();
     assert_eq!(status[0].state, State::Succeeded);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_cluster_stops_without_waiting_for_a_successor_to_its_leader() {
+    let (_net, nodes) = start().await;
+    let elapsed = shut_down(&nodes).await;
+    assert!(elapsed < ms(200), "{elapsed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_does_not_stay_for_claims() {
+    let (_net, nodes) = start().await;
+    let claims = async {
+        for number in 0.. {
+            let cell = Once::<u8>::writer(&nodes[3], format!("cell {number}"));
+            cell.claim(1).await.unwrap();
+        }
+    };
+    let stop_one = async {
+        sleep(ms(1_000)).await;
+        shut_down(&nodes[..1]).await
+    };
+
+    tokio::select! {
+        () = claims => unreachable!(),
+        elapsed = stop_one => assert!(elapsed < ms(200), "{elapsed:?}"),
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -178,6 +178,7 @@ async fn run_command(
         fails_on_signal: args.fail_on_signal,
         is_retried: false,
         is_guarded: &is_guarded,
+        on_termination: &|| {},
         note: &|text| console::note(json, &format!("{name}: {text}")),
     };
     let (outcome, received) = tokio::select! {

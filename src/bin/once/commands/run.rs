@@ -140,7 +140,6 @@ impl Runner<'_> {
             match claim {
                 TaskClaim::Here(held) => {
                     id = new_claim_id();
-                    let _execution = self.store.track_execution();
                     let (result, should_retry) = self.run_attempt(held).await?;
                     if !should_retry {
                         return Ok(result);
@@ -322,7 +321,11 @@ impl Runner<'_> {
 
     /// Runs the command while sending heartbeats. Returns its outcome and the termination signal
     /// that arrived, if any. An error means that it was not started.
-    async fn execute(&mut self, held: &HeldClaim) -> io::Result<(Outcome, Option<Signal>)> {
+    async fn execute(
+        &mut self,
+        held: &HeldClaim,
+        on_termination: &dyn Fn(),
+    ) -> io::Result<(Outcome, Option<Signal>)> {
         let mut environment = vec![
             ("ONCE_KEY", self.name.clone()),
             ("ONCE_CLAIM_ID", held.attempt.claim.to_string()),
@@ -374,6 +377,7 @@ impl Runner<'_> {
             fails_on_signal: self.args.fail_on_signal,
             is_retried: matches!(self.spec.policy, Policy::AtLeastOnce { .. }),
             is_guarded: &|| true,
+            on_termination,
             note: &|text| console::note(json, &format!("{name}: {text}")),
         };
         tokio::select! {
@@ -384,10 +388,17 @@ impl Runner<'_> {
 
     /// Runs one attempt and records its outcome. Also returns whether to retry.
     async fn run_attempt(&mut self, held: HeldClaim) -> Result<(RunResult, bool), CliError> {
+        let execution = self.store.begin_execution();
+        let on_termination = || {
+            if let Some(execution) = &execution {
+                execution.mark_stopping();
+            }
+        };
+
         if let Some(signal) = self.signals.take_termination().await {
             return Err(self.abort_before_start(&held, signal).await);
         }
-        let (outcome, termination) = match self.execute(&held).await {
+        let (outcome, termination) = match self.execute(&held, &on_termination).await {
             Ok(exit) => exit,
             Err(error) if self.spec.policy == Policy::AtMostOnce => {
                 return self.handle_spawn_error(&held, &error).await;

@@ -395,6 +395,8 @@ pub(crate) struct Supervision<'a> {
     pub(crate) is_retried: bool,
     /// Returns `false` once the lock is lost.
     pub(crate) is_guarded: &'a dyn Fn() -> bool,
+    /// Is called when this process receives a termination signal.
+    pub(crate) on_termination: &'a dyn Fn(),
     pub(crate) note: &'a dyn Fn(&str),
 }
 
@@ -425,7 +427,7 @@ impl Child {
             }
         };
         let supervising = async {
-            let (outcome, interruption) = self.forward_signals(signals).await;
+            let (outcome, interruption) = self.forward_signals(signals, &rules).await;
             let outcome = self.conclude(outcome, interruption, &rules).await;
             (outcome, interruption.map(|it| it.signal))
         };
@@ -442,7 +444,11 @@ impl Child {
 
     /// Forwards signals until the command exits. They go to the command alone, which may want to
     /// stop its children in order.
-    async fn forward_signals(&mut self, signals: &mut Signals) -> (Outcome, Option<Interruption>) {
+    async fn forward_signals(
+        &mut self,
+        signals: &mut Signals,
+        rules: &Supervision<'_>,
+    ) -> (Outcome, Option<Interruption>) {
         let mut interruption = None;
         let exit_status = loop {
             tokio::select! {
@@ -451,6 +457,7 @@ impl Child {
                     if is_termination(received.signal) {
                         signals.unforwarded.store(0, Ordering::SeqCst);
                         interruption = Some(Interruption::now(received.signal, interruption));
+                        (rules.on_termination)();
                     }
                     self.forward(received);
                 }

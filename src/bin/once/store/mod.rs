@@ -8,8 +8,8 @@ use futures::stream::iter;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use raft_once::Ticket;
 use raft_once::internal::{
-    AttemptRow, HEARTBEAT_INTERVAL_MS, Process, Response, TaskClaim, TaskClient, TaskCommand,
-    TaskService, TaskSpec, TasksQuery, TasksResponse, history, page_at,
+    AttemptRow, Execution, HEARTBEAT_INTERVAL_MS, Process, Response, TaskClaim, TaskClient,
+    TaskCommand, TaskService, TaskSpec, TasksQuery, TasksResponse, history, page_at,
 };
 use raft_once::job::{Jobs, JobsError};
 use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, TaskError, Tasks};
@@ -544,12 +544,12 @@ impl TaskStore {
         matches!(self, Self::Cluster(_))
     }
 
-    /// Returns a guard that makes stopping voters wait briefly, so that the outcome of a command
-    /// that is stopped with them can be recorded.
-    pub(super) fn track_execution(&self) -> Option<impl Send + use<>> {
+    /// Returns a guard that makes stopping voters wait, so that the outcome of a command that is
+    /// stopped with them can be recorded.
+    pub(super) fn begin_execution(&self) -> Option<Execution> {
         match self {
             Self::Local(_) => None,
-            Self::Cluster(cluster) => Some(raft_once::internal::track_execution(&cluster.network)),
+            Self::Cluster(cluster) => Some(Execution::begin(&cluster.network)),
         }
     }
 }
