@@ -34,7 +34,8 @@ const RETIRED_VERSION: u8 = 2;
 
 /// The error for a directory that has data but no identity.
 pub(super) const UNFINISHED: &str = "a restore into it was not finished, or files are missing; \
-    put the files back, or move it aside before you restore again or replace the voter";
+    put the files back, or move it aside before you restore again. Start the voter without it only \
+    if `once status` says to replace it";
 
 /// How often a voter checks that its data directory still exists.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,6 +84,8 @@ pub(super) struct Store {
 pub(crate) enum StoppedError {
     #[error("there is no voter's data in it; check the path")]
     NoData,
+    #[error("it has data, but its file `{IDENTITY}` is missing; keep it, and put that file back")]
+    NoIdentity,
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -210,8 +213,15 @@ impl Store {
     pub(super) fn open_stopped(dir: &Path) -> Result<(Self, Identity), StoppedError> {
         let has_identity = dir.join(IDENTITY).try_exists();
         if !has_identity.map_err(StoppedError::Read)? {
-            return Err(StoppedError::NoData);
+            let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
+            let mut names = files.map(|file| file.file_name());
+            return Err(if names.any(|name| is_data(&name.to_string_lossy())) {
+                StoppedError::NoIdentity
+            } else {
+                StoppedError::NoData
+            });
         }
+
         let disk = Overlay::over(Arc::new(DataDir::open_read_only(dir)?));
         let file = AtomicFile::new(disk.clone(), IDENTITY);
         let bytes = file.read()?.ok_or(StoppedError::NoData)?;

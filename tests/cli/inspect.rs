@@ -462,3 +462,44 @@ fn directories_and_backups_of_every_release_are_read() {
         }
     }
 }
+
+#[tokio::main(flavor = "current_thread")]
+async fn create_staging_voter(dir: &Path) {
+    let builder = Network::builder("staging").voters([("a", "127.0.0.1:0")]);
+    let network = builder.name("a").data_dir(dir).start().await.unwrap();
+
+    assert!(network.ready().await);
+    Once::writer(&network, "first").write(2_u8).await.unwrap();
+    network.shutdown().await;
+}
+
+#[apply(test_case!)]
+fn clusters_of_different_names_are_not_compared() {
+    let production = Voter::start("true", "");
+    run(&production.lab, "once cell first 1; once backup saved");
+    create_staging_voter(&production.lab.path("other"));
+
+    let refused = production.lab.once("inspect saved other");
+    assert!(
+        refused.err.contains("other of the cluster staging"),
+        "{refused:?}"
+    );
+    refused.expect(1);
+}
+
+#[apply(test_case!)]
+fn identity_file_is_neither_overwritten_nor_overlooked() {
+    let mut voter = Voter::start("true", "");
+    let lab = voter.lab.clone();
+    run(&lab, "once cell first 1");
+    voter.kill();
+
+    lab.once("backup --data-dir data data/identity").expect(64);
+    assert_eq!(column(&report(&lab, "data"), "cells"), json!([1]));
+
+    run(&lab, "rm data/identity");
+    for line in ["inspect data", "backup --data-dir data saved"] {
+        let refused = lab.once(line);
+        assert!(refused.err.contains("`identity` is missing"), "{refused:?}");
+    }
+}

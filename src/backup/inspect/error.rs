@@ -56,6 +56,9 @@ impl From<StoppedError> for Fault {
     fn from(error: StoppedError) -> Self {
         match error {
             StoppedError::NoData => Self::NoData,
+            StoppedError::NoIdentity => {
+                Self::CorruptDirectory("its file `identity` is missing".into())
+            }
             StoppedError::Open(error) => error.into(),
             StoppedError::Identity(error) => Self::CorruptDirectory(error.to_string()),
             StoppedError::Read(error) => match error.downcast::<StorageError>() {

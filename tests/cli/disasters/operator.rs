@@ -112,7 +112,8 @@ impl<'a> Operator<'a> {
 
     /// Runs the command that the step names. If it fails, the next status says what to do.
     fn run_quoted_command(&mut self, step: &str) {
-        let command = step.split('`').nth(1).unwrap();
+        let (_, quoted) = step.split_once("run `").unwrap();
+        let (command, _) = quoted.split_once('`').unwrap();
         let result = self.hosts.lab.script(command);
 
         let text = result.out + &result.err;

@@ -24,6 +24,10 @@ use crate::store::cluster::{RETRY_BACKOFF, join, leave};
 use crate::store::load_ticket;
 
 pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult {
+    if let Some(dir) = &args.data_dir {
+        check_destination(&args.file, dir).await?;
+    }
+
     let file = StagedFile::create(&args.file)?;
     let saved = match &args.data_dir {
         Some(dir) => {
@@ -35,8 +39,12 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
         None => save_running(&file, common).await,
     }?;
     file.persist(&args.file)?;
+
     for warning in &saved.warnings {
-        let text = format!("the backup is saved, but an earlier try failed: {warning}");
+        let text = match args.data_dir {
+            Some(_) => format!("the backup is saved, but {warning}"),
+            None => format!("the backup is saved, but an earlier try failed: {warning}"),
+        };
         console::note(common.json, &text);
     }
     if args.data_dir.is_some() {
@@ -48,6 +56,26 @@ pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
         console::note(common.json, &text);
     }
     print_summary(common, &saved, "saved")
+}
+
+/// Refuses to replace a file of the data directory, unless that is an earlier backup.
+async fn check_destination(path: &Path, data_dir: &Path) -> Result<(), CliError> {
+    let (Ok(real_path), Ok(real_dir)) = (path.canonicalize(), data_dir.canonicalize()) else {
+        return Ok(());
+    };
+    if !real_path.starts_with(real_dir) {
+        return Ok(());
+    }
+
+    if let Ok(existing) = File::open(path)
+        && backup::check(&existing).await.is_ok()
+    {
+        return Ok(());
+    }
+    Err(CliError::usage(format!(
+        "{} is part of the data directory: save the backup under another name",
+        path.display()
+    )))
 }
 
 async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, CliError> {

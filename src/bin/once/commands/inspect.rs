@@ -25,6 +25,8 @@ pub(crate) fn inspect(args: &InspectArgs, common: &CommonArgs) -> ExitResult {
 
     let mut notes = ProgressNotes::new(common.json);
     let sources = open_all(args, &mut notes)?;
+    check_cluster_names(&sources)?;
+
     if args.entries {
         warn_about_torn_logs(&sources, common);
         return entries::print(&sources, &args.names, &mut notes);
@@ -54,6 +56,27 @@ fn open_all(args: &InspectArgs, notes: &mut ProgressNotes) -> Result<Vec<Source>
     } else {
         Err(CliError::new(FAILED, failures.join("\n")))
     }
+}
+
+/// Refuses to compare unrelated clusters, of which the larger would be recommended. A restore or a
+/// split brain changes a cluster's ID, but never its name.
+fn check_cluster_names(sources: &[Source]) -> Result<(), CliError> {
+    let mut summaries = sources.iter().map(Source::summary);
+    let Some(first) = summaries.next() else {
+        return Ok(());
+    };
+    let Some(other) = summaries.find(|other| other.cluster != first.cluster) else {
+        return Ok(());
+    };
+
+    let message = format!(
+        "{} is of the cluster {}, and {} of the cluster {}: pass only the sources of one cluster",
+        first.path.display(),
+        first.cluster,
+        other.path.display(),
+        other.cluster
+    );
+    Err(CliError::new(FAILED, console::escape(&message)))
 }
 
 fn open(path: &Path, notes: &mut ProgressNotes) -> Result<Source, CliError> {

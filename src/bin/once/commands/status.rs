@@ -109,7 +109,13 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
     match members {
         Some(members) => {
             let voters = members.iter().filter(is_voter);
-            let voters = voters.map(|member| (&*member.name, member_condition(member, status)));
+            let voters = voters.map(|voter| {
+                if awaits_replacement(voter, members) {
+                    (&*voter.name, Condition::NoData)
+                } else {
+                    (&*voter.name, member_condition(voter, status))
+                }
+            });
             next_step::with_leader(&voters.collect::<Vec<_>>())
         }
         // This node has stopped, and its failure has the remedy.
@@ -121,6 +127,15 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
             next_step::without_leader(&voters.collect::<Vec<_>>(), is_bootstrapping)
         }
     }
+}
+
+/// Returns whether a running learner has the name of this missing voter, as after a replacement that
+/// was interrupted.
+fn awaits_replacement(voter: &MemberStatus, members: &[MemberStatus]) -> bool {
+    let is_replacement = |member: &MemberStatus| {
+        member.name == voter.name && member.role == MemberRole::Learner && member.error.is_none()
+    };
+    voter.error.is_some() && members.iter().any(is_replacement)
 }
 
 fn is_voter(member: &&MemberStatus) -> bool {
@@ -384,9 +399,23 @@ fn local_view_table(status: &NetworkStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raft_once::internal::fixtures::broken_link;
+    use raft_once::internal::fixtures::{broken_link, member};
 
     use super::*;
+
+    #[test]
+    fn interrupted_replacement_is_recognized_by_its_learner() {
+        let learner = |name| {
+            let mut learner = member(name, None);
+            learner.role = MemberRole::Learner;
+            learner
+        };
+        let missing = member("c", Some("not linked"));
+
+        assert!(awaits_replacement(&missing, &[learner("c")]));
+        assert!(!awaits_replacement(&missing, &[learner("d")]));
+        assert!(!awaits_replacement(&member("c", None), &[learner("c")]));
+    }
 
     #[test]
     fn failure_tolerance_accounts_for_broken_links() {

@@ -148,6 +148,14 @@ fn conclusion(sources: &[Source], comparison: &Comparison) -> Vec<String> {
             "No conflict: {path} is the newest, and choosing it loses nothing that the other \
              sources hold."
         ));
+        let superseded = comparison.losses[comparison.recommended].superseded;
+        if superseded > 0 {
+            lines.push(format!(
+                "For {}, that is inferred, because a task or job keeps only its last state. If the \
+                 voters may have diverged, check with --entries.",
+                count_entries(superseded)
+            ));
+        }
         lines.push(format!("Recommended: {path}"));
         return lines;
     }

@@ -62,7 +62,9 @@ pub(super) fn with_leader(voters: &[Voter<'_>]) -> Option<String> {
             "{confirm}, unless you can put back the original disk of {name}"
         )),
         Condition::Unreachable => Some(format!(
-            "start {name}, or repair its connection. If it cannot start with its data, {replace}"
+            "start {name}, or repair its connection. If other voters were restored from copies, \
+             first save its data with `once backup --data-dir`. If it cannot start with its data, \
+             {replace}"
         )),
         Condition::Voting => None,
     }
