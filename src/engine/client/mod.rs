@@ -216,11 +216,9 @@ impl Client {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        // The caller may write again, so the next frame is held until it has its output.
-        let requests = self.requests.clone();
-        let send = move |permit| send(permit).map(move |output| (output, requests.hold()));
         let admitted = self.admission.run(Lane::Commit, rank, deadline, send);
-        let (output, _hold) = in_runtime(pin!(admitted)).await?;
+        let output = in_runtime(pin!(admitted)).await?;
+
         // Even a command that has timed out must be repeated or undone.
         Call::set_begun(true);
         Ok(output)

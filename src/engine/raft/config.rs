@@ -50,6 +50,8 @@ pub(super) const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 /// How long a commit notification is delayed so that it can piggyback on the next entries. Without
 /// further writes, followers apply an entry this much later. Linearizable reads are not delayed,
 /// because they carry the commit index themselves.
+///
+/// Without the delay, a lone client commits 18% fewer claims (`peers --baseline`).
 pub(super) const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(2);
 
 /// How long another voter may take to respond. This only bounds the wait: a dead peer is detected

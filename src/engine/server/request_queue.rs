@@ -1,17 +1,12 @@
 //! Sends this node's requests to voters. Small commands are batched on one long-lived stream per
 //! voter (see `request_stream.rs`). Other requests, and all requests to voters at feature level 1,
 //! are sent individually.
-//!
-//! A frame of responses wakes many callers, most of which write again immediately. Each of their
-//! first few requests would get its own packet, so the next frame is held until all have run.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout_at};
 
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use crate::codec::AtMost;
@@ -30,19 +25,12 @@ const SMALL_BYTES_MAX: usize = 16 * 1024;
 /// replication idle while it is sent, and the link idle while it is replicated.
 const FRAME_BYTES: usize = 1_200;
 
-/// The longest that a frame is held, because a caller's future may not be polled for a long time.
-const HOLD_MAX: Duration = Duration::from_millis(1);
-
-/// A frame with fewer responses causes no hold.
-const HOLD_RESPONSES_MIN: usize = 4;
-
-type ResponseSender = oneshot::Sender<(Vec<u8>, Option<Arc<Hold>>)>;
+type ResponseSender = oneshot::Sender<Vec<u8>>;
 
 pub(crate) struct RequestQueue {
     links: Arc<Links>,
     /// The queue of each voter to which a stream is open.
     voters: Mutex<BTreeMap<NodeId, Arc<VoterQueue>>>,
-    last_hold: Mutex<Weak<Hold>>,
 }
 
 #[derive(Default)]
@@ -61,24 +49,6 @@ struct QueuedRequests {
     /// response arrives, because the voter still works on it.
     in_flight: BTreeMap<u64, ResponseSender>,
     last_id: u64,
-    /// The number of the latest [`Hold`], and when it ends at the latest.
-    hold: Option<(u64, Instant)>,
-    holds: u64,
-}
-
-/// Holds back the next frame until it is dropped. The responses of a frame share one.
-pub(crate) struct Hold {
-    queue: Arc<VoterQueue>,
-    number: u64,
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        let is_latest = |hold: &mut (u64, Instant)| hold.0 == self.number;
-        if lock(&self.queue.requests).hold.take_if(is_latest).is_some() {
-            self.queue.changed.notify_one();
-        }
-    }
 }
 
 impl RequestQueue {
@@ -86,13 +56,7 @@ impl RequestQueue {
         Arc::new(Self {
             links,
             voters: Mutex::default(),
-            last_hold: Mutex::default(),
         })
-    }
-
-    /// Returns the hold of the frame whose responses are being delivered, to prolong it.
-    pub(crate) fn hold(&self) -> Option<Arc<Hold>> {
-        lock(&self.last_hold).upgrade()
     }
 
     /// Sends a request to one voter and waits for the response. There is no timeout; drop the
@@ -110,7 +74,7 @@ impl RequestQueue {
         let response = if is_small && self.links.peer(to).is_some_and(supports_streams) {
             let (tx, rx) = oneshot::channel();
             self.enqueue(to, frame, tx);
-            rx.await.ok().map(|(response, _hold)| response)
+            rx.await.ok()
         } else {
             // Boxed, like every rare and large branch of a write: see `route.rs`.
             // A ReadIndex stands for all of a voter's reads, so it must not wait behind them either.
@@ -144,13 +108,10 @@ impl RequestQueue {
             queue
         });
         // Push while holding both locks, or the stream could end in between and lose the request.
-        let mut requests = lock(&queue.requests);
-        requests.push(frame, response_tx);
-        if requests.hold.is_none() {
-            queue.changed.notify_one();
-        }
-        drop(requests);
+        lock(&queue.requests).push(frame, response_tx);
+        queue.changed.notify_one();
         drop(voters);
+
         if let Some(stream) = new_stream {
             // Spawn after unlocking: a runtime that has shut down drops the stream immediately, and
             // its `Drop` takes the lock.
@@ -179,7 +140,7 @@ impl RequestStream {
         // deadlock.
         tokio::select! {
             () = self.queue.send_batches(tx) => {}
-            () = self.queue.receive_responses(rx, &self.requests.last_hold) => {}
+            () = self.queue.receive_responses(rx) => {}
         }
     }
 }
@@ -210,14 +171,6 @@ impl VoterQueue {
     /// Waits for queued requests and returns the next batch.
     async fn next_batch(&self) -> Vec<(u64, Vec<u8>)> {
         loop {
-            let hold = lock(&self.requests).hold;
-            if let Some((_, until)) = hold {
-                if Instant::now() < until {
-                    let _ = timeout_at(until, self.changed.notified()).await;
-                    continue;
-                }
-                lock(&self.requests).hold = None;
-            }
             let requests = lock(&self.requests).take_batch();
             if !requests.is_empty() {
                 return requests;
@@ -226,40 +179,25 @@ impl VoterQueue {
         }
     }
 
-    async fn receive_responses(
-        self: &Arc<Self>,
-        mut rx: FrameReceiver,
-        last_hold: &Mutex<Weak<Hold>>,
-    ) {
+    async fn receive_responses(&self, mut rx: FrameReceiver) {
         while let Ok(Some(frame)) = rx.recv().await {
             let Ok(NumberedFrames(responses)) = NumberedFrames::decode(&frame) else {
                 return;
             };
-            // This outlives the lock below, which its `Drop` takes.
-            let hold = (responses.len() >= HOLD_RESPONSES_MIN).then(|| self.start_hold());
-            *lock(last_hold) = hold.as_ref().map_or_else(Weak::new, Arc::downgrade);
+
             let mut requests = lock(&self.requests);
             for (id, response) in responses.into_vec() {
                 if let Some(response_tx) = requests.in_flight.remove(&id) {
                     // The caller may have canceled.
-                    let _ = response_tx.send((response, hold.clone()));
+                    let _ = response_tx.send(response);
                 }
             }
-            // No request wakes the sender during a hold, so it must start its timer now.
-            if hold.is_some() || !requests.waiting.is_empty() {
+
+            // The responses have made room for requests that were waiting.
+            if !requests.waiting.is_empty() {
                 self.changed.notify_one();
             }
         }
-    }
-
-    /// Starts a hold. It replaces a current one, but does not extend that one's time.
-    fn start_hold(self: &Arc<Self>) -> Arc<Hold> {
-        let mut requests = lock(&self.requests);
-        requests.holds += 1;
-        let (queue, number) = (self.clone(), requests.holds);
-        let until = (requests.hold).map_or_else(|| Instant::now() + HOLD_MAX, |(_, until)| until);
-        requests.hold = Some((number, until));
-        Arc::new(Hold { queue, number })
     }
 }
 
@@ -366,20 +304,5 @@ mod tests {
         (0..10 * IN_FLIGHT_MAX).for_each(|_| drop(queue(&mut requests, 1, 1)));
         assert!(requests.waiting.len() <= 2 * IN_FLIGHT_MAX);
         assert_eq!(requests.take_batch().len(), 100);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn frame_is_held_until_the_latest_hold_is_dropped() {
-        use futures::FutureExt;
-
-        let voter = Arc::<VoterQueue>::default();
-        let holds = [voter.start_hold(), voter.start_hold()];
-        let _callers = queue(&mut lock(&voter.requests), 2, 1);
-        let mut batch = Box::pin(voter.next_batch());
-        for hold in holds {
-            assert_eq!((&mut batch).now_or_never(), None);
-            drop(hold);
-        }
-        assert_eq!(batch.now_or_never().map(|batch| batch.len()), Some(2));
     }
 }
