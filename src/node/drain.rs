@@ -99,12 +99,15 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
-    pub(super) fn new(grace: Duration, state: Arc<StateCell>) -> Self {
-        Self {
+    /// Creates the drain, which from then on reports this node's work to its peers.
+    pub(super) fn new(grace: Duration, state: Arc<StateCell>, links: &Links) -> Arc<Self> {
+        let drain = Arc::new(Self {
             grace,
             state,
             trackers: Default::default(),
-        }
+        });
+        links.set_work_source(&drain);
+        drain
     }
 
     /// Returns a guard that a shutdown waits for.

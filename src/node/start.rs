@@ -146,8 +146,6 @@ impl Node {
             metrics.clone(),
         );
         links.context.spawn(subscriber_task);
-        let drain = Arc::new(Drain::new(config.shutdown_grace, node_state.clone()));
-        links.set_work_source(&drain);
 
         let node = Arc::new(Self {
             boot_id: links.context.random(),
@@ -163,7 +161,7 @@ impl Node {
             clock: config.clock,
             #[cfg(feature = "jobs")]
             job_rules: config.job_rules,
-            drain,
+            drain: Drain::new(config.shutdown_grace, node_state.clone(), &links),
             state: node_state,
             initializer_leases: Mutex::default(),
             calls_in_backoff: TaskTracker::new(),

@@ -106,7 +106,7 @@ pub(super) fn merge_entries<E: From<InspectError>>(
 
             decoded.clear();
             for (source, value) in sources.iter().zip(&row.values) {
-                let decode = |value| source.read(|rows| EntryRow::decode(rows, key, value));
+                let decode = |bytes| source.read(|rows| EntryRow::decode(rows, key, bytes));
                 decoded.push(value.as_deref().map(decode).transpose()?);
             }
             visit(key, &decoded)?;

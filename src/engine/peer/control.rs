@@ -13,11 +13,11 @@ use tokio::time::timeout;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::Handler;
-use crate::engine::peer::MembershipPosition;
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Peer, kind};
 use crate::engine::peer::voter_list::VOTERS_MAX;
+use crate::engine::peer::{MembershipPosition, Work};
 use crate::id::{NetworkId, NodeId};
 
 const VERSION: u8 = 1;
@@ -65,17 +65,6 @@ pub(crate) enum ControlResponse {
         members_index: u64,
     },
     Work(Work),
-}
-
-/// Whether a node has begun work whose result it must still record. A later variant makes a
-/// stopping voter wait longer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) enum Work {
-    Idle,
-    /// It has such work, and may begin more at any time.
-    Running,
-    /// It has such work and is stopping, so it will soon be idle.
-    Finishing,
 }
 
 /// The state that decides whether a voter can found a cluster.

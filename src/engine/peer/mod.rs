@@ -52,7 +52,6 @@ pub use voter_list::VoterListError;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
-pub(crate) use control::Work;
 pub(crate) use diagnosis::{Presence, permanent_refusal};
 pub(crate) use dial::{is_responsive, link_voter, wait_for_voter_link};
 pub(crate) use establish::check_presented_ticket;
@@ -73,6 +72,7 @@ pub(crate) use split_brain::{
 pub(crate) use work::wait_for_work_of_peers;
 
 use crate::clock::Clock;
+use crate::codec::{Decode, Encode};
 use crate::engine::transport::Transport;
 use crate::id::{NetworkId, NodeId};
 use crate::limits::Limits;
@@ -160,6 +160,17 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn prepare_rebind(self: Arc<Self>) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(true))
     }
+}
+
+/// Whether a node has begun work whose result it must still record. A later variant makes a
+/// stopping voter wait longer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub(crate) enum Work {
+    Idle,
+    /// It has such work, and may begin more at any time.
+    Running,
+    /// It has such work and is stopping, so it will soon be idle.
+    Finishing,
 }
 
 /// Reports the work of this node to a voter that is stopping: see `work`.

@@ -16,7 +16,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::control::{WORK_TIMEOUT, Work, request_work};
+use super::Work;
+use super::control::{WORK_TIMEOUT, request_work};
 use super::link::registry::Links;
 use crate::backoff::Backoff;
 use crate::id::NodeId;

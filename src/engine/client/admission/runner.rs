@@ -50,7 +50,7 @@ async fn run_requests(mut arrivals: UnboundedReceiver<Request>) {
         }
         while let Poll::Ready(Some(_)) = running.poll_next_unpin(cx) {}
 
-        Poll::Pending
+        Poll::<()>::Pending
     })
-    .await
+    .await;
 }

@@ -3,8 +3,9 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::super::Work;
 use super::super::auth::proof::{ChannelBinding, ProofKeys, ProofKind};
-use super::super::control::{BootstrapState, ControlRequest, ControlResponse, Work};
+use super::super::control::{BootstrapState, ControlRequest, ControlResponse};
 use super::super::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use super::super::link::handshake::{
     Hello, PeerInfo, VoterInfo, Welcome, decode_response, encode_response,

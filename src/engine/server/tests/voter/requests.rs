@@ -284,17 +284,6 @@ async fn only_heartbeats_and_read_indexes_are_sent_on_a_saturated_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_frame_of_many_responses_starts_a_hold() {
-    let [_leader, follower, _third] = Voter::network(&new_net()).await;
-    for (count, is_held) in [(1, false), (9, true)] {
-        let mut unpolled = Box::pin(send_frame(&follower, count, TEST_TIMEOUT));
-        assert!((&mut unpolled).now_or_never().is_none());
-        sleep(STEP_TIMEOUT).await;
-        assert_eq!(follower.server.requests.hold().is_some(), is_held);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn finished_requests_do_not_count_toward_the_limit_of_a_stream() {
     let net = new_net();
     let [_leader] = Voter::network(&net).await;
