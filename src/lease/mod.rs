@@ -416,7 +416,8 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// See [`acquire`](Self::acquire).
+    /// Fails like [`acquire`](Self::acquire), and with [`LeaseError::NetworkDown`] once a shutdown
+    /// has begun.
     ///
     /// # Cancel safety
     ///

@@ -130,16 +130,24 @@ impl Drain {
     /// reservation. Otherwise the requests of a busy service would admit each other until the grace
     /// period ends, and the last ones would be cut short.
     fn accept_reservation(&self, origin: Origin) -> Option<TaskTrackerToken> {
-        let guard = self.track(Activity::Reservation);
-        let state = self.state.get();
-        if !state.is_stopping() {
-            return Some(guard);
+        // Each case is checked before its guard exists, because a guard admits other calls, and again
+        // afterward, for the same reason as in `accept`.
+        if !self.state.get().is_stopping() {
+            let guard = self.track(Activity::Reservation);
+            if !self.state.get().is_stopping() {
+                return Some(guard);
+            }
         }
 
-        let late = self.track(Activity::LateReservation);
-        drop(guard);
-        let is_part_of_begun_work = origin == Origin::Nested || self.has(Activity::Reservation);
-        state.accepts_work(is_part_of_begun_work).then_some(late)
+        let is_admitted = || {
+            let is_part_of_begun_work = origin == Origin::Nested || self.has(Activity::Reservation);
+            self.state.get().accepts_work(is_part_of_begun_work)
+        };
+        if !is_admitted() {
+            return None;
+        }
+        let guard = self.track(Activity::LateReservation);
+        is_admitted().then_some(guard)
     }
 
     pub(crate) fn accepts(&self, origin: Origin) -> bool {

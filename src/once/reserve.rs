@@ -19,6 +19,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
+use tokio::sync::{Mutex, oneshot};
 use tracing::Instrument;
 
 use super::error::ReserveError;
@@ -33,6 +34,7 @@ use crate::engine::state_machine::{Record, WatchKey};
 use crate::executor::timeout;
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, Target};
+use crate::node::Network;
 use crate::node::drain::{Activity, Origin};
 use crate::subscription::Subscription;
 
@@ -158,17 +160,19 @@ fn grant(
     locked: Result<DecidedOr<Locks>, ReserveError>,
     activity: Activity,
 ) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
-    let work = (slot.subscription.network().drain()).accept(activity, Origin::current());
     let error = match locked {
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
-        Ok(Continue(_)) if work.is_none() => ReserveError::NetworkDown,
         Ok(Continue(locks)) => {
-            return Ok(Continue(Box::new(Grant {
-                locks,
-                work,
-                pool,
-                slot,
-            })));
+            let drain = slot.subscription.network().drain();
+            if let Some(work) = drain.accept(activity, Origin::current()) {
+                return Ok(Continue(Box::new(Grant {
+                    locks,
+                    work: Some(work),
+                    pool,
+                    slot,
+                })));
+            }
+            ReserveError::NetworkDown
         }
         Err(error) => error,
     };
@@ -219,7 +223,7 @@ async fn lock_as_first(
     if view.initializing.try_lock().is_err() {
         on_wait();
         Call::restart();
-        drop(view.initializing.lock().await);
+        wait_until_unlocked(network, &view.initializing).await;
     }
 
     loop {
@@ -240,6 +244,25 @@ async fn lock_as_first(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Waits for `mutex` without taking it.
+///
+/// The node queues in place of the caller. tokio hands a mutex to its first waiter, so a caller that
+/// is no longer polled would keep it from every other initializer.
+async fn wait_until_unlocked(network: &Network, mutex: &Arc<Mutex<()>>) {
+    let (mut unlocked_tx, unlocked) = oneshot::channel::<()>();
+    let mutex = mutex.clone();
+    network.spawn(async move {
+        tokio::select! {
+            biased;
+            () = unlocked_tx.closed() => {}
+            _guard = mutex.lock() => {}
+        }
+    });
+
+    // The task drops the sender when it ends.
+    let _ = unlocked.await;
 }
 
 /// Takes the locks if they are free. Returns `None` if one is not and the slot is empty.

@@ -1,8 +1,8 @@
 //! Keeps a stopping voter in the quorum while other nodes need it for work that they have begun.
 //!
 //! If all replicas of a service are stopped together, the idle voters would leave first, and the
-//! others could not record their results. A stopping voter therefore polls each connected node,
-//! voter or observer, until that has no work left.
+//! others could not record their results. A stopping voter therefore polls the connected nodes,
+//! voters and observers, until none has work left.
 //!
 //! It also waits for a node that is not stopping, because signals do not arrive at the same moment,
 //! and a service may finish its requests before it calls `shutdown`. Such a node may never become
@@ -11,6 +11,7 @@
 //! An observer may not be connected to every voter, because it has just started or is backing off
 //! after an outage. Each voter therefore also responds for its own observers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -27,23 +28,39 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::f
 /// Waits until no connected node needs this voter. `grace_ends_at` limits the wait for nodes that
 /// keep running. The caller must limit the wait for those that are stopping.
 pub(crate) async fn wait_for_work_of_peers(links: &Links, grace_ends_at: Instant) {
-    let peers = links.peers();
-    let waits = peers
-        .iter()
-        .map(|peer| wait_for_work_of(links, peer.id, grace_ends_at));
-    join_all(waits).await;
-}
-
-async fn wait_for_work_of(links: &Links, node: NodeId, grace_ends_at: Instant) {
     let mut backoff = POLL_BACKOFF;
+    let mut unresponsive = BTreeSet::new();
     loop {
-        let delay = backoff.next_delay();
-        let grace_left = || grace_ends_at.saturating_duration_since(Instant::now());
+        // Each round includes the nodes that were idle, because they may have begun work since.
+        let work = poll_peers(links, &mut unresponsive).await;
 
-        match request_work(links, node, WORK_TIMEOUT).await {
-            Some(Work::Finishing) => sleep(delay).await,
-            Some(Work::Running) if !grace_left().is_zero() => sleep(delay.min(grace_left())).await,
-            Some(Work::Running | Work::Idle) | None => return,
+        let delay = backoff.next_delay();
+        let grace_left = grace_ends_at.saturating_duration_since(Instant::now());
+        match work {
+            Work::Finishing => sleep(delay).await,
+            Work::Running if !grace_left.is_zero() => sleep(delay.min(grace_left)).await,
+            Work::Running | Work::Idle => return,
         }
     }
+}
+
+/// Returns the most that any connected node needs. A node that does not report its work is added to
+/// `unresponsive` and skipped from then on, because it would delay every round.
+async fn poll_peers(links: &Links, unresponsive: &mut BTreeSet<NodeId>) -> Work {
+    let mut nodes: Vec<NodeId> = links.peers().iter().map(|peer| peer.id).collect();
+    nodes.retain(|node| !unresponsive.contains(node));
+
+    let requests = nodes
+        .iter()
+        .map(|node| request_work(links, *node, WORK_TIMEOUT));
+    let responses = join_all(requests).await;
+
+    let mut most = Work::Idle;
+    for (node, response) in nodes.into_iter().zip(responses) {
+        match response {
+            Some(work) => most = most.max(work),
+            None => _ = unresponsive.insert(node),
+        }
+    }
+    most
 }

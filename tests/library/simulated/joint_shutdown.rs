@@ -94,6 +94,30 @@ async fn work_of_an_observer_that_has_dialed_only_one_voter_is_recorded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn voters_also_stay_for_work_that_begins_while_they_wait() {
+    let (_net, mut nodes) = start().await;
+    let late = nodes.remove(1);
+    let first = async {
+        let cell = Once::<u8>::writer(&nodes[2], "first");
+        let init = async || {
+            sleep(ms(1_500)).await;
+            1
+        };
+        cell.get_or_init_exclusive(init).await.unwrap();
+    };
+    let second = async {
+        sleep(ms(1_000)).await;
+        work(&late, ms(3_000)).await;
+    };
+    let stop = async {
+        sleep(ms(500)).await;
+        shut_down(&nodes).await
+    };
+
+    tokio::join!(first, second, stop);
+}
+
+#[tokio::test(start_paused = true)]
 async fn work_that_ends_with_the_grace_period_is_recorded() {
     let (_net, nodes) = start().await;
     let stop = async {

@@ -335,3 +335,17 @@ async fn only_a_ticket_that_may_write_reserves_and_only_a_valid_key() {
     let result = map.try_reserve("k".repeat(2_000)).await;
     assert!(matches!(result, Err(ReserveError::Key(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiter_that_is_no_longer_polled_does_not_block_a_plain_initializer() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let cell = cell(cluster.voter(0), 0);
+    let holder = cell.reserve().await.unwrap();
+
+    let mut waiter = Box::pin(cell.reserve());
+    assert!(timeout(ms(500), &mut waiter).await.is_err());
+    drop(holder);
+
+    let init = cell.get_or_init(async || "plain".into());
+    assert_eq!(timeout(ms(1_000), init).await.unwrap().unwrap(), "plain");
+}

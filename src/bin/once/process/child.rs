@@ -395,7 +395,7 @@ pub(crate) struct Supervision<'a> {
     pub(crate) is_retried: bool,
     /// Returns `false` once the lock is lost.
     pub(crate) is_guarded: &'a dyn Fn() -> bool,
-    /// Is called when this process receives a termination signal.
+    /// Is called when this process receives SIGTERM.
     pub(crate) on_termination: &'a dyn Fn(),
     pub(crate) note: &'a dyn Fn(&str),
 }
@@ -457,6 +457,9 @@ impl Child {
                     if is_termination(received.signal) {
                         signals.unforwarded.store(0, Ordering::SeqCst);
                         interruption = Some(Interruption::now(received.signal, interruption));
+                    }
+                    // After the other signals, a command may reload and carry on.
+                    if received.signal == Signal::SIGTERM {
                         (rules.on_termination)();
                     }
                     self.forward(received);

@@ -42,10 +42,7 @@ fn assert_rejected(disk: &SimDisk, reason: &str) {
         .expect("corruption is detected")
         .to_string();
     assert!(error.contains(reason), "{error}");
-    assert!(
-        error.contains("do not use its data directory again"),
-        "{error}"
-    );
+    assert!(error.contains("keep the data directory"), "{error}");
     // The failed recovery must not have changed anything that makes a second one succeed.
     let second_error = open(&disk.kill()).err().expect("corruption is detected");
     assert_eq!(second_error.to_string(), error);
