@@ -1,8 +1,8 @@
 //! The order of a graceful shutdown, up to the point at which the node disconnects:
 //!
 //! 1. **Refuse new work:** locks, reservations, initializers and actions.
-//! 2. **Let begun work finish**, for the grace period. The calls that it makes are not new work (see
-//!    [`Origin`]), and all leases stay valid because it may rely on any of them.
+//! 2. **Let begun work finish**, for the grace period. The calls that it makes are not new work
+//!    (see [`Origin`]), and all leases stay valid because it may rely on any of them.
 //! 3. **Report every lease and reservation as lost**, and give their holders a second to react.
 //! 4. **Commit** the values, outcomes and releases, for as long as the cluster makes progress.
 //! 5. **Free the leases** that the program still holds.
@@ -54,8 +54,8 @@ pub(crate) enum Activity {
     TypeCheck,
     /// A session that holds leases.
     Session,
-    /// The executions of a job worker, or the command of `once run`. Their owner ends them before it
-    /// shuts the node down, so only other nodes wait for them.
+    /// The executions of a job worker, or the command of `once run`. Their owner ends them before
+    /// it shuts the node down, so only other nodes wait for them.
     Execution,
     /// Such an execution whose owner is stopping.
     LastExecution,
@@ -130,8 +130,8 @@ impl Drain {
     /// reservation. Otherwise the requests of a busy service would admit each other until the grace
     /// period ends, and the last ones would be cut short.
     fn accept_reservation(&self, origin: Origin) -> Option<TaskTrackerToken> {
-        // Each case is checked before its guard exists, because a guard admits other calls, and again
-        // afterward, for the same reason as in `accept`.
+        // Each case is checked before its guard exists, because a guard admits other calls, and
+        // again afterward, for the same reason as in `accept`.
         if !self.state.get().is_stopping() {
             let guard = self.track(Activity::Reservation);
             if !self.state.get().is_stopping() {

@@ -481,9 +481,9 @@ impl Network {
     /// 2. Running initializers, actions and [`Reservation`](crate::Reservation)s get the
     ///    [grace period](NetworkBuilder::shutdown_grace), one second by default, to finish. They
     ///    keep their locks, and their own calls are not new work. That applies to the calls inside
-    ///    an initializer or an action and, while a reservation is held, to all others except `lead`.
-    ///    A reservation that is granted meanwhile does not admit further reservations, and `share`
-    ///    always fails.
+    ///    an initializer or an action and, while a reservation is held, to all others except
+    ///    `lead`. A reservation that is granted meanwhile does not admit further reservations, and
+    ///    `share` always fails.
     /// 3. Every lease and reservation reports that it is lost, and exclusive initializers are
     ///    dropped. Work that remains gets one more second.
     /// 4. Computed values, outcomes and releases are committed while the cluster makes progress,

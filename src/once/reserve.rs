@@ -1,7 +1,7 @@
 //! Reserving a cell or one slot of a map: one holder at a time in the cluster.
 //!
-//! The callers of one node that find no value form a line, so that they send one acquisition between
-//! them. The first takes two locks, always in this order:
+//! The callers of one node that find no value form a line, so that they send one acquisition
+//! between them. The first takes two locks, always in this order:
 //!
 //! 1. A lease that is named after the slot, which excludes the other nodes.
 //! 2. The view's `initializing` mutex, which excludes every other initializer on this node.
@@ -248,8 +248,8 @@ async fn lock_as_first(
 
 /// Waits for `mutex` without taking it.
 ///
-/// The node queues in place of the caller. tokio hands a mutex to its first waiter, so a caller that
-/// is no longer polled would keep it from every other initializer.
+/// The node queues in place of the caller. tokio hands a mutex to its first waiter, so a caller
+/// that is no longer polled would keep it from every other initializer.
 async fn wait_until_unlocked(network: &Network, mutex: &Arc<Mutex<()>>) {
     let (mut unlocked_tx, unlocked) = oneshot::channel::<()>();
     let mutex = mutex.clone();

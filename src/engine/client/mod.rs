@@ -10,8 +10,8 @@
 //!
 //! Start reading at `Client::propose` for writes, and at `Client::request` for everything else.
 //!
-//! Both return a boxed future. The body of an `async fn` is compiled in the crate that awaits it, so
-//! every service would otherwise compile the client, and through it the server, a second time.
+//! Both return a boxed future. The body of an `async fn` is compiled in the crate that awaits it,
+//! so every service would otherwise compile the client, and through it the server, a second time.
 
 mod admission;
 mod cluster_level;

@@ -4,7 +4,8 @@
 //! retry loop with its attempt still in flight, so a slow cluster receives no duplicate, and a dead
 //! voter is detected no later.
 //!
-//! Without this first attempt, 64 or 256 remote clients commit 11% fewer claims (`peers --baseline`).
+//! Without this first attempt, 64 or 256 remote clients commit 11% fewer claims
+//! (`peers --baseline`).
 
 use std::future::ready;
 use std::pin::pin;

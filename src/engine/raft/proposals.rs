@@ -7,8 +7,8 @@
 //! reason, a batch may wait for the writers of the last round: see `gathering.rs`. A lone write never
 //! waits.
 //!
-//! Without these waits, 64 clients in the leader commit 10 to 15% fewer claims, and remote ones cost
-//! 15% more CPU at the same rate (`peers --only loopback`, and `peers --baseline`).
+//! Without these waits, 64 clients in the leader commit 10 to 15% fewer claims, and remote ones
+//! cost 15% more CPU at the same rate (`peers --only loopback`, and `peers --baseline`).
 //!
 //! This is also the leader's backpressure. Proposals enter the log only as fast as it is
 //! applied, and a proposer that times out while it waits for the queue has cost nothing.

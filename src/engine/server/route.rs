@@ -12,8 +12,8 @@
 //! [`Route::expired`]. No voter is tried twice, because retries are the client's job.
 //!
 //! A future is as large as its largest branch, and each request allocates and moves its own. Every
-//! branch but the leader's slot write is therefore boxed, as a trait object, so that its drop code is
-//! compiled only once.
+//! branch but the leader's slot write is therefore boxed, as a trait object, so that its drop code
+//! is compiled only once.
 
 use std::sync::Arc;
 

@@ -29,9 +29,9 @@ const GATHER_TIMEOUT: Duration = Duration::from_secs(12);
 /// The entries of earlier calls, of the episode's own calls, and of the leader's housekeeping.
 const OTHER_ENTRIES_MAX: u64 = 80;
 
-/// `nodes` are all running nodes. `stoppable` has the callers of all of them if the episode may shut
-/// them down together, and is otherwise empty. With `has_own_thread`, the burst gets a runtime of
-/// its own.
+/// `nodes` are all running nodes. `stoppable` has the callers of all of them if the episode may
+/// shut them down together, and is otherwise empty. With `has_own_thread`, the burst gets a runtime
+/// of its own.
 pub(in crate::simulation) async fn play(
     episode: Episode,
     caller: Arc<Caller>,

@@ -129,8 +129,8 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
     }
 }
 
-/// Returns whether a running learner has the name of this missing voter, as after a replacement that
-/// was interrupted.
+/// Returns whether a running learner has the name of this missing voter, as after a replacement
+/// that was interrupted.
 fn awaits_replacement(voter: &MemberStatus, members: &[MemberStatus]) -> bool {
     let is_replacement = |member: &MemberStatus| {
         member.name == voter.name && member.role == MemberRole::Learner && member.error.is_none()

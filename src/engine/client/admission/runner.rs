@@ -2,8 +2,8 @@
 //!
 //! The node must own a request, because its caller may be canceled or no longer polled. A task for
 //! each would cost more than the request does. tokio would also take those tasks from other threads
-//! one at a time, and send each request in its own packet. Here all that have arrived run before the
-//! connection's driver does.
+//! one at a time, and send each request in its own packet. Here all that have arrived run before
+//! the connection's driver does.
 //!
 //! With a task for each request, 256 remote clients commit 18% fewer claims (`peers --baseline`).
 

@@ -70,8 +70,8 @@ pub(super) fn with_leader(voters: &[Voter<'_>]) -> Option<String> {
     }
 }
 
-/// Returns the next step in a cluster in which no leader responds, if the voters' conditions explain
-/// that. While it `is_bootstrapping`, the voters that respond have no data.
+/// Returns the next step in a cluster in which no leader responds, if the voters' conditions
+/// explain that. While it `is_bootstrapping`, the voters that respond have no data.
 pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Option<String> {
     let names_of = |matches: fn(Condition) -> bool| -> Vec<&str> {
         let matching = voters.iter().filter(|(_, condition)| matches(*condition));
