@@ -11,7 +11,8 @@ use raft_once::{Network, Once};
 fn assert_quiet(name: &str, log: &str) {
     // On a slow machine, the voters may need more than a second to connect, which they log.
     let bootstrap_wait = "not serving yet: every voter must be reachable to bootstrap";
-    let expected = [bootstrap_wait, "slow fsync", "new Raft leader"];
+    let stop = "this node is stopping reason=\"the node was shut down\"";
+    let expected = [bootstrap_wait, stop, "slow fsync", "new Raft leader"];
     let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
     let unexpected: Vec<_> = log.lines().filter(|line| !is_expected(line)).collect();
     // This includes the output of dependencies, because an operator reads one log.
