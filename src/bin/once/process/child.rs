@@ -3,9 +3,11 @@
 //! The command stays in the process group of `once`, so the terminal and the shell's job control
 //! treat both as one job, as with `env` or `flock`.
 //!
-//! Invariants: unless the command finishes by itself, its descendants have ended before its outcome
-//! is returned, because the lock or the task guards their work too. If one of them had to be ended,
-//! the outcome is no success.
+//! Invariants:
+//!
+//! - Unless the command finishes by itself, its descendants have ended before its outcome is
+//!   returned, because the lock or the task guards their work too.
+//! - If a descendant had to be ended, the outcome is not a success.
 
 use std::fs::File;
 use std::io;
@@ -92,7 +94,7 @@ const TERMINATION_SIGNALS: [Signal; 4] = [
 /// The capacity of the signal queue. Further signals are dropped as redundant.
 const SIGNALS_MAX: usize = 64;
 
-/// Bounds the wait for a caught signal, which a full queue may have dropped.
+/// Bounds the wait for a caught signal to appear in the queue, because a full queue drops it.
 const DEQUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A caught signal.
@@ -102,14 +104,15 @@ struct ReceivedSignal {
     addressee: Addressee,
 }
 
+/// The processes for which a caught signal is meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Addressee {
-    /// It was sent to this process, which forwards it to the command.
+    /// The signal was sent to this process, which forwards it to the command.
     Command,
-    /// The terminal sent it to the whole process group.
+    /// The terminal sent the signal to the whole process group.
     Group,
-    /// An outer `once` or a worker is stopping its work, and leaves this part of it to this
-    /// process.
+    /// An outer `once` or a worker is stopping its work, and relies on this process to stop the
+    /// command and its descendants.
     Work,
 }
 
@@ -127,11 +130,11 @@ impl ReceivedSignal {
     }
 }
 
-/// Runs `install` while `signals` are blocked. signal-hook, which tokio uses too, installs a handler
-/// before it records what the handler does, and drops a signal that arrives in between.
+/// Runs `install` while `signals` are blocked. signal-hook, which tokio uses too, installs a
+/// handler before it records what the handler does, and drops a signal that arrives in between.
 ///
-/// Any other thread must block them too, or the kernel would deliver the signal to that thread
-/// instead of keeping it pending.
+/// All other threads must block the signals too, or the kernel would deliver a signal to one of
+/// them instead of keeping it pending.
 pub(super) fn install_handlers<T>(
     signals: &[Signal],
     install: impl FnOnce() -> io::Result<T>,
@@ -153,6 +156,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
+    /// Installs the signal handlers, and starts the thread that fills the queue.
     pub(super) fn catch() -> io::Result<Self> {
         // A signal that is already ignored, as under `nohup`, stays ignored here and in the
         // command.
@@ -166,7 +170,8 @@ impl Signals {
         let suspending = catchable(&SUSPENDING_SIGNALS);
         let mut caught = [catchable(FORWARDED_SIGNALS), suspending.clone()].concat();
 
-        // Only an outer `once` or a worker means it as a request. Without one, it stays ignored.
+        // `STOP_WORK_SIGNAL` is a request only if an outer `once` or a worker sends it. In a
+        // process that is not nested, it stays ignored.
         let is_nested = nesting::is_nested();
         if is_nested {
             caught.push(STOP_WORK_SIGNAL);
@@ -192,22 +197,26 @@ impl Signals {
 
         let (tx, rx) = mpsc::channel(SIGNALS_MAX);
         let suspender = suspension.clone();
-        // The thread is detached and exits with the process. An outer `once` knows it by its name.
+
+        // The thread is detached and exits with the process. An outer `once` recognizes a nested
+        // one by the name of this thread.
         let mut thread = std::thread::Builder::new();
         if is_nested {
             thread = thread.name(SUPERVISOR_THREAD.into());
         }
         thread.spawn(move || {
             for origin in signals.forever() {
-                if let Ok(signal) = Signal::try_from(origin.signal) {
-                    if suspending.contains(&signal) {
-                        suspender.suspend_blocking(with_default_action);
-                        continue;
-                    }
+                let Ok(signal) = Signal::try_from(origin.signal) else {
+                    continue;
+                };
+                if suspending.contains(&signal) {
+                    suspender.suspend_blocking(with_default_action);
+                } else {
                     let _ = tx.try_send(ReceivedSignal::new(signal, &origin));
                 }
             }
         })?;
+
         Ok(Self {
             rx,
             unforwarded,
@@ -227,9 +236,10 @@ impl Signals {
     /// Takes a termination signal that has arrived before the command starts. If there is none,
     /// other signals stay queued for the command.
     pub(crate) async fn take_termination(&mut self) -> Option<Signal> {
-        // The queue lags behind the handler, by much on a busy machine.
+        // Read the handler's flag instead of the queue, which can lag far behind on a busy machine.
         let signal = Signal::try_from(self.unforwarded.swap(0, Ordering::SeqCst) as i32).ok()?;
-        // In the queue, it would later pass for a second signal.
+
+        // Remove the signal from the queue too, or it would later be mistaken for a second one.
         let dequeue = async { while !is_termination(self.next().await) {} };
         let _ = tokio::time::timeout(DEQUEUE_TIMEOUT, dequeue).await;
         Some(signal)
@@ -308,9 +318,10 @@ fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static 
     if let Some(namespace) = &common.namespace {
         variables.push(("ONCE_NAMESPACE", namespace.clone()));
     }
+
     if let TaskStore::Cluster(cluster) = store {
         let file = common.ticket_file.as_ref().filter(|path| path.is_file());
-        // The command may change its working directory.
+        // Pass an absolute path, because the command may change its working directory.
         let file = file.and_then(|path| std::path::absolute(path).ok());
         let file = file.and_then(|path| path.into_os_string().into_string().ok());
         let ticket = match &file {
@@ -318,7 +329,8 @@ fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static 
             // The ticket came from the environment or from a pipe, which can be read only once.
             None => cluster.network.ticket().to_string(),
         };
-        // An empty variable counts as unset.
+
+        // Set both variables to override inherited values. An empty variable counts as unset.
         variables.push(("ONCE_TICKET_FILE", file.unwrap_or_default()));
         variables.push(("ONCE_TICKET", ticket));
         if let Some(relay) = &common.relay {
@@ -347,12 +359,17 @@ pub(crate) fn spawn(
             command.env_remove(name);
         }
     }
+
+    // Clear close-on-exec, so that the command inherits the lock.
     if let Some(lock) = lock {
         fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty()))?;
     }
+
     // If our parent ignores SIGCHLD, the kernel would discard the command's exit status.
     reset_signal_handler(Signal::SIGCHLD);
-    // Spawn the reaper thread first. If that failed afterwards, the command would already have run.
+
+    // Spawn the reaper thread before the command. In the other order, this function could fail
+    // although the command has already started.
     let (pid_tx, pid_rx) = std::sync::mpsc::sync_channel(1);
     let (exit_tx, exit_rx) = oneshot::channel();
     let descendants = Descendants::track().map_err(io::Error::other)?;
@@ -365,11 +382,15 @@ pub(crate) fn spawn(
             let _ = exit_tx.send(exit_status);
         }
     })?;
+
+    // Hold this mutex until the work is registered. Otherwise Ctrl-Z could suspend this process
+    // just after the spawn, and leave the command running.
     let mut suspendable = internal::lock(&signals.suspension.work);
     let child = command.spawn()?;
     let pid = Pid::from_raw(child.id() as i32);
     descendants.work.set_command(Some(pid));
     *suspendable = Some(descendants.work.clone());
+
     // This cannot fail, because the reaper thread is waiting for it.
     let _ = pid_tx.send(rustix::process::Pid::from_child(&child));
     Ok(Child {
@@ -380,16 +401,18 @@ pub(crate) fn spawn(
     })
 }
 
+/// A running command and its descendants.
 pub(crate) struct Child {
     pid: Pid,
     exit_rx: oneshot::Receiver<io::Result<ExitStatus>>,
     descendants: Descendants,
-    /// Whether an outer `once` or a worker has asked this process to stop the work.
+    /// Whether an outer `once` or a worker has requested that this process stop the work.
     is_stopped_from_outside: bool,
 }
 
 /// How [`Child::wait`] treats the command.
 pub(crate) struct Supervision<'a> {
+    /// Whether exiting with 0 after a termination signal is a failure (`--fail-on-signal`).
     pub(crate) fails_on_signal: bool,
     /// Whether a failure leads to another attempt, which must not find this one's work running.
     pub(crate) is_retried: bool,
@@ -397,6 +420,7 @@ pub(crate) struct Supervision<'a> {
     pub(crate) is_guarded: &'a dyn Fn() -> bool,
     /// Is called when this process receives SIGTERM.
     pub(crate) on_termination: &'a dyn Fn(),
+    /// Prints a message for the user.
     pub(crate) note: &'a dyn Fn(&str),
 }
 
@@ -419,6 +443,8 @@ impl Child {
         signals: &mut Signals,
         rules: Supervision<'_>,
     ) -> (Outcome, Option<Signal>) {
+        // When this process continues after a suspension, the work may continue only if the lock is
+        // still held.
         let suspension = signals.suspension.clone();
         let resuming = async {
             loop {
@@ -426,6 +452,7 @@ impl Child {
                 suspension.resume_if(rules.is_guarded);
             }
         };
+
         let supervising = async {
             let (outcome, interruption) = self.forward_signals(signals, &rules).await;
             let outcome = self.conclude(outcome, interruption, &rules).await;
@@ -435,7 +462,8 @@ impl Child {
             exit = supervising => exit,
             () = resuming => unreachable!("the loop never completes"),
         };
-        // A daemon that the command has left may still be suspended.
+
+        // A daemon that the command has left behind may still be suspended.
         if let Some(work) = internal::lock(&suspension.work).take() {
             work.resume();
         }
@@ -458,7 +486,9 @@ impl Child {
                         signals.unforwarded.store(0, Ordering::SeqCst);
                         interruption = Some(Interruption::now(received.signal, interruption));
                     }
-                    // After the other signals, a command may reload and carry on.
+
+                    // Only SIGTERM is reported, because after the other signals a command may
+                    // reload and keep running.
                     if received.signal == Signal::SIGTERM {
                         (rules.on_termination)();
                     }
@@ -466,25 +496,28 @@ impl Child {
                 }
             }
         };
+
+        // Ctrl-C reaches the command directly, so the command may have exited before the signal was
+        // in the queue. The handler's flag still shows the signal.
         if let Ok(signal) = Signal::try_from(signals.unforwarded.load(Ordering::SeqCst) as i32) {
             interruption = Some(Interruption::now(signal, interruption));
         }
-        let reaper_gone = |_| Err(io::Error::other("the thread that waits for it has exited"));
-        (
-            to_outcome(exit_status.unwrap_or_else(reaper_gone)),
-            interruption,
-        )
+
+        let exit_status = exit_status
+            .unwrap_or_else(|_| Err(io::Error::other("the thread that waits for it has exited")));
+        (to_outcome(exit_status), interruption)
     }
 
     fn forward(&mut self, received: ReceivedSignal) {
         match received.addressee {
             Addressee::Work => {
-                if !std::mem::replace(&mut self.is_stopped_from_outside, true) {
+                if !self.is_stopped_from_outside {
+                    self.is_stopped_from_outside = true;
                     self.descendants.begin_termination(GRACE_TIMEOUT);
                 }
             }
-            // It has already reached the command, unless that has its own process group, as
-            // `timeout` does.
+            // The signal has already reached the command, unless the command has its own process
+            // group, as `timeout` does.
             Addressee::Group if getpgid(Some(self.pid)) == Ok(getpgrp()) => {}
             Addressee::Group | Addressee::Command => {
                 // The command may have just exited.
@@ -493,8 +526,8 @@ impl Child {
         }
     }
 
-    /// Returns whether what the exited command has left must be ended. If so, helpers such as a log
-    /// filter have had a moment to end by themselves.
+    /// Returns whether the processes that the exited command has left behind must be ended. Before
+    /// it returns `true`, helpers such as a log filter get a moment to exit by themselves.
     async fn is_cut_short(
         &self,
         outcome: &Outcome,
@@ -527,6 +560,7 @@ impl Child {
         interruption: Option<Interruption>,
         rules: &Supervision<'_>,
     ) -> Outcome {
+        // If the work is being stopped anyway, its processes get no time to exit by themselves.
         let is_stopping = self.is_stopped_from_outside || !(rules.is_guarded)();
         let mut is_cut_short = if is_stopping {
             rules.fails_on_signal
@@ -534,6 +568,7 @@ impl Child {
             self.is_cut_short(&outcome, interruption, rules).await
         };
 
+        // Check the lock again, because it may have been lost during that wait.
         let is_guarded = (rules.is_guarded)();
         if !is_guarded {
             let grace = self.descendants.grace_without_lock(GRACE_TIMEOUT);
@@ -542,7 +577,8 @@ impl Child {
             self.descendants.terminate(GRACE_TIMEOUT, rules.note).await;
         }
 
-        // The command cannot vouch for descendants that were ended under it.
+        // The command's exit code says nothing about descendants that had to be ended, so their
+        // work counts as unfinished.
         let ended = self.descendants.work.ended();
         is_cut_short |= ended.iter().any(|entry| entry.pid() != self.pid);
         if !ended.is_empty() {
@@ -570,7 +606,8 @@ impl Child {
                 ));
                 outcome
             }
-            // A shell reports the signal in this way, which systemd would take for an unclean stop.
+            // A shell reports the signal as the exit code 128 + N, which systemd would treat as an
+            // unclean stop.
             Outcome::Failed(Failure::Exit(code))
                 if code == 128 + signal as i32 && !ended.is_empty() =>
             {
@@ -620,8 +657,10 @@ pub(crate) fn reraise(signal: Signal) {
     if !is_termination(signal) {
         return;
     }
+
     // A core dump of `once` would be useless.
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
+
     let mut mask = SigSet::empty();
     mask.add(signal);
     reset_signal_handler(signal);

@@ -18,6 +18,7 @@ pub(super) const GRACE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long killed processes may take to exit before the wait for them is reported.
 const KILL_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
+/// The processes that the command has started, directly or indirectly.
 #[derive(Clone)]
 pub(super) struct Descendants {
     pub(super) work: Arc<Work>,
@@ -39,8 +40,8 @@ impl Descendants {
         })
     }
 
-    /// Returns the time between SIGTERM and SIGKILL for work whose lock is lost. Work that is
-    /// suspended gets none, because the next holder may be running already.
+    /// Returns the time between SIGTERM and SIGKILL for work whose lock is lost. Suspended work
+    /// gets no time, because the next holder may already be running.
     pub(super) fn grace_without_lock(&self, grace: Duration) -> Duration {
         if self.work.is_suspended() {
             Duration::ZERO
@@ -60,9 +61,9 @@ impl Descendants {
         }
     }
 
-    /// Waits for up to `timeout` until the only running processes are those that `may_stay`, and
-    /// returns whether that has happened. The command must have been reaped, or its exit status
-    /// would be lost.
+    /// Waits for up to `timeout` until `may_stay` accepts every process that is still running, and
+    /// returns whether that has happened. The command must have been reaped, because this reaps all
+    /// children and would discard its exit status.
     pub(super) async fn settle(
         &self,
         timeout: Duration,
@@ -86,7 +87,9 @@ impl Descendants {
         let mut terminating = tokio::task::spawn_blocking(move || {
             this.work.terminate_blocking(deadline, || {
                 reap();
-                // Unlike a walk, the kernel knows for certain whether any child is left.
+                // Keep waiting while a child is left. A walk of `/proc` can miss a process, but
+                // `waitid` cannot. This applies only if every child is part of the work, is not
+                // exempt, and can be found and ended.
                 this.owns_all_children && !this.work.has_exempt() && has_proc() && has_children()
             });
         });
@@ -106,6 +109,7 @@ fn reap() {
     while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
 }
 
+/// Returns whether this process has a running or unreaped child, without reaping it.
 fn has_children() -> bool {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     !matches!(waitid(WaitId::All, options), Err(Errno::CHILD))

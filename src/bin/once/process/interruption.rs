@@ -21,16 +21,18 @@ pub(super) const HELPER_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) struct Interruption {
     pub(super) signal: Signal,
     at: Instant,
-    /// Later processes were started in spite of the signal. If it is unknown, none was.
+    /// Separates the processes that were started before the signal from those started after it. If
+    /// it is unknown, all count as started before.
     boundary: Option<Process>,
 }
 
 impl Interruption {
-    /// Records a signal that is about to be forwarded. No later signal takes back a SIGTERM.
+    /// Records a signal that is about to be forwarded. After a SIGTERM, the recorded signal stays
+    /// SIGTERM, whichever signals follow.
     pub(super) fn now(signal: Signal, earlier: Option<Self>) -> Self {
-        let sigterm = earlier.filter(|it| it.signal == Signal::SIGTERM);
+        let had_sigterm = earlier.is_some_and(|it| it.signal == Signal::SIGTERM);
         Self {
-            signal: sigterm.map_or(signal, |_| Signal::SIGTERM),
+            signal: if had_sigterm { Signal::SIGTERM } else { signal },
             at: Instant::now(),
             boundary: Process::now(),
         }
@@ -42,6 +44,8 @@ impl Interruption {
             return false;
         }
 
+        // A process that was started after the signal may stay, because the command started it in
+        // spite of the signal. An older one that keeps running is unfinished work.
         let is_later = move |entry: &Entry| self.boundary.is_some_and(|it| entry.process > it);
         !descendants.settle(HELPER_TIMEOUT, is_later).await
     }

@@ -4,6 +4,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::Read;
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -20,6 +21,12 @@ const HEADER_BYTES: u64 = 4 * 1024;
 const SHEBANG: &[u8] = b"#!";
 
 const ELF_MAGIC: &[u8] = b"\x7fELF";
+
+/// The offset of `EI_CLASS` in an ELF header, which says whether the binary has 32 or 64 bits.
+const ELF_CLASS_OFFSET: usize = 4;
+
+/// The bytes of `e_machine` in an ELF header, which names the CPU architecture.
+const ELF_MACHINE_BYTES: Range<usize> = 18..20;
 
 /// Where emulators for foreign binaries, such as QEMU, are registered.
 const BINFMT_MISC_DIR: &str = "/proc/sys/fs/binfmt_misc";
@@ -39,15 +46,21 @@ impl Program {
             return Err(CliError::usage("no command to run"));
         };
         let path = find_executable(name, args.is_empty())?;
+
         // An unreadable file can still be executed, but it cannot be a script.
         let Ok(file) = File::open(&path) else {
-            let name = name.clone();
-            let args = args.into();
-            return Ok(Self { path, name, args });
+            return Ok(Self {
+                path,
+                name: name.clone(),
+                args: args.into(),
+            });
         };
+
         let mut header = Vec::new();
-        let read = file.take(HEADER_BYTES).read_to_end(&mut header);
-        read.map_err(|error| not_executable(&path, &error.to_string()))?;
+        file.take(HEADER_BYTES)
+            .read_to_end(&mut header)
+            .map_err(|error| not_executable(&path, &error.to_string()))?;
+
         if let Some(line) = header.strip_prefix(SHEBANG) {
             check_script(&path, line)?;
         } else if header.starts_with(ELF_MAGIC) {
@@ -63,6 +76,7 @@ impl Program {
                 args: args.collect(),
             });
         }
+
         Ok(Self {
             path,
             name: name.clone(),
@@ -83,6 +97,7 @@ fn is_special_to_env(byte: &u8) -> bool {
     b"=$\\'\"".contains(byte)
 }
 
+/// Checks that a script's interpreter can be executed. `header` is the text after `#!`.
 fn check_script(path: &Path, header: &[u8]) -> Result<(), CliError> {
     let line = header
         .split(|byte| *byte == b'\n')
@@ -93,6 +108,7 @@ fn check_script(path: &Path, header: &[u8]) -> Result<(), CliError> {
              's/\\r$//'` on it";
         return Err(not_executable(path, reason));
     }
+
     let mut words = line.split(|byte| b" \t".contains(byte));
     let interpreter = words.find(|word| !word.is_empty()).unwrap_or_default();
     let interpreter = Path::new(OsStr::from_bytes(interpreter));
@@ -103,14 +119,16 @@ fn check_script(path: &Path, header: &[u8]) -> Result<(), CliError> {
     if !is_executable(interpreter) {
         return Err(interpreter_error(interpreter));
     }
-    // Also check the program in `#!/usr/bin/env python3`, because cron has a short PATH.
+
+    // Also check the program in `#!/usr/bin/env python3`, because cron has a short PATH. Options,
+    // assignments and quoted words are left to `env`.
     if interpreter.file_name() == Some(OsStr::new("env")) {
         let program = words.find(|word| !word.is_empty() && *word != b"-S");
-        let is_plain =
-            |word: &&[u8]| !word.starts_with(b"-") && !word.iter().any(is_special_to_env);
-        let program = program.filter(is_plain);
-        let program = program.map(OsStr::from_bytes);
-        if let Some(program) = program.filter(|program| find_executable(program, false).is_err()) {
+        let is_plain = |word: &[u8]| !word.starts_with(b"-") && !word.iter().any(is_special_to_env);
+        if let Some(program) = program.map(OsStr::from_bytes)
+            && is_plain(program.as_bytes())
+            && find_executable(program, false).is_err()
+        {
             return Err(interpreter_error(Path::new(program)));
         }
     }
@@ -120,7 +138,7 @@ fn check_script(path: &Path, header: &[u8]) -> Result<(), CliError> {
 /// Checks a binary's architecture, and that its dynamic loader exists, which it often does not if
 /// it was built for another libc.
 fn check_binary(path: &Path, header: &[u8]) -> Result<(), CliError> {
-    let mut own_header = [0; 20];
+    let mut own_header = [0; ELF_MACHINE_BYTES.end];
     let read = File::open("/proc/self/exe").and_then(|mut file| file.read_exact(&mut own_header));
     if read.is_ok()
         && is_foreign_arch(header, &own_header)
@@ -129,6 +147,7 @@ fn check_binary(path: &Path, header: &[u8]) -> Result<(), CliError> {
         let reason = "it was built for another CPU architecture: rebuild it for this one";
         return Err(not_executable(path, reason));
     }
+
     let Some(loader) = elf_interpreter(header) else {
         return Ok(());
     };
@@ -145,7 +164,8 @@ fn check_binary(path: &Path, header: &[u8]) -> Result<(), CliError> {
 /// Returns whether two ELF headers have different architectures. Many 64-bit systems also run
 /// 32-bit programs, so only binaries of the same class are compared.
 fn is_foreign_arch(elf: &[u8], own_header: &[u8]) -> bool {
-    elf.get(4) == own_header.get(4) && elf.get(18..20) != own_header.get(18..20)
+    let is_same_class = elf.get(ELF_CLASS_OFFSET) == own_header.get(ELF_CLASS_OFFSET);
+    is_same_class && elf.get(ELF_MACHINE_BYTES) != own_header.get(ELF_MACHINE_BYTES)
 }
 
 /// Returns whether the kernel might emulate foreign binaries. An empty directory counts as yes,
@@ -154,6 +174,8 @@ fn may_emulate(binfmt_dir: &Path) -> bool {
     let Ok(registered) = fs::read_dir(binfmt_dir) else {
         return false;
     };
+
+    // A registration lists the magic number that it handles. This one is `ELF_MAGIC` in hex.
     let mut registered = registered.flatten().peekable();
     let handles_elf = |entry: fs::DirEntry| {
         let contents = fs::read_to_string(entry.path());
@@ -167,19 +189,26 @@ fn may_emulate(binfmt_dir: &Path) -> bool {
 fn elf_interpreter(elf: &[u8]) -> Option<PathBuf> {
     const IS_64_BIT: u8 = 2;
     const PT_INTERP: usize = 3;
+
+    // Reads a little-endian integer of up to eight bytes.
     let read_uint = |offset: usize, bytes: usize| {
         let mut number = elf.get(offset..offset.checked_add(bytes)?)?.to_vec();
         number.resize(8, 0);
         let number = u64::from_le_bytes(number.try_into().ok()?);
         usize::try_from(number).ok()
     };
-    if *elf.get(4)? != IS_64_BIT || cfg!(target_endian = "big") {
+
+    if *elf.get(ELF_CLASS_OFFSET)? != IS_64_BIT || cfg!(target_endian = "big") {
         return None;
     }
+
     // These are `e_phoff`, `e_phentsize` and `e_phnum` in the ELF header.
     let table_offset = read_uint(32, 8)?;
     let entry_size = read_uint(54, 2)?;
     let entry_count = read_uint(56, 2)?;
+
+    // Each program header starts with its type, and has its segment's file offset at byte 8. The
+    // segment of `PT_INTERP` is the loader's path, terminated by a null byte.
     let segments = (0..entry_count).map(|n| table_offset.checked_add(n * entry_size));
     let segment = segments
         .flatten()
@@ -189,6 +218,8 @@ fn elf_interpreter(elf: &[u8]) -> Option<PathBuf> {
     Some(PathBuf::from(OsStr::from_bytes(name)))
 }
 
+/// Finds a program as a shell does: a name with a slash is a path, and any other name is looked up
+/// in PATH. `has_no_args` only affects the error message.
 fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError> {
     let not_found = || {
         let mut message = format!("{}: command not found; nothing was claimed", name.display());
@@ -201,6 +232,7 @@ fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError>
         }
         CliError::new(NOT_FOUND, message)
     };
+
     if name.as_bytes().contains(&b'/') {
         let path = PathBuf::from(name);
         return if is_executable(&path) {
@@ -212,9 +244,11 @@ fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError>
             Err(not_found())
         };
     }
+
     let paths = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let mut non_executable = None;
     for dir in std::env::split_paths(&paths) {
+        // An empty entry of PATH stands for the working directory.
         let dir = if dir.as_os_str().is_empty() {
             PathBuf::from(".")
         } else {
@@ -224,11 +258,15 @@ fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError>
         if is_executable(&path) && !name.is_empty() {
             return Ok(path);
         }
-        non_executable = non_executable.or(path.is_file().then_some(path));
+        if path.is_file() && non_executable.is_none() {
+            non_executable = Some(path);
+        }
     }
-    Err(non_executable.map_or_else(not_found, |path| {
-        not_executable(&path, "this user has no execute permission")
-    }))
+
+    match non_executable {
+        Some(path) => Err(not_executable(&path, "this user has no execute permission")),
+        None => Err(not_found()),
+    }
 }
 
 fn is_executable(path: &Path) -> bool {

@@ -12,6 +12,8 @@ pub(super) fn is_from_terminal(origin: &Origin) -> bool {
     if cfg!(target_os = "linux") {
         return origin.cause == Cause::Kernel;
     }
+
+    // Other systems do not report the kernel as the cause, so the origin must be inferred.
     let sender = origin.process.map(|process| Pid::from_raw(process.pid));
     is_in_foreground() && may_be_terminal(sender)
 }

@@ -16,6 +16,7 @@ pub(crate) async fn open_store(
     // and must remain interruptible.
     let ticket = load_ticket(common)?;
     let mut signals = Signals::catch()?;
+
     let store = tokio::select! {
         biased;
         store = TaskStore::open_with(ticket, common) => store?,

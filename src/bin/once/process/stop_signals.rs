@@ -9,8 +9,9 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::child::{install_handlers, is_ignored};
 
-/// Scripts send these to every daemon, for example to rotate logs, and by default they would kill
-/// the voter. They are caught instead of ignored, because job commands would inherit the latter.
+/// Scripts send these signals to every daemon, for example to rotate logs, and by default they
+/// would kill the voter. They are caught instead of ignored, because job commands would inherit an
+/// ignored disposition.
 const DISREGARDED_SIGNALS: [Signal; 2] = [Signal::SIGUSR1, Signal::SIGUSR2];
 
 /// Listeners for SIGTERM, SIGINT and, unless it is ignored, SIGHUP, in that order.
@@ -25,13 +26,14 @@ impl StopSignals {
         if !is_ignored(Signal::SIGHUP) {
             caught.push(Signal::SIGHUP);
         }
-        // tokio creates listeners only within a runtime, so this one stands in without starting a
+
+        // tokio creates listeners only within a runtime, so use a temporary one that starts no
         // thread. Signals are global to the process, and the next runtime delivers them.
         let runtime = Builder::new_current_thread().enable_io().build()?;
         let _context = runtime.enter();
         let listen = |signal: &Signal| unix::signal(SignalKind::from_raw(*signal as i32));
 
-        // tokio's handler outlives its listener.
+        // tokio's handler stays installed after its listener is dropped.
         for signal in DISREGARDED_SIGNALS.iter().filter(|it| !is_ignored(**it)) {
             drop(listen(signal)?);
         }
@@ -49,7 +51,8 @@ impl StopSignals {
         self.0[index].0
     }
 
+    /// Stops listening for SIGHUP.
     pub(crate) fn ignore_hangups(&mut self) {
-        self.0.truncate(2);
+        self.0.retain(|(signal, _)| *signal != Signal::SIGHUP);
     }
 }

@@ -19,6 +19,7 @@ pub(super) const SUSPENDING_SIGNALS: [Signal; 3] =
 /// How long an editor or a password prompt gets to restore the terminal and suspend itself.
 const HANDLER_DELAY: Duration = Duration::from_millis(100);
 
+/// The state that the signal handlers, the signal thread and the command's supervisor share.
 #[derive(Default)]
 pub(super) struct Suspension {
     /// The number of the signal that has yet to take effect, or 0. Signal handlers set it, because
@@ -27,16 +28,20 @@ pub(super) struct Suspension {
     /// The work of the running command. It is locked during a suspension, and while the command is
     /// spawned.
     pub(super) work: Mutex<Option<Arc<Work>>>,
-    /// Signaled when this process has continued. The work has not, because its lock may be lost.
+    /// Notified when this process has continued. The work is still suspended at that point, because
+    /// its lock may have been lost meanwhile.
     pub(super) continued: Notify,
 }
 
 impl Suspension {
+    /// Installs handlers through which each of `signals` requests a suspension, and SIGCONT cancels
+    /// the request.
     pub(super) fn register(&self, signals: &[Signal]) -> io::Result<()> {
         for signal in signals {
             register_usize(*signal as i32, self.requested.clone(), *signal as usize)?;
         }
-        register_usize(Signal::SIGCONT as i32, self.requested.clone(), 0).map(drop)
+        register_usize(Signal::SIGCONT as i32, self.requested.clone(), 0)?;
+        Ok(())
     }
 
     /// Suspends the work, and then this process. `with_default_action` runs a function while a
@@ -46,15 +51,18 @@ impl Suspension {
         let Ok(signal) = Signal::try_from(self.requested.load(Ordering::SeqCst) as i32) else {
             return;
         };
+
         if let Some(work) = &*work {
             std::thread::sleep(HANDLER_DELAY);
             work.suspend();
         }
-        // SIGSTOP would not do, because the kernel must be able to discard the signal if there is no
-        // shell to continue this process.
+
+        // Stop this process with the original signal instead of SIGSTOP, because the kernel must be
+        // able to discard the signal if there is no shell to continue this process.
         //
-        // The signal stays pending until its action is the default. If another thread's write to the
-        // terminal stops this process first, SIGCONT then discards it instead of stopping it again.
+        // The signal is raised while it is blocked, so it stays pending until its action is the
+        // default. If another thread's write to the terminal stops this process first, SIGCONT then
+        // discards the pending signal, which therefore does not stop the process again.
         let mask = SigSet::from(signal);
         let _ = mask.thread_block();
         if self.requested.swap(0, Ordering::SeqCst) != 0 {
@@ -63,6 +71,8 @@ impl Suspension {
         with_default_action(signal, &|| {
             let _ = mask.thread_unblock();
         });
+
+        // The call above returns only when this process is running again.
         self.continued.notify_one();
     }
 
