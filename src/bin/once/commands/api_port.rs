@@ -53,12 +53,12 @@ pub(crate) struct ApiPort {
 }
 
 impl ApiPort {
-    /// Returns whether [`open`](Self::open) would add files to a data directory that is in use. It
-    /// must then wait until the voter has accepted that directory.
+    /// Returns whether [`open`](Self::open) would add files to a data directory that is in use. If
+    /// so, the caller must delay that call until the voter has accepted the directory.
     pub(crate) fn would_change(data_dir: &Path, token_file: Option<&Path>) -> bool {
         let lacks = |name| !data_dir.join(name).exists();
         let is_in_use = fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some());
-        is_in_use && (lacks(CERTIFICATE_FILE) || token_file.is_none() && lacks(TOKEN_FILE))
+        is_in_use && (lacks(CERTIFICATE_FILE) || (token_file.is_none() && lacks(TOKEN_FILE)))
     }
 
     /// Loads the API token and enables TLS on `port`. Without `token_file`, the token is kept in
@@ -70,9 +70,11 @@ impl ApiPort {
         aggregation: Option<(Aggregator, Authority)>,
         operator_certificate: Option<Arc<OperatorCertificate>>,
     ) -> Result<Self, CliError> {
-        // The voter may not have created the directory yet, so create it here with the same permissions.
+        // The voter may not have created the directory yet, so create it here with the same
+        // permissions.
         trusted_dir::create_dir_all(data_dir)
             .map_err(|error| CliError::io("cannot create the directory", data_dir, &error))?;
+
         let (token, token_file) = match token_file {
             Some(file) => (Token::read(file)?, file.to_owned()),
             None => {
@@ -80,6 +82,7 @@ impl ApiPort {
                 (Token::load_or_generate(&file)?, file)
             }
         };
+
         let certificate = Certificate::load_or_generate(&data_dir.join(CERTIFICATE_FILE))?;
         let (aggregator, authority) = aggregation.unzip();
         let port = port.with_tls(
@@ -87,6 +90,7 @@ impl ApiPort {
                 .with_authority(authority)
                 .with_operator(operator_certificate.clone()),
         );
+
         Ok(Self {
             port: port.map_err(|error| CliError::new(FAILED, error))?,
             aggregator: aggregator.map(Arc::new),
@@ -105,6 +109,7 @@ impl ApiPort {
         let token = secret_file::read(&self.token_file, FILE_BYTES_MAX)?;
         let url = format!("http://{}/#{}", local_connect_addr(addr), token.trim());
         secret_file::replace(&self.dashboard_url_file, &url)?;
+
         let file = self.token_file.display();
         Ok(format!(
             ", API and page at http://{addr}/ with the token in {file}"
@@ -119,6 +124,7 @@ impl ApiPort {
     pub(crate) async fn serve(&self, api: Api, metrics: Arc<HttpMetrics>) {
         let api = api.with_aggregator(self.aggregator());
         let serve_api = http::serve_api(api, &self.port, self.token, metrics.clone());
+
         let run_aggregator = async {
             if let Some(aggregator) = &self.aggregator {
                 aggregator.run(&self.port).await;
@@ -129,10 +135,12 @@ impl ApiPort {
                 certificate.keep_current(&metrics).await;
             }
         };
+
         tokio::join!(serve_api, run_aggregator, reload_certificate);
     }
 }
 
+/// Returns the configured data directory, or the default one in this user's state directory.
 pub(crate) fn data_dir(configured: &Option<PathBuf>) -> Result<PathBuf, CliError> {
     match configured {
         Some(dir) => Ok(dir.clone()),
@@ -151,7 +159,7 @@ pub(super) fn wait_for_file_blocking(
     startup_window: Duration,
 ) -> bool {
     let started_at = Instant::now();
-    // A new file is briefly empty.
+    // A new file is briefly empty, so wait until it has contents.
     while !fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0) {
         let modified_at = fs::metadata(startup_marker).and_then(|metadata| metadata.modified());
         let age = modified_at
@@ -178,11 +186,8 @@ fn local_connect_addr(addr: SocketAddr) -> SocketAddr {
 
 fn read_dashboard_url(data_dir: &Path, common: &CommonArgs) -> Result<String, CliError> {
     let path = data_dir.join(DASHBOARD_URL_FILE);
-    if !wait_for_file_blocking(
-        &path,
-        &data_dir.join(CERTIFICATE_FILE),
-        common.answer_within,
-    ) {
+    let startup_marker = data_dir.join(CERTIFICATE_FILE);
+    if !wait_for_file_blocking(&path, &startup_marker, common.answer_within) {
         return Err(CliError::usage(format!(
             "no voter on this machine serves HTTP: start one with `once serve --http \
              127.0.0.1:7402`, or pass its data directory with --data-dir ({} is missing)",
@@ -202,6 +207,7 @@ pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
         drop(dir);
         return console::print_secret(common.json, &dashboard_url);
     }
+
     // A browser's arguments are visible to all users of the machine, so pass the token through a
     // file.
     let escaped_url = dashboard_url
@@ -212,6 +218,7 @@ pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
         format!("<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url={escaped_url}\">");
     secret_file::replace(&dir.path().join(REDIRECT_FILE), &html).map_err(explain)?;
     drop(dir);
+
     let file = std::path::absolute(data_dir.join(REDIRECT_FILE))?;
     let url = Url::from_file_path(file).expect("the path is absolute");
     console::print(&format!("{url}\n"))
@@ -222,18 +229,23 @@ pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResu
     let dir = OwnedDir::enter(&data_dir(&args.data_dir)?)?;
     let explain = |error| dir.restore_display_path(error);
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
+
+    // The dashboard URL has the form `http://ADDRESS/#TOKEN`.
     let parts = dashboard_url.trim().strip_prefix("http://");
     let parts = parts.and_then(|parts| parts.split_once("/#"));
     let (addr, token) = parts.ok_or_else(|| {
         CliError::usage(format!("{DASHBOARD_URL_FILE} does not contain a valid URL"))
     })?;
+
     let certificate = dir.path().join(CERTIFICATE_FILE);
     let certificate = secret_file::read_generated(&certificate, FILE_BYTES_MAX).map_err(explain)?;
     drop(dir);
+
     // The private key follows the certificate in the file and must not be printed.
     let (certificate, _) = certificate
         .split_once("-----BEGIN PRIVATE KEY")
         .unwrap_or((&certificate, ""));
+
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",

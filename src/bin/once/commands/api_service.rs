@@ -16,8 +16,7 @@ use crate::resource::API_VERSION;
 
 /// Derives from the cluster secret the CA that certifies all voters to the Kubernetes API server.
 pub(super) fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
-    let authority = Authority::new(&load_secret(cluster)?, &cluster.cluster);
-    authority
+    Authority::new(&load_secret(cluster)?, &cluster.cluster)
         .map_err(|error| CliError::new(FAILED, format!("cannot create a certificate: {error}")))
 }
 

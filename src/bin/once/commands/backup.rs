@@ -78,6 +78,7 @@ async fn check_destination(path: &Path, data_dir: &Path) -> Result<(), CliError>
     )))
 }
 
+/// Connects to the cluster, and saves a backup from its running voters.
 async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, CliError> {
     let Some(ticket) = load_ticket(common)? else {
         return Err(CliError::usage(
@@ -85,12 +86,14 @@ async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, 
              voter with --data-dir",
         ));
     };
+
     let network = join(ticket, common).await?;
     let saved = save_from(&network, file, Instant::now() + common.answer_within).await;
     leave(&network).await;
     saved
 }
 
+/// Saves a backup, retrying until `deadline` while the cluster is unreachable.
 async fn save_from(
     network: &Network,
     file: &StagedFile,
@@ -133,12 +136,15 @@ fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
 pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResult {
     let file = File::open(&args.file).map_err(|error| file_error("read", &args.file, &error))?;
     let read_error = |error| to_cli_error("read", &args.file, error);
+
     // Validate the backup before creating the data directory.
     backup::check(&file).await.map_err(read_error)?;
+
     let dir = OwnedDir::enter(&args.data_dir)?;
     let restored = backup::restore(&file, dir.path(), &args.voter).await;
     let restored = restored.map_err(|error| dir.restore_display_path(read_error(error)))?;
     drop(dir);
+
     print_summary(common, &restored, "restored")?;
     let text = format!(
         "changes after version {} are lost, and {} jobs are paused. Start this voter with a new \
@@ -166,6 +172,7 @@ fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResu
         "tasks": tasks,
         "jobs": jobs,
     });
+
     console::print_result(common.json, &summary, || {
         format!(
             "{action}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} \
@@ -187,7 +194,8 @@ struct StagedFile {
 fn lock_staged_file(file: &File, path: &Path) -> Result<(), CliError> {
     // Other lock errors are ignored, because not every backup file system supports locks. The path
     // is checked because the previous holder may have just finished and renamed the file.
-    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !is_same_file(file, path) {
+    let is_locked_elsewhere = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    if is_locked_elsewhere || !is_same_file(file, path) {
         Err(busy_error(path))
     } else {
         Ok(())
@@ -203,6 +211,7 @@ fn busy_error(path: &Path) -> CliError {
 }
 
 impl StagedFile {
+    /// Creates and locks the file `PATH.new`.
     fn create(path: &Path) -> Result<Self, CliError> {
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
@@ -210,6 +219,7 @@ impl StagedFile {
         let write_error = |error| file_error("write", &staged_path, &error);
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(0o600);
+
         // Another user may have planted the file, to read the backup or to redirect it through a
         // symlink. An existing file is therefore deleted, never reused.
         match options
@@ -223,6 +233,7 @@ impl StagedFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(write_error(error)),
         }
+
         let file = options
             .create_new(true)
             .open(&staged_path)
@@ -236,15 +247,20 @@ impl StagedFile {
 
     /// Fsyncs the file and renames it to `path`.
     fn persist(mut self, path: &Path) -> Result<(), CliError> {
-        // On some network file systems, locks do not exclude other machines.
+        // On some network file systems, locks do not exclude other machines, so another backup may
+        // have replaced the file.
         if !is_same_file(&self.file, &self.path) {
             return Err(busy_error(&self.path));
         }
+
         let synced = self.file.sync_all();
         let renamed = synced.and_then(|()| std::fs::rename(&self.path, path));
         renamed.map_err(|error| file_error("write", path, &error))?;
+
         // Disarm `Drop`: the next backup may already have created a new file at this path.
         self.path.clear();
+
+        // Fsync the directory, so that the rename survives a crash.
         let dir = path.parent().filter(|path| !path.as_os_str().is_empty());
         let dir = File::open(dir.unwrap_or(Path::new(".")));
         // Some file systems cannot fsync a directory. The rename has succeeded regardless.

@@ -25,6 +25,7 @@ pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
     if name.is_empty() {
         return Err(CliError::usage("the cell name must not be empty"));
     }
+
     let proposed = args.value.as_deref().map(read_value_arg).transpose()?;
     let value = match (proposed, args.wait) {
         (Some(value), _) => {
@@ -52,6 +53,7 @@ pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
             },
         },
     };
+
     print_value(common, name, &value)
 }
 
@@ -72,10 +74,12 @@ fn open_cell(cluster: &Cluster, name: &str) -> Once<CellBytes> {
     Once::writer_with_config(&cluster.network, name, config)
 }
 
+/// Proposes `value`, and returns the value that the cell has afterward.
 async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>, CliError> {
     let cell = open_cell(cluster, name);
     let message = "no majority of the voters answers, so it is unknown which value the cell gets";
     let offline = CliError::unanswered(message);
+
     let propose = || async {
         let written = cell.write(CellBytes(value.clone())).await;
         written.map_err(|error| match error {
@@ -89,6 +93,7 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
     cluster
         .unless_refused(cluster.with_slow_notice(writing))
         .await??;
+
     // The cell is decided now, so read the winning value, which may be an earlier one.
     let winner = cell.read_linearizable().await?;
     Ok(winner.ok_or(offline)?.0)
@@ -127,6 +132,7 @@ async fn read_after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Cl
         }
         TaskStore::Local(local) => LocalCells(local).read(name)?,
     };
+
     let message =
         format!("timed out waiting for a value in the cell {name}: use a longer --timeout");
     value.ok_or_else(|| CliError::new(RUNNING, message))
@@ -151,9 +157,11 @@ fn print_value(common: &CommonArgs, name: &str, value: &[u8]) -> ExitResult {
         };
         return console::print_json(&json!({ "name": name, key: value }));
     }
+
     if !stdout().is_terminal() {
         return console::print_bytes(value);
     }
+
     let lines = match text {
         Ok(text) => text
             .lines()

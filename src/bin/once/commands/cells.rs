@@ -62,7 +62,9 @@ async fn list(cluster: &Cluster, common: &CommonArgs) -> ExitResult {
             console::print_json(&as_json(cluster, &cell))?;
             continue;
         }
-        if std::mem::take(&mut is_first) {
+
+        if is_first {
+            is_first = false;
             console::print("DECIDED               BYTES    BY                ID (TYPE)\n")?;
         }
         let line = format!(
@@ -78,23 +80,25 @@ async fn list(cluster: &Cluster, common: &CommonArgs) -> ExitResult {
     Ok(0)
 }
 
+/// Prints one cell with its value. Cells of different types can share an ID, and `--type` then
+/// selects one.
 async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> ExitResult {
     // Convert the ID to its stored form, in which a long ID is replaced by its digest.
     let id = DecidedCell::id_of(&StoreId::from(args.id.as_str()));
     let mut cells = DecidedCells::new(&cluster.network, id.as_str());
     let mut matches = Vec::new();
+
     // This is a prefix scan, and exact matches sort first.
-    while let Some(cell) = next_with_retry(cluster, &mut cells)
-        .await?
-        .filter(|cell| cell.id == id)
-    {
+    while let Some(cell) = next_with_retry(cluster, &mut cells).await? {
+        if cell.id != id {
+            break;
+        }
         let type_name = args.type_name.as_ref();
-        matches.extend(
-            type_name
-                .is_none_or(|type_name| *type_name == cell.type_name)
-                .then_some(cell),
-        );
+        if type_name.is_none_or(|type_name| *type_name == cell.type_name) {
+            matches.push(cell);
+        }
     }
+
     let cell = match matches.as_slice() {
         [] => {
             let text = format!(
@@ -114,6 +118,7 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
             )));
         }
     };
+
     let request = || cell.encoded_value(&cluster.network);
     let value = retry_while_offline(cluster.retry_timeout, ReadError::Offline, request).await?;
     if args.raw {
@@ -122,6 +127,8 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
         written.map_err(|error| CliError::new(FAILED, format!("cannot write: {error}")))?;
         return Ok(0);
     }
+
+    // Any value can be shown as escaped bytes. A self-describing one is also shown as JSON.
     let mut object = as_json(cluster, cell);
     object["value"] = value.escape_ascii().to_string().into();
     let mut display_value = value.escape_ascii().to_string();
@@ -129,6 +136,7 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
         display_value = console::escape_json(&json.to_string());
         object["json"] = json;
     }
+
     console::print_result(common.json, &object, || {
         format!(
             "id:      {}\ntype:    {}\ndecided: {} by {}, version {}\nvalue:   {} bytes: {}\n",

@@ -44,6 +44,7 @@ pub(super) fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
             }
         },
     };
+
     text.parse().map_err(|_| {
         let reason =
             "the secret is empty or easy to guess: generate a strong one with `once secret --out \
@@ -53,14 +54,12 @@ pub(super) fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
 }
 
 fn configured_secret(cluster: &ClusterArgs) -> Result<Option<String>, CliError> {
-    let file = cluster.secret_file.as_ref();
-    let from_file = file.map(|path| secret_file::read(path, SECRET_BYTES_MAX));
-    let from_env = || {
-        std::env::var(SECRET_ENV)
-            .ok()
-            .filter(|text| !text.is_empty())
-    };
-    Ok(from_file.transpose()?.or_else(from_env))
+    if let Some(path) = &cluster.secret_file {
+        return Ok(Some(secret_file::read(path, SECRET_BYTES_MAX)?));
+    }
+
+    let from_env = std::env::var(SECRET_ENV).ok();
+    Ok(from_env.filter(|text| !text.is_empty()))
 }
 
 fn generated_secret_path() -> Option<PathBuf> {
@@ -73,6 +72,7 @@ pub(super) fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, Cli
     if cluster.voters.len() > 1 || configured_secret(cluster)?.is_some() {
         return Ok(false);
     }
+
     let dir = state_dir()?;
     create_state_dir(&dir)?;
     let path = dir.join(GENERATED_SECRET_FILE);
@@ -85,10 +85,13 @@ pub(super) fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, Cli
 /// Reads the ticket for this user's voter on this machine, if there is one.
 pub(super) fn read_local_ticket() -> Result<Option<Ticket>, CliError> {
     let path = own_voter::ticket_path()?;
-    let exists = path.try_exists();
-    if !exists.map_err(|error| CliError::io("cannot access", &path, &error))? {
+    let exists = path
+        .try_exists()
+        .map_err(|error| CliError::io("cannot access", &path, &error))?;
+    if !exists {
         return Ok(None);
     }
+
     let text = secret_file::read_generated(&path, TICKET_BYTES_MAX)?;
     Ok(Some(text.trim().parse()?))
 }
@@ -127,11 +130,15 @@ pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
     let secret = Secret::generate();
     match &args.out {
         Some(path) => {
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            let created = dir.map_or(Ok(()), fs::create_dir_all);
-            created
-                .map_err(|error| CliError::io("cannot create the directory of", path, &error))?;
-            secret_file::write_new(path, &secret.to_hex()).map(|()| 0)
+            if let Some(dir) = path.parent()
+                && !dir.as_os_str().is_empty()
+            {
+                fs::create_dir_all(dir).map_err(|error| {
+                    CliError::io("cannot create the directory of", path, &error)
+                })?;
+            }
+            secret_file::write_new(path, &secret.to_hex())?;
+            Ok(0)
         }
         None => console::print(&format!("{}\n", secret.to_hex())),
     }

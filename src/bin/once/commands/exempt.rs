@@ -28,14 +28,16 @@ pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
         CliError::new(NOT_EXECUTABLE, message)
     })?;
 
-    // A worker signals its command's whole process group. Elsewhere the session is kept, because a
-    // password prompt needs the terminal. The call fails only in the leader of a group, which is
-    // outside the command's group already, or is the command itself.
+    // In a job, leave the process group, because a worker signals its command's whole group.
+    // Elsewhere the session is kept, because a password prompt needs the terminal. `setsid` fails
+    // only in a group leader, which is either outside the command's group already or is the command
+    // itself.
     if std::env::var_os(MARKER_ENV).is_some() {
         let _ = setsid();
     }
 
-    // A local lock is an inherited file, which the service would hold for as long as it runs.
+    // Close inherited files on exec. A local lock is one of them, and the service would otherwise
+    // hold it for as long as it runs.
     close_fds::set_fds_cloexec(FIRST_NON_STDIO_FD, &[]);
 
     let error = Command::new(program)

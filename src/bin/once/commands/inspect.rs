@@ -58,8 +58,8 @@ fn open_all(args: &InspectArgs, notes: &mut ProgressNotes) -> Result<Vec<Source>
     }
 }
 
-/// Refuses to compare unrelated clusters, of which the larger would be recommended. A restore or a
-/// split brain changes a cluster's ID, but never its name.
+/// Refuses to compare unrelated clusters, because the report would recommend the larger one. A
+/// restore or a split brain changes a cluster's ID, but never its name.
 fn check_cluster_names(sources: &[Source]) -> Result<(), CliError> {
     let mut summaries = sources.iter().map(Source::summary);
     let Some(first) = summaries.next() else {
@@ -81,14 +81,18 @@ fn check_cluster_names(sources: &[Source]) -> Result<(), CliError> {
 
 fn open(path: &Path, notes: &mut ProgressNotes) -> Result<Source, CliError> {
     // Root acts as the directory's owner until its files are open.
-    let dir = path.is_dir().then(|| OwnedDir::enter(path)).transpose()?;
+    let dir = if path.is_dir() {
+        Some(OwnedDir::enter(path)?)
+    } else {
+        None
+    };
     let access_path = dir.as_ref().map_or(path, OwnedDir::path);
 
     let mut on_progress = |rows| notes.on_rows(path, rows);
     Ok(Source::open(path, access_path, &mut on_progress)?)
 }
 
-/// Warns on standard error, because a listing has no place for what the report says.
+/// Warns about torn logs on standard error, because `--entries` prints no report that could.
 fn warn_about_torn_logs(sources: &[Source], common: &CommonArgs) {
     for summary in sources.iter().map(Source::summary) {
         if summary.voter.as_ref().is_some_and(|it| it.has_torn_log) {

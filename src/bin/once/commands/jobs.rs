@@ -33,29 +33,33 @@ pub(crate) async fn jobs(common: &CommonArgs, command: &JobsCommand) -> ExitResu
         JobsCommand::Apply { files, .. } => read_all(common, files)?,
         _ => (Vec::new(), 0),
     };
+
     let ticket = match load_ticket(common)? {
-        Some(ticket) => ticket,
-        None => {
-            credentials::wait_for_local_ticket_blocking(common.answer_within)?.ok_or_else(|| {
-                CliError::usage(
-                    "jobs need a cluster: start one on this machine with `once serve --jobs \
-                     default`, or pass a ticket with --ticket-file",
-                )
-            })?
-        }
+        Some(ticket) => Some(ticket),
+        None => credentials::wait_for_local_ticket_blocking(common.answer_within)?,
+    };
+    let Some(ticket) = ticket else {
+        return Err(CliError::usage(
+            "jobs need a cluster: start one on this machine with `once serve --jobs \
+             default`, or pass a ticket with --ticket-file",
+        ));
     };
     let network = join(ticket, common).await?;
     let jobs = job::Jobs::new(&network, common.namespace()).identity(identity(common));
-    let result = dispatch(&jobs, common, command, &documents).await;
-    let result = match (result, command) {
-        (
-            Ok(0),
-            JobsCommand::Apply {
-                prune: true, yes, ..
-            },
-        ) if input_exit_code == 0 => prune(&jobs, common, &documents, *yes).await,
-        (result, _) => result,
-    };
+
+    let mut result = dispatch(&jobs, common, command, &documents).await;
+
+    // Prune only if every file was valid and applied. An invalid file is not among `documents`, so
+    // its job would be deleted.
+    let is_all_applied = matches!(result, Ok(0)) && input_exit_code == 0;
+    if let JobsCommand::Apply {
+        prune: true, yes, ..
+    } = command
+        && is_all_applied
+    {
+        result = prune(&jobs, common, &documents, *yes).await;
+    }
+
     let result = result.map_err(|error| error.with_reason(&network));
     leave(&network).await;
     Ok(result?.max(input_exit_code))
@@ -72,9 +76,8 @@ where
 /// Waits until the cluster responds, so that a later retry indicates a lost response and not a slow
 /// connection.
 async fn wait_for_cluster(common: &CommonArgs, jobs: &job::Jobs) -> Result<(), JobsError> {
-    request(common, || jobs.get(JobId::default()))
-        .await
-        .map(drop)
+    request(common, || jobs.get(JobId::default())).await?;
+    Ok(())
 }
 
 /// Retries a change. If a response was lost, "unchanged" is reported as "changed", because an
@@ -92,6 +95,7 @@ where
         send_change()
     })
     .await?;
+
     match applied {
         Applied::Unchanged if attempts > 1 => Ok((job, Applied::Changed)),
         applied => Ok((job, applied)),
@@ -100,20 +104,21 @@ where
 
 async fn create(jobs: &job::Jobs, common: &CommonArgs, document: &Document) -> ExitResult {
     wait_for_cluster(common, jobs).await?;
+
     let body = &document.text;
     let (status, is_new) = match &document.name {
         None => {
+            // A job without a name needs an idempotency key, or a retry could create a second job.
             let key = format!("{:032x}", rand::random::<u128>());
-            (
-                request(common, || jobs.create_once(&key, body)).await?,
-                true,
-            )
+            let status = request(common, || jobs.create_once(&key, body)).await?;
+            (status, true)
         }
         Some(name) => {
             let (status, applied) = retry_change(common, || jobs.create_named(name, body)).await?;
             (status, applied != Applied::Unchanged)
         }
     };
+
     if !is_new {
         let text = format!("{} already exists and is unchanged", display_name(&status));
         console::note(common.json, &text);
@@ -122,8 +127,10 @@ async fn create(jobs: &job::Jobs, common: &CommonArgs, document: &Document) -> E
     console::print_result(common.json, &status.view(), || format!("{}\n", status.id()))
 }
 
+/// Creates or updates the job of each document. A job that is rejected does not stop the others.
 async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) -> ExitResult {
     wait_for_cluster(common, jobs).await?;
+
     let mut statuses = Vec::new();
     let mut code = 0;
     for Document { path, name, text } in documents {
@@ -143,6 +150,7 @@ async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) ->
                 continue;
             }
         };
+
         let label = match applied {
             Applied::Created => "created",
             Applied::Changed => "changed",
@@ -156,11 +164,13 @@ async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) ->
                 code = code.max(write_error.code);
             }
         }
+
         if applied != Applied::Unchanged {
             print_schedule(common, &job);
         }
         statuses.push(job);
     }
+
     if common.json {
         console::print_json(&views(&statuses))?;
     }
@@ -180,11 +190,14 @@ async fn prune(
     let desired: BTreeSet<&str> = desired.collect();
     let mut obsolete = request(common, || jobs.list()).await?;
     obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));
+
     let names: Vec<&str> = obsolete.iter().filter_map(Status::name).collect();
     let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
-    if !(names.is_empty() || is_confirmed || confirm::prompt(&prompt)?) {
+    let needs_confirmation = !names.is_empty() && !is_confirmed;
+    if needs_confirmation && !confirm::prompt(&prompt)? {
         return Err(CliError::new(FAILED, "no job was deleted"));
     }
+
     for job in obsolete {
         request(common, || jobs.delete(job.id())).await?;
         let text = format!("{} deleted", display_name(&job));
@@ -215,6 +228,7 @@ async fn dispatch(
     // Resume, run-now and stop are not idempotent and cannot be retried, so a lookup first waits
     // until the cluster responds.
     let existing_id = async |name: &str| find(jobs, common, name).await.map(|job| job.id());
+
     match command {
         JobsCommand::Create { .. } => create(jobs, common, &documents[0]).await,
         JobsCommand::Apply { .. } => apply(jobs, common, documents).await,
@@ -286,6 +300,7 @@ fn needs_attention(job: &Status) -> bool {
     job.trouble().is_some() || job.note().is_some() || job.notification_error().is_some()
 }
 
+/// Returns the ID of the job that `name` refers to. If `name` is an ID, no request is sent.
 async fn resolve_id(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<JobId, CliError> {
     match name.parse() {
         Ok(id) => Ok(id),
@@ -319,10 +334,13 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
     if common.json {
         return console::print_json(&views(&statuses));
     }
+
+    // Sort by the next run, and put the jobs without one last.
     statuses.sort_by_cached_key(|job| {
         let next = job.next_runs(1).first().map(|next| next.at);
         (next.is_none(), next, job.id())
     });
+
     let rows = statuses.iter().map(|job| {
         let view = job.to_json();
         let text = |value: &Value| match value {
@@ -330,6 +348,7 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
             Value::Null => "-".into(),
             other => other.to_string(),
         };
+
         let action = match &view["command"] {
             Value::Array(argv) => argv.iter().map(text).collect::<Vec<_>>().join(" "),
             _ => text(&view["api"]),
@@ -345,6 +364,7 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
         } else {
             text(&view["next"]["local"])
         };
+
         [
             text(&view["id"]),
             text(&view["name"]),
@@ -355,11 +375,13 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
             action,
         ]
     });
+
     let header = ["ID", "NAME", "STATE", "NEXT", "LAST", "SCHEDULE", "ACTION"];
     console::print(&console::escaped_table(header, rows))?;
+
     for job in &statuses {
-        for note in job
-            .note()
+        let job_note = job.note();
+        for note in job_note
             .as_deref()
             .into_iter()
             .chain(job.notification_error())
@@ -388,6 +410,7 @@ fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
             text(&execution.output),
         ]
     });
+
     let header = [
         "TICK", "STATUS", "RETRIES", "AT", "TOOK", "WORKER", "ERROR", "OUTPUT",
     ];
@@ -403,6 +426,7 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
         console::error(common.json, error);
         code = error.code;
     };
+
     let mut files_per_job = BTreeMap::<Option<String>, usize>::new();
     for path in expand_paths(paths, &[".json"])? {
         let checked = read_document(&path).and_then(|document| {
@@ -423,6 +447,7 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
             Err(error) => reject(&error),
         }
     }
+
     // Reject duplicates, because each would overwrite the other's job.
     documents.retain(|Document { path, name, .. }| {
         let is_unique = files_per_job[name] == 1;
@@ -435,6 +460,7 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
         }
         is_unique
     });
+
     if documents.is_empty() {
         return Err(CliError::new(USAGE, ""));
     }
@@ -442,14 +468,17 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
 }
 
 fn read_document(path: &Path) -> Result<Document, CliError> {
-    let text = read_input(path, DOCUMENT_BYTES_MAX as u64)?;
-    let too_long = || {
+    let Some(text) = read_input(path, DOCUMENT_BYTES_MAX as u64)? else {
         let path = path.display();
-        CliError::usage(format!("{path}: the job exceeds 64 KiB"))
+        return Err(CliError::usage(format!("{path}: the job exceeds 64 KiB")));
     };
-    let text = text.ok_or_else(too_long)?;
-    let name = path.file_stem().filter(|_| !is_stdin(path));
-    let name = name.map(|name| name.to_string_lossy().into_owned());
+
+    let name = if is_stdin(path) {
+        None
+    } else {
+        path.file_stem()
+            .map(|stem| stem.to_string_lossy().into_owned())
+    };
     let path = path.into();
     Ok(Document { path, name, text })
 }

@@ -33,7 +33,7 @@ use crate::process::startup::open_store;
 use crate::store::cluster::{Cluster, retry_while_offline};
 use crate::store::{TaskStore, identity};
 
-/// How long a wait that has timed out checks whether an outage was the cause.
+/// After a wait has timed out, how long to check whether an outage was the cause.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lock that is held while the command runs.
@@ -42,14 +42,19 @@ enum HeldLock {
     Cluster(Lease),
 }
 
+/// How this process ends after its command.
 struct CommandExit {
     code: u8,
+    /// The signal to reraise, if any.
     signal: Option<Signal>,
 }
 
+/// Runs `once lock`. If a termination signal has ended the command or the wait for the lock, this
+/// process ends by the same signal.
 pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
     let program = Program::find(&args.command)?;
     check_lease_name(&args.name).map_err(CliError::usage)?;
+
     let exit = async {
         let (store, mut signals) = open_store(&args.name, common).await?;
         store.warn_if_ephemeral(common.json);
@@ -59,6 +64,7 @@ pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
         exit
     };
     let exit = match exit.await {
+        // `reraise` normally does not return, so print the error here instead of in `main`.
         Err(error) if signal_from_exit_code(error.code).is_some() => {
             console::error(common.json, &error);
             CommandExit {
@@ -68,6 +74,7 @@ pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
         }
         exit => exit?,
     };
+
     if let Some(signal) = exit.signal {
         stderr::flush_before_exit();
         child::reraise(signal);
@@ -75,6 +82,7 @@ pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
     Ok(exit.code)
 }
 
+/// Acquires the lock, runs the command, and releases the lock.
 async fn run_locked(
     args: &LockArgs,
     common: &CommonArgs,
@@ -102,7 +110,9 @@ async fn run_locked(
             return Err(CliError::new(signal_exit_code(signal as i32), message));
         }
     };
+
     let exit = run_command(args, common, store, program, signals, &held).await;
+
     match held {
         HeldLock::Local(lock) => lock.release(),
         // A lost lease is already free or about to expire.
@@ -132,6 +142,7 @@ async fn run_command(
         let message = format!("{name}: interrupted by {signal} before the command started");
         return Err(CliError::new(signal_exit_code(signal as i32), message));
     }
+
     let mut environment = vec![("ONCE_KEY", args.name.clone())];
     let lock = match held {
         HeldLock::Local(lock) => {
@@ -148,6 +159,7 @@ async fn run_command(
         }
     };
     environment.extend(child::nested_once_env(store, common, args.pass_ticket));
+
     let child = child::spawn(program, &environment, args.pass_ticket, lock, signals);
     let child = child.map_err(|error| {
         let message = format!("{} could not be started: {error}", program.command_line());
@@ -157,22 +169,27 @@ async fn run_command(
         HeldLock::Local(_) => None,
         HeldLock::Cluster(lease) => Some(lease),
     };
-    let (name, json) = (&args.name, common.json);
+
+    let name = &args.name;
+    let json = common.json;
     let stop = child.stopper();
     let lost = async {
         let (Some(lease), TaskStore::Cluster(cluster)) = (lease, store) else {
             return std::future::pending().await;
         };
         let cause = wait_for_loss(cluster, lease, args.ttl).await;
-        // Another process may acquire the lock after a fifth of the TTL, so the grace period is a
-        // tenth.
+
+        // The holder gives up a lease a fifth of the TTL before another process can acquire it. A
+        // grace period of a tenth therefore leaves time for SIGKILL to take effect.
         stop(args.ttl / 10);
+
         let text = format!("{name}: the lock is lost, because {cause}; stopping the command");
         // Print from another thread, so that a suspended terminal cannot block this task from
         // seeing the command exit.
         let _ = std::thread::Builder::new().spawn(move || console::note(json, &text));
         std::future::pending::<Infallible>().await
     };
+
     let is_guarded = || lease.is_none_or(Lease::is_held);
     let rules = Supervision {
         fails_on_signal: args.fail_on_signal,
@@ -186,6 +203,7 @@ async fn run_command(
         never = lost => match never {},
         exit = child.wait(signals, rules) => exit,
     };
+
     let is_lost = !is_guarded();
     if is_lost && outcome.is_success() {
         let message = format!(
@@ -194,14 +212,18 @@ async fn run_command(
         );
         return Err(CliError::new(IN_DOUBT, message));
     }
+
     let code = outcome_exit_code(&outcome);
-    // Ending by the SIGTERM that a lost lock has caused would look like a clean stop to systemd.
-    let is_signaled =
-        matches!(outcome, Outcome::Failed(Failure::Signal(_))) && (!is_lost || received.is_some());
-    Ok(CommandExit {
-        code,
-        signal: signal_from_exit_code(code).filter(|_| is_signaled),
-    })
+    // A lost lock makes this process send SIGTERM to the command. Do not reraise that signal,
+    // because systemd would treat it as a clean stop.
+    let is_killed = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
+    let is_stopped_by_loss = is_lost && received.is_none();
+    let signal = if is_killed && !is_stopped_by_loss {
+        signal_from_exit_code(code)
+    } else {
+        None
+    };
+    Ok(CommandExit { code, signal })
 }
 
 /// Waits until the lease is lost, and returns the cause. A timer that fires late reveals any
@@ -209,18 +231,21 @@ async fn run_command(
 async fn wait_for_loss(cluster: &Cluster, lease: &Lease, ttl: Duration) -> String {
     let mut continued_at = None;
     loop {
-        let began = Instant::now();
+        // A tick that takes over a third of the TTL instead of a tenth indicates a suspension.
+        let tick_started_at = Instant::now();
         let is_lost = timeout(ttl / 10, lease.lost()).await.is_ok();
-        if began.elapsed() > ttl / 3 {
+        if tick_started_at.elapsed() > ttl / 3 {
             continued_at = Some(Instant::now());
         }
-        match continued_at {
-            _ if !is_lost => {}
-            Some(at) if at.elapsed() < ttl => {
-                return "`once` was suspended and could not renew it".into();
-            }
-            _ => return cluster.outage_cause(),
+        if !is_lost {
+            continue;
         }
+
+        let was_recently_suspended = continued_at.is_some_and(|at| at.elapsed() < ttl);
+        if was_recently_suspended {
+            return "`once` was suspended and could not renew it".into();
+        }
+        return cluster.outage_cause();
     }
 }
 
@@ -248,6 +273,7 @@ impl<'a> LockWait<'a> {
             holder: holder.unwrap_or("another command".into()),
             deadline: args.wait.map(|wait| Instant::now() + wait),
         };
+
         if args.no_wait {
             return Err(wait.contended_error());
         }
@@ -281,6 +307,7 @@ impl<'a> LockWait<'a> {
         CliError::new(RUNNING, text)
     }
 
+    /// Awaits `acquiring`, but fails as contended when `--wait` has passed.
     async fn until_deadline<T>(&self, acquiring: impl Future<Output = T>) -> Result<T, CliError> {
         match self.deadline {
             None => Ok(acquiring.await),
@@ -298,6 +325,7 @@ fn nesting_id(cluster: &Cluster, name: &str, token: Version) -> String {
     nesting::id(&format!("{id} {namespace} {name} {token}"))
 }
 
+/// Acquires the lease of a cluster lock, and waits in its FIFO queue if it is held.
 async fn acquire(
     args: &LockArgs,
     common: &CommonArgs,
@@ -307,22 +335,28 @@ async fn acquire(
     let holder_name = || {
         let name = identity(common);
         let detailed = console::process_label(&name);
-        check_holder(&detailed).map_or(name, |()| detailed)
+        match check_holder(&detailed) {
+            Ok(()) => detailed,
+            Err(_) => name,
+        }
     };
     let leases = Leases::new(&cluster.network, common.namespace()).ttl(args.ttl);
     let leases = leases.identity(holder_name());
     let queue = LeaseQueue::new(&leases, &args.name);
+
     let first_attempt = || queue.try_acquire();
     let first_attempt =
         retry_while_offline(cluster.retry_timeout, LeaseError::Offline, first_attempt);
     if let Some(lease) = cluster.with_slow_notice(first_attempt).await? {
         return Ok(lease);
     }
+
     let holder = leases.holder(&args.name).await.unwrap_or_default();
     let id = holder
         .as_ref()
         .map(|held| nesting_id(cluster, &args.name, held.token));
     let wait = LockWait::begin(args, common, holder.map(|held| held.who), id)?;
+
     let locked = async {
         let entry = cluster.with_slow_notice(queue.enqueue()).await?;
         wait.announce();
@@ -330,7 +364,8 @@ async fn acquire(
     };
     match wait.until_deadline(locked).await {
         Ok(lease) => Ok(lease?),
-        // Without a quorum, the holder that this wait began with may have finished long ago.
+        // Report contention only if there is a quorum. Without one, the holder that this wait began
+        // with may have finished long ago.
         Err(contended) => match timeout(QUORUM_CHECK_TIMEOUT, cluster.network.ready()).await {
             Ok(true) => Err(contended),
             _ => Err(LeaseError::Offline.into()),
@@ -338,6 +373,7 @@ async fn acquire(
     }
 }
 
+/// Acquires a local file lock, and waits if it is held.
 async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock, CliError> {
     let user = LockUser {
         namespace: common.namespace().into(),
@@ -348,8 +384,10 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
     if let Some(lock) = files.try_lock()? {
         return Ok(lock);
     }
+
     let id = files.holder().as_ref().map(LockUser::id);
     let mut wait = LockWait::begin(args, common, files.describe_holder(), id)?;
+
     let waiting = files.clone();
     let (queued_tx, queued_rx) = oneshot::channel();
     let (locked_tx, locked_rx) = oneshot::channel();
@@ -361,19 +399,19 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
         });
         let _ = locked_tx.send(lock);
     })?;
+
     let locked = async {
         if queued_rx.await.is_ok() {
             wait.announce();
         }
         locked_rx.await
     };
-    let thread_gone = |_| CliError::usage("the thread that waits for the lock has exited");
     let Ok(locked) = wait.until_deadline(locked).await else {
         // The holder may have exited meanwhile and left the lock to another process.
         wait.holder = files.describe_holder().unwrap_or(wait.holder);
         return Err(wait.contended_error());
     };
-    locked.map_err(thread_gone)?
+    locked.map_err(|_| CliError::usage("the thread that waits for the lock has exited"))?
 }
 
 /// Lists the holders and waiters of the namespace's locks.
@@ -393,22 +431,21 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
             let queues = cluster
                 .unless_refused(cluster.with_slow_notice(response))
                 .await??;
-            let users = queues.into_iter().flat_map(
-                |Queue {
-                     holder, waiting, ..
-                 }| {
-                    let name = holder.lease.clone();
-                    let waiting = waiting
-                        .into_iter()
-                        .map(move |who| (name.clone(), true, who, None));
-                    [(holder.lease, false, holder.who, None)]
-                        .into_iter()
-                        .chain(waiting)
-                },
-            );
-            users.collect()
+
+            let mut users = Vec::new();
+            for queue in queues {
+                let Queue {
+                    holder, waiting, ..
+                } = queue;
+                users.push((holder.lease.clone(), false, holder.who, None));
+                for who in waiting {
+                    users.push((holder.lease.clone(), true, who, None));
+                }
+            }
+            users
         }
     };
+
     let state_label = |is_waiting| if is_waiting { "waiting" } else { "held" };
     if common.json {
         let entries = users.iter().map(|(name, is_waiting, who, heirs)| {
@@ -425,8 +462,8 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
         });
         return console::print_json(&entries.collect::<Vec<_>>());
     }
-    let rows = users.into_iter();
-    let rows = rows.map(|(name, is_waiting, who, heirs)| {
+
+    let rows = users.into_iter().map(|(name, is_waiting, who, heirs)| {
         let who = heirs.map(|heirs| heirs.describe(&who)).unwrap_or(who);
         [name, state_label(is_waiting).into(), who]
     });

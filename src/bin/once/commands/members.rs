@@ -35,6 +35,7 @@ pub(crate) async fn members(
     args: &MembersArgs,
 ) -> ExitResult {
     let cluster = require_cluster(store)?;
+
     if let Some(MembersCommand::Set(args)) = &args.command
         && !args.yes
         && confirm::is_interactive()
@@ -43,7 +44,9 @@ pub(crate) async fn members(
         let current = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
         check_keeps_running_voters(&current.await?, args)?;
     }
+
     let changing = change_membership(cluster, &args.command);
+    // The notice and the progress never complete, so they end when the change does.
     let notice = async {
         sleep(SLOW_NOTICE_DELAY).await;
         if args.command.is_some() {
@@ -58,6 +61,7 @@ pub(crate) async fn members(
         never = notice => never,
         never = print_progress(cluster, &args.command) => match never {},
     };
+
     if let Some(MembersCommand::Set(args)) = &args.command
         && let Some(text) = address_mismatch_warning(&members, args)
     {
@@ -73,6 +77,7 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
     let Some(command) = command else {
         return std::future::pending().await;
     };
+
     let mut printed = None;
     loop {
         sleep(PROGRESS_INTERVAL).await;
@@ -80,7 +85,9 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
             (None, MembersCommand::Replace { name }) => catch_up_progress(cluster, name).await,
             (blocked, _) => blocked,
         };
-        if let Some(text) = progress.as_ref().filter(|_| progress != printed) {
+        if progress != printed
+            && let Some(text) = &progress
+        {
             console::note(cluster.json, text);
             printed = progress;
         }
@@ -92,12 +99,14 @@ pub(super) fn is_blocked(member: &MemberStatus) -> bool {
     member.fault() == Some(ReportedFault::CannotCatchUp)
 }
 
+/// Describes a member that cannot catch up without an operator, if there is one.
 async fn blocked_member(cluster: &Cluster) -> Option<String> {
     let members = timeout(PROGRESS_INTERVAL, cluster.network.members()).await;
     let member = members.ok()?.ok()?.into_iter().find(is_blocked)?;
     Some(format!("{}: {}", member.name, member.error?))
 }
 
+/// Describes how far the voter `name` has caught up. Returns `None` unless it is known to lag.
 async fn catch_up_progress(cluster: &Cluster, name: &str) -> Option<String> {
     let status = NetworkStatus::refresh(&cluster.network, false).await;
     let voter = status.voters.iter().find(|voter| voter.name == name)?;
@@ -123,11 +132,13 @@ fn check_keeps_running_voters(
     let is_running = |member: &&MemberStatus| {
         member.error.is_none() && matches!(member.role, MemberRole::Leader | MemberRole::Voter)
     };
+
     let removed = members
         .iter()
         .filter(is_running)
         .filter(|member| !is_listed(member));
     let removed: Vec<&str> = removed.map(|member| member.name.as_str()).collect();
+
     if removed.is_empty() {
         return Ok(());
     }
@@ -148,14 +159,17 @@ fn address_mismatch_warning(members: &[MemberStatus], args: &SetVotersArgs) -> O
         (!is_same_port).then(|| format!("{name} is at {}, not at {addr}", member.addr))
     });
     let moved: Vec<String> = moved.collect();
-    (!moved.is_empty()).then(|| {
-        format!(
-            "{}: to move a voter, start it with its new address",
-            moved.join("; ")
-        )
-    })
+    if moved.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "{}: to move a voter, start it with its new address",
+        moved.join("; ")
+    ))
 }
 
+/// Applies `command`, if there is one, and returns the resulting members.
 async fn change_membership(
     cluster: &Cluster,
     command: &Option<MembersCommand>,

@@ -15,15 +15,20 @@ use crate::http::{
 };
 use crate::process::open_files::FileBudget;
 
+/// The health port and the API port. Call `bind`, `open_api`, `start` and `serve_api` in this
+/// order.
 pub(super) struct Ports {
     /// The health port, until it has moved to its thread.
     health: Option<Port>,
     /// Set only with a health port, because samples that are never scraped would accumulate.
     exporter: Option<Exporter>,
+
     /// The API's listener, until `open_api` has given it a token and a certificate.
     bound_api: Option<(Port, Arc<HttpMetrics>)>,
     aggregation: Option<(Aggregator, Authority)>,
     operator_certificate: Option<Arc<OperatorCertificate>>,
+
+    /// The API, after `open_api` has consumed the three fields above.
     api: Option<(ApiPort, Arc<HttpMetrics>)>,
 }
 
@@ -35,19 +40,22 @@ impl Ports {
         budget: &FileBudget,
     ) -> Result<Self, CliError> {
         let health = bind("health checks", args.health, budget.health_connections)?;
-        let exporter = health
-            .as_ref()
-            .and_then(|_| Exporter::install(&args.cluster.cluster, voter));
+        let exporter = if health.is_some() {
+            Exporter::install(&args.cluster.cluster, voter)
+        } else {
+            None
+        };
+
         let bound_api = bind("the API", args.http, budget.api_connections)?;
         let aggregation = args.service_account.as_deref().map(|dir| {
             let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
             Ok::<_, CliError>((aggregator, authority(&args.cluster)?))
         });
-        let files = args
-            .http_cert_file
-            .as_ref()
-            .zip(args.http_key_file.as_ref());
-        let operator_certificate = files.map(|(chain, key)| OperatorCertificate::load(chain, key));
+        let operator_certificate = match (&args.http_cert_file, &args.http_key_file) {
+            (Some(chain), Some(key)) => Some(OperatorCertificate::load(chain, key)),
+            _ => None,
+        };
+
         Ok(Self {
             health,
             exporter,
@@ -89,9 +97,15 @@ impl Ports {
                 CliError::new(UNAVAILABLE, format!("cannot serve health checks: {error}"))
             })?;
         }
-        let health_text = health_addr.map_or(String::new(), |addr| format!(", probes at {addr}"));
-        let api_text = api.map(ApiPort::announce).transpose()?;
-        Ok(health_text + &api_text.unwrap_or_default())
+
+        let mut summary = String::new();
+        if let Some(addr) = health_addr {
+            summary += &format!(", probes at {addr}");
+        }
+        if let Some(api) = api {
+            summary += &api.announce()?;
+        }
+        Ok(summary)
     }
 
     /// Serves the API, if there is one. Dropping the future closes its listener, so that new
@@ -111,12 +125,11 @@ fn bind(
     let Some(addr) = addr else {
         return Ok(None);
     };
-    Port::bind(addr, connections_max)
-        .map(Some)
-        .map_err(|error| {
-            CliError::new(
-                UNAVAILABLE,
-                format!("cannot serve {purpose} at {addr}: {error}"),
-            )
-        })
+    let port = Port::bind(addr, connections_max).map_err(|error| {
+        CliError::new(
+            UNAVAILABLE,
+            format!("cannot serve {purpose} at {addr}: {error}"),
+        )
+    })?;
+    Ok(Some(port))
 }

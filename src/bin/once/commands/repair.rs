@@ -14,6 +14,7 @@ use crate::store::TaskStore;
 /// Warns that changing a task does not stop its command. `status` is the state before the change.
 fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
     let Some(status) = status else { return };
+
     let name = &status.name;
     let executor = status.executor.as_deref().unwrap_or("another host");
     let pid = run::pid_suffix(status);
@@ -24,6 +25,7 @@ fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
         }
         State::Pending | State::Succeeded | State::Failed => return,
     };
+
     let text = format!(
         "{name} {description}. This does not stop it: stop it there, or two commands may run \
          concurrently"
@@ -38,19 +40,19 @@ async fn for_each(
     names: &[String],
     mut action: impl AsyncFnMut(&str) -> ExitResult,
 ) -> ExitResult {
-    let mut result = Ok(0);
+    let mut result: ExitResult = Ok(0);
     for name in names {
-        let outcome = action(name).await.map_err(|mut error| {
-            if names.len() > 1 && !error.message.is_empty() {
-                error.message = format!("{name}: {}", error.message);
-            }
-            error
-        });
-        if let Err(error) = outcome
-            && let Err(earlier) = std::mem::replace(&mut result, Err(error))
-        {
-            console::error(common.json, &earlier);
+        let Err(mut error) = action(name).await else {
+            continue;
+        };
+        if names.len() > 1 && !error.message.is_empty() {
+            error.message = format!("{name}: {}", error.message);
         }
+
+        if let Err(earlier) = &result {
+            console::error(common.json, earlier);
+        }
+        result = Err(error);
     }
     result
 }
@@ -89,6 +91,7 @@ async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResul
     let before = store.status(name).await?;
     let existed = store.change(name, store.task(name).delete()).await?;
     warn_if_still_running(common, before.as_ref());
+
     match (common.json, existed) {
         (true, _) => console::print_json(&json!({ "name": name, "deleted": existed })),
         (false, true) => console::print(&format!("once {name} deleted\n")),
@@ -103,16 +106,19 @@ pub(crate) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetAr
         warn_if_still_running(common, before.as_ref());
         print_action(common, &status, "reset: it can run again")
     };
+
     if !args.abandoned {
         let names = resolve_names(store, &args.period, &args.names).await?;
         return for_each(common, &names, reset).await;
     }
+
     let tasks = list_abandoned(store).await?;
     let names: Vec<String> = tasks.into_iter().map(|status| status.name).collect();
     if names.is_empty() {
         console::note(common.json, "no task is abandoned");
         return Ok(0);
     }
+
     let prompt = format!("Let these tasks run again: {}?", names.join(", "));
     if !args.yes && !confirm::prompt(&prompt)? {
         return Err(CliError::new(FAILED, "nothing was reset"));
@@ -126,11 +132,14 @@ pub(crate) async fn resolve(
     args: &ResolveArgs,
 ) -> ExitResult {
     let outcome_args = &args.outcome;
-    if !args.succeeded && outcome_args.failed.is_none() && outcome_args.exit_code.is_none() {
+    let has_outcome =
+        args.succeeded || outcome_args.failed.is_some() || outcome_args.exit_code.is_some();
+    if !has_outcome {
         return Err(CliError::usage(
             "specify the outcome: add --succeeded, --failed REASON or --exit-code N",
         ));
     }
+
     let name = task_names::resolve(store, &args.name).await?;
     let before = store.status(&name).await?;
     let status = store.resolve(&name, outcome_args.to_outcome()).await?;

@@ -38,6 +38,7 @@ use crate::task_steps::new_claim_id;
 use result::{RunResult, write_report};
 pub(crate) use result::{abandoned_error, describe_status, pid_suffix};
 
+/// The state of one `once run`, across its attempts.
 struct Runner<'a> {
     args: &'a RunArgs,
     common: &'a CommonArgs,
@@ -46,8 +47,10 @@ struct Runner<'a> {
     program: Program,
     store: &'a TaskStore,
     signals: Signals,
-    /// How long to wait for other executors, and the resulting deadline.
+
+    /// How long to wait for other executors. `None` means no limit.
     wait_timeout: Option<Duration>,
+    /// When that wait ends. It restarts after each attempt of this process.
     deadline: Option<Instant>,
     /// The result of this process's last attempt, if it may be retried.
     last_result: Option<RunResult>,
@@ -55,8 +58,11 @@ struct Runner<'a> {
     has_reported_wait: bool,
 }
 
+/// Runs `once run`, and writes its report. If a termination signal has ended the command or the
+/// wait for it, this process ends by the same signal.
 pub(crate) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
     let result = run_task(args, common).await;
+
     if let Some(path) = &args.report {
         let (code, report) = match &result {
             Ok(result) => (result.code, result.report.clone()),
@@ -67,6 +73,7 @@ pub(crate) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
         };
         write_report(path, report, code);
     }
+
     let signal = match &result {
         Ok(result) => result.signal,
         Err(error) => signal_from_exit_code(error.code),
@@ -74,6 +81,8 @@ pub(crate) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
     let Some(signal) = signal else {
         return result.map(|result| result.code);
     };
+
+    // `reraise` normally does not return, so print the error here instead of in `main`.
     let code = match result {
         Ok(result) => result.code,
         Err(error) => {
@@ -95,13 +104,15 @@ async fn run_task(args: &RunArgs, common: &CommonArgs) -> Result<RunResult, CliE
         ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64),
     };
     spec.check().map_err(CliError::usage)?;
+
     let (store, signals) = open_store(&name, common).await?;
-    match &store {
-        TaskStore::Cluster(cluster) if args.quiet => cluster.suppress_slow_notice(),
-        _ if args.quiet => {}
-        _ => store.warn_if_ephemeral(common.json),
+    if !args.quiet {
+        store.warn_if_ephemeral(common.json);
+    } else if let TaskStore::Cluster(cluster) = &store {
+        cluster.suppress_slow_notice();
     }
     warn_if_prefixed(&store, &name, common.json).await;
+
     let wait_timeout = if args.no_wait {
         Some(Duration::ZERO)
     } else {
@@ -120,6 +131,7 @@ async fn run_task(args: &RunArgs, common: &CommonArgs) -> Result<RunResult, CliE
         last_result: None,
         has_reported_wait: args.quiet,
     };
+
     let result = runner.run().await;
     drop(runner);
     let result = result.map_err(|error| store.with_outage_reason(error));
@@ -128,6 +140,7 @@ async fn run_task(args: &RunArgs, common: &CommonArgs) -> Result<RunResult, CliE
 }
 
 impl Runner<'_> {
+    /// Claims the task repeatedly, until there is a final result or the wait times out.
     async fn run(&mut self) -> Result<RunResult, CliError> {
         // Reuse the claim ID until a command starts, so that a retry recovers a claim whose
         // response was lost.
@@ -137,6 +150,7 @@ impl Runner<'_> {
                 Ok(claim) => claim,
                 Err(error) => return self.give_up(error),
             };
+
             match claim {
                 TaskClaim::Here(held) => {
                     id = new_claim_id();
@@ -144,6 +158,7 @@ impl Runner<'_> {
                     if !should_retry {
                         return Ok(result);
                     }
+
                     self.last_result = Some(result);
                     self.deadline = self
                         .wait_timeout
@@ -163,6 +178,7 @@ impl Runner<'_> {
                                 describe_status(&status)
                             ));
                         }
+
                         self.unless_signaled(input::drain_stdin()).await?;
                         return Ok(RunResult::skipped(
                             self.task_path(),
@@ -186,10 +202,10 @@ impl Runner<'_> {
                     State::Abandoned => return Err(abandoned_error(self.common, &status)),
                 },
                 TaskClaim::RetryAfter(delay) => {
-                    if self
+                    let is_past_deadline = self
                         .deadline
-                        .is_some_and(|deadline| deadline < Instant::now() + delay)
-                    {
+                        .is_some_and(|deadline| deadline < Instant::now() + delay);
+                    if is_past_deadline {
                         let reason =
                             "the last attempt has failed, and the next one has not started yet";
                         let error = self.wait_timeout_error(reason);
@@ -214,6 +230,8 @@ impl Runner<'_> {
             claimed = &mut claim => return claimed,
             signal = self.signals.next() => signal,
         };
+
+        // The claim may already have been sent, so wait for its result instead of dropping it.
         stop.cancel();
         match claim.await {
             Ok(TaskClaim::Here(held)) => Err(self.abort_before_start(&held, signal).await),
@@ -238,10 +256,10 @@ impl Runner<'_> {
     /// Waits until the task may have changed state.
     async fn wait_for_change(&mut self, status: &Status) -> Result<(), CliError> {
         let reason = describe_status(status);
-        if self
+        let has_timed_out = self
             .deadline
-            .is_some_and(|deadline| deadline <= Instant::now())
-        {
+            .is_some_and(|deadline| deadline <= Instant::now());
+        if has_timed_out {
             return Err(self.wait_timeout_error(&reason));
         }
         if nesting::is_held_by_outer(&status_nesting_id(status)) {
@@ -252,9 +270,12 @@ impl Runner<'_> {
             );
             return Err(CliError::usage(message));
         }
-        if !std::mem::replace(&mut self.has_reported_wait, true) {
+
+        if !self.has_reported_wait {
+            self.has_reported_wait = true;
             self.print_note(&format!("{reason}; waiting for it to finish"));
         }
+
         let store = self.store;
         let name = self.name.clone();
         let deadline = self.deadline;
@@ -332,16 +353,15 @@ impl Runner<'_> {
             ("ONCE_ATTEMPT", held.attempt.number.to_string()),
             ("ONCE_VERSION", held.attempt.version.to_string()),
         ];
-        environment.push(nesting::env_var(&attempt_nesting_id(
-            &self.name,
-            &held.attempt,
-        )));
+        let nesting_id = attempt_nesting_id(&self.name, &held.attempt);
+        environment.push(nesting::env_var(&nesting_id));
         let passes_ticket = self.args.pass_ticket;
         environment.extend(child::nested_once_env(
             self.store,
             self.common,
             passes_ticket,
         ));
+
         let lock = held.lock.as_ref();
         let child = child::spawn(
             &self.program,
@@ -350,6 +370,9 @@ impl Runner<'_> {
             lock,
             &self.signals,
         )?;
+
+        // Publish the command's PID and command line: in the lock file locally, and with the
+        // heartbeats in a cluster.
         let pid = child.pid();
         let mut command = self.program.command_line();
         command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
@@ -357,6 +380,9 @@ impl Runner<'_> {
         if let Some(lock) = lock {
             write_process(lock, &process);
         }
+
+        // The heartbeats end only if the claim is superseded. That does not stop the command, so
+        // this future prints a note and never completes.
         let store = self.store;
         let name = &self.name;
         let json = self.common.json;
@@ -373,6 +399,7 @@ impl Runner<'_> {
             );
             std::future::pending::<Infallible>().await
         };
+
         let rules = Supervision {
             fails_on_signal: self.args.fail_on_signal,
             is_retried: matches!(self.spec.policy, Policy::AtLeastOnce { .. }),
@@ -398,6 +425,7 @@ impl Runner<'_> {
         if let Some(signal) = self.signals.take_termination().await {
             return Err(self.abort_before_start(&held, signal).await);
         }
+
         let (outcome, termination) = match self.execute(&held, &on_termination).await {
             Ok(exit) => exit,
             Err(error) if self.spec.policy == Policy::AtMostOnce => {
@@ -410,6 +438,7 @@ impl Runner<'_> {
                 (Outcome::Failed(failure), None)
             }
         };
+
         let name = self.name.clone();
         let json = self.common.json;
         let (recorded, is_terminating) = self.record(held.attempt.claim, outcome.clone()).await;
@@ -421,10 +450,8 @@ impl Runner<'_> {
                     json,
                     &format!("{name} {}: {}", describe_outcome(&outcome), error.message),
                 );
-                return Ok((
-                    RunResult::executed(self.task_path(), &held, &outcome, None),
-                    false,
-                ));
+                let result = RunResult::executed(self.task_path(), &held, &outcome, None);
+                return Ok((result, false));
             }
             // This error already states where the outcome is saved.
             Err(error) if self.store.is_cluster() && error.code == IN_DOUBT => {
@@ -444,6 +471,7 @@ impl Runner<'_> {
                 return Err(CliError::new(IN_DOUBT, message));
             }
         };
+
         self.warn_if_ttl_ignored(&status);
         // `held` is still alive here, so the claim's lock outlasts the recording of its outcome.
         if status.policy != self.spec.policy {
@@ -458,18 +486,20 @@ impl Runner<'_> {
                 ),
             );
         }
+
         // A process that requests at-most-once never retries, whatever policy the task was created
-        // with.
+        // with. Neither does a process that a signal has interrupted, although other hosts may.
+        let is_interrupted =
+            termination.is_some() || child::is_terminated(&outcome) || is_terminating;
         let should_retry = status.state == State::Pending
             && matches!(self.spec.policy, Policy::AtLeastOnce { .. })
-            && termination.is_none()
-            && !child::is_terminated(&outcome)
-            && !is_terminating;
+            && !is_interrupted;
         if should_retry {
             let number = held.attempt.number;
             let description = describe_outcome(&outcome);
             self.print_note(&format!("attempt {number} {description}; retrying"));
         }
+
         let result = RunResult::executed(self.task_path(), &held, &outcome, Some(&status));
         Ok((result, should_retry))
     }
@@ -497,6 +527,7 @@ impl Runner<'_> {
     ) -> Result<(RunResult, bool), CliError> {
         let outcome = Outcome::Failed(Failure::Exit(NOT_EXECUTABLE.into()));
         let is_claimable = self.release_claim(held, outcome.clone()).await?;
+
         let advice = if is_claimable {
             "the next `once run` starts it".into()
         } else {
@@ -505,6 +536,7 @@ impl Runner<'_> {
         self.print_note(&format!(
             "the command could not be started: {error}. Fix the cause; {advice}"
         ));
+
         let mut result = RunResult::executed(self.task_path(), held, &outcome, None);
         // If the claim could not be released, the task counts as executed.
         result.report["ran"] = (!is_claimable).into();

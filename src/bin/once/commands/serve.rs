@@ -33,6 +33,9 @@ use crate::process::stop_signals::StopSignals;
 /// Bounds the shutdown, which a hung disk would otherwise block forever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The ratio between the default limits on subscriptions and on observer connections.
+const SUBSCRIPTIONS_PER_OBSERVER: usize = 256;
+
 /// Returns this voter's name. `--voter` is optional if there is only one.
 fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
     let names: Vec<&str> = args
@@ -47,6 +50,7 @@ fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
         (None, [name]) => return Ok(name),
         (None, _) => "cannot tell which voter this is:".into(),
     };
+
     let names = names.join(", ");
     Err(CliError::usage(format!(
         "{reason} set --voter to one of these names: {names}"
@@ -61,6 +65,7 @@ pub(crate) async fn serve(
 ) -> ExitResult {
     // If our parent ignores SIGCHLD, the kernel would discard the exit status of job commands.
     reset_signal_handler(Signal::SIGCHLD);
+
     let name = local_voter_name(args)?;
     let data_dir = data_dir(&args.data_dir)?;
     trusted_dir::check(&data_dir)?;
@@ -68,14 +73,19 @@ pub(crate) async fn serve(
         create_state_dir(&state_dir()?)?;
     }
     let has_generated_secret = ensure_generated_secret(&args.cluster)?;
+
     let budget = FileBudget::claim(args.http.is_some(), args.jobs.is_some());
     let builder = voter_builder(args, common, &budget)?
         .name(name)
         .data_dir(&data_dir);
+
+    // Open the API before the voter starts, unless that would add files to a data directory that
+    // the voter may still refuse. In that case, the second `open_api` below opens it.
     let mut ports = Ports::bind(args, name, &budget)?;
     if !ApiPort::would_change(&data_dir, args.http_token_file.as_deref()) {
         ports.open_api(args, &data_dir)?;
     }
+
     let started = tokio::select! {
         started = builder.start() => started,
         signal = signals.next() => {
@@ -94,7 +104,9 @@ pub(crate) async fn serve(
         started => started?,
     };
     ports.open_api(args, &data_dir)?;
-    // Refresh the local ticket, because the voter's address may have changed.
+
+    // If this is the voter that `once jobs` uses without a ticket, refresh its saved ticket,
+    // because the voter's address may have changed.
     let saved_ticket = read_local_ticket().ok().flatten();
     let is_own_voter = has_generated_secret
         || saved_ticket
@@ -103,12 +115,14 @@ pub(crate) async fn serve(
         write_local_ticket(&network)?;
     }
     let _running = is_own_voter.then(own_voter::mark_running);
+
     let cluster = &args.cluster.cluster;
     let addr = network.local_addr();
     let port_summary = ports.start(&network).await?;
     let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
     console::note(common.json, &text);
     budget.warn_if_scarce();
+
     let identity = common.who.as_deref().unwrap_or(name);
     run_voter(args, common, &network, ports, signals, identity).await
 }
@@ -137,6 +151,7 @@ async fn run_voter(
         Ok::<_, JobsError>(())
     };
     let mut worker = pin!(worker.fuse());
+
     let namespace = args.jobs.as_deref().unwrap_or(common.namespace());
     let notify_when_ready = async {
         if network.ready().await {
@@ -148,12 +163,14 @@ async fn run_voter(
         tokio::join!(ports.serve_api(api), notify_when_ready);
         std::future::pending::<()>().await;
     };
+
     let result = tokio::select! {
         worker_result = &mut worker => worker_result.map(|()| 0).map_err(CliError::from),
         () = serving => Ok(0),
         () = network.stopped() => Ok(0),
         () = drain(args, common, signals, &stop) => Ok(0),
     };
+
     // The worker exits as soon as the voter fails, without the cause, so prefer the voter's own
     // failure.
     let status = network.status();
@@ -168,6 +185,7 @@ async fn run_voter(
         }
         None => result,
     };
+
     stop.cancel();
     let worker_stopped = async {
         // Wait for the worker to terminate its commands before this process exits.
@@ -196,7 +214,8 @@ async fn drain(
     stop: &CancellationToken,
 ) {
     let signal = signals.next().await;
-    // Both the kernel and the shell may send a SIGHUP for a closed terminal.
+    // Both the kernel and the shell may send a SIGHUP for a closed terminal, and the duplicate must
+    // not count as a second signal.
     signals.ignore_hangups();
     stop.cancel();
 
@@ -226,8 +245,9 @@ fn voter_builder(
     let mut rules = job_rules(args, common)?;
     rules.concurrency_max = Some(budget.executions);
     builder = builder.job_rules(rules);
-    // `--drain` takes the place of the grace period, and has passed when the shutdown begins.
+    // `--drain` replaces the library's grace period, and is already over when the shutdown begins.
     builder = builder.shutdown_grace(Duration::ZERO);
+
     if let Some(addr) = args.bind {
         builder = builder.bind(addr);
     }
@@ -241,7 +261,8 @@ fn voter_builder(
     if let Some(links_max) = args.observer_links_max {
         // Keep the default ratio of subscriptions per observer.
         let limits = Limits::default().observer_links_max(links_max);
-        let subscriptions = limits.subscriptions_max.max(links_max.saturating_mul(256));
+        let subscriptions = links_max.saturating_mul(SUBSCRIPTIONS_PER_OBSERVER);
+        let subscriptions = limits.subscriptions_max.max(subscriptions);
         builder = builder.limits(limits.subscriptions_max(subscriptions));
     }
     Ok(builder)
@@ -269,6 +290,7 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
             rules = rules.programs(programs);
         }
     }
+
     if let Some(user) = &args.command_user {
         if !can_run_as(user) {
             return Err(CliError::usage(format!(
@@ -278,6 +300,7 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
         }
         rules = rules.run_as(user);
     }
+
     if let Some(url) = &args.on_failure {
         rules = rules.on_failure(url.as_str());
     }
@@ -287,12 +310,14 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
     if let Some(dir) = &args.job_secrets {
         rules = rules.secrets(dir);
     }
+
     let has_commands = args.allow_commands.is_some();
     if has_commands && rules.user.is_none() {
         let text = "jobs run commands as this user, so a command can read the cluster secret: \
             choose another user with --command-user";
         console::note(common.json, text);
     }
+
     #[cfg(target_os = "linux")]
     if has_commands {
         // Otherwise a command could read this process's environment and memory.

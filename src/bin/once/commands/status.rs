@@ -36,16 +36,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// tolerate another failure.
 pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
-    // One try can be shorter than the split-brain check of a restored voter's clients.
+
+    // Retry, because one attempt can time out while this client is still checking a restored voter
+    // for a split brain.
     let list = || cluster.network.members();
     let listing = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
     let response = timeout(STATUS_TIMEOUT, listing).await;
-    // Afterwards, each voter is either connected or has a known error.
+
+    // After this wait, each voter is normally either connected or has a known error.
     wait_for_connection_errors(cluster).await;
-    let (mut members, mut status) = with_health(cluster, response.ok().and_then(Result::ok)).await;
+    let listed = response.ok().and_then(Result::ok);
+    let (mut members, mut status) = with_health(cluster, listed).await;
     let reports = cluster.network.broken_links().await;
     let diverged = mark_diverged(&reports, members.as_deref_mut(), &mut status);
     let broken = broken_pairs(&status, reports);
+
     let (mut summary, mut code) = match (&members, &status.failure) {
         (Some(members), _) => summarize_health(members, &broken, &status),
         (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
@@ -60,15 +65,16 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         summary = format!("voters have decided different values (stopped: {names}); {summary}");
         code = code.max(FAILED);
     }
+
     if common.json {
         let view = StatusView::of(&status);
         let mut object = serde_json::to_value(view).expect("strings and numbers serialize as JSON");
         object["majority"] = members.is_some().into();
         object["members"] = members.map(|members| members_json(&members)).into();
-        let broken = broken.iter();
-        let broken =
-            broken.map(|link| json!({ "between": [link.from, link.to], "error": link.reason }));
-        object["brokenLinks"] = broken.collect();
+        object["brokenLinks"] = broken
+            .iter()
+            .map(|link| json!({ "between": [link.from, link.to], "error": link.reason }))
+            .collect();
         console::print_json(&object)?;
         return Ok(code);
     }
@@ -82,6 +88,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         Some(members) => leader_view_table(&members, &status),
         None => local_view_table(&status),
     };
+
     let broken = broken.iter().map(|link| {
         let from = &link.from;
         let to = &link.to;
@@ -95,11 +102,13 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         console::escape(&text) + "\n"
     });
     let broken: String = broken.collect();
+
     let skewed = status.voters.iter().filter_map(|voter| {
         let text = format!("{}: {}", voter.name, voter.health?.clock_warning()?);
         Some(console::escape(&text) + "\n")
     });
     let skewed: String = skewed.collect();
+
     console::print(&format!("{table}{broken}{skewed}{summary}\n{next}"))?;
     Ok(code)
 }
@@ -118,7 +127,7 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
             });
             next_step::with_leader(&voters.collect::<Vec<_>>())
         }
-        // This node has stopped, and its failure has the remedy.
+        // This node has stopped, and its failure message already contains the remedy.
         None if status.failure.is_some() => None,
         None => {
             let voters = status.voters.iter();
@@ -142,6 +151,8 @@ fn is_voter(member: &&MemberStatus) -> bool {
     matches!(member.role, MemberRole::Leader | MemberRole::Voter)
 }
 
+/// Returns a member's condition from the leader's report and, if that is inconclusive, from this
+/// node's own view.
 fn member_condition(member: &MemberStatus, status: &NetworkStatus) -> Condition {
     let Some(error) = &member.error else {
         return Condition::Voting;
@@ -182,8 +193,8 @@ fn without_advice(error: &str) -> &str {
     }
 }
 
-/// Returns the voters that any other one reports as diverged, and makes that their error. Such a
-/// voter has exited, so only those that were connected to it know.
+/// Returns the voters that another voter reports as diverged, and sets that report as their error.
+/// A diverged voter has exited, so only the voters that were connected to it know the cause.
 fn mark_diverged(
     reports: &[BrokenLink],
     mut members: Option<&mut [MemberStatus]>,
@@ -194,15 +205,15 @@ fn mark_diverged(
         .iter()
         .filter(|report| report.fault() == ReportedFault::Diverged)
     {
-        let members = members.iter_mut().flat_map(|members| members.iter_mut());
-        let members = members.map(|member| (&member.name, &mut member.error));
-        let voters = status.voters.iter_mut();
-        let voters = voters.map(|voter| (&voter.name, &mut voter.error));
-        for (_, error) in members
-            .chain(voters)
-            .filter(|(name, _)| **name == report.to)
-        {
-            *error = Some(report.reason.clone());
+        for member in members.iter_mut().flat_map(|list| list.iter_mut()) {
+            if member.name == report.to {
+                member.error = Some(report.reason.clone());
+            }
+        }
+        for voter in &mut status.voters {
+            if voter.name == report.to {
+                voter.error = Some(report.reason.clone());
+            }
         }
         names.insert(report.to.clone());
     }
@@ -222,28 +233,35 @@ async fn with_health(
     let Ok(status) = NetworkStatus::probe(network).await else {
         return (None, network.status());
     };
+
     for member in members.iter_mut().filter(|member| !is_blocked(member)) {
         if let Some(health) = health_of(member, &status) {
-            // The leader judges lag by a count of entries, which a busy cluster can exceed.
+            // The voter's own report replaces the leader's verdict on lag, because the leader
+            // judges by a count of entries, which a busy cluster can exceed.
             if member.fault() == Some(ReportedFault::CatchingUp) {
                 member.error = None;
             }
-            member.error = health.fault().or(member.error.take());
-        } else if member.error.is_some() {
-            // The leader may not have dialed a voter again since it restarted with unusable data.
-            let error = observed(member, &status).and_then(|voter| voter.error.clone());
-            let data_error = error.filter(|error| Condition::of_data_error(error).is_some());
-            member.error = data_error.or(member.error.take());
+            if let Some(fault) = health.fault() {
+                member.error = Some(fault);
+            }
+        } else if member.error.is_some()
+            && let Some(error) = observed(member, &status).and_then(|voter| voter.error.clone())
+            && Condition::of_data_error(&error).is_some()
+        {
+            // Prefer this node's error if it is about the voter's data. The leader may not have
+            // dialed the voter again since that voter restarted with unusable data.
+            member.error = Some(error);
         }
     }
     (Some(members), status)
 }
 
 fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealth> {
-    let mut voters = status.voters.iter();
-    voters
-        .find(|voter| voter.node_id == Some(member.node_id))?
-        .health
+    let voter = status
+        .voters
+        .iter()
+        .find(|voter| voter.node_id == Some(member.node_id))?;
+    voter.health
 }
 
 /// Explains why no leader responded, based on this node's own connections.
@@ -264,6 +282,7 @@ fn broken_pairs(status: &NetworkStatus, links: Vec<BrokenLink>) -> Vec<BrokenLin
             .iter()
             .any(|voter| voter.name == name && voter.linked)
     };
+
     let mut pairs: Vec<BrokenLink> = Vec::new();
     for link in links {
         let is_duplicate = pairs
@@ -284,6 +303,7 @@ fn summarize_health(
 ) -> (String, u8) {
     let voters = members.iter().filter(is_voter);
     let total = voters.clone().count();
+
     let mut up = Vec::new();
     let mut down = 0;
     let mut corrupt = 0;
@@ -305,12 +325,15 @@ fn summarize_health(
             },
         }
     }
+
     if down > 0 {
         faults.insert(0, format!("{down} of {total} voters down"));
     } else if !broken.is_empty() {
         faults.push("not all voters reach each other".into());
     }
     let fault_list = console::escape(&faults.join(", "));
+
+    let quorum = total / 2 + 1;
     match total {
         1 if fault_list.is_empty() => {
             let text = "all voters are up, and there is only one: its loss stops all writes";
@@ -318,10 +341,8 @@ fn summarize_health(
         }
         _ if fault_list.is_empty() => ("all voters are up".into(), 0),
         // A corrupt voter still votes, but may stop at any time.
-        _ if up.len() + corrupt <= total / 2 => {
-            (format!("{fault_list}: writes are stalled"), FAILED)
-        }
-        _ if up.len() > total / 2 && tolerates_another_failure(total, &up, broken) => {
+        _ if up.len() + corrupt < quorum => (format!("{fault_list}: writes are stalled"), FAILED),
+        _ if up.len() >= quorum && tolerates_another_failure(total, &up, broken) => {
             (format!("{fault_list}: writes go on"), 0)
         }
         _ => (
@@ -340,10 +361,13 @@ fn tolerates_another_failure(voters: usize, up: &[&str], broken: &[BrokenLink]) 
         };
         !broken.iter().any(is_between)
     };
+
+    // A voter reaches itself, so each count includes the would-be leader.
+    let quorum = voters / 2 + 1;
     up.iter().all(|lost| {
         let survivors = || up.iter().filter(|voter| *voter != lost);
         survivors()
-            .any(|leader| survivors().filter(|voter| reaches(leader, voter)).count() > voters / 2)
+            .any(|leader| survivors().filter(|voter| reaches(leader, voter)).count() >= quorum)
     })
 }
 
@@ -352,8 +376,10 @@ async fn wait_for_connection_errors(cluster: &Cluster) {
     let deadline = Instant::now() + DIAGNOSIS_TIMEOUT;
     loop {
         let status = cluster.network.status();
-        let mut voters = status.voters.iter();
-        let is_pending = voters.any(|voter| !voter.linked && voter.error.is_none());
+        let is_pending = status
+            .voters
+            .iter()
+            .any(|voter| !voter.linked && voter.error.is_none());
         if !is_pending || Instant::now() >= deadline {
             return;
         }

@@ -67,6 +67,7 @@ pub(super) async fn resolve_all(
     let mut names = arguments.to_vec();
     let mut longest_first: Vec<_> = names.iter_mut().collect();
     longest_first.sort_by_key(|argument| Reverse(argument.len()));
+
     let mut taken = Vec::new();
     for argument in longest_first {
         let name = resolve_among(store, argument, &taken).await?;
@@ -87,12 +88,13 @@ async fn resolve_among(
     let Some(stripped) = argument.strip_prefix(PREFIX) else {
         return Ok(argument.into());
     };
+
     let is_literal = !taken.iter().any(|name| name == argument) && exists(store, argument).await?;
     let is_stripped = !is_literal && exists(store, stripped).await?;
     Ok(if is_stripped { stripped } else { argument }.into())
 }
 
 async fn exists(store: &TaskStore, name: &str) -> Result<bool, CliError> {
-    // With the prefix, the longest names exceed the limit.
+    // An argument with the prefix can exceed the limit on names, and then names no task.
     Ok(check_name(name).is_ok() && store.status(name).await?.is_some())
 }

@@ -22,6 +22,7 @@ pub(super) fn print(
         let resource = Resource::of(namespace, status);
         resource.with_process(status.process.clone())
     };
+
     match output {
         OutputFormat::Table => console::print(&console::table(
             &HEADER,
@@ -53,6 +54,7 @@ pub(super) fn print(
                 _ => serde_json::to_value(&resources),
             };
             let value = value.map_err(|error| CliError::usage(error.to_string()))?;
+
             match output {
                 OutputFormat::JsonPath(parts) => {
                     console::print(&format!("{}\n", render_template(parts, &value)))

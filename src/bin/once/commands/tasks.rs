@@ -42,6 +42,7 @@ fn not_found_error(name: &str) -> CliError {
     CliError::new(FAILED, text)
 }
 
+/// Claims a task for a script, and prints the claim ID that `once finish` needs.
 pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimArgs) -> ExitResult {
     let spec = TaskSpec {
         ttl_ms: args.ttl.map(|ttl| ttl.as_millis() as u64),
@@ -50,16 +51,13 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
     store.warn_if_ephemeral(common.json);
     task_names::warn_if_prefixed(store, &args.name, common.json).await;
     warn_if_ttl_ignored(store, common, args).await?;
-    match store
-        .claim(
-            &args.name,
-            spec,
-            ClaimHolder::Script,
-            new_claim_id(),
-            &CancellationToken::new(),
-        )
-        .await?
-    {
+
+    let id = new_claim_id();
+    let stop = CancellationToken::new();
+    let claim = store
+        .claim(&args.name, spec, ClaimHolder::Script, id, &stop)
+        .await?;
+    match claim {
         TaskClaim::Here(held) => {
             let printed = if common.json {
                 console::print_json(&json!({
@@ -71,6 +69,8 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
             } else {
                 console::print(&format!("{}\n", held.attempt.claim))
             };
+
+            // The task is claimed even if printing fails, so the error must contain the claim ID.
             printed.map_err(|_| {
                 let name = &args.name;
                 let once = console::hint_command(common.namespace());
@@ -130,11 +130,10 @@ pub(crate) async fn finish(
     let outcome = args.outcome.to_outcome();
     let name = task_names::resolve(store, &args.name).await?;
     let status = store.finish(&name, args.claim, outcome.clone()).await?;
+
     // The first recorded outcome wins.
-    if let Some(recorded) = status
-        .outcome
-        .as_ref()
-        .filter(|recorded| **recorded != outcome)
+    if let Some(recorded) = &status.outcome
+        && *recorded != outcome
     {
         let message = format!(
             "{name} has already ended: it {}. This outcome was not recorded",
@@ -161,6 +160,7 @@ pub(crate) async fn koncli_check(store: &TaskStore, common: &CommonArgs, name: &
     let name = task_names::resolve(store, name).await?;
     let status = store.status(&name).await?;
     let executed = status.as_ref().is_some_and(Status::executed);
+
     if common.json {
         return console::print_json(&json!({ "name": name, "executed": executed }));
     }
@@ -186,6 +186,7 @@ pub(crate) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckAr
         State::Running => (RUNNING, "is running"),
         State::Abandoned => (IN_DOUBT, "was started, and nobody knows how it ended"),
     };
+
     if common.json {
         console::print_json(&json!({ "name": name, "succeeded": code == 0, "state": label }))?
     } else {
@@ -202,6 +203,7 @@ pub(crate) async fn create(
     let spec = spec_of(&args.spec);
     spec.check().map_err(CliError::usage)?;
     task_names::warn_if_prefixed(store, &args.name, common.json).await;
+
     let task = TaskClient::new(store, args.name.clone(), spec);
     let created = task.create(TaskMetadata::default());
     let status = store.change(&args.name, created).await?;
@@ -225,16 +227,19 @@ pub(crate) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, Cli
 
 async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
     let tasks = store.list().await?;
-    if let (TaskStore::Local(_), true) = (store, tasks.is_empty() && io::stderr().is_terminal()) {
+    let is_local = matches!(store, TaskStore::Local(_));
+    if is_local && tasks.is_empty() && io::stderr().is_terminal() {
         let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
         console::note(common.json, text);
     }
+
     task_output::print(
         common.namespace(),
         &tasks,
         &output_format(common, output_args),
         true,
     )?;
+
     if output_args.watch {
         watch_names(store, common, &[]).await
     } else {
@@ -249,22 +254,27 @@ fn output_format(common: &CommonArgs, output_args: &OutputArgs) -> OutputFormat 
     }
 }
 
+/// Prints the named tasks. If some are missing, it prints the others and then fails.
 pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) -> ExitResult {
     if args.names.is_empty() {
         return print_all(store, common, &args.output).await;
     }
+
     let names = task_names::resolve_all(store, &args.names).await?;
     let mut tasks = Vec::new();
     let mut first_error = None;
     for name in &names {
         match store.status(name).await? {
             Some(status) => tasks.push(status),
-            None => first_error = first_error.or(Some(not_found_error(name))),
+            None if first_error.is_none() => first_error = Some(not_found_error(name)),
+            None => {}
         }
     }
+
     if !tasks.is_empty() {
         let format = output_format(common, &args.output);
-        task_output::print(common.namespace(), &tasks, &format, args.names.len() > 1)?;
+        let is_list = args.names.len() > 1;
+        task_output::print(common.namespace(), &tasks, &format, is_list)?;
     }
     match first_error {
         Some(error) => Err(error),
@@ -273,6 +283,7 @@ pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) 
     }
 }
 
+/// Waits until a task has ended, and exits with its code.
 pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs) -> ExitResult {
     let waiting = async {
         if args.for_creation {
@@ -282,6 +293,7 @@ pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
         let name = task_names::resolve_through_outage(store, &args.name).await?;
         store.wait(&name, false).await
     };
+
     let waited = match args.timeout {
         None => Ok(waiting.await),
         Some(wait_timeout) => timeout(wait_timeout, waiting).await,
@@ -300,6 +312,7 @@ pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
         };
         CliError::new(RUNNING, message)
     })??;
+
     if status.state == State::Abandoned {
         return Err(run::abandoned_error(common, &status));
     }
@@ -326,6 +339,7 @@ pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResul
         HistoryAction::Changed if entry.is_stop => "job stopped",
         HistoryAction::Changed => "job changed",
     };
+
     if common.json {
         let entries = history.iter().map(|(entry, is_job)| {
             json!({
@@ -338,6 +352,7 @@ pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResul
         });
         return console::print_json(&entries.collect::<Vec<_>>());
     }
+
     let rows = history.into_iter().map(|(entry, is_job)| {
         let action = label(&entry, is_job).into();
         let name = console::escape(&entry.task);
@@ -376,23 +391,25 @@ async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -
 async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
     let is_selected =
         |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
+
     match store {
         TaskStore::Cluster(cluster) => {
             let mut changes = cluster.tasks.watch();
             while let Some(change) = changes.next().await {
                 match change? {
                     TaskChange::Changed(status) if is_selected(&status.name) => {
-                        print_change(common, &status)?
+                        print_change(common, &status)?;
                     }
                     TaskChange::Removed(name) if is_selected(&name) => {
-                        print_removal(common, &name)?
+                        print_removal(common, &name)?;
                     }
-                    _ => 0,
-                };
+                    _ => {}
+                }
             }
             Err(TaskError::NetworkDown.into())
         }
         TaskStore::Local(_) => {
+            // Local state has no stream of changes, so poll it and print the differences.
             let mut last_printed: BTreeMap<String, (_, State)> = BTreeMap::new();
             loop {
                 let tasks: BTreeMap<_, _> = store
@@ -401,6 +418,7 @@ async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String])
                     .into_iter()
                     .map(|status| (status.name.clone(), status))
                     .collect();
+
                 let removed: Vec<String> = last_printed
                     .keys()
                     .filter(|name| !tasks.contains_key(*name))
@@ -410,12 +428,14 @@ async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String])
                     print_removal(common, name)?;
                 }
                 last_printed.retain(|name, _| tasks.contains_key(name));
+
                 for (name, status) in tasks.into_iter().filter(|(name, _)| is_selected(name)) {
                     let current = (status.version, status.state);
                     if last_printed.insert(name, current) != Some(current) {
                         print_change(common, &status)?;
                     }
                 }
+
                 tokio::time::sleep(LOCAL_POLL_INTERVAL).await;
             }
         }
@@ -426,6 +446,7 @@ fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
     if common.json {
         return console::print_json(&Resource::of(common.namespace(), status));
     }
+
     let name = console::escape(&status.name);
     let state = console::colored_state(status.state);
     let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
@@ -461,6 +482,8 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
         })
     });
     let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
+
+    // Reject duplicates before anything is changed.
     let mut names = BTreeMap::new();
     for (task, file) in desired.iter().zip(&manifest.files) {
         if let Some(first) = names.insert((&task.namespace, &task.name), file) {
@@ -469,6 +492,7 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
             return Err(CliError::usage(text));
         }
     }
+
     if let Some(requested) = &common.namespace
         && let Some(task) = desired.iter().find(|task| task.namespace != *requested)
     {
@@ -479,6 +503,7 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
         );
         console::note(common.json, &text);
     }
+
     let applied = if desired.is_empty() {
         Vec::new()
     } else {
@@ -487,6 +512,7 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
         store.close().await;
         applied?
     };
+
     for warning in applied.iter().filter_map(AppliedTask::warning) {
         console::note(common.json, warning);
     }
@@ -494,6 +520,7 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
         let text = format!("{other} is not a Once, and is left for `kubectl apply`");
         console::note(common.json, &text);
     }
+
     if common.json {
         let results = desired.iter().zip(&applied).map(|(task, applied)| {
             json!({
@@ -504,7 +531,10 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
         });
         return console::print_json(&results.collect::<Vec<_>>());
     }
-    let results = desired.iter().zip(&applied);
-    let results = results.map(|(task, result)| format!("once {} {result}\n", task.name));
+
+    let results = desired
+        .iter()
+        .zip(&applied)
+        .map(|(task, result)| format!("once {} {result}\n", task.name));
     console::print(&results.collect::<String>())
 }

@@ -30,7 +30,11 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
         scope = scope.expires_at(at);
     }
     let ticket = credentials::cluster_builder(&args.cluster)?.ticket_for(scope)?;
-    if let ([(_, addr)], Some(_)) = (&*args.cluster.voters, &args.cluster.secret_file)
+
+    // A single loopback voter is the default of `--voters`. Together with a secret file, it
+    // suggests that the operator has forgotten that option.
+    if let [(_, addr)] = &*args.cluster.voters
+        && args.cluster.secret_file.is_some()
         && addr.starts_with("127.")
         && io::stderr().is_terminal()
     {
@@ -42,6 +46,7 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
         let text = "a ticket does not contain the relay: give its holders --relay or ONCE_RELAY";
         console::note(common.json, text);
     }
+
     console::print_secret(common.json, &format!("{ticket}\n"))
 }
 
@@ -52,9 +57,12 @@ pub(crate) async fn tickets(
 ) -> ExitResult {
     let cluster = require_cluster(store)?;
     let network = &cluster.network;
+
     if let Some(TicketsCommand::Revoke { name }) = &args.command {
         let revoke = || network.revoke_ticket(name);
         retry_while_offline(cluster.retry_timeout, TicketsError::Offline, revoke).await?;
+
+        // Warn if no ticket of this name was ever used, because the name may be misspelled.
         let list = || network.tickets();
         let statuses =
             retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
@@ -63,9 +71,11 @@ pub(crate) async fn tickets(
             let text = format!("no ticket named {name} has been used: see `once tickets`");
             console::note(common.json, &text);
         }
+
         let revoked = json!({ "name": name, "revoked": true });
         return console::print_result(common.json, &revoked, || format!("ticket {name} revoked\n"));
     }
+
     let list = || network.tickets();
     let tickets = retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
     let entries: Vec<Value> = tickets.iter().map(to_json).collect();

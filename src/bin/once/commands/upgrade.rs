@@ -24,6 +24,7 @@ pub(crate) async fn upgrade(
              backup. Upgrade `once` on the operators' machines first, then add --yes",
         ));
     }
+
     let network = &cluster.network;
     let request = || async {
         if args.finalize {
@@ -44,6 +45,7 @@ fn to_text(status: &UpgradeStatus) -> String {
         let level = level.map_or("no answer".into(), |level| level.to_string());
         [name.clone(), level]
     });
+
     let missing = status.missing();
     let outdated = status.outdated();
     let advice = if !missing.is_empty() {
@@ -63,6 +65,7 @@ fn to_text(status: &UpgradeStatus) -> String {
     } else {
         "the voters are up to date".into()
     };
+
     let table = console::escaped_table(["VOTER", "LEVEL"], rows);
     format!(
         "{table}level of the cluster: {}\n{}\n",

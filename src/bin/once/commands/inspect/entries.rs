@@ -98,6 +98,7 @@ fn identify(entry: &Entry<'_>) -> Object {
 
 /// Returns the key of a map entry as text, unless the map is known to have another key type.
 fn key_field(entry: &Entry<'_>) -> (&'static str, Value) {
+    // The type name of a map has the form `(KEY, VALUE)`.
     let may_be_text = entry.type_name.as_deref().is_none_or(|type_name| {
         let key_type = type_name
             .strip_prefix('(')
@@ -164,7 +165,8 @@ fn string_bytes(encoded: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let bytes: Vec<u8> = decode_value(encoded).ok()?;
-    (encode_value(&bytes, VALUE_BYTES_CAP).ok()? == encoded).then_some(bytes)
+    let reencoded = encode_value(&bytes, VALUE_BYTES_CAP).ok()?;
+    (reencoded == encoded).then_some(bytes)
 }
 
 /// Returns the parts of the resource that `once get --json` prints.

@@ -148,6 +148,7 @@ fn conclusion(sources: &[Source], comparison: &Comparison) -> Vec<String> {
             "No conflict: {path} is the newest, and choosing it loses nothing that the other \
              sources hold."
         ));
+
         let superseded = comparison.losses[comparison.recommended].superseded;
         if superseded > 0 {
             lines.push(format!(

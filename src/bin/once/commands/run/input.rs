@@ -21,13 +21,17 @@ pub(super) async fn drain_stdin() {
     }
 }
 
+/// Reads and discards `input` to its end, unless it appears to be endless.
 fn drain(mut input: impl Read) -> io::Result<()> {
     let mut prefix = Vec::new();
     let mut limited = input.by_ref().take(REPEATED_LINE_BYTES_MAX as u64);
     limited.read_to_end(&mut prefix)?;
+
+    // The prefix repeats one line if it still matches itself after that line is removed.
     let first_newline = prefix.iter().position(|byte| *byte == b'\n');
     let is_repeating = first_newline.is_some_and(|end| prefix.starts_with(&prefix[end + 1..]));
-    if prefix.len() < REPEATED_LINE_BYTES_MAX || !is_repeating {
+    let is_endless = prefix.len() >= REPEATED_LINE_BYTES_MAX && is_repeating;
+    if !is_endless {
         io::copy(&mut input, &mut io::sink())?;
     }
     Ok(())
@@ -43,12 +47,16 @@ fn is_exclusive_pipe() -> bool {
     let Ok(parent_fds) = fs::read_dir(format!("/proc/{}/fd", getppid())) else {
         return false;
     };
-    let is_used = |file: fs::DirEntry| {
-        let mode = file.path().symlink_metadata();
-        let is_write_end = mode.is_ok_and(|metadata| metadata.permissions().mode() & 0o200 != 0);
-        let is_same = fs::read_link(file.path()).is_ok_and(|other| other == pipe);
-        // A shell holds the pipes that it creates for its commands under other descriptors than 0.
-        is_same && (is_write_end || file.file_name() == "0")
+
+    let is_used_by_parent = |file: fs::DirEntry| {
+        // The permissions of a link in `/proc/PID/fd` show how the descriptor was opened.
+        let link = file.path().symlink_metadata();
+        let is_write_end = link.is_ok_and(|metadata| metadata.permissions().mode() & 0o200 != 0);
+        let is_same_pipe = fs::read_link(file.path()).is_ok_and(|other| other == pipe);
+
+        // A read end counts only as the parent's standard input, because a shell holds the pipes
+        // that it creates for its commands under other descriptors.
+        is_same_pipe && (is_write_end || file.file_name() == "0")
     };
-    pipe.to_string_lossy().starts_with("pipe:") && !parent_fds.flatten().any(is_used)
+    pipe.to_string_lossy().starts_with("pipe:") && !parent_fds.flatten().any(is_used_by_parent)
 }

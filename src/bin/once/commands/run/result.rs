@@ -47,11 +47,15 @@ impl RunResult {
             "version": held.attempt.version.as_u64(),
             "task": status.map(|status| Resource::of(namespace, status)),
         });
-        let is_signaled = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
+
+        let signal = match outcome {
+            Outcome::Failed(Failure::Signal(_)) => signal_from_exit_code(code),
+            _ => None,
+        };
         Self {
             code,
             report,
-            signal: signal_from_exit_code(code).filter(|_| is_signaled),
+            signal,
         }
     }
 
@@ -96,8 +100,10 @@ pub(crate) fn describe_status(status: &Status) -> String {
 
 /// Returns the command's PID in parentheses, or an empty string if it is unknown.
 pub(crate) fn pid_suffix(status: &Status) -> String {
-    let process = status.process.as_ref();
-    process.map_or(String::new(), |process| format!(" (pid {})", process.pid))
+    match &status.process {
+        Some(process) => format!(" (pid {})", process.pid),
+        None => String::new(),
+    }
 }
 
 /// Returns the error for an abandoned task, with the commands that resolve it.

@@ -8,7 +8,8 @@
 
 use raft_once::internal::{RECOVERY_ADVICE, ReportedFault};
 
-/// What an operator must know about a voter. With a leader, the first of these is repaired first.
+/// What an operator must know about a voter. The variants are ordered by urgency: if there is a
+/// leader, the voter with the earliest variant is repaired first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Condition {
     /// It has stopped because it decided other values than the leader.
@@ -71,7 +72,7 @@ pub(super) fn with_leader(voters: &[Voter<'_>]) -> Option<String> {
 }
 
 /// Returns the next step in a cluster in which no leader responds, if the voters' conditions
-/// explain that. While it `is_bootstrapping`, the voters that respond have no data.
+/// explain that. If `is_bootstrapping`, the voters that respond have no data.
 pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Option<String> {
     let names_of = |matches: fn(Condition) -> bool| -> Vec<&str> {
         let matching = voters.iter().filter(|(_, condition)| matches(*condition));
@@ -89,7 +90,8 @@ pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Op
         voters.len() - refused.len() - empty.len()
     };
 
-    if may_have_data <= voters.len() / 2 {
+    let quorum = voters.len() / 2 + 1;
+    if may_have_data < quorum {
         Some(RECOVERY_ADVICE.into())
     } else if unreachable.is_empty() {
         None
