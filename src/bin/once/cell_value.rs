@@ -39,7 +39,10 @@ pub(super) fn encode(value: &[u8]) -> Vec<u8> {
 /// Decodes a cell's value. Returns the raw bytes if a Rust program has written another type under
 /// this name.
 pub(super) fn decode(encoded: &[u8]) -> Vec<u8> {
-    decode_value(encoded).map_or_else(|_| encoded.into(), |CellBytes(value)| value)
+    match decode_value(encoded) {
+        Ok(CellBytes(value)) => value,
+        Err(_) => encoded.into(),
+    }
 }
 
 /// A value that serializes like a `String`, and deserializes from text or bytes in either encoding.
@@ -55,10 +58,13 @@ impl<'de> Deserialize<'de> for CellBytes {
             Text(String),
             Bytes(Vec<u8>),
         }
-        // Only the self-describing encoding distinguishes the two.
+
+        // Only the self-describing encoding, which counts as human-readable, distinguishes text
+        // from bytes.
         if !deserializer.is_human_readable() {
             return Vec::deserialize(deserializer).map(Self);
         }
+
         Ok(Self(match TextOrBytes::deserialize(deserializer)? {
             TextOrBytes::Text(text) => text.into(),
             TextOrBytes::Bytes(bytes) => bytes,

@@ -27,7 +27,9 @@ pub(super) const UNAVAILABLE: u8 = 69;
 pub(super) const RUNNING: u8 = 75;
 /// The outcome is unknown: a claim or write may have committed, or the task is abandoned.
 pub(super) const IN_DOUBT: u8 = 79;
+/// The command exists, but cannot be executed.
 pub(super) const NOT_EXECUTABLE: u8 = 126;
+/// The command was not found.
 pub(super) const NOT_FOUND: u8 = 127;
 /// The exit code for a signal is this plus the signal number.
 const SIGNAL_BASE: u8 = 128;
@@ -37,7 +39,8 @@ const SIGNAL_BASE: u8 = 128;
 pub(crate) struct CliError {
     pub(super) code: u8,
     pub(super) message: String,
-    /// Whether a request got no response. The library's errors do not say why, but its node does.
+    /// Whether a request got no response. The library's errors do not include the cause, so
+    /// `with_reason` gets it from the node.
     is_unanswered: bool,
 }
 
@@ -62,8 +65,10 @@ impl CliError {
         }
     }
 
-    /// Appends what the node knows to an `UNAVAILABLE` error. If the node has failed, its failure
-    /// replaces the message, and so does a refusal where the message blames the quorum.
+    /// Appends the cause, as far as the node knows it, to an `UNAVAILABLE` error.
+    ///
+    /// If the node has failed, its failure replaces the message. A permanent refusal also replaces
+    /// the message of a request that got no response, which would wrongly blame the quorum.
     pub(super) fn with_reason(mut self, network: &Network) -> Self {
         if self.code != UNAVAILABLE {
             return self;
@@ -108,6 +113,7 @@ impl CliError {
         Self::new(UNAVAILABLE, message)
     }
 
+    /// Creates the error for a claim that may have committed although it was not confirmed.
     pub(super) fn in_doubt(claim: ClaimId, reason: &str) -> Self {
         let message = format!(
             "claim {claim} may or may not have been recorded ({reason}); nothing was started \
@@ -121,6 +127,7 @@ impl CliError {
 trait ExitCode: ToString {
     fn exit_code(&self) -> u8;
 
+    /// Returns whether the error means that a request got no response.
     fn is_unanswered(&self) -> bool {
         false
     }
@@ -315,10 +322,11 @@ pub(super) fn describe_outcome(outcome: &Outcome) -> String {
 pub(super) fn outcome_exit_code(outcome: &Outcome) -> u8 {
     match outcome {
         Outcome::Succeeded { .. } => 0,
-        Outcome::Failed(Failure::Exit(code)) => u8::try_from(*code)
-            .ok()
-            .filter(|code| *code > 0)
-            .unwrap_or(FAILED),
+        // A failure must not exit with 0, and an exit code has only eight bits.
+        Outcome::Failed(Failure::Exit(code)) => match u8::try_from(*code) {
+            Ok(0) | Err(_) => FAILED,
+            Ok(code) => code,
+        },
         Outcome::Failed(Failure::Signal(signal)) => signal_exit_code(*signal),
         Outcome::Failed(Failure::Error(_)) => FAILED,
     }

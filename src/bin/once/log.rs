@@ -49,6 +49,7 @@ fn filter_from_env(common: &CommonArgs) -> Option<Targets> {
             &format!("ignoring unsupported directives in {LOG_FILTER_ENV}: {unsupported}"),
         );
     }
+
     if supported.is_empty() {
         return None;
     }
@@ -66,6 +67,7 @@ pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
             (LEADER_CHANGES_TARGET, audit_level),
         ])
     };
+
     let targets = match common.verbose {
         0 => match filter_from_env(common).or(default_level.map(crate_filter)) {
             Some(targets) => targets,
@@ -75,6 +77,7 @@ pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
         2 => crate_filter(Level::DEBUG),
         _ => crate_filter(Level::TRACE),
     };
+
     stderr::start_queue();
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(|| EscapingWriter)

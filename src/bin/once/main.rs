@@ -41,15 +41,15 @@ const KONCLI: &str = "koncli";
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let name = args.first().and_then(|name| Path::new(name).file_name());
-    let (result, json) = if name.is_some_and(|name| name == KONCLI) {
+    let is_koncli = name.is_some_and(|name| name == KONCLI);
+
+    let (result, json) = if is_koncli {
         match parse::<KoncliArgs>(&args) {
             Ok((koncli, matches)) => {
                 let ResourceArgs::Once(command) = &koncli.resource;
                 args::ignored::report_koncli(&koncli.common, command, &matches);
-                (
-                    block_on(false, dispatch_koncli(&koncli)),
-                    koncli.common.json,
-                )
+                let result = block_on(false, dispatch_koncli(&koncli));
+                (result, koncli.common.json)
             }
             Err(error) => return report_parse_error(&error),
         }
@@ -71,10 +71,14 @@ fn main() -> ExitCode {
             }
         }
     };
-    let code = result.unwrap_or_else(|error| {
-        output::console::error(json, &error);
-        error.code
-    });
+
+    let code = match result {
+        Ok(code) => code,
+        Err(error) => {
+            output::console::error(json, &error);
+            error.code
+        }
+    };
     output::stderr::flush_before_exit();
     code.into()
 }
@@ -93,6 +97,7 @@ fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
         });
         command.mut_subcommands(without_empty_env)
     }
+
     let mut command = without_empty_env(T::command());
     let matches = command.try_get_matches_from_mut(args)?;
     let parsed = T::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
@@ -118,8 +123,10 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
 
 fn dispatch(once: &OnceArgs) -> ExitResult {
     let common = &once.common;
+    // A voter logs warnings by default. The other subcommands log only on request.
     let default_level = matches!(once.command, OnceCommand::Serve(_)).then_some(Level::WARN);
     log::init(common, default_level);
+
     match &once.command {
         OnceCommand::Serve(args) => {
             let signals = StopSignals::catch()?;
@@ -148,8 +155,8 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
     }
 }
 
-/// Runs `work` on a new runtime. Blocking threads that still wait for a file lock are abandoned and
-/// exit with the process.
+/// Runs `work` on a new runtime, which is multi-threaded only for a server. Blocking threads that
+/// still wait for a file lock are abandoned and exit with the process.
 fn block_on(is_server: bool, work: impl Future<Output = ExitResult>) -> ExitResult {
     let mut builder = if is_server {
         Builder::new_multi_thread()
@@ -157,11 +164,13 @@ fn block_on(is_server: bool, work: impl Future<Output = ExitResult>) -> ExitResu
         Builder::new_current_thread()
     };
     let runtime: Runtime = builder.enable_all().build()?;
+
     let result = runtime.block_on(work);
     runtime.shutdown_background();
     result
 }
 
+/// Opens the cluster or the local state, runs a subcommand against it, and closes it.
 async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> ExitResult {
     let store = TaskStore::open(common).await?;
     let result = match command {
@@ -203,14 +212,17 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
             Err(CliError::usage("this subcommand does not use a task store"))
         }
     };
+
     let result = result.map_err(|error| store.with_outage_reason(error));
     store.close().await;
     result
 }
 
 async fn dispatch_koncli(koncli: &KoncliArgs) -> ExitResult {
-    let (common, ResourceArgs::Once(command)) = (&koncli.common, &koncli.resource);
+    let common = &koncli.common;
+    let ResourceArgs::Once(command) = &koncli.resource;
     log::init(common, None);
+
     let store = TaskStore::open(common).await?;
     let result = match command {
         // koncli scripts parse the text, and some abort on any nonzero exit code.
@@ -223,13 +235,14 @@ async fn dispatch_koncli(koncli: &KoncliArgs) -> ExitResult {
             commands::repair::koncli_delete(&store, common, &args.name).await
         }
     };
+
     store.close().await;
     result
 }
 
 fn write_man_pages(dir: &Path) -> ExitResult {
-    let written = clap_mangen::generate_to(OnceArgs::command(), dir);
-    written.map_err(|error| CliError::io("cannot write manual pages to", dir, &error))?;
+    clap_mangen::generate_to(OnceArgs::command(), dir)
+        .map_err(|error| CliError::io("cannot write manual pages to", dir, &error))?;
     Ok(0)
 }
 

@@ -1,7 +1,7 @@
 //! Detects a `once` that is nested in the command of another one.
 //!
-//! It must not wait for a task or lock that an outer `once` holds, which would deadlock. It also
-//! must not silently fall back from the outer cluster to local state.
+//! A nested `once` must not wait for a task or lock that an outer `once` holds, which would
+//! deadlock. It also must not silently fall back from the outer cluster to local state.
 
 use raft_once::internal::OUTER_CLUSTER;
 use raft_once::internal::supervisor::MARKER_ENV;
@@ -14,8 +14,8 @@ const INSIDE_ENV: &str = "ONCE_INSIDE";
 /// Only this many of the innermost IDs are passed on.
 const NESTING_MAX: usize = 32;
 
-/// Returns the ID of a running task or a held lock. `description` must identify it and its
-/// acquisition.
+/// Returns the ID of a running task or a held lock. `description` must identify both the task or
+/// lock and this particular acquisition of it.
 pub(super) fn id(description: &str) -> String {
     blake3::hash(description.as_bytes()).to_hex()[..16].into()
 }

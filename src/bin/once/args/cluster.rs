@@ -35,11 +35,12 @@ pub(crate) struct ClusterArgs {
 }
 
 fn parse_voter(text: &str) -> Result<(String, String), String> {
-    let parts = text
-        .split_once('=')
-        .filter(|(name, addr)| !name.is_empty() && addr.contains(':'));
-    let (name, addr) = parts.ok_or("expected NAME=HOST:PORT")?;
-    Ok((name.into(), addr.into()))
+    match text.split_once('=') {
+        Some((name, addr)) if !name.is_empty() && addr.contains(':') => {
+            Ok((name.into(), addr.into()))
+        }
+        _ => Err("expected NAME=HOST:PORT".into()),
+    }
 }
 
 /// Run a voter of a cluster. SIGTERM, SIGINT and SIGHUP stop it gracefully.
@@ -73,6 +74,7 @@ pub(crate) struct ServeArgs {
     /// Maximum concurrent observer connections; each running `once` uses one [default: 1024]
     #[arg(long, value_name = "NUMBER", env = "ONCE_OBSERVER_LINKS_MAX")]
     pub(crate) observer_links_max: Option<usize>,
+
     /// Run the jobs of this namespace. Jobs can send HTTP requests, and run commands if
     /// --allow-commands is set.
     #[arg(long, value_name = "NAMESPACE", env = "ONCE_JOBS")]
@@ -112,10 +114,12 @@ pub(crate) struct ServeArgs {
         hide_env_values = true
     )]
     pub(crate) on_failure: Option<Url>,
+
     /// After SIGTERM, SIGINT or SIGHUP, start no new jobs and wait this long for running ones,
     /// also on other nodes that are stopping. A second signal stops the voter immediately.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration, env = "ONCE_DRAIN")]
     pub(crate) drain: Duration,
+
     /// Serve the HTTP API and the web dashboard on this address. Clients need the API token from
     /// the file `http.token` in the data directory.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HTTP")]
@@ -166,6 +170,7 @@ pub(crate) struct ServeArgs {
         requires = "service_account"
     )]
     pub(crate) front_proxy_names: Vec<String>,
+
     /// Serve health checks on this address: /livez, /readyz, /status (JSON) and /metrics
     /// (Prometheus).
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HEALTH")]

@@ -1,6 +1,7 @@
 //! Reports options and environment variables that have no effect on this invocation.
 //!
-//! They are warnings, because scripts of earlier releases pass them and must keep their exit codes.
+//! These are warnings instead of errors, because scripts that were written for earlier releases
+//! pass such options and must keep their exit codes.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -78,6 +79,7 @@ pub(crate) fn report_koncli(common: &CommonArgs, command: &KoncliCommand, matche
     }
 }
 
+/// Finds the settings of one invocation that have no effect, and warns about them.
 struct OptionCheck<'a> {
     common: &'a CommonArgs,
     /// The matches of the innermost subcommand, which include the global options.
@@ -241,12 +243,15 @@ impl<'a> OptionCheck<'a> {
         self.warn_unused(&[WHO], NO_NAME);
     }
 
+    /// Checks `--as` for a subcommand that records who has made a change.
     fn check_operator_name(&self) {
         if self.has_ticket() {
             self.warn_unused(&[WHO], TICKET_NAME);
         }
     }
 
+    /// Checks `--pass-ticket`, which can matter without a ticket, because it also passes on the
+    /// namespace.
     fn check_pass_ticket(&self) {
         if !self.has_ticket() && self.common.namespace.is_none() {
             self.warn_unused(&[PASS_TICKET], NO_TICKET);
@@ -274,7 +279,8 @@ impl<'a> OptionCheck<'a> {
     /// Warns if both ticket variables are set. A flag overrides a variable as usual, but between
     /// two variables the winner is not obvious.
     fn check_shadowed_ticket(&self) {
-        if self.source(TICKET_FILE.0) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET") {
+        let Setting(id, ..) = TICKET_FILE;
+        if self.source(id) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET") {
             self.note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
         }
     }

@@ -198,9 +198,11 @@ impl RunArgs {
         let Some(every) = self.every else {
             return Ok(self.name.clone());
         };
+
         let base_name = &self.name;
         let zone = &self.timezone;
         let name = tick::name(base_name, every, zone).map_err(CliError::usage)?;
+
         // Honor --quiet without a terminal, or cron would mail this note on every run.
         if tick::has_period(base_name) && (!self.quiet || io::stderr().is_terminal()) {
             let text =

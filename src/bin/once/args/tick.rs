@@ -52,11 +52,8 @@ impl Every {
 
 /// Returns whether this is the second occurrence of a civil time, after the clocks were set back.
 fn is_repeated(now: &ZonedDateTime) -> bool {
-    match now
-        .time_zone()
-        .to_ambiguous_timestamp(now.datetime())
-        .offset()
-    {
+    let civil_time = now.time_zone().to_ambiguous_timestamp(now.datetime());
+    match civil_time.offset() {
         AmbiguousOffset::Fold { after, .. } => now.offset() == after,
         _ => false,
     }
@@ -65,13 +62,11 @@ fn is_repeated(now: &ZonedDateTime) -> bool {
 /// Returns the task name for the current period of a schedule.
 pub(crate) fn name(schedule: &str, every: Every, zone: &str) -> Result<String, String> {
     let zone = parse_zone(zone)?;
-    Ok(format!(
-        "{schedule}@{}",
-        every.tick(&ZonedDateTime::now().with_time_zone(zone))
-    ))
+    let tick = every.tick(&ZonedDateTime::now().with_time_zone(zone));
+    Ok(format!("{schedule}@{tick}"))
 }
 
-/// Returns whether a name appears to end in a period already.
+/// Returns whether a name appears to end in a period already, as `backup@2024-01-15` does.
 pub(super) fn has_period(name: &str) -> bool {
     let tick = name.rsplit_once('@').map_or("", |(_, tick)| tick);
     let year = tick.split_once('-').map_or("", |(year, _)| year);

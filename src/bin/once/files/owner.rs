@@ -31,8 +31,10 @@ impl FileOwner {
 
 /// A directory in which root acts as the owner until this is dropped.
 pub(crate) struct OwnedDir {
+    /// The path as the operator specified it.
     display_path: PathBuf,
     path: PathBuf,
+    /// Keeps open the descriptor that `path` may refer to, and restores root's privileges on drop.
     _guard: Option<(File, PrivilegeGuard)>,
 }
 
@@ -49,6 +51,7 @@ impl OwnedDir {
         if !geteuid().is_root() {
             return Ok(this);
         }
+
         let absolute = std::path::absolute(dir).map_err(io_error)?;
         let existing = absolute
             .ancestors()
@@ -56,17 +59,18 @@ impl OwnedDir {
         let Some((ancestor, canonical)) = existing else {
             return Ok(this);
         };
+
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
-        let mut options = OpenOptions::new();
-        let handle = options
+        let handle = OpenOptions::new()
             .read(true)
             .custom_flags(flags.bits())
-            .open(canonical);
-        let handle = handle.map_err(io_error)?;
+            .open(canonical)
+            .map_err(io_error)?;
         let metadata = handle.metadata().map_err(io_error)?;
         if metadata.uid() == 0 {
             return Ok(this);
         }
+
         // Go through the descriptor, because the owner may be unable to traverse the path, as with
         // systemd's `DynamicUser=`.
         let fd_path = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
@@ -75,6 +79,7 @@ impl OwnedDir {
             // `join` would append a slash if the suffix is empty.
             this.path = fd_path.components().chain(suffix.components()).collect();
         }
+
         let owner = FileOwner::of(&metadata);
         this._guard = Some((handle, act_as(owner, dir)?));
         Ok(this)
@@ -105,12 +110,13 @@ pub(crate) fn act_as(
     if !geteuid().is_root() || uid.is_root() {
         return Ok(PrivilegeGuard(None));
     }
+
+    // Change the group first, while this process still has the privilege to do so. The guard is
+    // created before an error is returned, so that it also undoes a partial switch.
     let original_gid = getegid();
     let switched = setegid(gid).and_then(|()| seteuid(uid));
     let guard = PrivilegeGuard(Some(original_gid));
-    let io_error =
-        |error: nix::Error| CliError::io("cannot act as the owner of", dir, &error.into());
-    switched.map_err(io_error)?;
+    switched.map_err(|error| CliError::io("cannot act as the owner of", dir, &error.into()))?;
     Ok(guard)
 }
 

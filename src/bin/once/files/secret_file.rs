@@ -48,17 +48,22 @@ pub(crate) fn read_generated(path: &Path, bytes_max: u64) -> Result<String, CliE
             CliError::unreadable(path, &error)
         }
     })?;
+
     let metadata = file
         .metadata()
         .map_err(|error| CliError::unreadable(path, &error))?;
     let mode = metadata.permissions().mode();
-    if metadata.uid() == geteuid().as_raw() && mode & GROUP != 0 && mode & OTHERS == 0 {
+    let is_own_file = metadata.uid() == geteuid().as_raw();
+    let is_shared_only_with_group = mode & GROUP != 0 && mode & OTHERS == 0;
+    if is_own_file && is_shared_only_with_group {
         // If this fails, `read_from` reports the wrong mode.
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }
+
     to_text(&read_from(&file, path, bytes_max)?, path)
 }
 
+/// Checks the owner and the permissions of an open credential file, and reads it.
 fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliError> {
     let read_error = |error| CliError::unreadable(path, &error);
     let metadata = file.metadata().map_err(read_error)?;
@@ -70,6 +75,7 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliErr
             path.display()
         )));
     }
+
     // A pipe, such as `<(...)`, has a single reader and passes this check.
     if permissions::is_open_to_others(&metadata) {
         return Err(CliError::usage(format!(
@@ -79,6 +85,7 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliErr
             mode = metadata.mode() & 0o777
         )));
     }
+
     let mut bytes = Vec::new();
     let length = file
         .take(bytes_max + 1)
@@ -98,8 +105,8 @@ pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
     // Use a random temporary name, because several voters of one user may start concurrently.
     let temp_path = path.with_extension(format!("{:016x}", rand::random::<u64>()));
     write_new(&temp_path, line)?;
-    let moved = fs::rename(&temp_path, path);
-    moved.map_err(|error| {
+
+    fs::rename(&temp_path, path).map_err(|error| {
         let _ = fs::remove_file(&temp_path);
         CliError::io("cannot write", path, &error)
     })
@@ -107,17 +114,24 @@ pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
 
 /// Writes one line to a new file that only this user can read.
 pub(crate) fn write_new(path: &Path, line: &str) -> Result<(), CliError> {
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| {
-        let written = file.write_all(format!("{line}\n").as_bytes());
+    let write_error = |error: io::Error| {
+        CliError::new(FAILED, format!("cannot write {}: {error}", path.display()))
+    };
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(write_error)?;
+
+    let written = file
+        .write_all(format!("{line}\n").as_bytes())
+        .and_then(|()| file.sync_all());
+    if written.is_err() {
         // Remove a partial file, or the next start would use a truncated secret.
-        written.and_then(|()| file.sync_all()).inspect_err(|_| {
-            let _ = fs::remove_file(path);
-        })
-    });
-    written
-        .map_err(|error| CliError::new(FAILED, format!("cannot write {}: {error}", path.display())))
+        let _ = fs::remove_file(path);
+    }
+    written.map_err(write_error)
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<P
             files.push(path.clone());
             continue;
         }
+
         let read_error = |error| CliError::unreadable(path, &error);
         let mut matches = Vec::new();
         for entry in fs::read_dir(path).map_err(read_error)? {
@@ -30,11 +31,13 @@ pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<P
                 matches.push(entry.path());
             }
         }
+
         if matches.is_empty() {
             let suffix = suffixes[0];
             let path = path.display();
             return Err(CliError::usage(format!("no *{suffix} files in {path}")));
         }
+
         matches.sort();
         files.extend(matches);
     }
@@ -58,6 +61,7 @@ pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, 
     if length as u64 > bytes_max {
         return Ok(None);
     }
+
     let text = decode(&bytes).ok_or_else(|| {
         CliError::usage(format!(
             "{}: not valid UTF-8; save the file as UTF-8",
@@ -71,11 +75,13 @@ pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, 
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let utf_16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, remainder) = bytes[2..].as_chunks();
+        if !remainder.is_empty() {
+            return None;
+        }
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units)
-            .ok()
-            .filter(|_| remainder.is_empty())
+        String::from_utf16(&units).ok()
     };
+
     match bytes {
         [0xff, 0xfe, ..] => utf_16(u16::from_le_bytes),
         [0xfe, 0xff, ..] => utf_16(u16::from_be_bytes),

@@ -11,6 +11,9 @@ use raft_once::internal::permissions;
 
 use crate::error::CliError;
 
+/// The permission bit that lets every user write.
+const WORLD_WRITABLE: u32 = 0o002;
+
 /// Rejects a directory that belongs to another user or is world-writable.
 ///
 /// Group write access is allowed, because Kubernetes grants it to the pod's group. Mount points are
@@ -25,17 +28,21 @@ pub(crate) fn check(dir: &Path) -> Result<(), CliError> {
     if is_mount_point(dir, &metadata) {
         return Ok(());
     }
+
     let dir = dir.display();
     let euid = geteuid();
-    if metadata.permissions().mode() & 0o002 != 0 {
+    if metadata.permissions().mode() & WORLD_WRITABLE != 0 {
         return Err(CliError::usage(format!(
             "{dir} is world-writable, so any user can change the voter's data: run `chmod o-w \
              {dir}`, or use a subdirectory"
         )));
     }
-    if [0, euid.as_raw()].contains(&metadata.uid()) {
+
+    let is_owner_trusted = metadata.uid() == 0 || metadata.uid() == euid.as_raw();
+    if is_owner_trusted {
         return Ok(());
     }
+
     // In a container, the files may have the UID of a host user or of an older image. That is
     // accepted if the UID has no account here, because no one can log in as it.
     match User::from_uid(metadata.uid().into()) {

@@ -17,6 +17,7 @@ pub(crate) fn prompt(message: &str) -> Result<bool, CliError> {
     if !is_interactive() {
         return Ok(true);
     }
+
     let line = format!("{} [y/N] ", console::escape(message));
     let mut reply = String::new();
     match OpenOptions::new().read(true).write(true).open("/dev/tty") {
@@ -34,5 +35,6 @@ pub(crate) fn prompt(message: &str) -> Result<bool, CliError> {
             return Err(CliError::usage(hint));
         }
     }
+
     Ok(matches!(reply.trim(), "y" | "Y" | "yes"))
 }

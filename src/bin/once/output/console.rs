@@ -18,6 +18,9 @@ use crate::error::{CliError, ExitResult};
 /// How often to check whether standard output is closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The number of spaces between the columns of a table.
+const COLUMN_GAP: usize = 3;
+
 /// Prints to standard output.
 ///
 /// # Errors
@@ -44,6 +47,7 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> ExitResult {
 /// Waits until the reader of standard output is gone.
 pub(crate) async fn wait_for_stdout_close() {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
     loop {
         let out = io::stdout();
         // Errors are reported whichever events are requested, but macOS needs at least one. It also
@@ -54,6 +58,7 @@ pub(crate) async fn wait_for_stdout_close() {
             && fds[0]
                 .revents()
                 .is_some_and(|events| events.intersects(closed));
+
         if is_gone {
             return;
         }
@@ -116,6 +121,7 @@ pub(crate) fn error(json: bool, error: &CliError) {
     if error.message.is_empty() {
         return;
     }
+
     let text = if json {
         let value = serde_json::json!({ "error": error.message, "exitCode": error.code });
         escape_json(&value.to_string())
@@ -159,7 +165,7 @@ fn colors_enabled() -> bool {
     !is_dumb && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Returns the label of a state and its ANSI color code.
+/// Returns the label of a state and its ANSI color code, which is 0 for no color.
 pub(crate) fn state_label(state: State) -> (&'static str, u8) {
     match state {
         State::Pending => ("pending", 0),
@@ -234,34 +240,41 @@ pub(crate) fn escape_on_terminal(name: &str) -> String {
 
 /// Formats a table with aligned columns. Cells are not escaped.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    let width = |text: &str| {
-        // Color codes have no width.
-        let mut is_code = false;
-        let visible = text.chars().filter(|c| {
-            let was_code = is_code;
-            is_code = *c == '\x1b' || (is_code && *c != 'm');
-            !was_code && !is_code
-        });
-        visible.count()
-    };
-    let mut widths: Vec<usize> = header.iter().map(|text| width(text)).collect();
+    let header: Vec<String> = header.iter().map(ToString::to_string).collect();
+    let mut widths: Vec<usize> = header.iter().map(|cell| visible_width(cell)).collect();
     for row in rows {
-        for (column_width, text) in widths.iter_mut().zip(row) {
-            *column_width = (*column_width).max(width(text));
+        for (column_width, cell) in widths.iter_mut().zip(row) {
+            *column_width = (*column_width).max(visible_width(cell));
         }
     }
-    let header: Vec<String> = header.iter().map(ToString::to_string).collect();
+
     let mut text = String::new();
     for row in [&header].into_iter().chain(rows) {
         let mut line = String::new();
         for (cell, column_width) in row.iter().zip(&widths) {
             line.push_str(cell);
-            line.push_str(&" ".repeat(column_width + 3 - width(cell)));
+            line.push_str(&" ".repeat(column_width + COLUMN_GAP - visible_width(cell)));
         }
         text.push_str(line.trim_end());
         text.push('\n');
     }
     text
+}
+
+/// Counts the characters of `text`, except those of color codes, which run from ESC to `m`.
+fn visible_width(text: &str) -> usize {
+    let mut width = 0;
+    let mut is_in_color_code = false;
+    for c in text.chars() {
+        if c == '\x1b' {
+            is_in_color_code = true;
+        } else if is_in_color_code {
+            is_in_color_code = c != 'm';
+        } else {
+            width += 1;
+        }
+    }
+    width
 }
 
 /// Formats a table of untrusted text, escaping each cell.

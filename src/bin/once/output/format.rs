@@ -49,6 +49,7 @@ impl FromStr for OutputFormat {
     }
 }
 
+/// Splits a template into literal text and the expressions in braces.
 fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
     let mut parts = Vec::new();
     let mut remaining = template;
@@ -57,7 +58,8 @@ fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
         if !text.is_empty() {
             parts.push(TemplatePart::Text(text.into()));
         }
-        // A quoted string literal.
+
+        // The braces contain either a quoted string, such as `{"\n"}`, or a path.
         parts.push(match path.strip_prefix('"') {
             Some(quoted) => {
                 let quoted = quoted.strip_suffix('"').ok_or("missing closing `\"`")?;
@@ -67,6 +69,7 @@ fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
         });
         remaining = tail;
     }
+
     if !remaining.is_empty() {
         parts.push(TemplatePart::Text(remaining.into()));
     }
@@ -84,6 +87,7 @@ fn parse_path(path: &str) -> Result<Vec<PathStep>, String> {
             "invalid path {path:?}: recursive descent (..) is not supported"
         ));
     }
+
     let mut steps = Vec::new();
     let mut remaining = path;
     while !remaining.is_empty() {
@@ -116,6 +120,7 @@ fn parse_name(text: &str) -> (Option<PathStep>, &str) {
             }
         }
     }
+
     let step = match name.as_str() {
         "" => None,
         "*" => Some(PathStep::All),
@@ -130,6 +135,7 @@ fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
         let supported = "a number, *, 'a name' or ?(@.type==\"Ready\")";
         format!("invalid subscript [{text}: expected {supported}")
     };
+
     if let Some(filter) = text.strip_prefix("?(@") {
         let (filter, tail) = filter.split_once(")]").ok_or_else(syntax_error)?;
         let (field, expected) = filter.split_once("==").ok_or_else(syntax_error)?;
@@ -137,6 +143,7 @@ fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
         let step = PathStep::Filter(parse_path(field)?, expected.into());
         return Ok((Some(step), tail));
     }
+
     let (inner, tail) = text.split_once(']').ok_or_else(syntax_error)?;
     let quoted = inner
         .strip_prefix('\'')
@@ -150,14 +157,17 @@ fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
     Ok((Some(step), tail))
 }
 
+/// Returns all values that `path` selects within `value`.
 fn select<'a>(value: &'a Value, path: &[PathStep]) -> Vec<&'a Value> {
     let Some((step, remaining)) = path.split_first() else {
         return vec![value];
     };
+
     let matches: Vec<&Value> = match (step, value) {
         (PathStep::All, Value::Array(items)) => items.iter().collect(),
         (PathStep::All, Value::Object(fields)) => fields.values().collect(),
-        // `kubectl` prints a list as an object with `items`.
+        // `kubectl` prints a list as an object with `items`, whereas `once` prints an array. Skip
+        // that step, so that templates such as `{.items[*].metadata.name}` work.
         (PathStep::Name(name), Value::Array(_)) if name == "items" => vec![value],
         (PathStep::Name(name), Value::Array(items)) => {
             let index = name.parse::<usize>().ok();
@@ -176,6 +186,7 @@ fn select<'a>(value: &'a Value, path: &[PathStep]) -> Vec<&'a Value> {
         }
         (PathStep::All | PathStep::Filter(..), _) => Vec::new(),
     };
+
     matches
         .into_iter()
         .flat_map(|inner| select(inner, remaining))
@@ -189,6 +200,7 @@ fn to_text(value: &Value) -> String {
     }
 }
 
+/// Renders a template. The values that one expression selects are separated by spaces.
 pub(crate) fn render_template(parts: &[TemplatePart], value: &Value) -> String {
     let texts = parts.iter().map(|part| match part {
         TemplatePart::Text(text) => text.clone(),

@@ -81,9 +81,11 @@ impl StatusView {
                 .and_then(|health| Some(health.state_verified_ago?.as_secs())),
             state_corrupt: voter
                 .health
-                .and_then(|health| health.state_verified_ago.map(|_| health.is_state_corrupt)),
+                .filter(|health| health.state_verified_ago.is_some())
+                .map(|health| health.is_state_corrupt),
             clock_skew_ms: voter.health.and_then(|health| health.clock_skew_ms),
         });
+
         Self {
             cluster: status.network.clone(),
             namespace: None,
@@ -103,8 +105,10 @@ impl StatusView {
 /// Returns the name of the Raft leader, if known.
 pub(crate) fn leader(status: &NetworkStatus) -> Option<&str> {
     let id = status.leader?;
-    let mut voters = status.voters.iter();
-    let leader = voters.find(|voter| voter.node_id == Some(id))?;
+    let leader = status
+        .voters
+        .iter()
+        .find(|voter| voter.node_id == Some(id))?;
     Some(&leader.name)
 }
 

@@ -1,8 +1,8 @@
 //! Standard error, behind a bounded queue and a thread of its own.
 //!
-//! A write to a pipe blocks while its reader has stalled, and a node's thread logs too. Once the
-//! queue is started, no other thread waits for such a write. A full queue drops its oldest lines,
-//! because the last ones say why a process has exited.
+//! A write to a pipe blocks while its reader has stalled, which must not stop a node's thread when
+//! it logs. Once the queue is started, no other thread waits for such a write. A full queue drops
+//! its oldest lines, because the last ones say why a process has exited.
 
 use std::collections::VecDeque;
 use std::io::{Write, stderr};
@@ -18,11 +18,12 @@ const QUEUED_BYTES_MAX: usize = 1024 * 1024;
 /// How long a process that exits waits for its last lines.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a message is awaited, so that it precedes whatever this process or its command prints
-/// next.
+/// How long to wait for a message to be written, so that it precedes whatever this process or its
+/// command prints next.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
 
 static IS_STARTED: OnceLock<()> = OnceLock::new();
+/// Notified when a text has been queued or written.
 static CHANGED: Condvar = Condvar::new();
 static QUEUE: Mutex<Queue> = Mutex::new(Queue {
     texts: VecDeque::new(),
@@ -34,27 +35,33 @@ static QUEUE: Mutex<Queue> = Mutex::new(Queue {
 
 struct Queue {
     texts: VecDeque<String>,
+    /// The total length of `texts`.
     bytes: usize,
-    /// Texts are numbered from 1. These are the numbers of the last ones queued and written.
+    /// The sequence number of the last text that was queued. Texts are numbered from 1.
     accepted: u64,
+    /// The sequence number of the last text that was written.
     written: u64,
+    /// How many lines have been dropped since the process started.
     dropped_lines: u64,
 }
 
-/// Starts the queue. Without a thread, writes stay synchronous.
+/// Starts the queue. If its thread cannot be started, writes stay synchronous.
 pub(crate) fn start_queue() {
-    // The thread starts before the signal handlers are installed, and a signal that it took during
-    // their installation would be lost. So it inherits a mask that blocks them. SIGTTOU is the
-    // exception, because the terminal would let a thread that blocks it write from the background.
+    // The thread starts before the signal handlers are installed, and a signal that it received
+    // during their installation would be lost. It therefore inherits a mask that blocks all
+    // signals. SIGTTOU is the exception, because the terminal would let a thread that blocks it
+    // write from the background.
     let mut blocked = SigSet::all();
     blocked.remove(Signal::SIGTTOU);
     let Ok(previous_mask) = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK) else {
         return;
     };
+
     let writer = thread::Builder::new().name("stderr".into());
     if writer.spawn(run_writer).is_ok() {
         let _ = IS_STARTED.set(());
     }
+
     // This cannot fail, because the mask came from the kernel.
     let _ = previous_mask.thread_set_mask();
 }
@@ -64,6 +71,7 @@ pub(crate) fn write_lines(text: String) {
     if IS_STARTED.get().is_none() {
         return write_now(&text);
     }
+
     let mut queue = lock(&QUEUE);
     while queue.bytes + text.len() > QUEUED_BYTES_MAX
         && let Some(oldest) = queue.texts.pop_front()
@@ -71,13 +79,14 @@ pub(crate) fn write_lines(text: String) {
         queue.bytes -= oldest.len();
         queue.dropped_lines += oldest.lines().count() as u64;
     }
+
     queue.bytes += text.len();
     queue.accepted += 1;
     queue.texts.push_back(text);
     CHANGED.notify_all();
 }
 
-/// Writes a message for the user, and waits briefly until it is out.
+/// Writes a message for the user, and waits briefly until it has been written.
 pub(super) fn write_message(text: &str) {
     write_lines(format!("{text}\n"));
     flush(MESSAGE_TIMEOUT);
@@ -92,12 +101,14 @@ pub(crate) fn dropped_lines() -> u64 {
     lock(&QUEUE).dropped_lines
 }
 
+/// Waits for up to `timeout` until everything that is queued at this moment has been written.
 fn flush(timeout: Duration) {
     let queue = lock(&QUEUE);
     let last = queue.accepted;
     drop(CHANGED.wait_timeout_while(queue, timeout, |it| it.written < last));
 }
 
+/// Writes the queued texts in order, forever. The queue is unlocked during each write.
 fn run_writer() {
     let mut reported_lines = 0;
     loop {
@@ -105,15 +116,18 @@ fn run_writer() {
         let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
         let text = queue.texts.pop_front().unwrap_or_default();
         queue.bytes -= text.len();
+        // The queue holds the latest texts without gaps, so this is the popped text's number.
         let number = queue.accepted - queue.texts.len() as u64;
         let dropped = queue.dropped_lines - reported_lines;
         drop(queue);
+
         if dropped > 0 {
             reported_lines += dropped;
             let notice = "log lines were dropped, because standard error was not read in time";
             write_now(&format!("once: {dropped} {notice}\n"));
         }
         write_now(&text);
+
         lock(&QUEUE).written = number;
         CHANGED.notify_all();
     }

@@ -11,10 +11,14 @@ use serde_json::{Map, Value};
 
 /// Returns a stored value as JSON, or `None` if it cannot be decoded without knowing its type.
 pub(crate) fn to_json(encoded: &[u8]) -> Option<Value> {
-    let decoded = is_self_describing(encoded).then(|| decode_value::<AnyJson>(encoded))?;
-    decoded.ok().map(|json| json.0)
+    if !is_self_describing(encoded) {
+        return None;
+    }
+    let AnyJson(json) = decode_value::<AnyJson>(encoded).ok()?;
+    Some(json)
 }
 
+/// A value of any type, converted to JSON while it is deserialized.
 struct AnyJson(Value);
 
 impl<'de> Deserialize<'de> for AnyJson {
@@ -62,6 +66,7 @@ impl<'de> Visitor<'de> for AnyJsonVisitor {
                 Value::String(text) => text,
                 other => other.to_string(),
             };
+
             // Bound the key, because each level of maps nested in keys doubles the number of
             // escapes.
             if key.len() > raft_once::internal::VALUE_BYTES_CAP {

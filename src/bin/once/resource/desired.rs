@@ -12,6 +12,7 @@ use crate::error::{CliError, FAILED};
 use crate::output::console;
 use crate::task_steps::{TTL_NEEDS_UPGRADE, can_change_ttl, expiry_warning, ttl_of};
 
+/// A task as a manifest describes it.
 pub(crate) struct DesiredTask {
     pub(crate) namespace: String,
     pub(crate) name: String,
@@ -56,13 +57,13 @@ impl DesiredTask {
             return Ok(AppliedTask::Created);
         };
         self.check_spec(status)?;
+
         let desired = self.merged_status(status);
-        Ok(if desired == *status {
-            AppliedTask::Unchanged
-        } else {
-            let warning = expiry_warning(&desired, SystemTime::now());
-            AppliedTask::Configured { warning }
-        })
+        if desired == *status {
+            return Ok(AppliedTask::Unchanged);
+        }
+        let warning = expiry_warning(&desired, SystemTime::now());
+        Ok(AppliedTask::Configured { warning })
     }
 
     /// Fails if this cluster cannot bring a task with `status` to the desired state.
@@ -72,6 +73,7 @@ impl DesiredTask {
         network: &Network,
     ) -> Result<(), CliError> {
         self.compare(status)?;
+
         let changes_ttl = status.is_some_and(|status| status.ttl != ttl_of(self.spec));
         if changes_ttl && !can_change_ttl(network).await? {
             let name = &self.name;
@@ -92,9 +94,11 @@ impl DesiredTask {
         loop {
             let status = task.status().await?;
             let applied = self.compare(status.as_ref())?;
+
             match status {
                 None => match task.create(self.metadata.clone()).await {
                     Ok(_) => return Ok(applied),
+                    // Another process has just created the task, so compare with that one.
                     Err(error) if matches!(error.as_task_error(), Some(TaskError::Exists(_))) => {}
                     Err(error) => return Err(error.into()),
                 },
@@ -114,14 +118,18 @@ impl DesiredTask {
     fn merged_status(&self, status: &Status) -> Status {
         let mut desired = status.clone();
         desired.ttl = ttl_of(self.spec);
+
         let metadata = &mut desired.metadata;
         metadata.labels.extend(self.metadata.labels.clone());
         metadata
             .annotations
             .extend(self.metadata.annotations.clone());
+
+        // A new TTL is a change of the spec, which raises the object's `metadata.generation`.
         let mut fields = KubeFields::of(metadata);
-        let changes_ttl = desired.ttl != status.ttl;
-        fields.spec_changes = fields.spec_changes.saturating_add(changes_ttl.into());
+        if desired.ttl != status.ttl {
+            fields.spec_changes = fields.spec_changes.saturating_add(1);
+        }
         fields.store(metadata);
         desired
     }
@@ -134,6 +142,7 @@ impl DesiredTask {
         if status.policy == self.spec.policy && is_ttl_allowed {
             return Ok(());
         }
+
         let name = &self.name;
         let once = console::hint_command(&self.namespace);
         let advice = if status.executed() {

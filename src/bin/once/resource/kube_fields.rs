@@ -48,7 +48,8 @@ impl FieldManager {
 }
 
 impl KubeFields {
-    /// Reads the annotation. A malformed one counts as absent: older releases let users edit it.
+    /// Reads the annotation. A malformed one counts as absent, because older releases let users
+    /// edit it.
     pub(crate) fn of(metadata: &TaskMetadata) -> Self {
         let text = metadata.annotations.get(ANNOTATION);
         let parsed = text.and_then(|text| serde_json::from_str(text).ok());
@@ -60,10 +61,15 @@ impl KubeFields {
     pub(crate) fn store(&self, metadata: &mut TaskMetadata) -> bool {
         let text = serde_json::to_string(self).expect("strings and numbers serialize as JSON");
         metadata.annotations.insert(ANNOTATION.into(), text);
-        let is_empty = *self == Self::default();
-        if is_empty || metadata.check().is_err() {
+
+        // Default fields need no annotation.
+        if *self == Self::default() {
             metadata.annotations.remove(ANNOTATION);
-            return is_empty;
+            return true;
+        }
+        if metadata.check().is_err() {
+            metadata.annotations.remove(ANNOTATION);
+            return false;
         }
         true
     }

@@ -14,6 +14,7 @@ use crate::files::text::{expand_paths, read_input};
 
 const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
+/// The resources in one or more manifest files.
 pub(crate) struct Manifest {
     pub(crate) tasks: Vec<Resource>,
     /// The source file of each task, by index.
@@ -90,9 +91,12 @@ impl Manifest {
 
     fn read_one(path: &Path) -> Result<Self, CliError> {
         let name = path.display().to_string();
-        let text = read_input(path, MANIFEST_BYTES_MAX)?;
-        let too_long = || CliError::usage(format!("{name}: the manifest exceeds 4 MiB"));
-        Self::parse(&name, &text.ok_or_else(too_long)?)
+        let Some(text) = read_input(path, MANIFEST_BYTES_MAX)? else {
+            return Err(CliError::usage(format!(
+                "{name}: the manifest exceeds 4 MiB"
+            )));
+        };
+        Self::parse(&name, &text)
     }
 
     /// Parses one manifest. `file` is used in error messages.
@@ -106,19 +110,23 @@ impl Manifest {
             });
             CliError::new(USAGE, format!("{file}{location}: {reason}"))
         };
+
         let mut manifest = Manifest {
             tasks: Vec::new(),
             files: Vec::new(),
             others: Vec::new(),
         };
-        let text = manifest.extract_non_tasks(text);
-        let text = text.map_err(|reason| CliError::new(USAGE, format!("{file}: {reason}")))?;
+        let text = manifest
+            .extract_non_tasks(text)
+            .map_err(|reason| CliError::new(USAGE, format!("{file}: {reason}")))?;
+
         let options = serde_saphyr::options! {
             budget: serde_saphyr::budget! { max_documents: TASKS_MAX as usize },
         };
         let tasks = serde_saphyr::from_multiple_with_options(&text, options);
         let tasks: Vec<Resource> = tasks.map_err(syntax_error)?;
         manifest.tasks.extend(tasks);
+
         if manifest.tasks.is_empty() && manifest.others.is_empty() {
             return Err(CliError::usage(format!("{file}: the manifest is empty")));
         }
@@ -145,6 +153,8 @@ impl Manifest {
                     continue;
                 }
             }
+
+            // Replace the extracted document with an empty one that has as many lines.
             remaining.push_str("---\n");
             remaining.extend(document.lines().skip(1).map(|_| '\n'));
         }

@@ -19,6 +19,13 @@ use crate::output::console;
 pub(super) const API_VERSION: &str = "konductor.io/v1";
 pub(super) const KIND: &str = "Once";
 
+/// The retry settings of an at-least-once task whose manifest omits them. They match the defaults
+/// of `once run --at-least-once`.
+const DEFAULT_RETRIES: u32 = 3;
+const DEFAULT_BACKOFF_MS: u64 = 1_000;
+const DEFAULT_BACKOFF_MAX_MS: u64 = 300_000;
+
+/// A task in the form of a Kubernetes object.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Resource {
@@ -27,7 +34,7 @@ pub(super) struct Resource {
     #[serde(deserialize_with = "kind")]
     kind: String,
     pub(super) metadata: Metadata,
-    #[serde(default, deserialize_with = "checked")]
+    #[serde(default, deserialize_with = "checked_spec")]
     spec: ResourceSpec,
     /// Output only; ignored in a manifest.
     #[serde(
@@ -51,7 +58,8 @@ pub(super) struct Metadata {
     #[serde(default, deserialize_with = "null_as_default")]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) annotations: BTreeMap<String, String>,
-    /// The server sets the following fields, so they are accepted and ignored in a manifest.
+
+    // The server sets the following fields, so they are accepted and ignored in a manifest.
     #[serde(default, skip_serializing)]
     uid: IgnoredAny,
     #[serde(default, skip_serializing)]
@@ -64,7 +72,8 @@ pub(super) struct Metadata {
     managed_fields: IgnoredAny,
     #[serde(default, skip_serializing)]
     self_link: IgnoredAny,
-    /// Kubernetes stores the following fields, but `once` ignores them.
+
+    // Kubernetes stores the following fields, but `once` ignores them.
     #[serde(default, skip_serializing)]
     finalizers: IgnoredAny,
     #[serde(default, skip_serializing)]
@@ -168,7 +177,8 @@ fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ResourceSpec, D::Error> {
+/// Deserializes a spec, and rejects it if it is invalid.
+fn checked_spec<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ResourceSpec, D::Error> {
     let spec: ResourceSpec = null_as_default(deserializer)?;
     spec.resolve().map_err(D::Error::custom)?;
     Ok(spec)
@@ -200,6 +210,7 @@ impl Resource {
             spec.backoff = duration_text(backoff_first_ms);
             spec.backoff_max = duration_text(backoff_max_ms);
         }
+
         Self {
             api_version: API_VERSION.into(),
             kind: KIND.into(),
@@ -225,19 +236,17 @@ impl Resource {
 }
 
 impl ResourceSpec {
+    /// Fills in the defaults, and validates the result.
     fn resolve(&self) -> Result<TaskSpec, String> {
         let has_retries =
             self.retries.is_some() || self.backoff.is_some() || self.backoff_max.is_some();
         let policy = match self.policy {
             Some(PolicyName::AtLeastOnce) => {
-                let ms = |duration_text: Option<DurationText>, default: u64| {
-                    duration_text
-                        .map_or(default, |duration_text| duration_text.0.as_millis() as u64)
-                };
+                let millis = |text: DurationText| text.0.as_millis() as u64;
                 Policy::AtLeastOnce {
-                    retries_max: self.retries.unwrap_or(3),
-                    backoff_first_ms: ms(self.backoff, 1_000),
-                    backoff_max_ms: ms(self.backoff_max, 300_000),
+                    retries_max: self.retries.unwrap_or(DEFAULT_RETRIES),
+                    backoff_first_ms: self.backoff.map_or(DEFAULT_BACKOFF_MS, millis),
+                    backoff_max_ms: self.backoff_max.map_or(DEFAULT_BACKOFF_MAX_MS, millis),
                 }
             }
             _ if has_retries => {
@@ -245,6 +254,7 @@ impl ResourceSpec {
             }
             _ => Policy::AtMostOnce,
         };
+
         let ttl_ms = self.ttl.map(|ttl| ttl.0.as_millis() as u64);
         let spec = TaskSpec { policy, ttl_ms };
         spec.check()?;
@@ -252,6 +262,7 @@ impl ResourceSpec {
     }
 }
 
+/// Returns the `status` of a resource. Fields without a value are omitted.
 fn status_json(status: &Status) -> Value {
     let (exit_code, error) = match &status.outcome {
         None => (None, None),
@@ -260,6 +271,7 @@ fn status_json(status: &Status) -> Value {
         }
         Some(outcome) => (None, Some(describe_outcome(outcome))),
     };
+
     let conditions = status.conditions().into_iter().map(|condition| {
         let transition_at = match condition.kind {
             "Executed" => status.executed_at,
@@ -276,6 +288,7 @@ fn status_json(status: &Status) -> Value {
             "lastTransitionTime": console::format_time(transition_at.unwrap_or(status.created_at)),
         })
     });
+
     let executed = status.executed();
     let mut fields = json!({
         "executed": executed,
@@ -294,6 +307,7 @@ fn status_json(status: &Status) -> Value {
         "version": status.version.as_u64(),
         "conditions": conditions.collect::<Value>(),
     });
+
     if let Some(fields) = fields.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
