@@ -68,10 +68,12 @@ where
             range,
             page: VecDeque::new(),
         };
+
         let changes = try_unfold(pages, |mut pages| async move {
             let next = pages.next().await?;
             Ok::<_, ReadError>(Some((next, pages)))
         });
+
         // Decode outside the `try_unfold`, so that its future holds no `K` or `V` and a decode
         // error does not end the stream.
         let decoded = changes.map(|next| next.and_then(|(slot, name)| decode_change(&slot, name)));
@@ -97,11 +99,14 @@ impl ChangePages {
         let subscription = self.subscription.clone();
         let mut watcher = KeyWatcher::new(&*subscription, None);
         loop {
-            if let Some(slot) = self.page.pop_front() {
-                let winner = subscription.network().name_of(slot.1.proposer());
-                return Ok((slot, winner));
+            if let Some((slot, record)) = self.page.pop_front() {
+                let winner_name = subscription.network().name_of(record.proposer());
+                return Ok(((slot, record), winner_name));
             }
-            if let Some((upto, slots)) = watcher.break_or_wait(self.fetch_page().await).await? {
+
+            let fetched = self.fetch_page().await;
+            if let Some((upto, slots)) = watcher.break_or_wait(fetched).await? {
+                // Later reads on this node must include every slot that the stream yields.
                 if let Some((_, last)) = slots.last() {
                     subscription.observe_version(last.version, None);
                 }
@@ -121,6 +126,7 @@ impl ChangePages {
             after: self.cursor,
             range: self.range.clone(),
         };
+
         Ok(match self.subscription.read_monotonic(query).await? {
             Response::Changes { slots, upto } if upto > self.cursor => {
                 ControlFlow::Break((upto, slots))

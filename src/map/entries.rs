@@ -22,6 +22,7 @@ impl_stream!(Entries<K, V>: Result<(K, V), ReadError>);
 struct EntryPages {
     subscription: Arc<Subscription>,
     page: VecDeque<Decided>,
+    /// The keys that have not been fetched, or `None` after the last page or an error.
     remaining: Option<Range>,
 }
 
@@ -57,6 +58,7 @@ impl EntryPages {
             if let Some(slot) = self.page.pop_front() {
                 return Some(Ok(slot));
             }
+
             let range = self.remaining.take()?;
             let group = self.subscription.group();
             // Read every page linearizably, because each may be served by a different, lagging

@@ -342,10 +342,8 @@ where
     ///
     /// Fails like [`get`](Self::get), but never with [`ReadError::Decode`].
     pub async fn contains_key(&self, key: &K) -> Result<bool, ReadError> {
-        Ok(self
-            .read_record(key, self.shared.map.monotonic())
-            .await?
-            .is_some())
+        let record = self.read_record(key, self.shared.map.monotonic()).await?;
+        Ok(record.is_some())
     }
 
     async fn read_record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
@@ -382,10 +380,9 @@ where
     /// [`ReadError::Decode`], [`ReadError::Key`], [`ReadError::NetworkDown`]. Never
     /// [`ReadError::Offline`].
     pub async fn wait(&self, key: &K) -> Result<V, ReadError> {
-        let subscription = self
-            .shared
-            .map
-            .subscribe(encode_key(key).map_err(ReadError::Key)?);
+        let slot = encode_key(key).map_err(ReadError::Key)?;
+        let subscription = self.shared.map.subscribe(slot);
+
         let record = match &self.shared.map.expiring {
             Some(expiring) => expiring.wait(&subscription).await?,
             None => {
@@ -393,6 +390,7 @@ where
                 subscription.unless_down(decided).await?.clone()
             }
         };
+
         self.observe_and_decode(&record).map_err(ReadError::Decode)
     }
 
@@ -477,10 +475,11 @@ where
             }
             Err(error) => Err(ProposalError::Encoding(error)),
         };
+
         match outcome {
-            Ok(outcome) => {
-                (outcome.into_claim(decode, || pending.into_value())).map_err(ClaimError::Decode)
-            }
+            Ok(outcome) => outcome
+                .into_claim(decode, || pending.into_value())
+                .map_err(ClaimError::Decode),
             Err(error) => Err(error.into_claim_error(pending)),
         }
     }
@@ -550,21 +549,23 @@ where
         Fut: Future<Output = Result<V, E>>,
     {
         // A decided slot needs neither the lock nor a quorum.
-        let stored = (self.shared.map)
-            .read(slot.clone(), self.shared.map.monotonic())
-            .await;
+        let map = &self.shared.map;
+        let stored = map.read(slot.clone(), map.monotonic()).await;
         if let Some(record) = stored.map_err(|error| InitError::from_read_error(error.into()))? {
             return read_value(&record).map_err(InitError::from_read_error);
         }
+
         // Do not run an initializer whose value the cluster could not store.
-        if let Some(expiring) = &self.shared.map.expiring {
+        if let Some(expiring) = &map.expiring {
             let is_supported = expiring.is_supported(self.subscription().deadline()).await;
             if !is_supported.map_err(|error| InitError::from_read_error(error.into()))? {
                 return Err(InitError::Claim(ClaimError::Unreached));
             }
         }
-        let subscription = self.shared.map.subscribe(slot.clone());
+
+        let subscription = map.subscribe(slot.clone());
         let record = init::get_or_init(self.slot_writer(&subscription, slot), init).await?;
+
         // The winner also returns the decoded value, because serde may skip fields.
         let value = self.observe_and_decode(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error)))

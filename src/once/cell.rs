@@ -44,6 +44,7 @@ impl<T> Cell<T> {
             WatchKey::for_group(group),
             name,
         ));
+
         Self {
             value: OnceLock::new(),
             decoded: OnceLock::new(),
@@ -122,6 +123,7 @@ impl<T> Cell<T> {
                 }
             }
         });
+
         match (self.value.get(), decoded) {
             (Some(value), _) => Ok(value),
             (None, Err(error)) => Err(error),

@@ -78,10 +78,12 @@ impl DecidedCells {
             prefix,
             page: VecDeque::new(),
         };
+
         let cells = unfold(Some(pages), |pages| async move {
             let mut pages = pages?;
             match pages.next_cell().await {
-                Ok(cell) => Some((Ok(cell?), Some(pages))),
+                Ok(Some(cell)) => Some((Ok(cell), Some(pages))),
+                Ok(None) => None,
                 Err(ReadError::Offline) => Some((Err(ReadError::Offline), Some(pages))),
                 Err(error) => Some((Err(error), None)),
             }
@@ -96,17 +98,23 @@ async fn read_linearizable<R: FromResponse>(
 ) -> Result<R, ReadError> {
     let deadline = Instant::now() + network.write_timeout();
     let request = network.client().read(AsOf::Now, query, deadline);
-    let response = network.stop_token().run_until_cancelled(request).await;
-    Ok(R::from_response(response.ok_or(ReadError::NetworkDown)??)?)
+    let Some(response) = network.stop_token().run_until_cancelled(request).await else {
+        return Err(ReadError::NetworkDown);
+    };
+    Ok(R::from_response(response?)?)
 }
 
 impl CellPages {
     async fn next_cell(&mut self) -> Result<Option<DecidedCell>, ReadError> {
         loop {
             if let Some(cell) = self.page.pop_front() {
-                let has_prefix = cell.name.store().starts_with(&self.prefix);
-                return Ok(has_prefix.then(|| cell.into()));
+                // Cells are ordered by store ID, so the first one without the prefix ends the list.
+                if !cell.name.store().starts_with(&self.prefix) {
+                    return Ok(None);
+                }
+                return Ok(Some(cell.into()));
             }
+
             let Some(from) = self.cursor.clone() else {
                 return Ok(None);
             };

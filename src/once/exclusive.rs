@@ -26,11 +26,17 @@ where
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
-    let (subscription, map, slot) = (writer.subscription, writer.map, writer.slot.clone());
-    let grant = match (reserve(writer, Activity::Closure).await).map_err(from_reserve_error)? {
+    let subscription = writer.subscription;
+    let map = writer.map;
+    let slot = writer.slot.clone();
+
+    let reserved = reserve(writer, Activity::Closure).await;
+    let grant = match reserved.map_err(from_reserve_error)? {
         Break(record) => return Ok(record),
         Continue(grant) => grant,
     };
+
+    // Run the initializer for as long as the lease is held.
     let network = subscription.network();
     let result = tokio::select! {
         biased;
@@ -44,20 +50,27 @@ where
         }
         result = Call::user_code(async { init().await }) => result.map_err(Into::<BoxError>::into),
     };
+
     let value = match result {
         Ok(value) => value,
         // `init` may have failed because a call that needs no reservation was faster.
         Err(cause) => {
             let mut decision = grant.slot.cached_decision();
             drop(grant);
-            // A cell's handle is subscribed, whereas the holder of a key is not.
+
+            // The handle of a cell subscribes to it, so the view receives that call's value. The
+            // holder of a map's key has no subscription, and must read the slot.
             let has_quorum = network.state_cell().get().has_quorum();
-            if let Some(map) = map.filter(|map| map.expiring.is_none() && has_quorum) {
+            if let Some(map) = map
+                && map.expiring.is_none()
+                && has_quorum
+            {
                 decision = decision.or(map.read(slot, map.monotonic()).await.unwrap_or(None));
             }
             return decision.ok_or(ExclusiveError::Init(cause));
         }
     };
+
     let proposal = grant.slot.writer().new_proposal(&value);
     let proposal = proposal.map_err(|error| ExclusiveError::Encoding(value, error))?;
     grant.commit(proposal).await.map_err(|error| match error {

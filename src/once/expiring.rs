@@ -46,6 +46,7 @@ impl ExpiringSlots {
         if known_level(client) >= expiring::LEVEL {
             return Ok(true);
         }
+
         let check = has_level(client, expiring::LEVEL, deadline);
         let is_supported = self.map.unless_down(check).await??;
         if !is_supported {
@@ -63,7 +64,7 @@ impl ExpiringSlots {
         self.map.view().cached_version()
     }
 
-    /// Commits a claim within the write timeout. The reply has a record.
+    /// Commits a claim within the write timeout. The reply always has the slot's record.
     pub(super) async fn claim(
         &self,
         slot: SlotKey,
@@ -74,6 +75,7 @@ impl ExpiringSlots {
             let cause = OfflineCause::Refused(NEEDS_UPGRADE.into());
             return Err(RequestError::Offline(cause));
         }
+
         self.map.view().load().await;
         loop {
             let step = ExpiringStep::Claim(ExpiringClaim {
@@ -82,9 +84,13 @@ impl ExpiringSlots {
                 ttl_ms: self.ttl_ms,
                 read_version: self.version(),
             });
+            // The leader stamps the command with the actual time.
             let now = TimeBounds::default();
             let op = Op::Expiring(ExpiringCommand { now, step });
-            // A stale claim advances the view, so the next one names a later version.
+
+            // A reply without a record means that the claim was stale: its `read_version` preceded
+            // the slot's last claim. The reply advances the view, so the retry names a later
+            // version.
             let reply = commit_slot(&self.map, op, deadline).await?;
             if reply.record.is_some() {
                 return Ok(reply);
@@ -105,12 +111,14 @@ impl ExpiringSlots {
     ) -> Result<Option<Arc<Record>>, RequestError> {
         let key = WatchKey::new(self.map.group(), slot);
         let mut entry = self.read_entry(&key, as_of).await?;
+
         let now_ms = self.map.network().clock().now_ms();
         if matches!(entry, Some((_, deadline_ms)) if deadline_ms <= now_ms) {
             let expire = RequestBody::ExpireIfDue(key.clone());
             let ReadIndexResponse(version) = self.map.request(expire).await?;
             entry = self.read_entry(&key, AsOf::AtLeast(version)).await?;
         }
+
         Ok(entry.map(|(record, _)| record))
     }
 
@@ -122,9 +130,13 @@ impl ExpiringSlots {
     ) -> Result<Option<Arc<Record>>, RequestError> {
         let entry = self.read_entry(key, AsOf::AtLeast(Version::ZERO)).await?;
         let now_ms = self.map.network().clock().now_ms();
-        Ok(entry.and_then(|(record, deadline_ms)| (now_ms < deadline_ms).then_some(record)))
+        Ok(match entry {
+            Some((record, deadline_ms)) if now_ms < deadline_ms => Some(record),
+            _ => None,
+        })
     }
 
+    /// Reads an entry's record and its deadline in milliseconds, even if that has passed.
     async fn read_entry(
         &self,
         key: &WatchKey,
@@ -143,11 +155,15 @@ impl ExpiringSlots {
     ) -> Result<Arc<Record>, RequestError> {
         let view = subscription.view();
         let mut watcher = KeyWatcher::new(subscription, None);
+
         loop {
             let version = view.cached_version().max(self.version());
             let read = self.read(view.key.slot.clone(), AsOf::AtLeast(version));
-            let vacant = ControlFlow::Continue(Version::ZERO);
-            let found = read.await.map(|it| it.map_or(vacant, ControlFlow::Break));
+            let found = read.await.map(|entry| match entry {
+                Some(record) => ControlFlow::Break(record),
+                None => ControlFlow::Continue(Version::ZERO),
+            });
+
             if let Some(record) = watcher.break_or_wait(found).await? {
                 return Ok(record);
             }

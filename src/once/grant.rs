@@ -25,7 +25,7 @@ pub(super) struct Locks {
 pub(crate) struct Grant {
     // Field order matters: the lease's release must have begun before a shutdown may proceed.
     pub(super) locks: Locks,
-    /// Makes a shutdown wait for the holder, until that commits.
+    /// Makes a shutdown wait until the holder commits.
     pub(super) work: Option<TaskTrackerToken>,
     pub(super) pool: LeasePool,
     pub(super) slot: OwnedSlot,
@@ -47,11 +47,14 @@ impl Grant {
         let (tx, rx) = oneshot::channel();
         let subscription = self.slot.subscription.clone();
         let network = subscription.network();
+
         // The cleanup is tracked before this guard is dropped, so a shutdown sees one of the two.
         let _work = self.work.take();
         network.spawn_cleanup(self.commit_and_release(proposal, tx).in_current_span());
+
         async move {
             let committed = rx.await.unwrap_or(Err(Uncommitted::NetworkDown));
+            // The decision may have reached the view although the commit failed.
             committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
         }
     }
@@ -66,20 +69,23 @@ impl Grant {
         if let Ok(record) = &committed {
             self.slot.observe(record);
         }
+
         // The pool frees leases in batches, up to `RELEASE_DELAY` later. That is harmless while the
         // slot has a value, because no caller then needs the lease. An entry with a shorter TTL
         // would be vacant but still locked, so its lease is released immediately.
-        let outlasts_lease = (self.slot.expiring()).is_none_or(|it| it.ttl() >= RELEASE_DELAY);
+        let expiring = self.slot.expiring();
+        let value_outlasts_lease = expiring.is_none_or(|slots| slots.ttl() >= RELEASE_DELAY);
         let Locks {
             lease,
             initializing,
         } = self.locks;
-        if committed.is_ok() && outlasts_lease {
+        if committed.is_ok() && value_outlasts_lease {
             self.pool.finish(lease);
         } else {
             drop(lease);
         }
         drop(initializing);
+
         let _ = tx.send(committed);
     }
 }
@@ -94,10 +100,13 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
         proposal,
         name: writer.cell_name(),
     };
+
     let retry = async {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
             let result = writer.commit(op.clone()).await;
+
+            // The decision may have reached the view although the request failed.
             let cached = subscription.view().record().cloned();
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
@@ -109,6 +118,7 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
             }
         }
     };
+
     tokio::select! {
         biased;
         result = retry => result,

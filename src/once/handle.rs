@@ -274,6 +274,7 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
                 caught_up?;
             }
         }
+
         let outcome = self.cell.outcome().transpose();
         let value = outcome.map_err(|error| ReadError::Decode(error.clone()))?;
         Ok(value.cloned())
@@ -416,10 +417,11 @@ where
         T: Clone,
     {
         let outcome = self.cell.writer().claim_unless_refused(pending).await?;
-        Ok(outcome.into_claim(
+        let claim = outcome.into_claim(
             |record| self.decode_winner(record),
             || pending.value().clone(),
-        )?)
+        )?;
+        Ok(claim)
     }
 
     fn decode_winner(&self, record: &Record) -> Result<T, DecodeError>
@@ -497,6 +499,7 @@ where
         if let Some(value) = self.cell.cached() {
             return Ok(value);
         }
+
         let record = Call::waiting(init::get_or_init(self.cell.writer(), init)).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
@@ -586,6 +589,7 @@ where
         if let Some(value) = self.cell.cached() {
             return Ok(value);
         }
+
         let record = exclusive::get_or_init(self.cell.writer(), init).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| ExclusiveError::Decode(error.clone()))

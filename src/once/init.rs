@@ -33,15 +33,18 @@ where
     let view = subscription.view();
     let read_failed = |error: RequestError| InitError::from_read_error(error.into());
     let read = || writer.read_decision(AsOf::Now);
+
     // Try the lock before the first await, so that the first caller initializes first, as with
     // tokio.
     let uncontended = view.initializing.try_lock();
     view.load().await;
+
     // Read before waiting for the lock, so that during an outage callers time out concurrently
     // instead of one after another.
     if let Some(record) = read().await.map_err(read_failed)? {
         return Ok(record);
     }
+
     let _guard = match uncontended {
         Ok(guard) => guard,
         Err(_) => {
@@ -52,6 +55,7 @@ where
                     guard.map_err(read_failed)?
                 }
             };
+
             // The previous holder of the lock may have decided the slot.
             if let Some(record) = read().await.map_err(read_failed)? {
                 return Ok(record);
@@ -59,12 +63,16 @@ where
             guard
         }
     };
+
     let network = subscription.network();
     let is_allowed = network.client().authorize_write(subscription.group());
     is_allowed.map_err(|denied| InitError::Claim(ClaimError::Denied(None, denied)))?;
+
     // A graceful shutdown waits for the value, so that no other node has to compute it.
-    let running = (network.drain()).accept(Activity::Closure, Origin::current());
-    let running = running.ok_or(InitError::Claim(ClaimError::NetworkDown))?;
+    let Some(running) = network.drain().accept(Activity::Closure, Origin::current()) else {
+        return Err(InitError::Claim(ClaimError::NetworkDown));
+    };
+
     // `init` may fail because another node was faster, for example with "already exists". Subscribe
     // now, so that the view receives that decision. Querying after the failure would hold `E`
     // across an await, which would require `E: Send`.
@@ -73,8 +81,12 @@ where
         Ok(value) => value,
         Err(error) => return view.record().cloned().ok_or(InitError::Init(error)),
     };
+
+    // The commit is tracked before the initializer's guard is dropped, so a shutdown sees one of
+    // the two.
     let _committing = network.drain().track(Activity::Cleanup);
     drop(running);
+
     let mut pending = Pending::from(value);
     match Call::begun(writer.submit(&mut pending)).await {
         Ok(outcome) => Ok(outcome.record),

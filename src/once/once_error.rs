@@ -1,5 +1,6 @@
 //! `OnceError`, which names the cause of a failure, and its conversions from the errors of the
-//! single calls. Most of those are exhaustive and released, so they cannot gain a variant for it.
+//! individual calls. Most of those errors are exhaustive and released, so they cannot gain a
+//! variant for each cause.
 
 use std::fmt;
 
@@ -45,7 +46,8 @@ pub enum OnceError {
     /// still win.
     #[error("this node is overloaded; a proposed value may still win: try again with fewer calls")]
     Overloaded,
-    /// There is no room for another reservation or lease, or 100,000 calls wait for admission on this node.
+    /// The limit of reservations or leases is reached, or 100,000 calls wait for admission on this
+    /// node.
     #[error("there are too many reservations, leases or waiting calls; try again later")]
     Full,
     /// The voters reject this node, for example because of a wrong secret or a revoked ticket, or

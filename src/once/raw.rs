@@ -28,7 +28,7 @@ pub struct RawSlot {
 }
 
 enum Kind {
-    /// Has the name under which operators see a cell, and none for a key of a map.
+    /// Contains the name under which operators see a cell, or `None` for a key of a map.
     Permanent(Option<CellName>),
     Expiring(Arc<SlotMap>),
 }
@@ -149,10 +149,10 @@ impl RawSlot {
         let slot = Subscription::new(&self.network, self.key.clone());
         let record = match self.expiring() {
             Some(expiring) => expiring.wait(&slot).await?,
-            None => slot
-                .unless_down(slot.view().wait_for_record())
-                .await?
-                .clone(),
+            None => {
+                let decided = slot.view().wait_for_record();
+                slot.unless_down(decided).await?.clone()
+            }
         };
         Ok(RawValue(record))
     }
@@ -171,13 +171,17 @@ impl RawSlot {
             }
             Kind::Expiring(map) => (map.subscription.clone(), Some(map)),
         };
+
         let mut proposal = subscription.proposal(encoded.into());
         if let Some(nonce) = client_id.map(nonce_of) {
             proposal.id = ProposalId::new(nonce, self.network.node_id(), [0; 16], encoded);
         }
-        // A bound `Pending` sends its proposal instead of encoding its value.
+
+        // A `Pending` that is already bound sends its proposal instead of encoding its value, so
+        // the value is only a placeholder.
         let mut pending = Pending::from(());
         let Ok(_) = pending.bind_to(&self.key, |()| Ok::<_, Infallible>(proposal));
+
         let writer = SlotWriter {
             subscription: &subscription,
             slot: self.key.slot.clone(),

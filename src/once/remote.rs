@@ -4,8 +4,9 @@
 //! [`RemoteHolder`], so the two exclude each other and no voter keeps state for it. As in `reserve`,
 //! the holder reads the slot as of its fencing token, and the lease ends only after the decision.
 //!
-//! An ID names one attempt. A late copy of its release or its write can then end no other
-//! reservation, and a late copy of its request to reserve only blocks the key until that expires.
+//! An ID names one attempt. A late copy of its release or its write therefore cannot end another
+//! reservation, and a late copy of its request to reserve blocks the key only until that
+//! reservation expires.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::lease::{LeaseError, Leases, RemoteHolder};
 /// The holder's name. It is the same at every voter, because a change would replace the lease.
 const IDENTITY: &str = "an HTTP client";
 
-/// One client's view of one slot.
+/// One client's access to the reservation of one slot.
 pub struct RemoteReservation<'a> {
     slot: &'a RawSlot,
     leases: Leases,
@@ -47,7 +48,8 @@ impl<'a> RemoteReservation<'a> {
 
     /// Returns whether this client holds the slot according to this voter's copy, which may be stale.
     pub async fn seems_held(&self) -> bool {
-        let (holder, name) = (self.holder(), lease_name(&self.slot.key));
+        let holder = self.holder();
+        let name = lease_name(&self.slot.key);
         let session = holder.session_as_of(&name, Version::ZERO).await;
         matches!(session, Ok(Some(_)))
     }
@@ -57,14 +59,21 @@ impl<'a> RemoteReservation<'a> {
     /// If this fails or is canceled, the client may hold the slot until `hold` has passed.
     pub async fn try_reserve(&self, hold: Duration) -> Result<RemoteReserve, LeaseError> {
         let mut holder = RemoteHolder::new(&self.leases.ttl(hold), self.id);
-        holder.hint = ClaimHint::of_reservation(self.slot.key.group, 0);
+        let nesting_depth = 0;
+        holder.hint = ClaimHint::of_reservation(self.slot.key.group, nesting_depth);
+
         let lease = holder.hold(&lease_name(&self.slot.key)).await?;
         let token = lease.holder.map_or(Version::ZERO, |current| current.token);
         if !lease.is_mine {
             // A lease outlasts its holder's commit, which this voter may not have applied yet.
-            let value = self.slot.read().await?;
-            return Ok(value.map_or(RemoteReserve::Held(token), RemoteReserve::Decided));
+            return Ok(match self.slot.read().await? {
+                Some(value) => RemoteReserve::Decided(value),
+                None => RemoteReserve::Held(token),
+            });
         }
+
+        // The previous holder may have committed a value, which then precedes the fencing token in
+        // the log: see `read_under` in `reserve`.
         let Some(value) = self.slot.read_as_of(AsOf::AtLeast(token)).await? else {
             return Ok(RemoteReserve::Granted(token));
         };
@@ -75,7 +84,8 @@ impl<'a> RemoteReservation<'a> {
     /// Waits until the slot is decided, or returns `None` once the holder with `token` may be gone.
     /// Cancel safe.
     pub async fn wait(&self, token: Version) -> Option<RawValue> {
-        let (holder, name) = (self.holder(), lease_name(&self.slot.key));
+        let holder = self.holder();
+        let name = lease_name(&self.slot.key);
         tokio::select! {
             biased;
             value = self.slot.wait() => value.ok(),
@@ -85,14 +95,15 @@ impl<'a> RemoteReservation<'a> {
 
     /// Gives up this client's reservation, if it has one.
     pub async fn release(&self) -> Result<(), LeaseError> {
-        let released = self.holder().release(&lease_name(&self.slot.key)).await;
-        released.map(drop)
+        self.holder().release(&lease_name(&self.slot.key)).await?;
+        Ok(())
     }
 
     /// Ends the reservation of a decided slot, if this client had one at `version`. No caller waits
     /// for that, so it is tried once in the background; if it fails, the reservation expires.
     pub fn finish(&self, version: Version) {
-        let (holder, name) = (self.holder(), lease_name(&self.slot.key));
+        let holder = self.holder();
+        let name = lease_name(&self.slot.key);
         self.slot.network.spawn_cleanup(async move {
             if let Ok(Some(session)) = holder.session_as_of(&name, version).await {
                 let _ = holder.end_session(session).await;

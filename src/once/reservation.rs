@@ -94,7 +94,8 @@ impl<T> Reservation<T> {
         async move {
             let span = grant.slot.writer().span();
             let released = grant.locks.lease.propose_release().instrument(span).await;
-            drop((grant.locks.initializing, grant.work));
+            drop(grant.locks.initializing);
+            drop(grant.work);
             released.map_err(OnceError::of_request)
         }
     }
@@ -150,16 +151,19 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
     /// The commit starts with this call, and continues in the background if the future is dropped.
     /// A timeout therefore bounds only the caller's wait.
     pub fn commit(self, value: T) -> impl Future<Output = Result<T, CommitError<T>>> {
+        // This runs outside the future, so that the commit starts even if that is never polled.
         let proposal = self.grant.slot.writer().new_proposal(&value);
         let started = match proposal {
             Ok(encoded) => Ok(self.grant.commit(encoded)),
             Err(error) => Err(CommitError::Encoding(self, value, error)),
         };
+
         async move {
             let record = started?.await.map_err(|error| match error {
                 Uncommitted::Refused(reason) => CommitError::Refused(reason),
                 Uncommitted::NetworkDown => CommitError::NetworkDown,
             })?;
+
             // The winner also returns the decoded value, because serde may skip fields.
             decode_value(&record.proposal.value).map_err(CommitError::Decode)
         }

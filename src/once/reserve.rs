@@ -62,10 +62,12 @@ pub(crate) async fn reserve(
             Break(record) => return Ok(Break(record)),
             Continue(undecided) => undecided,
         };
-        let (network, view) = (slot.subscription.network(), slot.subscription.view());
+        let network = slot.subscription.network();
+        let view = slot.subscription.view();
         let pool = LeasePool::of(network, NAMESPACE);
-        // Most calls never wait for another, so this subscribes to the slot only once the call
-        // does.
+
+        // Most calls never wait for another caller, so the slot is subscribed to only when this
+        // call begins to wait.
         let subscription = OnceLock::new();
         let on_wait = || {
             subscription.get_or_init(|| Subscription::new(network, view.key.clone()));
@@ -76,13 +78,15 @@ pub(crate) async fn reserve(
             on_wait();
             slot.writer().wait_for_decision().await
         };
+
         let locked = tokio::select! {
             biased;
             record = decision => Ok(Break(record)),
             locked = lock(&slot, &pool, &on_wait) => locked,
             reason = network.state_cell().wait_for_refusal() => Err(ReserveError::Refused(reason)),
         };
-        let locked = read_if_turned_away(&slot, locked).await;
+
+        let locked = read_if_shutting_down(&slot, locked).await;
         grant(slot, pool, locked, activity)
     };
     Call::waiting(call.instrument(span)).await
@@ -92,12 +96,15 @@ pub(crate) async fn reserve(
 pub(crate) async fn try_reserve(
     writer: SlotWriter<'_>,
 ) -> Result<Option<DecidedOr<Box<Grant>>>, ReserveError> {
-    let (network, span) = (writer.subscription.network(), writer.span());
+    let network = writer.subscription.network();
+    let span = writer.span();
+
     let call = async {
         let slot = match read_stale(writer).await {
             Break(record) => return Ok(Some(Break(record))),
             Continue(undecided) => undecided,
         };
+
         let pool = LeasePool::of(network, NAMESPACE);
         let locked = tokio::select! {
             biased;
@@ -108,9 +115,10 @@ pub(crate) async fn try_reserve(
             return Ok(None);
         };
 
-        let locked = read_if_turned_away(&slot, locked).await;
+        let locked = read_if_shutting_down(&slot, locked).await;
         grant(slot, pool, locked, Activity::Reservation).map(Some)
     };
+
     let result = timeout(
         network.write_timeout(),
         Call::bounded(call.instrument(span)),
@@ -121,12 +129,13 @@ pub(crate) async fn try_reserve(
 
 /// Reads the slot without a quorum, and opens its view if it is undecided.
 async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
-    // If this fails, the next step reports the error.
+    // If this read fails, the next step reports the error.
     if let Some(map) = writer.map
         && let Ok(Some(record)) = map.read(writer.slot.clone(), map.monotonic()).await
     {
         return Break(record);
     }
+
     let slot = OwnedSlot::open(writer);
     slot.subscription.view().load().await;
     match slot.cached_decision() {
@@ -137,7 +146,7 @@ async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
 
 /// Reads the slot if a shutdown has refused its lease. A decided slot needs no lease, but this node
 /// may not have its value yet, for example if it is an observer that has just opened the cell.
-async fn read_if_turned_away(
+async fn read_if_shutting_down(
     slot: &OwnedSlot,
     locked: Result<DecidedOr<Locks>, ReserveError>,
 ) -> Result<DecidedOr<Locks>, ReserveError> {
@@ -176,7 +185,11 @@ fn grant(
         }
         Err(error) => error,
     };
-    slot.cached_decision().map(Break).ok_or(error)
+
+    match slot.cached_decision() {
+        Some(record) => Ok(Break(record)),
+        None => Err(error),
+    }
 }
 
 fn target(slot: &OwnedSlot) -> Target {
@@ -195,7 +208,8 @@ async fn lock(
     pool: &LeasePool,
     on_wait: &impl Fn(),
 ) -> Result<DecidedOr<Locks>, ReserveError> {
-    // Before waiting for the lock, so that callers are refused concurrently.
+    // Check this before waiting for the lock, so that callers are refused concurrently instead of
+    // one after another.
     check_supported(slot).await?;
 
     let target = target(slot);
@@ -217,7 +231,8 @@ async fn lock_as_first(
     target: &Target,
     on_wait: &impl Fn(),
 ) -> Result<DecidedOr<Locks>, ReserveError> {
-    let (network, view) = (slot.subscription.network(), slot.subscription.view());
+    let network = slot.subscription.network();
+    let view = slot.subscription.view();
 
     // Send nothing while another caller of this node is at work on the slot.
     if view.initializing.try_lock().is_err() {
@@ -228,8 +243,11 @@ async fn lock_as_first(
 
     loop {
         network.state_cell().wait_for_quorum().await?;
-        let lease = (pool.acquire(target, on_wait).await).map_err(ReserveError::of_lease)?;
-        // Locked after the lease, so that plain `get_or_init` never waits for another node's lease.
+        let acquired = pool.acquire(target, on_wait).await;
+        let lease = acquired.map_err(ReserveError::of_lease)?;
+
+        // Lock the mutex after the lease, so that a plain `get_or_init` never waits for another
+        // node's lease.
         let initializing = view.initializing.clone().lock_owned().await;
 
         match read_under(&lease, slot).await {
@@ -271,10 +289,11 @@ async fn try_lock(
     pool: &LeasePool,
 ) -> Result<Option<DecidedOr<Locks>>, ReserveError> {
     check_supported(slot).await?;
-    let (network, view) = (slot.subscription.network(), slot.subscription.view());
+    let network = slot.subscription.network();
+    let view = slot.subscription.view();
 
-    // Without a quorum, no subscription brings an observer the value of a cell that it has just
-    // opened.
+    // An observer that has just opened a cell does not have its value, and its subscription cannot
+    // deliver the value without a quorum. A stale read from any voter can.
     if view.key.group.is_cell() && !network.client().is_voter() {
         let stale = AsOf::AtLeast(view.cached_version());
         if let Some(record) = slot.writer().read_decision(stale).await? {
@@ -282,9 +301,10 @@ async fn try_lock(
         }
     }
 
-    // During an outage this sends nothing, so it leaves no acquisition to be released.
+    // Send nothing during an outage, so that the call leaves no acquisition to be released.
     network.state_cell().wait_for_quorum().await?;
 
+    // The attempt yields nothing if another caller of this node is in line, or if a lock is taken.
     let target = target(slot);
     let contend = try_lock_as_first(slot, pool, &target);
     let attempt = pool.contention().if_first(&target.lease_name, contend);
@@ -314,6 +334,7 @@ async fn try_lock_as_first(
     let Some(lease) = acquired.map_err(ReserveError::of_lease)? else {
         return Ok(None);
     };
+
     let Ok(initializing) = Arc::clone(mutex).try_lock_owned() else {
         return Ok(None);
     };
@@ -348,6 +369,7 @@ async fn check_supported(slot: &OwnedSlot) -> Result<(), ReserveError> {
     let Some(expiring) = slot.expiring() else {
         return Ok(());
     };
+
     let subscription = &slot.subscription;
     let mut backoff = Backoff::AFTER_TIMEOUT;
     loop {

@@ -44,7 +44,8 @@ pub(super) struct OwnedSlot {
 
 impl OwnedSlot {
     pub(super) fn open(writer: SlotWriter<'_>) -> Self {
-        let (network, view) = (writer.subscription.network(), writer.subscription.view());
+        let network = writer.subscription.network();
+        let view = writer.subscription.view();
         let key = WatchKey::new(view.key.group, writer.slot);
         Self {
             subscription: Arc::new(Subscription::local(network, key, view.name.clone())),
@@ -66,7 +67,7 @@ impl OwnedSlot {
         self.map.as_ref()?.expiring.as_ref()
     }
 
-    /// Advances the map's version, so that later reads include `record`, and returns that.
+    /// Advances the map's version, so that later reads include `record`. Returns the record.
     pub(super) fn observe(&self, record: &Arc<Record>) -> Arc<Record> {
         if let Some(map) = &self.map {
             map.subscription.observe_version(record.version, None);
@@ -100,6 +101,7 @@ impl ProposalOutcome {
         if self.is_won {
             return Ok(Claim::Won(version));
         }
+
         Ok(Claim::Lost {
             winner: decode(&self.record)?,
             version,
@@ -117,12 +119,14 @@ impl SlotWriter<'_> {
         if self.subscription.is_down() {
             return Err(Error::NetworkDown);
         }
+
         let proposal = match self.new_proposal(&value) {
             Ok(proposal) => proposal,
             Err(error) => return Err(Error::Encoding(value, error)),
         };
         let id = proposal.id;
         let slot = self.slot.clone();
+
         self.load_view().await;
         let op = match self.cached_record() {
             // Only the version can still change, so keep the value out of the log.
@@ -133,6 +137,7 @@ impl SlotWriter<'_> {
                 name: self.cell_name(),
             },
         };
+
         match (self.commit(op).await, self.cached_record()) {
             (Ok(reply), _) => Ok(reply.version),
             // The response was lost, but the record shows that this write won.
@@ -150,10 +155,12 @@ impl SlotWriter<'_> {
         pending: &mut Pending<T>,
     ) -> Result<ProposalOutcome, ProposalError> {
         let metrics = &self.subscription.network().client().metrics;
+
         let outcome = self.submit(pending).await;
         match &outcome {
             Ok(outcome) if outcome.is_won => metrics.claims_won.increment(),
             Ok(_) => metrics.claims_lost.increment(),
+            // A refusal is not an outage, so it is not counted as one.
             Err(ProposalError::Request(RequestError::Offline(OfflineCause::Refused(_)))) => {}
             Err(ProposalError::Request(RequestError::Offline(_) | RequestError::QueueFull)) => {
                 metrics.claims_offline.increment();
@@ -175,6 +182,7 @@ impl SlotWriter<'_> {
         {
             return Err(OnceError::Refused(reason.to_string()));
         }
+
         self.claim(pending).await.map_err(OnceError::of_proposal)
     }
 
@@ -190,9 +198,11 @@ impl SlotWriter<'_> {
         if self.subscription.is_down() {
             return Err(ProposalError::Request(RequestError::NetworkDown));
         }
+
         let key = WatchKey::new(self.subscription.group(), self.slot.clone());
         let bound = pending.bind_to(&key, |value| self.new_proposal(value));
         let bound = bound.map_err(ProposalError::Encoding)?;
+
         self.load_view().await;
         let result = match self.cached_record() {
             Some(record) => Ok(Some(record.clone())),
@@ -201,6 +211,8 @@ impl SlotWriter<'_> {
                 self.commit(op).await.map(|reply| reply.record)
             }
         };
+
+        // The decision may have reached the view although the request failed.
         let error = match (self.cached_record().cloned(), result) {
             (Some(record), _) | (None, Ok(Some(record))) => {
                 let is_won = bound.has_won(&record);
@@ -259,9 +271,11 @@ impl SlotWriter<'_> {
     /// Checks in the background that the store ID has no other type, if the command at `version`
     /// was the one that decided the slot.
     fn after_decision(&self, record: Option<&Record>, version: Version) {
-        if record.is_none_or(|record| record.version != version) {
+        let has_decided_slot = record.is_some_and(|record| record.version == version);
+        if !has_decided_slot {
             return;
         }
+
         match (self.map, &self.subscription.view().name) {
             (None, None) => {}
             (None, Some(name)) => self.check_type(|| TypeCheck::Cell(name.clone(), version)),
@@ -275,7 +289,8 @@ impl SlotWriter<'_> {
     }
 
     fn check_type(&self, check: impl FnOnce() -> TypeCheck) {
-        self.subscription.push_type_check(true, check);
+        let is_write = true;
+        self.subscription.push_type_check(is_write, check);
     }
 
     pub(super) fn cell_name(&self) -> Option<Box<CellName>> {
@@ -295,11 +310,13 @@ impl SlotWriter<'_> {
         if let Some(expiring) = self.expiring() {
             return expiring.read(self.slot.clone(), as_of).await;
         }
+
         let view = self.subscription.view();
         let caught_up = match view.record() {
             Some(_) => Ok(()),
             None => catch_up(self.subscription, as_of).await,
         };
+
         // The decision may have arrived although the request failed.
         match view.record() {
             Some(record) => Ok(Some(record.clone())),
@@ -321,8 +338,11 @@ impl SlotWriter<'_> {
 
     /// Returns the slot's decision if this node's view already has it.
     fn cached_record(&self) -> Option<&Arc<Record>> {
-        let view = Some(self.subscription.view()).filter(|_| self.is_subscribed_to_slot());
-        view?.record()
+        if self.is_subscribed_to_slot() {
+            self.subscription.view().record()
+        } else {
+            None
+        }
     }
 
     /// Waits for the view's initial load, if the view is of this slot.

@@ -32,6 +32,7 @@ impl SlotMap {
             None => GroupId::of_map(&store_id, type_name),
             Some(_) => GroupId::of_expiring_map(&store_id, type_name),
         };
+
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         Arc::new(Self {
             expiring: ttl.map(|ttl| ExpiringSlots::new(subscription.clone(), ttl)),
@@ -66,6 +67,7 @@ impl SlotMap {
                 state.record
             }
         };
+
         self.check_kind_if_unused();
         Ok(record)
     }

@@ -100,9 +100,11 @@ impl When {
                 .await
                 .is_ok()
         };
+
         let shutdown = self.view.shutdown_token().clone();
         let keep_alive = self.keep_alive.clone();
         let denied = self.wait_for_denial();
+
         async move {
             let _keep_alive = keep_alive;
             // Shutdown takes priority, because a stopped node is neither online nor offline.
@@ -167,6 +169,7 @@ impl When {
         let shutdown = self.view.shutdown_token().clone();
         let keep_alive = self.keep_alive.clone();
         let denied = self.wait_for_denial();
+
         async move {
             let _keep_alive = keep_alive;
             tokio::select! {

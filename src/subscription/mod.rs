@@ -92,7 +92,8 @@ impl Subscription {
     /// Checks in the background that `store_id` does not belong to the other kind of map.
     pub(crate) fn check_map_kind(&self, store_id: &StoreId) {
         let check = || TypeCheck::MapKind(store_id.clone(), self.group().kind());
-        self.push_type_check(false, check);
+        let is_write = false;
+        self.push_type_check(is_write, check);
     }
 
     /// Creates a proposal of `value` with a fresh ID.
@@ -193,6 +194,7 @@ impl Subscription {
         if let Some(denied) = self.view().denied {
             return Err(RequestError::Denied(denied));
         }
+
         tokio::select! {
             biased;
             output = work => Ok(output),

@@ -33,21 +33,30 @@ impl<'a> NameWatcher<'a> {
         poll_interval: Duration,
     ) -> Result<(), RequestError> {
         let namespace = self.namespace;
+
+        // Keep the subscription of the previous call if it is to the same name.
         let key = WatchKey::for_name(namespace.group(), name);
         self.current.take_if(|current| current.view().key != key);
-        let subscribe = || Subscription::new(namespace.network(), key);
-        let current = self.current.get_or_insert_with(subscribe);
+        let current = self
+            .current
+            .get_or_insert_with(|| Subscription::new(namespace.network(), key));
+
         let changed = async {
             match wait_for_version_after(current, version).await {
                 // A voter of an older release reports only that something in the namespace changed.
                 NAME_UNWATCHABLE => _ = wait_for_version_after(namespace, version).await,
                 // The caller's next read must include the change.
-                changed => namespace.observe_version(changed, None),
+                changed_at => namespace.observe_version(changed_at, None),
             }
         };
+
+        // A call that waits for another caller counts as new work again in admission control.
         Call::restart();
+
+        // The caller reads again whether the name has changed or the interval has elapsed.
         let changed = timeout(poll_interval, changed);
-        namespace.unless_down(changed).await.map(drop)
+        let _ = namespace.unless_down(changed).await?;
+        Ok(())
     }
 }
 

@@ -48,14 +48,14 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
             Ok(read_version) => {
                 let baseline = read_version.max(self.last_version);
                 let changed = self.versions.wait_for(|version| *version > baseline);
+
                 // Ignore the inner result: the poll interval has elapsed, or the node has shut
                 // down, which the next read reports.
                 match self.poll_interval {
-                    Some(interval) => drop(
-                        self.subscription
-                            .unless_down(timeout(interval, changed))
-                            .await?,
-                    ),
+                    Some(interval) => {
+                        let changed = timeout(interval, changed);
+                        drop(self.subscription.unless_down(changed).await?);
+                    }
                     None => drop(self.subscription.unless_down(changed).await?),
                 }
                 self.backoff = RETRY_BACKOFF;
@@ -66,6 +66,7 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
             }
             Err(error) => return Err(error),
         }
+
         self.last_version = *self.versions.borrow();
         Ok(())
     }
@@ -84,6 +85,8 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
             Ok(ControlFlow::Continue(read_version)) => Ok(read_version),
             Err(error) => Err(error),
         };
-        self.wait_for_change(read_version).await.map(|()| None)
+
+        self.wait_for_change(read_version).await?;
+        Ok(None)
     }
 }
