@@ -1,9 +1,10 @@
-//! Acquiring a lease: one attempt, and the loop that waits for a held lease, for room or for a
+//! Acquiring a lease: one attempt, and the loop that waits for a held lease, for capacity or for a
 //! quorum.
 //!
-//! The command is built after admission. A call that ends in the queue has then nothing to release,
-//! and the TTL and the version in the command are as recent as possible. From then on the node's
-//! own task owns the claim, so a caller that is canceled or no longer polled leaves nothing undone.
+//! The command is built only after admission, so a call that ends in the admission queue has
+//! nothing to release, and the TTL and the version in the command are as recent as possible. After
+//! admission, a task of the node owns the claim, so it is completed or released even if the caller
+//! is canceled or no longer polled.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, Mutex};
@@ -30,9 +31,11 @@ use crate::node::drain::{Activity, Origin};
 use crate::subscription::NameWatcher;
 use crate::sync::lock;
 
-/// While there is no room for a map's reservations, so many of its callers on one node keep trying.
-const ROOM_CONTENDERS_MAX: usize = 64;
-const ROOM_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
+/// While there is no capacity for a map's reservations, this many of its callers on one node keep
+/// trying. The others wait behind them.
+const CAPACITY_CONTENDERS_MAX: usize = 64;
+const CAPACITY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 
 /// Acquires the lease if it is free. Otherwise returns `Continue` with a namespace version at which
 /// it was held.
@@ -44,17 +47,18 @@ pub(super) async fn try_acquire(
     acquisition.try_acquire().await
 }
 
-/// Works like [`try_acquire`] for a caller that comes back when the lease is released. It keeps
-/// `turned_away` from one attempt to the next: see [`Attempts::turned_away`].
+/// Works like [`try_acquire`] for a caller that retries when the lease is released. The caller
+/// keeps `rejected_claim` from one attempt to the next: see [`Attempts::rejected_claim`].
 pub(super) async fn try_acquire_as_waiter(
     leases: &Leases,
     name: &str,
-    turned_away: &mut Option<ClaimId>,
+    rejected_claim: &mut Option<ClaimId>,
 ) -> Result<ControlFlow<Lease, Version>, LeaseError> {
     let acquisition = Acquisition::of_lock(leases, name, ClaimHint::Waits)?;
-    *lock(&acquisition.0.turned_away) = turned_away.take();
+
+    *lock(&acquisition.0.rejected_claim) = rejected_claim.take();
     let outcome = acquisition.try_acquire().await;
-    *turned_away = lock(&acquisition.0.turned_away).take();
+    *rejected_claim = lock(&acquisition.0.rejected_claim).take();
     outcome
 }
 
@@ -96,15 +100,17 @@ struct Attempts {
     hint: ClaimHint,
     origin: Origin,
     ttl_ms: u64,
+
     /// A claim of which a delayed copy could still take the lease. The next attempt sends it again,
     /// because releasing it would add load. Dropping it releases it.
     unconfirmed: Mutex<Option<Lease>>,
-    /// The ID of a claim that the leader has turned away. The next attempt repeats it, by which the
-    /// leader tells a waiter that is late from one that has left: see `lease_turns`. That is safe,
-    /// because such a claim is never released, and a delayed copy fails its version check.
-    turned_away: Mutex<Option<ClaimId>>,
-    /// Set if the caller has left during a request. It is dropped last, after any release has
-    /// begun.
+    /// The ID of a claim that the leader has rejected because the lease was held or had changed.
+    /// The next attempt repeats the ID, which lets the leader distinguish a waiter that is late
+    /// from one that has left: see `lease_turns`. That is safe, because such a claim is never
+    /// released, and a delayed copy fails its version check.
+    rejected_claim: Mutex<Option<ClaimId>>,
+    /// Set if the caller has left during a request. Field order matters: this is dropped last, so
+    /// that the release of an `unconfirmed` claim has begun by then.
     abandoned: Mutex<Option<PendingRelease>>,
 }
 
@@ -112,19 +118,21 @@ enum Outcome {
     Acquired(Lease),
     /// The lease was held at this version of the namespace.
     Held(Version),
-    /// The lease is free, but there is no room for it.
+    /// The lease is free, but the limit of held leases or of reservations is reached.
     Full,
-    /// The next attempt has a newer version or session.
+    /// The attempt used an outdated version or an expired session. The next one has a newer one.
     Retry,
 }
 
 impl Acquisition {
     fn of_lock(leases: &Leases, name: &str, hint: ClaimHint) -> Result<Self, LeaseError> {
-        let label = (!name.starts_with(INTERNAL_PREFIX)).then(|| name.into());
+        let is_internal = name.starts_with(INTERNAL_PREFIX);
+        let label = if is_internal { None } else { Some(name.into()) };
         Self::new(leases, name, label, hint)
     }
 
-    /// Must be called by the caller's own task, which may be inside an initializer or an action.
+    /// Validates the handle's TTL and identity, and prepares the attempts. This must run in the
+    /// caller's own task, because it records whether that is inside an initializer or an action.
     pub(super) fn new(
         leases: &Leases,
         name: &str,
@@ -135,6 +143,7 @@ impl Acquisition {
         let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
         check_ttl(ttl_ms).map_err(invalid)?;
         check_holder(identity).map_err(invalid)?;
+
         Ok(Self(Arc::new(Attempts {
             leases: leases.clone(),
             name: name.into(),
@@ -143,28 +152,36 @@ impl Acquisition {
             origin: Origin::current(),
             ttl_ms,
             unconfirmed: Mutex::default(),
-            turned_away: Mutex::default(),
+            rejected_claim: Mutex::default(),
             abandoned: Mutex::default(),
         })))
     }
 
+    /// Acquires the lease if it is free. Otherwise returns `Continue` with a namespace version at
+    /// which it was held.
     pub(super) async fn try_acquire(&self) -> Result<ControlFlow<Lease, Version>, LeaseError> {
         let subscription = self.0.leases.subscription();
-        // Otherwise a retry after a failure could find the lease held by its own first try.
-        if let Some(released) = subscription
-            .view()
-            .contention
-            .pending_releases(&self.0.name)
-        {
-            let released = timeout(subscription.network().write_timeout(), released.cancelled());
-            (subscription.unless_down(released).await?).map_err(|_| LeaseError::Offline)?;
+
+        // Wait until this node's abandoned claims of the lease are released. Otherwise a retry
+        // after a failure could find the lease held by its own first attempt.
+        let contention = &subscription.view().contention;
+        if let Some(releases) = contention.pending_releases(&self.0.name) {
+            let released = timeout(subscription.network().write_timeout(), releases.cancelled());
+            if subscription.unless_down(released).await?.is_err() {
+                return Err(LeaseError::Offline);
+            }
         }
+
         if let Some(outcome) = self.attempt().await? {
             return Ok(outcome);
         }
-        // Leases whose release is only delayed may have taken the room.
-        let delay = self.0.leases.shared.options.release_delay;
-        (subscription.unless_down(sleep(delay.ok_or(LeaseError::Full)?))).await?;
+
+        // There is no capacity. In a pool, finished leases whose release is only delayed may be
+        // using it, so try once more after that delay.
+        let Some(delay) = self.0.leases.shared.options.release_delay else {
+            return Err(LeaseError::Full);
+        };
+        subscription.unless_down(sleep(delay)).await?;
         self.attempt().await?.ok_or(LeaseError::Full)
     }
 
@@ -173,19 +190,24 @@ impl Acquisition {
         let subscription = self.0.leases.subscription();
         let mut watcher = NameWatcher::new(subscription);
         let mut backoff = Backoff::AFTER_TIMEOUT;
+
         loop {
-            let outcome = match self.attempt().await.transpose() {
-                Some(outcome) => outcome,
-                None => {
+            let outcome = match self.attempt().await {
+                Ok(Some(outcome)) => Ok(outcome),
+                Ok(None) => {
                     on_wait();
-                    self.wait_for_room().boxed().await
+                    self.wait_for_capacity().boxed().await
                 }
+                Err(error) => Err(error),
             };
+
             match outcome {
                 Ok(Break(lease)) => return Ok(lease),
                 Ok(Continue(held_at)) => {
                     on_wait();
-                    (watcher.wait_for_change(&self.0.name, held_at, RECHECK_INTERVAL)).await?;
+                    watcher
+                        .wait_for_change(&self.0.name, held_at, RECHECK_INTERVAL)
+                        .await?;
                 }
                 Err(LeaseError::Offline) => {
                     on_wait();
@@ -196,14 +218,17 @@ impl Acquisition {
         }
     }
 
-    /// Repeats the attempt of a reservation until there is room. A lock fails instead, because its
-    /// namespace is the program's own.
-    async fn wait_for_room(&self) -> Result<ControlFlow<Lease, Version>, LeaseError> {
+    /// Repeats the attempt of a reservation until there is capacity. A lock fails instead, because
+    /// its namespace is the program's own.
+    async fn wait_for_capacity(&self) -> Result<ControlFlow<Lease, Version>, LeaseError> {
         let ClaimHint::Reserves(reserver) = self.0.hint else {
             return Err(LeaseError::Full);
         };
+
+        // The callers that share an allowance form one line, and only the one that opens it warns.
         let subscription = self.0.leases.subscription();
-        let (contention, line) = (&subscription.view().contention, format!("{reserver:?}"));
+        let contention = &subscription.view().contention;
+        let line = format!("{reserver:?}");
         if !contention.has_line(&line) {
             let store_id = self.0.label.as_deref();
             tracing::warn!(
@@ -211,8 +236,9 @@ impl Acquisition {
                 "the cluster is at its limit of reservations; calls wait"
             );
         }
+
         let contend = async {
-            let mut backoff = ROOM_BACKOFF;
+            let mut backoff = CAPACITY_BACKOFF;
             loop {
                 Call::restart();
                 if let Some(outcome) = self.attempt().await? {
@@ -222,29 +248,40 @@ impl Acquisition {
             }
         };
         contention
-            .in_line(&line, ROOM_CONTENDERS_MAX, contend)
+            .in_line(&line, CAPACITY_CONTENDERS_MAX, contend)
             .await
     }
 
-    /// Returns `None` if there is no room for the lease.
+    /// Makes one attempt, and returns `None` if there is no capacity for the lease.
     ///
     /// The future is boxed so that it is compiled here, and not again in every service.
     fn attempt(&self) -> BoxFuture<'_, Result<Option<ControlFlow<Lease, Version>>, LeaseError>> {
         self.send_until_settled().boxed()
     }
 
+    /// Sends the command until the lease is acquired, is held by another claim, or has no capacity.
     async fn send_until_settled(&self) -> Result<Option<ControlFlow<Lease, Version>>, LeaseError> {
         let subscription = self.0.leases.subscription();
+        let network = subscription.network();
+
         loop {
-            // A node that stopped before the response arrived could not release the lease.
-            let cleanup = (subscription.network().drain()).accept(Activity::Cleanup, self.0.origin);
-            let (cleanup, attempts) = (cleanup.ok_or(LeaseError::NetworkDown)?, self.0.clone());
+            // Make a shutdown wait for the response. A node that stopped earlier could not release
+            // the lease.
+            let Some(cleanup) = network.drain().accept(Activity::Cleanup, self.0.origin) else {
+                return Err(LeaseError::NetworkDown);
+            };
+
+            // The request returns `attempts` after its outcome. If the caller has left, they are
+            // dropped in that order, so the lease's release begins before `abandoned` is dropped.
+            let attempts = self.0.clone();
             let send = |permit| async move {
                 let outcome = attempts.send(permit).await;
                 drop(cleanup);
                 (outcome, attempts)
             };
-            match subscription.admit_command(send).await?.0? {
+            let (outcome, _attempts) = subscription.admit_command(send).await?;
+
+            match outcome? {
                 Outcome::Acquired(lease) if lease.is_held() => return Ok(Some(Break(lease))),
                 // The session has ended meanwhile. Release the lease first, or the retry would find
                 // it held by this very process.
@@ -259,7 +296,10 @@ impl Acquisition {
 
 impl Drop for Acquisition {
     fn drop(&mut self) {
-        if Arc::strong_count(&self.0) > 1 {
+        // Any other reference belongs to a request, which may still acquire the lease. Record that
+        // as a pending release, so that this node's next `try_acquire` waits for it.
+        let has_open_request = Arc::strong_count(&self.0) > 1;
+        if has_open_request {
             let contention = &self.0.leases.subscription().view().contention;
             *lock(&self.0.abandoned) = Some(contention.begin_release(&self.0.name));
         }
@@ -269,8 +309,8 @@ impl Drop for Acquisition {
 impl Attempts {
     fn next_claim(&self) -> ClaimId {
         let network = self.leases.subscription().network();
-        let turned_away = lock(&self.turned_away).take();
-        turned_away.unwrap_or_else(|| self.hint.claim_id(network.random_id()))
+        let rejected_claim = lock(&self.rejected_claim).take();
+        rejected_claim.unwrap_or_else(|| self.hint.claim_id(network.random_id()))
     }
 
     /// Sends one command. This continues if the caller is canceled, and dropping the output then
@@ -278,9 +318,14 @@ impl Attempts {
     async fn send(&self, permit: Permit) -> Result<Outcome, LeaseError> {
         let subscription = self.leases.subscription();
         let network = subscription.network();
+
+        // A shutdown may have begun while the command waited for admission.
         if !network.drain().accepts(self.origin) {
             return Err(LeaseError::NetworkDown);
         }
+
+        // The guard exists before the command is sent, so that dropping it releases the claim even
+        // if no response arrives.
         let unconfirmed = lock(&self.unconfirmed).take();
         let mut lease = unconfirmed.unwrap_or_else(|| Lease {
             session: self.leases.session(),
@@ -299,8 +344,14 @@ impl Attempts {
                 read_version: subscription.view().cached_version(),
             }),
         };
-        let (group, sent_at) = (subscription.group(), Instant::now());
-        let response = (network.client()).propose_admitted(group, Op::Lease(command), permit);
+
+        // The TTL counts from before the request, so that the holder's deadline precedes the
+        // leader's.
+        let group = subscription.group();
+        let sent_at = Instant::now();
+        let response = network
+            .client()
+            .propose_admitted(group, Op::Lease(command), permit);
         let (version, state) = match response.await.and_then(AcquireResponse::from_response) {
             Ok(AcquireResponse::Processed(version, state)) => (version, state),
             Ok(AcquireResponse::SessionExpired) => {
@@ -317,17 +368,26 @@ impl Attempts {
         if matches!(state, LeaseState::Held | LeaseState::Changed) {
             // No release is needed, because a delayed copy of the command fails its version check.
             lease.is_released = true;
-            *lock(&self.turned_away) = Some(lease.claim);
+            *lock(&self.rejected_claim) = Some(lease.claim);
         }
+
         Ok(match state {
             LeaseState::Acquired(token) => {
-                if (lease.session).record_acquisition(sent_at, lease.claim, self.label.clone()) {
+                // If the session has expired meanwhile, the token stays zero. The lease then counts
+                // as an acquisition in flight, which is released explicitly when it is dropped.
+                let label = self.label.clone();
+                let is_alive = lease
+                    .session
+                    .record_acquisition(sent_at, lease.claim, label);
+                if is_alive {
                     lease.token = token;
                 }
                 Outcome::Acquired(lease)
             }
             LeaseState::Held => Outcome::Held(version),
             LeaseState::Changed => Outcome::Retry,
+            // The leader has processed the command and the lease is still free, so there was no
+            // capacity for it.
             LeaseState::Free => {
                 *lock(&self.unconfirmed) = Some(lease);
                 Outcome::Full

@@ -39,8 +39,10 @@ pub(super) fn rebalance(
     let Some(local_index) = members.iter().position(|member| *member == local) else {
         return Moves::default();
     };
-    // A restarted node inherits the slots of its previous process.
-    let owner = |session: &SessionId| {
+
+    // Finds the index of the member that a session's slots count for. A restarted node inherits the
+    // slots of its previous process.
+    let owner_of = |session: &SessionId| {
         let exact = members.iter().position(|member| member == session);
         exact.or_else(|| {
             members
@@ -48,11 +50,14 @@ pub(super) fn rebalance(
                 .position(|member| member.is_other_boot_of(session))
         })
     };
+
     let holders = leases.iter().filter_map(|(name, lease)| {
         let session = lease.held.as_ref()?.session;
         Some((name.as_str(), session))
     });
     let holders: BTreeMap<&str, SessionId> = holders.collect();
+
+    // Count each member's slots, and list the ones that this member could release or acquire.
     let mut free = Vec::new();
     let mut held = Vec::new();
     let mut inherited = Vec::new();
@@ -62,7 +67,7 @@ pub(super) fn rebalance(
             free.push(slot);
             continue;
         };
-        let owner = owner(session);
+        let owner = owner_of(session);
         if let Some(owner) = owner {
             counts[owner] += 1;
         }
@@ -72,12 +77,18 @@ pub(super) fn rebalance(
             inherited.push(slot);
         }
     }
+
+    let base_quota = slots.len() / members.len();
+    let remainder = slots.len() % members.len();
     let quota = |member: usize| {
-        let slots = slots.len();
-        let members = members.len();
-        slots / members + usize::from(member < slots % members)
+        if member < remainder {
+            base_quota + 1
+        } else {
+            base_quota
+        }
     };
     let deficit = |member: usize| quota(member).saturating_sub(counts[member]);
+
     // Older members take the first free slots, so skip those to avoid contention.
     let reserved = (0..local_index).map(deficit).sum();
     let mut acquire: Vec<u32> = free
@@ -85,29 +96,38 @@ pub(super) fn rebalance(
         .skip(reserved)
         .take(deficit(local_index))
         .collect();
+
+    // Keep the held slots up to the quota, and take over inherited slots for the rest of it.
+    // Inherited slots are in `counts`, so the deficit above has already allowed for them.
     let keep_count = quota(local_index).min(held.len());
     let release = held.split_off(keep_count);
     inherited.truncate(quota(local_index) - keep_count);
     acquire.append(&mut inherited);
+
     Moves { release, acquire }
 }
 
 /// Returns the live members, oldest first.
 fn members(slots: &Range<u32>, leases: &[(String, LeaseRow)]) -> Vec<SessionId> {
     let prefix = member_prefix(slots);
-    let members = leases.iter().filter_map(|(name, lease)| {
-        let held = lease.held.as_ref().filter(|_| name.starts_with(&prefix))?;
-        Some((lease.changed, held.session))
-    });
-    let mut members: Vec<_> = members.collect();
+    let mut members = Vec::new();
+    for (name, lease) in leases {
+        if let Some(held) = &lease.held
+            && name.starts_with(&prefix)
+        {
+            members.push((lease.changed, held.session));
+        }
+    }
     members.sort_unstable();
-    let snapshot = members.clone();
+
     // A member is dead if a later process of the same node has joined.
+    let snapshot = members.clone();
     let is_dead = |(joined_at, session): &(_, SessionId)| {
         let mut later = snapshot.iter().filter(|(later, _)| later > joined_at);
         later.any(|(_, other)| other.is_other_boot_of(session))
     };
     members.retain(|member| !is_dead(member));
+
     members.into_iter().map(|(_, session)| session).collect()
 }
 

@@ -23,8 +23,8 @@ pub struct Lease {
     pub(super) claim: ClaimId,
     /// The fencing token, or zero until the lease is acquired.
     pub(super) token: Version,
-    /// Whether dropping this needs no release: the leader has confirmed that this claim does not
-    /// hold the lease, or the end of its session will free it.
+    /// Whether the lease can be dropped without a release, because the leader has confirmed that
+    /// this claim does not hold it, or because the end of its session will free it.
     pub(super) is_released: bool,
 }
 
@@ -66,6 +66,7 @@ impl Lease {
     pub async fn lost(&self) {
         let state = &self.session.state;
         let node_state = state.subscription.network().state_cell();
+
         // The node's runtime may be stalled, so this future has its own timer.
         if self.is_held() {
             tokio::select! {
@@ -95,6 +96,7 @@ impl Lease {
             session: self.session.state.id,
             step: self.release_step(),
         };
+
         let subscription = self.session.state.subscription.clone();
         let reply = subscription.propose(Op::Lease(command)).await?;
         subscription.observe_version(reply.version, None);
@@ -114,16 +116,21 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let state = &self.session.state;
         state.forget(self.claim);
+
         // Ending a session frees its acquired leases, but not an acquisition that is still in
         // flight.
         let is_free = self.is_released || (self.token > Version::ZERO && state.has_ended());
         if is_free || state.subscription.is_down() {
             return;
         }
+
+        // Release the lease in the background. This node's `try_acquire` waits for `pending`, so
+        // that it does not mistake this claim for another holder.
         let state = state.clone();
         let step = self.release_step();
         let network = state.subscription.network().clone();
-        let pending = (state.subscription.view().contention).begin_release(&self.name);
+        let contention = &state.subscription.view().contention;
+        let pending = contention.begin_release(&self.name);
         network.spawn_cleanup(async move {
             state.propose_with_retry(step).await;
             drop(pending);

@@ -151,8 +151,8 @@ const DEFAULT_TTL: Duration = Duration::from_secs(15);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WATCH_POLL_INTERVAL: Option<Duration> = Some(RECHECK_INTERVAL);
 
-/// A handle starts a new session after so many attempts to acquire a lease, because each release
-/// scans past the rows that earlier ones of its session have deleted.
+/// A handle starts a new session after this many attempts to acquire a lease, because each release
+/// scans past the rows that earlier releases of its session have deleted.
 const SESSION_ACQUISITIONS_MAX: usize = 1_024;
 
 /// A handle to a namespace of leases.
@@ -191,6 +191,7 @@ impl Leases {
         let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
         let group = GroupId::of_leases(namespace.as_ref());
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
+
         let options = LeaseOptions {
             namespace: namespace.as_ref().into(),
             identity,
@@ -392,14 +393,16 @@ impl Leases {
         F: FnOnce(Arc<Lease>) -> Fut,
         Fut: Future,
     {
-        // Inside an initializer or an action, this is a lock of work that has begun.
+        // Inside an initializer or an action, the lease protects work that has already begun, which
+        // a shutdown lets finish. Any other caller is a standby, and must not win the election on a
+        // node that is stopping.
         let acquiring = self.acquire(name);
         let lease = match Origin::current() {
             Origin::Nested => acquiring.await?,
             Origin::TopLevel => acquire::unless_stopping(self, acquiring).await?,
         };
 
-        // Held here too, because `work` may drop its clone.
+        // Keep a reference here too, because `work` may drop its clone.
         let lease = Arc::new(lease);
         tokio::select! {
             biased;
@@ -502,12 +505,14 @@ impl Leases {
         &self.shared.subscription
     }
 
-    /// Returns the session for one acquisition, starting a new one if the current one takes no more.
+    /// Returns the session for one acquisition. Starts a new session if the current one has ended
+    /// or accepts no more acquisitions.
     fn session(&self) -> Arc<Session> {
         let options = &self.shared.options;
         let mut current = lock(&self.shared.session);
         let open = current.upgrade().filter(|session| session.is_open());
         let session = open.unwrap_or_else(|| Session::new(self.subscription().clone(), options));
+
         *current = Arc::downgrade(&session);
         session.count_acquisition(options.session_acquisitions_max);
         session
@@ -520,6 +525,7 @@ impl Leases {
         as_of: AsOf,
         only: Option<&str>,
     ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
+        // A single lease is the first row of the page that starts at its name, if it is held.
         let from = only.unwrap_or_default();
         let (version, mut rows) = self.read_pages(as_of, from, |_| only.is_none()).await?;
         rows.retain(|(name, _)| only.is_none_or(|only| only == name));
@@ -537,9 +543,11 @@ impl Leases {
         let mut rows = Vec::new();
         let mut first_version = None;
         let mut from = Some(from.to_owned());
+
         while let Some(name) = from {
             let group = self.group_id();
             let query = StateQuery::Leases { group, from: name };
+
             // Later pages need only be as recent as the first, which saves a quorum round trip
             // each.
             let as_of = first_version.map_or(as_of, AsOf::AtLeast);
@@ -549,10 +557,12 @@ impl Leases {
                 leases,
                 next,
             } = page;
+
             first_version.get_or_insert(version);
             rows.extend(leases);
             from = next.filter(|next| should_continue(next));
         }
+
         Ok((first_version.unwrap_or_default(), rows))
     }
 

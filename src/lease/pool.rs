@@ -31,11 +31,11 @@ const SESSION_ACQUISITIONS_MAX: usize = 256;
 /// How long a session accepts acquisitions after its first lease has finished.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// How long it then waits for its other leases.
+/// How long a session waits for its other leases once it accepts no more acquisitions.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same while requests wait for admission. The stragglers are then probably among them, and
-/// single releases would take a third of the capacity.
+/// How long a session waits for its other leases while requests wait for admission. The stragglers
+/// are then probably among those requests, and single releases would take a third of the capacity.
 const STRAGGLER_TIMEOUT_UNDER_LOAD: Duration = Duration::from_secs(10);
 
 /// Finished leases are free after this time, unless the cluster is slow.
@@ -91,39 +91,54 @@ impl LeasePool {
     /// Releases a lease within [`RELEASE_DELAY`].
     pub(crate) fn finish(self, mut lease: Lease) {
         let mut finished = lock(&lease.session.state.finished);
-        // Without a list, the session has stopped waiting, and dropping the lease releases it.
+        // Without a list, the session no longer waits for its `End`, so the lease is dropped here,
+        // which releases it singly.
         let Some(releases) = &mut *finished else {
             return;
         };
         releases.push(lease.release_step());
         let is_first = releases.len() == 1;
         drop(finished);
+
         lease.is_released = true;
+
         if is_first {
             let network = self.0.subscription().network().clone();
             network.spawn_cleanup(self.end_session(lease.session.clone()));
         }
     }
 
-    /// Frees the finished leases of a session. It owns the pool, so that later calls find the
-    /// session meanwhile.
+    /// Frees the finished leases of a session. This takes the pool by value, because the node has
+    /// only a weak reference to it, and later calls must find the same session meanwhile.
     async fn end_session(self, session: Arc<Session>) {
         let network = self.0.subscription().network();
+
+        // Let more acquisitions join the session, unless it is full or the node is stopping.
         let stopping = network.state_cell().wait_until(State::is_stopping);
         let _ = timeout(LINGER, session.retired.run_until_cancelled(stopping)).await;
         session.retired.cancel();
-        let (state, unused) = (session.state.clone(), session.unused.clone());
+
+        // `unused` is canceled when the last reference to the session is dropped, so give up this
+        // one before waiting.
+        let state = session.state.clone();
+        let unused = session.unused.clone();
         drop(session);
+
         let deadline = Instant::now() + STRAGGLER_TIMEOUT_UNDER_LOAD;
         loop {
             let had_backlog = network.client().has_backlog();
             if timeout(STRAGGLER_TIMEOUT, unused.cancelled()).await.is_ok() {
                 return state.propose_with_retry(LeaseStep::End).await;
             }
-            if !(had_backlog || network.client().has_backlog()) || Instant::now() >= deadline {
+
+            let is_under_load = had_backlog || network.client().has_backlog();
+            if !is_under_load || Instant::now() >= deadline {
                 break;
             }
         }
+
+        // A lease is still in use, so `End` would free too much. Release the finished leases
+        // singly. Taking the list makes `finish` do the same for the remaining ones.
         let steps = lock(&state.finished).take().unwrap_or_default();
         let releases = steps.into_iter().map(|step| state.propose_with_retry(step));
         futures::future::join_all(releases).await;

@@ -37,14 +37,19 @@ pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, LeaseError> {
     let (mut entries, named): (Vec<_>, Vec<_>) = rows
         .into_iter()
         .partition(|(name, _)| name.starts_with(INTERNAL_PREFIX));
+
+    // Group the waiters by the prefix of their entries, in the order of their fencing tokens.
     entries.sort_by_key(|(_, row)| row.changed);
     let mut waiters = BTreeMap::<String, Vec<String>>::new();
     for (name, row) in entries {
-        if let (Some(slash), Some(held)) = (name.find('/'), row.held) {
+        if let Some(slash) = name.find('/')
+            && let Some(held) = row.held
+        {
             let prefix = name[..=slash].to_owned();
             waiters.entry(prefix).or_default().push(held.holder);
         }
     }
+
     let queues = watch::holders(named).into_iter().map(|holder| Queue {
         waiting: waiters
             .remove(&entry_prefix(&holder.lease))
@@ -87,13 +92,12 @@ impl<'a> LeaseQueue<'a> {
     /// Acquires the lease if it is free and its queue is empty.
     pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
         let (_, queue) = self.read(AsOf::Now).await?;
-        if queue.is_empty() {
-            Ok(acquire::try_acquire(self.leases, self.name)
-                .await?
-                .break_value())
-        } else {
-            Ok(None)
+        if !queue.is_empty() {
+            return Ok(None);
         }
+
+        let attempt = acquire::try_acquire(self.leases, self.name).await?;
+        Ok(attempt.break_value())
     }
 
     /// Joins the queue and acquires the lease after all earlier waiters have acquired it or left.
@@ -129,24 +133,29 @@ impl<'a> LeaseQueue<'a> {
                 () = entry.lost() => {}
                 lease = self.acquire_at_head(entry.token(), &identity) => return lease,
             }
+
             drop(entry);
             entry = self.enqueue().await?;
         }
     }
 
+    /// Acquires a queue entry under a random name that no other waiter holds.
     async fn try_enqueue(&self) -> Result<Lease, LeaseError> {
         let (_, entries) = self.read_monotonic().await?;
         let taken: BTreeSet<String> = entries.into_iter().map(|(name, _)| name).collect();
         let mut range = ENTRY_NAMES_MIN + 2 * taken.len() as u128;
+
         loop {
             let random = u128::from_le_bytes(self.leases.subscription().network().random_id());
             let name = format!("{}{}", self.prefix, random % range);
             if taken.contains(&name) {
                 continue;
             }
+
             if let ControlFlow::Break(entry) = acquire::try_acquire(self.leases, &name).await? {
                 return Ok(entry);
             }
+
             // A concurrent waiter took the name. Retry immediately, because later waiters overtake
             // this one until it has an entry. The range grows so that a burst settles in a few
             // rounds.
@@ -163,13 +172,16 @@ impl<'a> LeaseQueue<'a> {
         let network = self.leases.subscription().network();
         let mut watcher = NameWatcher::new(self.leases.subscription());
         let mut backoff = Backoff::AFTER_TIMEOUT;
-        let mut turned_away = None;
+        let mut rejected_claim = None;
+
         loop {
-            let attempt = self.try_acquire_at_head(token, &identity, &mut turned_away);
+            let attempt = self.try_acquire_at_head(token, &identity, &mut rejected_claim);
             match Call::begun(attempt).await {
                 Ok(ControlFlow::Break(lease)) => return Ok(lease),
                 Ok(ControlFlow::Continue((blocker, version))) => {
-                    (watcher.wait_for_change(&blocker, version, RECHECK_INTERVAL)).await?;
+                    watcher
+                        .wait_for_change(&blocker, version, RECHECK_INTERVAL)
+                        .await?;
                 }
                 Err(LeaseError::Offline) => network.back_off(&mut backoff).await,
                 Err(error) => return Err(error),
@@ -187,14 +199,14 @@ impl<'a> LeaseQueue<'a> {
         &self,
         token: Version,
         identity: impl Fn() -> String,
-        turned_away: &mut Option<ClaimId>,
+        rejected_claim: &mut Option<ClaimId>,
     ) -> Result<ControlFlow<Lease, (String, Version)>, LeaseError> {
         let (version, mut entries) = self.read_monotonic().await?;
         match entries.iter().position(|(_, row)| row.changed == token) {
             Some(0) => {
                 let leases = self.leases.identity(identity());
                 let attempt =
-                    acquire::try_acquire_as_waiter(&leases, self.name, turned_away).await?;
+                    acquire::try_acquire_as_waiter(&leases, self.name, rejected_claim).await?;
                 Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
             }
             Some(position) => {
@@ -219,9 +231,11 @@ impl<'a> LeaseQueue<'a> {
             .leases
             .read_pages(as_of, &self.prefix, is_entry)
             .await?;
+
         // Record the version for the next acquisition, which is rejected if its `read_version`
         // predates the lease's last change.
         self.leases.subscription().observe_version(version, None);
+
         entries.retain(|(name, _)| is_entry(name));
         entries.sort_by_key(|(_, row)| row.changed);
         Ok((version, entries))

@@ -82,13 +82,15 @@ impl RemoteHolder {
     /// [TTL](Leases::ttl) of `leases`.
     pub fn new(leases: &Leases, id: &str) -> Self {
         let key = blake3::derive_key("raft-once holder of a lease v1", id.as_bytes());
-        let settings = (ttl_ms(leases), &*leases.shared.options.identity);
-        let ttl = settings.0.to_le_bytes();
-        let hash = blake3::keyed_hash(&key, &[&ttl, settings.1.as_bytes()].concat());
+
+        let ttl = ttl_ms(leases).to_le_bytes();
+        let identity = leases.shared.options.identity.as_bytes();
+        let hash = blake3::keyed_hash(&key, &[ttl.as_slice(), identity].concat());
         let boot = hash
             .as_bytes()
             .first_chunk()
             .expect("a BLAKE3 hash has 32 bytes");
+
         Self {
             leases: leases.clone(),
             node: NodeId::of_key(&key),
@@ -113,12 +115,15 @@ impl RemoteHolder {
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
         self.check_arguments(name)?;
         let deadline = Instant::now() + self.leases.subscription().network().write_timeout();
+
         // Start with a cheap stale read. Trust it only to find a free lease or this client's own,
         // because the leader checks both the acquisition and the renewal.
         let mut as_of = AsOf::AtLeast(Version::ZERO);
         while Instant::now() < deadline {
             let (read_version, current) = self.read_holder(as_of, name).await?;
-            let was_linearizable = std::mem::replace(&mut as_of, AsOf::Now) == AsOf::Now;
+            let was_linearizable = as_of == AsOf::Now;
+            as_of = AsOf::Now;
+
             match current {
                 Some((holder, held)) if self.is_current_holder(&held) => {
                     if self.renew(held.session).await? {
@@ -131,6 +136,7 @@ impl RemoteHolder {
                         sleep(EXPIRY_POLL_INTERVAL).await;
                     }
                 }
+                // A stale read may show a holder that is gone, so read again linearizably.
                 Some(_) if !was_linearizable => {}
                 Some((holder, held)) if held.session.node != self.node => {
                     return Ok(RemoteLease {
@@ -138,6 +144,7 @@ impl RemoteHolder {
                         is_mine: false,
                     });
                 }
+                // The lease is free, or this client holds it with another TTL or identity.
                 _ => {
                     if let Some(token) = self.acquire(name, read_version).await? {
                         return Ok(RemoteLease::held_by_caller(Holder {
@@ -149,6 +156,7 @@ impl RemoteHolder {
                 }
             }
         }
+
         Err(LeaseError::Offline)
     }
 
@@ -162,6 +170,7 @@ impl RemoteHolder {
         let Some((holder, held)) = current.filter(|(_, held)| self.is_current_holder(held)) else {
             return Ok(None);
         };
+
         let is_alive = self.renew(held.session).await?;
         Ok(is_alive.then(|| RemoteLease::held_by_caller(holder)))
     }
@@ -205,6 +214,7 @@ impl RemoteHolder {
         is_expected: impl FnOnce(Version) -> bool,
     ) -> Result<RemoteLease, LeaseError> {
         self.check_secret()?;
+
         let (_, current) = self.read_holder(AsOf::Now, name).await?;
         if let Some((holder, held)) = current {
             let is_mine = held.session.node == self.node;
@@ -212,10 +222,12 @@ impl RemoteHolder {
                 let holder = Some(holder);
                 return Ok(RemoteLease { holder, is_mine });
             }
+
             // Each acquisition has its own session with no other lease. Ending that session frees
             // this token or nothing, however late the command commits.
             self.end_session(held.session).await?;
         }
+
         Ok(RemoteLease {
             holder: None,
             is_mine: false,
@@ -239,7 +251,7 @@ impl RemoteHolder {
     ) -> Result<Option<SessionId>, LeaseError> {
         let (_, current) = self.read_holder(AsOf::AtLeast(version), name).await?;
         let session = current.map(|(_, held)| held.session);
-        Ok(session.filter(|it| it.node == self.node))
+        Ok(session.filter(|session| session.node == self.node))
     }
 
     /// Waits until the lease may no longer have the fencing token `token`. Changes of other leases
@@ -247,8 +259,10 @@ impl RemoteHolder {
     #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) async fn wait_for_change(&self, name: &str, token: Version) {
         let mut watcher = crate::subscription::NameWatcher::new(self.leases.subscription());
-        // The caller's next request reports an error.
-        let _ = (watcher.wait_for_change(name, token, super::RECHECK_INTERVAL)).await;
+        // Ignore an error, because the caller's next request reports it.
+        let _ = watcher
+            .wait_for_change(name, token, super::RECHECK_INTERVAL)
+            .await;
     }
 
     /// Fails early on a ticket, because the voters' rejection would carry no readable reason.
@@ -317,12 +331,12 @@ impl RemoteHolder {
             ttl_ms: ttl_ms(&self.leases),
             read_version,
         });
-        match subscription
-            .commit(Op::Lease(LeaseCommand { session, step }))
-            .await?
-        {
+
+        let op = Op::Lease(LeaseCommand { session, step });
+        match subscription.commit(op).await? {
             LeasesResponse::Acquire { state, .. } => match state {
                 LeaseState::Acquired(token) => Ok(Some(token)),
+                // The lease is still free after the command, so there was no capacity for it.
                 LeaseState::Free => Err(LeaseError::Full),
                 LeaseState::Held | LeaseState::Changed => Ok(None),
             },
@@ -351,11 +365,6 @@ impl RemoteLease {
 }
 
 fn ttl_ms(leases: &Leases) -> u64 {
-    leases
-        .shared
-        .options
-        .ttl
-        .as_millis()
-        .try_into()
-        .unwrap_or(u64::MAX)
+    let ttl = leases.shared.options.ttl;
+    ttl.as_millis().try_into().unwrap_or(u64::MAX)
 }

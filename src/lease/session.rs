@@ -59,15 +59,19 @@ pub(super) struct SessionState {
     pub(super) id: SessionId,
     pub(super) subscription: Arc<Subscription>,
     pub(super) ttl: Duration,
+
     /// The namespace for the log, or `None` if the leases are those of reservations.
     namespace: Option<Arc<str>>,
     /// The labels of the leases that the program holds, until they are reported as lost.
     held: Mutex<BTreeMap<ClaimId, Arc<str>>>,
+
     /// When the session's leases stop being valid. `None` until it has acquired one.
     deadline: Mutex<Option<Instant>>,
     /// How many acquisitions the leader has confirmed.
     confirmed: AtomicUsize,
-    /// The releases that the end of the session will replace, while it is expected: see `pool`.
+
+    /// The releases of a pool's finished leases, which one `End` of the session will replace.
+    /// `None` once the pool has stopped waiting to send that `End`: see `pool`.
     pub(super) finished: Mutex<Option<Vec<LeaseStep>>>,
     ended: CancellationToken,
 }
@@ -80,12 +84,18 @@ impl Session {
             boot: network.boot_id(),
             random: network.random_id(),
         };
+        let namespace = match options.release_delay {
+            None => Some(options.namespace.clone()),
+            // Only the pool of reservations delays its releases.
+            Some(_) => None,
+        };
+
         Arc::new(Self {
             state: Arc::new(SessionState {
                 id,
                 subscription,
                 ttl: options.ttl,
-                namespace: (options.release_delay.is_none()).then(|| options.namespace.clone()),
+                namespace,
                 held: Mutex::default(),
                 deadline: Mutex::default(),
                 confirmed: AtomicUsize::new(0),
@@ -106,7 +116,8 @@ impl Session {
 
     /// Counts an attempt to acquire a lease, and retires the session after `max` of them.
     pub(super) fn count_acquisition(&self, max: usize) {
-        if self.acquisitions.fetch_add(1, Ordering::Relaxed) + 1 >= max {
+        let acquisitions = self.acquisitions.fetch_add(1, Ordering::Relaxed) + 1;
+        if acquisitions >= max {
             self.retired.cancel();
         }
     }
@@ -121,17 +132,25 @@ impl Session {
     ) -> bool {
         self.state.confirmed.fetch_add(1, Ordering::Relaxed);
         let is_alive = self.state.extend(sent_at);
-        if let Some(label) = label.filter(|_| is_alive) {
-            self.state.metrics().0.add(1);
+        if !is_alive {
+            return false;
+        }
+
+        if let Some(label) = label {
+            let (held_metric, _) = self.state.metrics();
+            held_metric.add(1);
             lock(&self.state.held).insert(claim, label);
         }
-        if is_alive && !self.is_keepalive_spawned.swap(true, Ordering::Relaxed) {
+
+        let was_spawned = self.is_keepalive_spawned.swap(true, Ordering::Relaxed);
+        if !was_spawned {
             let network = self.state.subscription.network();
             let guard = network.drain().track(Activity::Session);
             let keepalive = run_keepalive(self.state.clone(), self.unused.clone(), sent_at);
             network.spawn(keepalive.map(|()| drop(guard)));
         }
-        is_alive
+
+        true
     }
 }
 
@@ -156,15 +175,13 @@ impl SessionState {
     }
 
     fn has_grace_ended(&self) -> bool {
-        self.subscription
-            .network()
-            .state_cell()
-            .get()
-            .has_grace_ended()
+        let network = self.subscription.network();
+        network.state_cell().get().has_grace_ended()
     }
 
     fn is_before_deadline(&self) -> bool {
-        (self.deadline()).is_some_and(|deadline| Instant::now() < deadline)
+        self.deadline()
+            .is_some_and(|deadline| Instant::now() < deadline)
     }
 
     /// Returns the metrics of the held and of the lost leases.
@@ -180,20 +197,25 @@ impl SessionState {
     pub(super) fn forget(&self, claim: ClaimId) {
         // After a pause, the program may notice the loss before the keepalive task does.
         self.report_loss();
+
         if lock(&self.held).remove(&claim).is_some() {
-            self.metrics().0.sub(1);
+            let (held_metric, _) = self.metrics();
+            held_metric.sub(1);
         }
     }
 
-    /// Logs and counts the held leases once, if the session has expired. A shutdown is no loss.
+    /// Logs and counts the held leases as lost if the session has expired. Each lease is reported
+    /// only once, and a shutdown does not count as a loss.
     fn report_loss(&self) {
         if self.is_alive() || self.has_grace_ended() {
             return;
         }
+
         let lost = std::mem::take(&mut *lock(&self.held));
         let (held_metric, lost_metric) = self.metrics();
         held_metric.sub(lost.len());
         lost_metric.add(lost.len() as u64);
+
         let reason = if self.is_before_deadline() {
             "the Raft leader has refused to renew it"
         } else {
@@ -232,19 +254,29 @@ impl SessionState {
         let mut current = self.deadline();
         let now = Instant::now();
         let was_alive = current.is_none_or(|current| now < current) && !self.has_ended();
+
+        // Responses can arrive out of order, so never move the deadline back. A response can also
+        // be so late that its own deadline has passed.
         let deadline = current.map_or(deadline, |current| current.max(deadline));
         if !was_alive || deadline <= now {
             drop(current);
             self.end();
             return false;
         }
+
         *current = Some(deadline);
         true
     }
 
-    /// Returns the backoff before a failed renewal is retried.
+    /// Returns the backoff before a failed renewal is retried: a tenth of the renewal interval.
     fn retry_backoff(&self) -> Duration {
         self.ttl / (10 * RENEWALS_PER_TTL)
+    }
+
+    /// Returns how long a renewal may go without a response before it is repeated: half of the
+    /// renewal interval.
+    fn hedge_delay(&self) -> Duration {
+        self.ttl / (2 * RENEWALS_PER_TTL)
     }
 
     /// Sends heartbeats until one is rejected or comes too late.
@@ -252,21 +284,27 @@ impl SessionState {
         let mut last_sent_at = sent_at;
         loop {
             sleep_until(last_sent_at + self.ttl / RENEWALS_PER_TTL).await;
-            match self.renew_once().await {
-                Some(renewed_at) if self.extend(renewed_at) => last_sent_at = renewed_at,
-                _ => return,
+            let Some(renewed_at) = self.renew_once().await else {
+                return;
+            };
+
+            let is_alive = self.extend(renewed_at);
+            if !is_alive {
+                return;
             }
+            last_sent_at = renewed_at;
         }
     }
 
-    /// Renews the session once. Returns when the accepted request was sent, or `None` if the leader
-    /// rejected it.
+    /// Renews the session once. Returns the time at which the accepted request was sent, or `None`
+    /// if the leader rejected it.
     ///
     /// Requests are hedged: an overdue one is repeated but stays open, because its response may
     /// only be slow. The caller stops when the session expires, which bounds their number.
     async fn renew_once(&self) -> Option<Instant> {
         let mut attempts = FuturesUnordered::new();
         let mut next_attempt_at = Instant::now();
+
         loop {
             tokio::select! {
                 biased;
@@ -282,23 +320,26 @@ impl SessionState {
                 () = sleep_until(next_attempt_at) => {
                     let sent_at = Instant::now();
                     attempts.push(async move { (sent_at, self.send_renewal().await) });
-                    next_attempt_at = sent_at + self.ttl / (2 * RENEWALS_PER_TTL);
+                    next_attempt_at = sent_at + self.hedge_delay();
                 }
             }
         }
     }
 
+    /// Sends one renewal, and returns whether the leader still considers the session alive.
     async fn send_renewal(&self) -> Result<bool, RequestError> {
-        let confirmed = self.confirmed.load(Ordering::Relaxed);
+        let confirmed_before = self.confirmed.load(Ordering::Relaxed);
         let group = self.subscription.group();
         let query = LeasesQuery::Renew(self.id);
         let RenewResponse(is_alive) = self
             .subscription
             .request(RequestBody::Leases { group, query })
             .await?;
+
         // The leader also rejects a session that holds no lease. It may have done so between a
-        // release and an acquisition, in which case the rejection proves nothing.
-        if !is_alive && self.confirmed.load(Ordering::Relaxed) != confirmed {
+        // release and an acquisition, so a rejection proves nothing if an acquisition was confirmed
+        // during the request. Treat it as a lost response, which is retried.
+        if !is_alive && self.confirmed.load(Ordering::Relaxed) != confirmed_before {
             return Err(RequestError::NO_RESPONSE);
         }
         Ok(is_alive)
@@ -308,9 +349,9 @@ impl SessionState {
     pub(super) async fn wait_for_expiry(&self) {
         loop {
             let deadline = *self.deadline();
-            match deadline.filter(|deadline| Instant::now() < *deadline) {
-                Some(deadline) => sleep_until(deadline).await,
-                None => return,
+            match deadline {
+                Some(deadline) if Instant::now() < deadline => sleep_until(deadline).await,
+                _ => return,
             }
         }
     }
@@ -324,6 +365,7 @@ impl SessionState {
             session: self.id,
             step,
         };
+
         while let Err(RequestError::Offline(_)) =
             self.subscription.propose(Op::Lease(command.clone())).await
         {
@@ -342,6 +384,8 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
     let _ended = state.ended.clone().drop_guard();
     let network = state.subscription.network().clone();
     let freeing = || network.state_cell().wait_until(State::is_freeing_leases);
+
+    // Renew until the session is unused, or until the program may no longer rely on its leases.
     tokio::select! {
         biased;
         () = unused.cancelled() => return,
@@ -350,8 +394,12 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
         () = state.run_renewals(sent_at) => {}
         _ = freeing() => {}
     }
+
     state.end();
     state.report_loss();
+
+    // The program may still be stopping the work that the leases protect, so free them only when
+    // it has dropped them, or when a shutdown frees all leases.
     tokio::select! {
         () = unused.cancelled() => {}
         _ = freeing() => {}

@@ -84,9 +84,12 @@ impl Share {
         if slots.is_empty() || slots.len() > SLOTS_MAX {
             return Err(invalid("a share has 1 to 10,000 slots"));
         }
+
+        // Membership is a lease too, by which the other members learn of this one.
         let member_id = ClaimId(leases.subscription().network().random_id()).to_string();
         let name = member_name(&slots, &member_id);
         let member = acquire::acquire(&leases, &name).await?;
+
         let shared = Arc::<SharedSlots>::default();
         let stop = CancellationToken::new();
         let share = Self {
@@ -95,6 +98,7 @@ impl Share {
             leaving: None,
             _rebalancer: stop.clone().drop_guard(),
         };
+
         let network = leases.subscription().network().clone();
         network.spawn(async move {
             let rebalancer = Rebalancer { shared };
@@ -133,6 +137,7 @@ impl Share {
             if current == reported {
                 continue;
             }
+
             if reported.is_some() {
                 // Keep the slot dirty, so that a new token is reported as a gain next.
                 state.dirty.insert(slot);
@@ -140,11 +145,13 @@ impl Share {
                 self.leaving = state.leaving.remove(&slot);
                 return Some(Change::Lost(slot));
             }
+
             if let Some(token) = current {
                 self.reported.insert(slot, token);
                 return Some(Change::Gained(slot, token));
             }
         }
+
         // Release the slots that were never reported as gained.
         let reported = &self.reported;
         state.leaving.retain(|slot, _| reported.contains_key(slot));
@@ -158,9 +165,12 @@ impl Stream for Share {
     type Item = Change;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change>> {
+        // Polling again acknowledges the last loss, so its lease can be released.
         self.leaving = None;
         self.slots.waker.register(cx.waker());
-        // The flag is set together with the final losses, so read it before them.
+
+        // The flag is set together with the final losses. Read it before them, or the stream could
+        // end without reporting losses that arrive in between.
         let is_closed = self.slots.lock().is_closed;
         match self.next_change() {
             None if !is_closed => Poll::Pending,
@@ -208,6 +218,7 @@ impl Drop for Rebalancer {
 }
 
 impl Rebalancer {
+    /// Rebalances for as long as the node runs, and rejoins whenever the membership lease is lost.
     async fn run(
         &self,
         leases: &Leases,
@@ -224,6 +235,8 @@ impl Rebalancer {
                 _ = state.wait_until(State::is_stopping) => member.lost().await,
                 result = self.run_rebalancing(leases, slots, &member) => return result,
             }
+
+            // The slots share the session of the membership lease, so they are lost with it.
             self.shared.lose_all(false);
             drop(member);
             if state.get().is_stopping() {
@@ -252,7 +265,8 @@ impl Rebalancer {
             let rebalancing = async {
                 let (version, rows) = leases.read_monotonic(None).await?;
                 let moves = rebalance(slots, &rows, member.session.state.id);
-                self.apply_moves(leases, moves).await.map(|()| version)
+                self.apply_moves(leases, moves).await?;
+                Ok::<_, LeaseError>(version)
             };
             match rebalancing.await {
                 Err(LeaseError::Full) => wait_for_capacity(leases).await?,
@@ -262,6 +276,7 @@ impl Rebalancer {
     }
 
     async fn apply_moves(&self, leases: &Leases, moves: Moves) -> Result<(), LeaseError> {
+        // A slot's lease is released only after the program has been notified: see `next_change`.
         for slot in moves.release {
             self.shared.update(slot, |state| {
                 if let Some(lease) = state.held.remove(&slot) {
@@ -269,6 +284,7 @@ impl Rebalancer {
                 }
             });
         }
+
         let acquire = |slot: u32| async move {
             let result = acquire::try_acquire(leases, &slot.to_string()).await;
             (slot, result)

@@ -85,6 +85,7 @@ impl LeaseChanges {
             only,
             last_item: None,
         };
+
         let stream = try_unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
             Ok::<_, LeaseError>(Some((next, changes)))
@@ -93,11 +94,13 @@ impl LeaseChanges {
     }
 
     async fn next(&mut self) -> Result<Vec<Holder>, RequestError> {
+        // The last item reflected this version, so wait for a later one before reading again.
         if let Some((version, _)) = self.last_item {
             self.watcher
                 .wait_for_change(Ok::<_, RequestError>(version))
                 .await?;
         }
+
         loop {
             let result = self.leases.read_monotonic(self.only.as_deref()).await;
             let last = self.last_item.as_ref().map(|(_, last)| last);
@@ -105,6 +108,7 @@ impl LeaseChanges {
                 current if last == Some(&current) => ControlFlow::Continue(version),
                 current => ControlFlow::Break((version, current)),
             });
+
             if let Some((version, current)) = self.watcher.break_or_wait(result).await? {
                 self.last_item = Some((version, current.clone()));
                 return Ok(current);
@@ -122,12 +126,16 @@ pub(super) async fn next_holder(
     loop {
         // Read linearizably, because `last_token` may come from a node that is ahead of this one.
         let result = leases.read(AsOf::Now, Some(name)).await;
-        let result = result.map(|(version, rows)| match holders(rows).pop() {
-            current if current.as_ref().map(|holder| holder.token) == last_token => {
+        let result = result.map(|(version, rows)| {
+            let current = holders(rows).pop();
+            let token = current.as_ref().map(|holder| holder.token);
+            if token == last_token {
                 ControlFlow::Continue(version)
+            } else {
+                ControlFlow::Break(current)
             }
-            current => ControlFlow::Break(current),
         });
+
         if let Some(holder) = watcher.break_or_wait(result).await? {
             return Ok(holder);
         }
