@@ -25,11 +25,11 @@ impl Clock {
 impl Default for Clock {
     fn default() -> Self {
         Self(Arc::new(|| {
-            // A time before 1970 is meaningless, so report 0.
-            let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
-            elapsed.map_or(0, |elapsed| {
-                elapsed.as_millis().try_into().unwrap_or(u64::MAX)
-            })
+            let Ok(elapsed) = SystemTime::now().duration_since(UNIX_EPOCH) else {
+                // A time before 1970 is meaningless, so report 0.
+                return 0;
+            };
+            elapsed.as_millis().try_into().unwrap_or(u64::MAX)
         }))
     }
 }

@@ -145,8 +145,8 @@ impl DecodeError {
     /// The `type_name` of an error that is about a key.
     const KEY: &str = "map key";
 
-    /// Reports an invalid key for a call whose exhaustive error type has no other variant that is
-    /// permanent and needs no value.
+    /// Reports an invalid key as a decode error. This serves a call whose error type is exhaustive,
+    /// and has no other variant that is permanent and needs no value.
     pub(crate) fn of_key(error: &EncodeError) -> Self {
         Self {
             type_name: Self::KEY,
@@ -166,6 +166,7 @@ impl fmt::Display for DecodeError {
         if *type_name == Self::KEY {
             return write!(f, "the initializer did not run, because {reason}");
         }
+
         let reason = printable(reason);
         write!(
             f,
@@ -182,6 +183,7 @@ impl std::error::Error for DecodeError {}
 /// verbatim, and whoever wrote the value chose that name.
 fn printable(reason: &str) -> String {
     const CHARS_MAX: usize = 1024;
+
     let mut chars = reason.chars();
     let mut text = String::new();
     for c in chars.by_ref().take(CHARS_MAX) {
@@ -190,6 +192,7 @@ fn printable(reason: &str) -> String {
             _ => text.extend(c.escape_debug()),
         }
     }
+
     if chars.next().is_some() {
         text.push_str("...");
     }
@@ -217,8 +220,9 @@ impl BoundedWriter {
         let fits = bytes.len() <= self.bytes_max - self.bytes.len();
         if fits {
             self.bytes.extend_from_slice(bytes);
+        } else {
+            self.has_overflowed = true;
         }
-        self.has_overflowed |= !fits;
         fits
     }
 
@@ -258,23 +262,28 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
 ) -> Result<Vec<u8>, EncodeError> {
     if encoding == Encoding::Auto {
-        // Earlier releases must be able to read whatever they could have written themselves.
+        // Prefer bincode, because earlier releases must be able to read whatever they could have
+        // written themselves. Fall back only for a value that bincode cannot carry.
         match encode_positional(value, bytes_max) {
             Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => {}
             encoded => return encoded.map(|(bytes, _)| bytes),
         }
     }
+
     let mut bytes = self_describing::encode(value, bytes_max)?;
     let decoded = read_back(&bytes)?;
     run_check(|| {
         round_trip::verify_named(value, &decoded).or_else(|mismatch| {
-            // A type may normalize its input. That is harmless if bincode, where it can be proven,
-            // yields the same result.
+            // The value differs after decoding, but a type may normalize its input. bincode's check
+            // can prove that, so accept the value if both formats decode to the same result.
             let (_, normalized) =
                 encode_positional(value, VALUE_BYTES_CAP).map_err(|_| mismatch)?;
             round_trip::verify_named(&normalized, &decoded)
         })
     })?;
+
+    // Releases before 0.1.2 read every value as bincode. They must fail on this one instead of
+    // decoding its header as data.
     let is_misread = |stored: &[u8]| catch_panic(|| decode_positional::<T>(stored)).is_ok();
     self_describing::disambiguate(&mut bytes, bytes_max, is_misread)?;
     Ok(bytes)
@@ -290,6 +299,7 @@ fn encode_positional<T: Serialize + DeserializeOwned>(
         let reason = "its bytes begin like those of a self-describing value";
         return Err(EncodeError::Unreadable(reason.into()));
     }
+
     let decoded = read_back(&bytes)?;
     run_check(|| round_trip::verify(value, &decoded))?;
     Ok((bytes, decoded))
@@ -340,6 +350,7 @@ fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     } else {
         bincode::serde::decode_from_slice(bytes, VALUE_CONFIG)
     };
+
     let (value, consumed) = decoded.map_err(|error| error.to_string())?;
     match bytes.len() - consumed {
         0 => Ok(value),

@@ -26,6 +26,7 @@ fn enter() -> Option<EnterGuard<'static>> {
     if Handle::try_current().is_ok() {
         return None;
     }
+
     if FALLBACK.get().is_none() {
         wait_for_fallback();
     }
@@ -43,11 +44,15 @@ fn wait_for_fallback() {
          lasts, raise the process's limits"
     );
 
-    while FALLBACK.get().is_none() && start_fallback().is_err() {
+    while FALLBACK.get().is_none() {
+        if start_fallback().is_ok() {
+            return;
+        }
         thread::sleep(START_INTERVAL);
     }
 }
 
+/// Starts a thread that runs the fallback runtime, and waits until that is available or has failed.
 fn start_fallback() -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
@@ -61,6 +66,7 @@ fn start_fallback() -> io::Result<()> {
         }
         Err(error) => _ = tx.send(Err(error)),
     };
+
     thread::Builder::new()
         .name("once-timers".into())
         .spawn(run)?;
@@ -75,9 +81,9 @@ pub(crate) fn in_runtime<F: Future + Unpin>(mut future: F) -> impl Future<Output
     })
 }
 
-/// Like [`in_runtime`], and erases the future's type. That keeps the caller's future small, and
-/// spares the user's compiler from proving `Send` through iroh, which can exceed its recursion
-/// limit.
+/// Works like [`in_runtime`], and also erases the future's type. That keeps the caller's future
+/// small, and spares the user's compiler from proving `Send` through iroh, which can exceed its
+/// recursion limit.
 pub(crate) fn boxed_in_runtime<'a, T: 'a>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> impl Future<Output = T> + Send + 'a {

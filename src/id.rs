@@ -1,6 +1,7 @@
 //! Identifiers of stores, groups, clusters, nodes, versions and proposals.
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
@@ -274,22 +275,26 @@ pub struct NetworkId(pub(crate) [u8; 16]);
 
 impl NetworkId {
     /// Precedes the last byte of an ID that records its founders' feature level. The ID of an older
-    /// release or of a restored cluster is entirely random, and has it with a probability of 2^-48.
+    /// release or of a restored cluster is entirely random, and contains this mark with a
+    /// probability of 2^-48.
     const LEVEL_MARK: &[u8; 6] = b"\x9d\x3a\xe4\x71\x0b\xc6";
+    const LEVEL_MARK_BYTES: Range<usize> = 9..15;
+    const LEVEL_BYTE: usize = 15;
 
     /// Returns the ID of a new cluster whose founders all support `level`.
     ///
-    /// The level is part of the ID because every founder stores that before the first election, and
-    /// older releases keep it without interpreting it.
+    /// The level is part of the ID because every founder stores the ID before the first election,
+    /// and older releases keep it without interpreting it.
     pub(crate) fn founded_at(level: u32, mut random: [u8; 16]) -> Self {
-        random[9..15].copy_from_slice(Self::LEVEL_MARK);
-        random[15] = u8::try_from(level).unwrap_or(0);
+        random[Self::LEVEL_MARK_BYTES].copy_from_slice(Self::LEVEL_MARK);
+        random[Self::LEVEL_BYTE] = u8::try_from(level).unwrap_or(0);
         Self(random)
     }
 
     /// Returns the feature level that all founders supported, if this ID records it.
     pub(crate) fn founding_level(self) -> Option<u32> {
-        (self.0[9..15] == *Self::LEVEL_MARK).then_some(self.0[15].into())
+        let has_mark = self.0[Self::LEVEL_MARK_BYTES] == *Self::LEVEL_MARK;
+        has_mark.then_some(self.0[Self::LEVEL_BYTE].into())
     }
 }
 

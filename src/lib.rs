@@ -186,7 +186,7 @@
 //! # let network = Network::new("demo").await?;
 //! let observer = Network::join(network.ticket()).await?;
 //! let there = Once::<String>::reader(&observer, "config-seed");
-//! let waiting = tokio::spawn(async move { there.await_value().await });
+//! let waiting = tokio::spawn(async move { there.wait().await.cloned() });
 //!
 //! let here = Once::<String>::writer(&network, "config-seed");
 //! here.write("genesis".into()).await?;

@@ -14,6 +14,7 @@ pub(crate) fn muting(filter: impl Mute) -> Dispatch {
     })
 }
 
+/// Selects the spans and events to hide.
 pub(crate) trait Mute: Send + Sync + 'static {
     /// Returns whether a callsite may ever be muted. tracing caches the result.
     fn may_mute(&self, metadata: &Metadata<'_>) -> bool;
@@ -34,6 +35,7 @@ struct Filtered<M> {
 impl<M: Mute> Subscriber for Filtered<M> {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         if self.filter.may_mute(metadata) {
+            // Make tracing call `enabled` each time, because the result of `is_muted` can change.
             Interest::sometimes()
         } else {
             self.inner.register_callsite(metadata)

@@ -46,9 +46,12 @@ impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
         decoder: &mut D,
     ) -> Result<Self, bincode::error::DecodeError> {
         let length = u64::decode(decoder)?;
-        let length = usize::try_from(length).ok().filter(|len| *len <= MAX);
-        let too_long = bincode::error::DecodeError::Other("a list exceeds its maximum length");
-        let length = length.ok_or(too_long)?;
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        if length > MAX {
+            let message = "a list exceeds its maximum length";
+            return Err(bincode::error::DecodeError::Other(message));
+        }
+
         decoder.claim_container_read::<T>(length)?;
         let mut items = Vec::with_capacity(length);
         for _ in 0..length {

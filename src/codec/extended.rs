@@ -2,6 +2,9 @@
 
 use bincode::{Decode, Encode};
 
+/// bincode's tags for a varint of 16, 32 and 64 bits, each with the length of that varint in bytes.
+const LONG_VARINTS: [(u8, usize); 3] = [(251, 3), (252, 5), (253, 9)];
+
 /// A `T` that old builds can decode, with an `extension` that only newer builds know.
 ///
 /// A non-default `extension` is encoded first, after a zero byte as its marker; a default one is
@@ -51,6 +54,7 @@ impl<C, T: Decode<C>, Extension: Decode<C> + Default> Decode<C> for Extended<T, 
         decoder: &mut D,
     ) -> Result<Self, bincode::error::DecodeError> {
         use bincode::de::read::Reader;
+
         // `peek_read` is reliable here, because the input is always a slice.
         let begins_with_zero = |input: &mut D| input.reader().peek_read(1) == Some(&[0]);
         let extension = if begins_with_zero(decoder) {
@@ -59,9 +63,10 @@ impl<C, T: Decode<C>, Extension: Decode<C> + Default> Decode<C> for Extended<T, 
         } else {
             Extension::default()
         };
-        // bincode also accepts a zero as a 3, 5 or 9-byte varint. It would be re-encoded as one
-        // byte and then mistaken for the marker.
-        let is_long_zero = [(251, 3), (252, 5), (253, 9)].iter().any(|&(tag, bytes)| {
+
+        // The base must not begin with a zero. bincode also accepts a zero as a 3, 5 or 9-byte
+        // varint, which would be re-encoded as one byte and then mistaken for the marker.
+        let is_long_zero = LONG_VARINTS.iter().any(|&(tag, bytes)| {
             let next = decoder.reader().peek_read(bytes).unwrap_or_default();
             next.first() == Some(&tag) && next[1..].iter().all(|byte| *byte == 0)
         });
@@ -69,6 +74,7 @@ impl<C, T: Decode<C>, Extension: Decode<C> + Default> Decode<C> for Extended<T, 
             let message = "unexpected leading zero in an extensible encoding";
             return Err(bincode::error::DecodeError::Other(message));
         }
+
         let base = T::decode(decoder)?;
         Ok(Self { base, extension })
     }

@@ -29,8 +29,10 @@ pub(super) const DEPTH_MAX: usize = 128;
 /// Returns the MessagePack in `bytes`, or `None` if they hold bincode.
 pub(crate) fn body(bytes: &[u8]) -> Option<&[u8]> {
     let padding = bytes.iter().position(|byte| *byte != PADDING)?;
-    let body = bytes[padding..].strip_prefix(SIGNATURE);
-    body.filter(|_| padding >= PADDING_BYTES_MIN)
+    if padding < PADDING_BYTES_MIN {
+        return None;
+    }
+    bytes[padding..].strip_prefix(SIGNATURE)
 }
 
 /// Encodes `value` and its header into at most `bytes_max` bytes.
@@ -40,6 +42,7 @@ pub(crate) fn encode<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8
     if !writer.append(&header) {
         return Err(EncodeError::TooLarge { bytes_max });
     }
+
     let serializer = rmp_serde::Serializer::new(&mut writer);
     let result = value.serialize(&mut serializer.with_struct_map().with_human_readable());
     writer.finish(result)
@@ -61,6 +64,7 @@ pub(super) fn disambiguate(
         }
         bytes.insert(0, PADDING);
     }
+
     let reason = "earlier releases would read it as another value";
     Err(EncodeError::Unreadable(reason.into()))
 }
@@ -72,9 +76,12 @@ pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     let mut scan = rmp_serde::Deserializer::new(Cursor::new(body));
     scan.set_max_depth(DEPTH_MAX + 1);
     IgnoredAny::deserialize(&mut scan).map_err(describe)?;
-    if let trailing @ 1.. = body.len() as u64 - scan.position() {
+
+    let trailing = body.len() as u64 - scan.position();
+    if trailing > 0 {
         return Err(format!("{trailing} bytes are left over"));
     }
+
     let mut typed = rmp_serde::Deserializer::new(body).with_human_readable();
     typed.set_max_depth(DEPTH_MAX + 1);
     T::deserialize(&mut typed).map_err(describe)

@@ -58,6 +58,7 @@ pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, Malf
             supported: version,
         });
     }
+
     let (value, consumed) = bincode::decode_from_slice(body, INTERNAL_CONFIG)
         .map_err(|error| MalformedError::Body(error.to_string()))?;
     if consumed != body.len() {

@@ -34,7 +34,7 @@ pub trait ClaimLocks {
     /// Returns the process that the claim's executor has reported.
     fn process(&self, claim: ClaimId) -> Option<Process>;
 
-    /// Follows the write at `version`, given its task's running claim before and after it.
+    /// Is called after the write at `version`, with its task's running claim before and after it.
     fn on_write(
         &self,
         version: Version,
@@ -87,6 +87,7 @@ impl<R: RowsMut<Error = StorageError> + Copy, L: ClaimLocks> LocalState<R, L> {
             },
             name: CellName::new(store_id, type_name).map(Box::new),
         };
+
         let version = state_machine::version(&self.rows, group)?;
         let reply = self.apply_after(version, &Command { group, op })?;
         Ok(reply.record.map(|record| record.proposal.value.to_vec()))
@@ -118,6 +119,7 @@ impl<R: RowsMut<Error = StorageError> + Copy, L: ClaimLocks> LocalState<R, L> {
         resolve_now(TaskLeader(self).commit(group, command))
     }
 
+    /// Applies `command` at the version that follows `version`, as the next log entry would be.
     fn apply_after(&self, version: Version, command: &Command) -> Result<Reply, StorageError> {
         let mut rows = self.rows;
         state_machine::apply(&mut rows, Version::new(version.as_u64() + 1), command)
@@ -126,14 +128,21 @@ impl<R: RowsMut<Error = StorageError> + Copy, L: ClaimLocks> LocalState<R, L> {
     fn write_task(&self, mut command: Command) -> Result<Reply, StorageError> {
         let group = command.group;
         let version = state_machine::version(&self.rows, group)?;
-        let (Op::Task(step), false) = (&mut command.op, self.locks.is_read_only()) else {
-            // A read-only transaction skips the write, which the next claim makes instead.
+
+        // A read-only transaction skips the write, which the next claim makes instead.
+        if self.locks.is_read_only() {
+            return Ok(Reply::empty(version));
+        }
+        let Op::Task(step) = &mut command.op else {
             return Ok(Reply::empty(version));
         };
+
         // The transaction's own earlier writes must not fail the optimistic version check.
-        if step.read_version == *self.start_version.get_or_init(|| version) {
+        let start_version = *self.start_version.get_or_init(|| version);
+        if step.read_version == start_version {
             step.read_version = version;
         }
+
         let before = self.running_claim(group, &step.task)?;
         let reply = self.apply_after(version, &command)?;
         let after = reply
@@ -142,6 +151,7 @@ impl<R: RowsMut<Error = StorageError> + Copy, L: ClaimLocks> LocalState<R, L> {
             .and_then(|task_reply| task_reply.task.as_ref()?.running_claim());
         self.locks
             .on_write(Version::new(version.as_u64() + 1), before, after)?;
+
         Ok(reply)
     }
 }
@@ -182,6 +192,8 @@ impl<R: RowsMut<Error = StorageError> + Copy, L: ClaimLocks> TaskBackend for Loc
         let Some(claim) = task.running_claim() else {
             return (Duration::ZERO, None);
         };
+
+        // A dead executor counts as unresponsive immediately, and a live one never does.
         let heartbeat_age = if self.locks.has_died(claim) {
             Duration::from_millis(LIVENESS_TIMEOUT_MS)
         } else {
@@ -196,10 +208,13 @@ impl<R: RowsMut<Error = StorageError> + Copy, L: ClaimLocks> TaskBackend for Loc
         _: &str,
         task: &TaskRow,
     ) -> Result<Option<Duration>, LeaderError> {
-        let last = task.attempt.as_ref();
-        let Some((last, end)) = last.and_then(|last| Some((last, last.end.as_ref()?))) else {
+        let Some(last) = &task.attempt else {
             return Ok(None);
         };
+        let Some(end) = &last.end else {
+            return Ok(None);
+        };
+
         // If the clock was set back, the elapsed time is unknown, so treat the backoff as over.
         let elapsed_ms = self.now_ms()?.checked_sub(end.at_ms).unwrap_or(u64::MAX);
         let backoff_ms = task.spec.policy.backoff_ms(last.number);

@@ -31,6 +31,7 @@ impl JobMetrics {
             Some(Unit::Count),
             "Executions that this node ran or found missed, by job and outcome.".into(),
         );
+
         Self {
             node_labels: [
                 Label::new("network", network.to_owned()),
@@ -53,16 +54,25 @@ impl JobMetrics {
             Label::new("id", job),
             Label::from_static_parts("outcome", outcome),
         ]);
+
         let key = Key::from_parts(NAME, labels);
         ::metrics::with_recorder(|recorder| {
             recorder.register_counter(&key, &METADATA).increment(amount);
         });
     }
 
+    /// Returns whether a job has its own series, and gives it one if the limit permits.
     fn has_own_series(&self, group: GroupId, job: u64) -> bool {
         let mut tracked_jobs = lock(&self.tracked_jobs);
-        tracked_jobs.contains(&(group, job))
-            || (tracked_jobs.len() < JOBS_MAX && tracked_jobs.insert((group, job)))
+        if tracked_jobs.contains(&(group, job)) {
+            return true;
+        }
+
+        let is_below_limit = tracked_jobs.len() < JOBS_MAX;
+        if is_below_limit {
+            tracked_jobs.insert((group, job));
+        }
+        is_below_limit
     }
 }
 

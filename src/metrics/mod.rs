@@ -69,7 +69,9 @@ macro_rules! define_metrics {
                     labels.extend(label.map(|(key, value)| Label::from_static_parts(key, value)));
                     Key::from_parts(name, labels)
                 };
+
                 $($series::describe(recorder, $name, description_of($name, concat!($($doc),+)));)+
+
                 Self {
                     #[cfg(feature = "jobs")]
                     by_job: by_job::JobMetrics::register(recorder, network, node),
@@ -131,6 +133,7 @@ define_metrics! {
     /// Claims by this node's Rust and HTTP callers that timed out before a quorum confirmed them.
     /// They may still win.
     claims_offline: Counter, "raft_once_claims_total" ["outcome" = "offline"];
+
     /// Leases that this node holds and renews. Those of HTTP clients are not counted.
     leases_held: Gauge, "raft_once_leases_held";
     /// Leases that expired while this node held them.
@@ -140,6 +143,7 @@ define_metrics! {
     reservations_held: Gauge, "raft_once_reservations_held";
     /// Reservations and exclusive initializers whose lease expired while this node held it.
     reservations_lost: Counter, "raft_once_reservations_lost_total";
+
     /// Job executions on this node that succeeded.
     job_executions_succeeded: Counter, "raft_once_job_executions_total" ["outcome" = "succeeded"];
     /// Job executions on this node that failed. Each attempt counts.
@@ -154,6 +158,7 @@ define_metrics! {
     job_notifications_failed: Counter, "raft_once_job_notifications_total" ["outcome" = "failed"];
     /// Jobs that this node's workers find blocked by a run that does not end or by full workers.
     jobs_blocked: Gauge, "raft_once_jobs_blocked";
+
     /// Committed commands that this voter has applied, including those reapplied after a restart.
     commands_applied: Counter, "raft_once_commands_applied_total";
     /// Cells and map entries that were decided by commands applied on this voter.
@@ -162,6 +167,7 @@ define_metrics! {
     leader_changes: Counter, "raft_once_leader_changes_total";
     /// Updates of watched cells that this voter sent to other nodes.
     updates_pushed: Counter, "raft_once_updates_pushed_total";
+
     /// Connections to voters that were established.
     voter_links_made: Counter, "raft_once_links_made_total" ["kind" = "voter"];
     /// Connections to observers that were established.
@@ -170,6 +176,7 @@ define_metrics! {
     voter_links_lost: Counter, "raft_once_links_lost_total" ["kind" = "voter"];
     /// Connections to observers that were closed, including by a shutdown.
     observer_links_lost: Counter, "raft_once_links_lost_total" ["kind" = "observer"];
+
     /// Nodes refused because they have neither this cluster's secret nor a ticket for it.
     refused_secret: Counter, "raft_once_refusals_total" ["reason" = "secret"];
     /// Nodes refused because they run an incompatible version, belong to another cluster, or try to
@@ -194,10 +201,12 @@ define_metrics! {
     /// Requests of this node that were never sent, because its admission queue was full or they
     /// timed out in it.
     refused_overload: Counter, "raft_once_refusals_total" ["reason" = "overload"];
+
     /// Requests of this node that wait for admission.
     admission_queued: Gauge, "raft_once_admission_queued";
     /// How many commands this node may have in flight. It shrinks while the cluster responds slowly.
     admission_window: Gauge, "raft_once_admission_window";
+
     /// Fsyncs of this voter's log.
     store_syncs: Counter, "raft_once_store_syncs_total";
     /// Seconds during which an fsync of this voter's log was overdue.
@@ -209,6 +218,7 @@ define_metrics! {
     /// Voters known to this node, itself included, that have stopped because they decided other
     /// values than the Raft leader.
     diverged_voters: Gauge, "raft_once_diverged_voters";
+
     /// 1 on a voter, 0 on an observer.
     is_voter: Gauge, "raft_once_is_voter";
     /// 1 if this voter is connected to a quorum and to the Raft leader, otherwise 0.
@@ -226,6 +236,7 @@ define_metrics! {
     observer_links: Gauge, "raft_once_links" ["kind" = "observer"];
     /// Bytes queued for this voter's disk, limited by `disk_queue_bytes_max`.
     store_queue_bytes: Gauge, "raft_once_store_queue_bytes";
+
     /// Log records per fsync.
     sync_records: Sizes, "raft_once_store_sync_records";
     /// Log bytes per fsync.
@@ -239,8 +250,10 @@ define_metrics! {
 }
 
 fn description_of(name: &str, field_doc: &'static str) -> &'static str {
-    let family = FAMILIES.iter().find(|(family, _)| *family == name);
-    family.map_or(field_doc.trim(), |(_, description)| description)
+    match FAMILIES.iter().find(|(family, _)| *family == name) {
+        Some(&(_, description)) => description,
+        None => field_doc.trim(),
+    }
 }
 
 impl NodeMetrics {

@@ -54,7 +54,7 @@ impl Counter {
     }
 }
 
-/// A current value. One that counts live items is updated under their lock, so it never drifts.
+/// A current value. A gauge that counts live items is updated under their lock, so it never drifts.
 pub(crate) struct Gauge {
     value: AtomicU64,
     exported: ::metrics::Gauge,
@@ -108,6 +108,15 @@ impl Drop for Gauge {
 /// The number of buckets: one for each power of two up to 2^31, and one for larger values.
 const BUCKETS: usize = 33;
 
+/// Returns the largest size that a bucket counts.
+fn upper_bound_of(bucket: usize) -> u64 {
+    if bucket == BUCKETS - 1 {
+        u64::MAX
+    } else {
+        1 << bucket
+    }
+}
+
 /// A histogram of sizes, with power-of-two buckets.
 pub(crate) struct Sizes {
     /// Bucket `i` counts the sizes up to `2^i` that fit no earlier bucket.
@@ -140,9 +149,12 @@ impl Sizes {
         self.exported.record(size as f64);
     }
 
+    /// Records a size locally, without exporting it.
     fn observe(&self, size: u64) {
-        let bits = (u64::BITS - size.saturating_sub(1).leading_zeros()) as usize;
-        self.buckets[bits.min(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
+        // The bucket is the base-2 logarithm, rounded up: sizes 5 to 8 are in bucket 3.
+        let bucket = (u64::BITS - size.saturating_sub(1).leading_zeros()) as usize;
+        self.buckets[bucket.min(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
+
         self.sum.fetch_add(size, Ordering::Relaxed);
         self.max.fetch_max(size, Ordering::Relaxed);
     }
@@ -150,20 +162,14 @@ impl Sizes {
     pub(super) fn get(&self) -> Histogram {
         let counts = self.buckets.each_ref().map(|n| n.load(Ordering::Relaxed));
         let max = self.max.load(Ordering::Relaxed);
-        let buckets = counts.iter().enumerate().filter(|(_, n)| **n > 0);
+
+        let non_empty = counts.iter().enumerate().filter(|(_, count)| **count > 0);
+        let buckets = non_empty.map(|(bucket, count)| (upper_bound_of(bucket), *count));
         Histogram {
             count: counts.iter().sum(),
             sum: self.sum.load(Ordering::Relaxed),
             max,
-            buckets: buckets
-                .map(|(bits, n)| {
-                    if bits == BUCKETS - 1 {
-                        (u64::MAX, *n)
-                    } else {
-                        (1 << bits, *n)
-                    }
-                })
-                .collect(),
+            buckets: buckets.collect(),
         }
     }
 }

@@ -16,7 +16,8 @@ pub(super) struct OrderedDigest(u64);
 
 impl Hasher for OrderedDigest {
     fn write_u64(&mut self, word: u64) {
-        // 2^64 divided by the golden ratio, which is odd. The shift carries high bits back down.
+        // The factor is 2^64 divided by the golden ratio. It is odd, so the multiplication is a
+        // bijection. The shift carries high bits back down.
         let product = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = (product ^ (product >> 29)).wrapping_add(1);
     }
@@ -60,10 +61,12 @@ pub(super) fn unordered(trace: &Trace) -> Result<u64, Mismatch> {
     next_value(&mut trace.cursor())
 }
 
+/// Consumes the tokens of one value, including its nested values, and returns their digest.
 fn next_value(cursor: &mut TraceCursor<'_>) -> Result<u64, Mismatch> {
     let token = cursor.next()?;
     let mut digest = OrderedDigest::default();
     token.hash(&mut digest);
+
     match token {
         SerdeToken::Bytes(len) => digest.write(cursor.bytes(len)),
         SerdeToken::Some | SerdeToken::Field(_) | SerdeToken::Variant(..) => {
@@ -75,6 +78,8 @@ fn next_value(cursor: &mut TraceCursor<'_>) -> Result<u64, Mismatch> {
             }
         }
         SerdeToken::Seq(_) | SerdeToken::Map(_) => {
+            // Addition commutes, so the sum of the elements' digests does not depend on their
+            // order. An element of a map is a key and its value.
             let mut sum = 0_u64;
             while !cursor.skip(SerdeToken::End) {
                 let mut element = OrderedDigest::default();
@@ -88,5 +93,6 @@ fn next_value(cursor: &mut TraceCursor<'_>) -> Result<u64, Mismatch> {
         }
         _ => {}
     }
+
     Ok(digest.0)
 }

@@ -38,12 +38,16 @@ pub(super) fn verify<T: Serialize + DeserializeOwned>(
     value: &T,
     decoded: &T,
 ) -> Result<(), Mismatch> {
+    // Step 1 of the module's description: compare the tokens in order.
     let original_digest: OrderedDigest = tokenize(value)?;
     if tokenize(decoded) == Ok(original_digest) {
         return Ok(());
     }
+
+    // Step 2: replay the original's tokens into `Deserialize`.
     let trace: Trace = tokenize(value)?;
     match replay::check::<T>(&trace) {
+        // Step 3: the replay has proven nothing, so compare the tokens in any order.
         Err(mismatch) if !mismatch.is_conclusive() => {
             let decoded_digest =
                 tokenize(decoded).and_then(|decoded_trace| digest::unordered(&decoded_trace));
@@ -65,9 +69,20 @@ pub(super) fn verify<T: Serialize + DeserializeOwned>(
 /// serialize to the same tokens, in some order. Nested untagged variants with identical contents
 /// escape this check.
 pub(super) fn verify_named<T: Serialize>(value: &T, decoded: &T) -> Result<(), Mismatch> {
+    // Untagged variants with identical contents have the same tokens, but different discriminants.
+    if discriminant(value) != discriminant(decoded) {
+        return Err(Mismatch::Changed);
+    }
+
+    // The ordered comparison allocates nothing, so try it first.
+    if tokenize_named::<OrderedDigest>(value)? == tokenize_named::<OrderedDigest>(decoded)? {
+        return Ok(());
+    }
+
     let unordered = |item: &T| digest::unordered(&tokenize_named(item)?);
-    let is_same = discriminant(value) == discriminant(decoded)
-        && (tokenize_named::<OrderedDigest>(value)? == tokenize_named(decoded)?
-            || unordered(value)? == unordered(decoded)?);
-    is_same.then_some(()).ok_or(Mismatch::Changed)
+    if unordered(value)? == unordered(decoded)? {
+        Ok(())
+    } else {
+        Err(Mismatch::Changed)
+    }
 }

@@ -23,6 +23,7 @@ pub(super) fn check<T: DeserializeOwned>(trace: &Trace) -> Result<(), Mismatch> 
         identify: IdentifyVariants::ByIndex(Vec::new()),
     };
     let by_index = T::deserialize(&mut replay).map(drop);
+
     // Misread variants often fail later with a vaguer error, so compare them even after a failure.
     if let IdentifyVariants::ByIndex(selected) = replay.identify
         && !selected.is_empty()
@@ -32,6 +33,7 @@ pub(super) fn check<T: DeserializeOwned>(trace: &Trace) -> Result<(), Mismatch> 
             identify: IdentifyVariants::ByName(selected.into_iter()),
         })?;
     }
+
     by_index
 }
 
@@ -55,7 +57,11 @@ struct TraceReplay<'de> {
 
 impl<'de> TraceReplay<'de> {
     fn expect(&mut self, token: SerdeToken) -> Result<(), Mismatch> {
-        self.cursor.skip(token).then_some(()).ok_or(Mismatch::Shape)
+        if self.cursor.skip(token) {
+            Ok(())
+        } else {
+            Err(Mismatch::Shape)
+        }
     }
 
     fn bytes(&mut self) -> Result<&'de [u8], Mismatch> {
@@ -89,6 +95,7 @@ impl<'de> TraceReplay<'de> {
             fields,
             next_field: 0,
         })?;
+
         self.skip_omitted(&[])?;
         self.expect(SerdeToken::End)?;
         Ok(value)
@@ -230,9 +237,9 @@ impl<'de> Deserializer<'de> for &mut TraceReplay<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        // Checked here because `#[serde(other)]` would accept any name.
-        if let (IdentifyVariants::ByName(_), Some(SerdeToken::Variant(_, name))) =
-            (&self.identify, self.cursor.peek())
+        // Check the name here, because an enum with `#[serde(other)]` would accept any name.
+        if matches!(self.identify, IdentifyVariants::ByName(_))
+            && let Some(SerdeToken::Variant(_, name)) = self.cursor.peek()
             && !variants.contains(&name)
         {
             return Err(Mismatch::UnknownName(name));
@@ -253,6 +260,7 @@ impl<'de> de::EnumAccess<'de> for &mut TraceReplay<'de> {
         let SerdeToken::Variant(index, name) = self.cursor.next()? else {
             return Err(Mismatch::Shape);
         };
+
         match &mut self.identify {
             IdentifyVariants::ByIndex(selected) => {
                 let identifier = seed.deserialize(de::value::U32Deserializer::new(index))?;
@@ -333,12 +341,15 @@ impl<'de> SeqAccess<'de> for ReplayedParts<'_, 'de> {
         if self.remaining == 0 {
             return Ok(None);
         }
+
         self.remaining -= 1;
+
         self.replay.skip_omitted(self.fields.unwrap_or_default())?;
         if let Some(SerdeToken::Field(name)) = self.replay.cursor.peek() {
             self.check_field(name)?;
             self.replay.cursor.next()?;
         }
+
         seed.deserialize(&mut *self.replay).map(Some)
     }
 

@@ -1,7 +1,7 @@
 //! A serializer that turns a value into tokens, which keep the names and types that bincode drops.
 //!
 //! Types that bincode writes alike share a token: all wide unsigned integers, strings and byte
-//! strings, structs and tuples. Newtypes have none.
+//! strings, structs and tuples. Newtypes have no token.
 
 use std::fmt::Display;
 
@@ -127,9 +127,13 @@ impl<'a> TraceCursor<'a> {
         token.copied().ok_or(Mismatch::Shape)
     }
 
-    /// Consumes the next token if it equals `token`.
+    /// Consumes the next token if it equals `token`, and returns whether it did.
     pub(super) fn skip(&mut self, token: SerdeToken) -> bool {
-        self.peek() == Some(token) && self.next().is_ok()
+        let is_next = self.peek() == Some(token);
+        if is_next {
+            self.tokens = &self.tokens[1..];
+        }
+        is_next
     }
 
     /// Consumes the contents of the [`SerdeToken::Bytes`] that was just read.
@@ -167,6 +171,7 @@ pub(super) fn tokenize_named<S: TokenSink>(value: &impl Serialize) -> Result<S, 
     Ok(tokenizer.0)
 }
 
+/// Feeds tokens to the sink `S`. `NAMED` selects the self-describing format instead of bincode.
 struct Tokenizer<S, const NAMED: bool>(S);
 
 impl<S: TokenSink, const NAMED: bool> Tokenizer<S, NAMED> {
@@ -183,7 +188,8 @@ impl<S: TokenSink, const NAMED: bool> Tokenizer<S, NAMED> {
     }
 }
 
-/// Returns the length of a sequence or map, which only bincode needs in advance.
+/// Returns the length for the token of a sequence or map. Only bincode needs it in advance, so it
+/// is always zero for the self-describing format.
 fn length<const NAMED: bool>(len: Option<usize>) -> Result<usize, Mismatch> {
     if NAMED {
         Ok(0)
