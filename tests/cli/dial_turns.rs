@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use nix::sys::signal::Signal;
 
-use super::signals::catches_sigterm;
 use super::web::Node;
+use crate::supervision::signals::catches_sigterm;
 use crate::support::once::{Lab, ended, signal};
 use crate::support::wait::until;
 

@@ -10,9 +10,9 @@ use std::process::{Child, Stdio};
 
 use nix::sys::signal::Signal;
 
-use super::http_clients::start_nginx;
 use super::voter::Voter;
 use super::web::addr_of;
+use crate::http::clients::start_nginx;
 use crate::support::once::{Cluster, Lab, NAMES, kill, signal};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;

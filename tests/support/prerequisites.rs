@@ -81,13 +81,13 @@ prerequisites! {
     KUBECTL: "kubectl (Debian: kubernetes-client)", "kubectl version --client";
     CHROMEDRIVER: "chromedriver (Debian: chromium-driver)", "chromedriver --version";
     PYTHON_REQUESTS: "python3 with `requests`", "python3 -c 'import requests'";
-    OPENAPI_TOOLS: "openapi-python-client and schemathesis: run .ci/openapi-tools",
+    OPENAPI_TOOLS: "openapi-python-client and schemathesis: run .ci/install/openapi-tools",
         "[ -x \"$TARGET/openapi-tools/bin/schemathesis\" ]";
-    PROMTOOL: "Prometheus's promtool: run .ci/promtool", "\"$TARGET/promtool\" --version";
+    PROMTOOL: "Prometheus's promtool: run .ci/install/promtool", "\"$TARGET/promtool\" --version";
     PYTHON_YAML: "python3 with `pyyaml`", "python3 -c 'import yaml'";
     KUBERNETES_VALIDATE: "python3 with `kubernetes-validate`",
         "python3 -c 'import kubernetes_validate'";
-    KUBERNETES: "a Kubernetes control plane and its clients: run .ci/kubernetes-tools",
+    KUBERNETES: "a Kubernetes control plane and its clients: run .ci/install/kubernetes-tools",
         "[ -d \"$TARGET/kubernetes/python\" ]";
     DOCKER: "a Docker engine and busybox (Debian: docker.io, busybox-static)",
         "docker version && busybox true";
@@ -100,7 +100,7 @@ prerequisites! {
     // The script builds this program last.
     RELEASES: "the programs of all releases: run .ci/old-once",
         "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/system\" ]";
-    RELAY_SERVER: "the relay server: run .ci/relay-server", "\"$TARGET/relay/iroh-relay\" --version";
+    RELAY_SERVER: "the relay server: run .ci/install/relay-server", "\"$TARGET/relay/iroh-relay\" --version";
     RUSTDOC_JSON: "current rustdoc JSON: run `.ci/run api`",
         "newer=$(find src -newer \"$TARGET/doc/raft_once.json\") && [ -z \"$newer\" ]";
 }

@@ -1,0 +1,69 @@
+//! Releasing a lease by HTTP with its fencing token.
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::support::once::{ended, signal};
+use crate::support::wait::until;
+use crate::web::{Node, request};
+
+const LEASE: &str = "/api/leases/leader";
+
+fn hold(node: &Node, id: &str) -> Value {
+    let path = format!("{LEASE}?id={id}&ttl=10m");
+    request(node.addr, "PUT", &path, &[], Some(id)).expect(200)
+}
+
+#[apply(test_case!)]
+fn repeated_release_does_not_free_a_newer_lease() {
+    let node = Node::start(1, "");
+    let release = |id: &str, token: &Value| {
+        let path = format!("{LEASE}/release?id={id}&token={token}");
+        node.request("POST", &path).expect(200)
+    };
+    let first = hold(&node, "ann");
+    assert_eq!(release("ann", &first["token"])["holder"], Value::Null);
+    let second = hold(&node, "ann");
+
+    // The first copy of the request arrives only now.
+    assert_eq!(release("ann", &first["token"]), second);
+    assert_eq!(hold(&node, "bob")["mine"], false);
+    // Tokens are public, so a token alone releases nothing.
+    assert_eq!(release("bob", &second["token"])["holder"], "ann");
+    // Zero is the token of a free lease, not a wildcard.
+    assert_eq!(release("ann", &json!(0)), second);
+
+    assert_eq!(release("ann", &second["token"])["holder"], Value::Null);
+    assert_eq!(hold(&node, "bob")["mine"], true);
+}
+
+#[apply(test_case!)]
+fn release_with_an_invalid_token_is_refused() {
+    let node = Node::start(1, "");
+    let held = hold(&node, "ann");
+    for token in ["", "null", "-1", "18446744073709551616"] {
+        let path = format!("{LEASE}/release?id=ann&token={token}");
+        let refused = node.request("POST", &path).expect(400);
+        assert_eq!(refused["error"]["field"], "token");
+    }
+    assert_eq!(hold(&node, "ann"), held);
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON_REQUESTS)]
+fn python_leader_releases_its_lease_on_sigterm() {
+    let node = Node::start(1, "");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/http/leader.py");
+    let mut command = node.lab.command("python3");
+    command.args([script, "web-1"]).env("TTL", "600");
+    command.env("ONCE_URLS", format!("http://{}", node.addr));
+    command.stdout(std::fs::File::create(node.lab.path("work")).unwrap());
+    let leader = command.spawn().unwrap();
+    until("it leads", || node.lab.lines("work").pop());
+    signal(&leader, Signal::SIGTERM);
+    ended(leader).expect(0);
+    assert_eq!(
+        node.request("GET", LEASE).expect(200)["holder"],
+        Value::Null
+    );
+}

@@ -1,0 +1,156 @@
+//! Job files as editors save them, and schedules in the syntax of other tools.
+
+use serde_json::{Value, json};
+
+use crate::support::output::Finished;
+use crate::voter::Voter;
+
+/// Starts a voter without a worker, so that no job ever runs.
+fn voter() -> Voter {
+    Voter::start(":", "")
+}
+
+fn job(schedule: &str) -> Value {
+    let api = "http://127.0.0.1:9/";
+    json!({"schedule": schedule, "type": "AT_MOST_ONCE", "isRecurring": true, "api": api})
+}
+
+/// Applies one job, which is called `x`.
+fn apply(voter: &Voter, job: &Value) -> Finished {
+    std::fs::write(voter.lab.path("x.json"), job.to_string()).unwrap();
+    voter.lab.once("jobs apply -f x.json")
+}
+
+#[apply(test_case!)]
+fn valid_files_of_a_directory_are_applied_and_each_invalid_one_is_named() {
+    let voter = voter();
+    let dir = voter.lab.path("jobs");
+    std::fs::create_dir(&dir).unwrap();
+    let write = |name: &str, text: &[u8]| std::fs::write(dir.join(name), text).unwrap();
+    let good = job("@yearly").to_string();
+    write("good.json", good.as_bytes());
+    // macOS leaves such files on shares.
+    write("._good.json", b"\0\x05\x16\x07Mac OS X");
+    write("wrong.json", job("0 0 25 * * *").to_string().as_bytes());
+    write("cut.json", &good.as_bytes()[..20]);
+    write("large.json", &[b' '; 70_000]);
+    let mut named = job("@yearly");
+    named["name"] = "twice".into();
+    write("one.json", named.to_string().as_bytes());
+    write("other.json", named.to_string().as_bytes());
+    let applied = voter.lab.once("jobs apply -f jobs");
+    for (file, reason) in [
+        ("wrong", "schedule:"),
+        ("cut", "invalid JSON"),
+        ("large", "64 KiB"),
+        ("one", "another file also defines the job \"twice\""),
+        ("other", "another file also defines the job \"twice\""),
+    ] {
+        let prefix = format!("jobs/{file}.json: ");
+        let line = applied.err.lines().find(|line| line.contains(&prefix));
+        let line = line.unwrap_or_else(|| panic!("{file}: {}", applied.err));
+        assert!(line.contains(reason), "{reason}: {line}");
+    }
+    assert!(!applied.err.contains("._good"), "{}", applied.err);
+    assert_eq!(applied.expect(64), "job good created\n");
+}
+
+#[apply(test_case!)]
+fn prune_deletes_named_jobs_without_a_file_unless_a_file_is_invalid() {
+    let voter = voter();
+    let lab = &voter.lab;
+    for name in ["old", "new", "wrong"] {
+        let schedule = if name == "wrong" {
+            "0 0 25 * * *"
+        } else {
+            "@yearly"
+        };
+        std::fs::write(lab.path(&format!("{name}.json")), job(schedule).to_string()).unwrap();
+    }
+    lab.once("jobs apply -f old.json").expect(0);
+    let names = || {
+        let all = lab.json("jobs list --json");
+        let all = all.as_array().unwrap().iter();
+        let names = all.map(|job| job["name"].as_str().unwrap().to_owned());
+        names.collect::<Vec<_>>()
+    };
+    lab.once("jobs apply -f new.json wrong.json --prune")
+        .expect(64);
+    assert_eq!(names(), ["old", "new"]);
+    let pruned = lab.once("jobs apply -f new.json --prune").expect(0);
+    assert_eq!(pruned, "job new unchanged\njob old deleted\n");
+    assert_eq!(names(), ["new"]);
+}
+
+#[apply(test_case!)]
+fn file_with_a_byte_order_mark_is_read() {
+    let voter = voter();
+    let text = job("@yearly").to_string();
+    let marked = format!("\u{feff}{text}\r\n");
+    let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (name, bytes) in [
+        ("notepad", marked.clone().into_bytes()),
+        ("powershell", wide),
+    ] {
+        std::fs::write(voter.lab.path(&format!("{name}.json")), bytes).unwrap();
+        let applied = voter.lab.once(&format!("jobs apply -f {name}.json"));
+        assert_eq!(applied.expect(0), format!("job {name} created\n"));
+    }
+}
+
+#[apply(test_case!)]
+fn apply_prints_weekdays_and_warns_that_a_job_is_paused() {
+    let voter = voter();
+    let applied = apply(&voter, &job("0 0 9 * * TUE"));
+    assert_eq!(applied.err.matches("Tue 2").count(), 5, "{applied:?}");
+    assert!(!applied.err.contains("paused"), "{applied:?}");
+    voter.lab.once("jobs pause x").expect(0);
+    let applied = apply(&voter, &job("0 0 10 * * TUE"));
+    assert!(applied.err.contains("job x is paused"), "{applied:?}");
+    assert_eq!(applied.expect(0), "job x changed\n");
+}
+
+#[apply(test_case!)]
+fn schedule_that_other_tools_read_differently_is_refused_or_explained() {
+    let voter = voter();
+    for (schedule, advice) in [
+        ("0 9 */100,1-7 * MON", "MON#1"),
+        ("0 */90 * * * *", "@every 90m"),
+    ] {
+        let refused = apply(&voter, &job(schedule));
+        assert!(refused.err.contains(advice), "{refused:?}");
+        refused.expect(64);
+    }
+    let explained = apply(&voter, &job("0 0 9 13 * FRI"));
+    assert!(explained.err.contains("write +FRI"), "{explained:?}");
+    explained.expect(0);
+}
+
+#[apply(test_case!)]
+fn job_output_escapes_control_characters_and_stays_valid_json() {
+    let voter = voter();
+    let mut job = job("@yearly");
+    let text = "a\u{200f}\u{202e}\u{2028}\u{85}\u{7f}b";
+    job["description"] = text.into();
+    apply(&voter, &job).expect(0);
+    for line in ["jobs get x", "jobs get x --json"] {
+        let shown = voter.lab.once(line).expect(0);
+        assert!(!shown.contains(['\u{200f}', '\u{202e}']), "{shown}");
+        let shown: Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(shown["description"], text);
+    }
+}
+
+#[apply(test_case!)]
+fn javascript_timestamp_is_accepted() {
+    let voter = voter();
+    let mut job = job("2099-01-01T09:00:00.000Z");
+    job["isRecurring"] = false.into();
+    let applied = apply(&voter, &job);
+    assert!(
+        applied.err.contains("Thu 2099-01-01T09:00:00 UTC"),
+        "{applied:?}"
+    );
+    assert_eq!(applied.expect(0), "job x created\n");
+    assert_eq!(apply(&voter, &job).expect(0), "job x unchanged\n");
+}

@@ -1,0 +1,12 @@
+//! Scheduled jobs: their files, workers, notifications, API and dashboard.
+
+pub(crate) mod api;
+mod cluster;
+mod dashboard;
+mod failures;
+mod files;
+mod killed_voters;
+mod notifications;
+mod proxies;
+mod screenshot;
+mod termination;

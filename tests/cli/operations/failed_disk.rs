@@ -1,0 +1,50 @@
+//! A voter whose disk is full.
+
+use std::io::Read;
+use std::process::Command;
+
+use crate::support::once::ended;
+use crate::support::wait::until;
+use crate::voter::Voter;
+
+/// From now on each write of the voter fails.
+fn fill_disk(voter: &Voter) {
+    let pid = voter.process.id().to_string();
+    let limit = Command::new("prlimit")
+        .args(["--fsize=0:0", "--pid", &pid])
+        .status();
+    assert!(limit.expect("prlimit, of util-linux").success());
+}
+
+#[apply(test_case!)]
+fn voter_with_a_full_disk_exits_with_69() {
+    for more in ["", "--jobs default"] {
+        // A write beyond the largest allowed file size ends a process, or fails if XFSZ is ignored.
+        let mut voter = Voter::start("trap '' XFSZ", more);
+        fill_disk(&voter);
+        let writer = voter.lab.start_line("create a --answer-within 5s");
+        let status = until("the voter exits", || voter.process.try_wait().unwrap());
+        let mut log = String::new();
+        let mut stderr = voter.process.stderr.take().unwrap();
+        stderr.read_to_string(&mut log).unwrap();
+        assert_eq!(status.code(), Some(69), "{more}: {log}");
+        assert!(log.contains("the voter has stopped"), "{more}: {log}");
+        assert_ne!(ended(writer).code, Some(0));
+    }
+}
+
+/// An operator would delete the data if the error called it unusable.
+#[apply(test_case!)]
+fn voter_that_starts_on_a_full_disk_reports_it() {
+    let mut voter = Voter::start(":", "");
+    voter.kill();
+    let voters = &voter.voters;
+    let serve = format!("serve --voter a {voters} --secret-file secret --data-dir data");
+    let full = voter
+        .lab
+        .script(&format!("trap '' XFSZ; ulimit -f 0; once {serve}"));
+    assert!(full.err.contains("free disk space"), "{full:?}");
+    assert!(!full.err.contains("cannot be used"), "{full:?}");
+    full.expect(69);
+    voter.restart();
+}

@@ -1,0 +1,128 @@
+//! How `once status`, the log and the metrics report lag and slow disks.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::support::once::{Cluster, Lab, NAMES, ended};
+use crate::support::ports::free_addr;
+use crate::support::wait::until;
+use crate::voter::Voter;
+
+/// Starts a cluster whose disks [`stall`] can stop. The lab holds the library that does it.
+fn cluster() -> (Cluster, Lab) {
+    let lab = Lab::new();
+    fs::write(lab.path("stall.c"), include_str!("../stall_fsync.c")).unwrap();
+    lab.script("cc -shared -fPIC -o stall.so stall.c").expect(0);
+    let library = lab.path("stall.so").display().to_string();
+    (Cluster::start_in(vec![("LD_PRELOAD", library)], ""), lab)
+}
+
+/// Stalls the voter's log until the returned file is removed.
+fn stall(cluster: &Cluster, at: usize) -> PathBuf {
+    let pid = cluster.nodes[at].as_ref().unwrap().id();
+    let marker = cluster.lab.path(&format!("stall-{pid}"));
+    fs::write(&marker, "").unwrap();
+    marker
+}
+
+fn until_healthy(cluster: &Cluster) -> Value {
+    until("every voter is healthy and measured", || {
+        let output = cluster.lab.once("status --json");
+        let status: Value = serde_json::from_str(&output.out).ok()?;
+        let is_measured = |voter: &Value| {
+            let has = |field| voter[field].is_number();
+            has("lag") && has("roundTripMs") && has("fsyncMs")
+        };
+        let are_measured = status["voters"].as_array()?.iter().all(is_measured);
+        (output.code == Some(0) && are_measured && status["leader"].is_string()).then_some(status)
+    })
+}
+
+#[apply(test_case!)]
+#[requires(PRELOAD)]
+fn status_exits_with_1_while_the_disk_of_the_leader_is_stalled() {
+    let (cluster, _library) = cluster();
+    let status = until_healthy(&cluster);
+    let name = status["leader"].as_str().unwrap();
+    let leader = Cluster::at(name);
+    let logged = format!("new Raft leader leader=\"{name}\"");
+    for at in 0..3 {
+        until("the leader is logged", || cluster.has_logged(at, &logged));
+    }
+
+    let marker = stall(&cluster, leader);
+    let summary = format!("{name} cannot fsync: the next loss stops all writes");
+    let output = until("the status names the disk", || {
+        let output = cluster.lab.once("status");
+        output.out.contains(&summary).then_some(output)
+    });
+    assert!(
+        output
+            .expect(1)
+            .contains("its disk does not complete an fsync")
+    );
+    until("the stall is logged", || {
+        cluster.has_logged(leader, "the disk is stalled")
+    });
+
+    fs::remove_file(marker).unwrap();
+    until_healthy(&cluster);
+    until("the slow fsync is logged", || {
+        cluster.has_logged(leader, "slow fsync")
+    });
+}
+
+#[apply(test_case!)]
+#[requires(PRELOAD)]
+fn replace_prints_progress_until_the_voter_has_caught_up() {
+    let (mut cluster, _library) = cluster();
+    until_healthy(&cluster);
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.lab.path("data-c")).unwrap();
+    cluster.serve(2);
+    until("c waits to be replaced", || {
+        let members = cluster.lab.once("members");
+        members.out.contains("once members replace c")
+    });
+    let marker = stall(&cluster, 2);
+    let mut replace = cluster.lab.start_line("members replace c");
+    let mut stderr = BufReader::new(replace.stderr.as_mut().unwrap()).lines();
+    let progress = stderr.next().unwrap().unwrap();
+    let is_progress = |line: &str| line.starts_with(&format!("once: {}: ", NAMES[2]));
+    // On a busy machine, the general note about a slow change can come first.
+    assert!(is_progress(&progress) || is_progress(&stderr.next().unwrap().unwrap()));
+    fs::remove_file(marker).unwrap();
+    assert!(!ended(replace).expect(0).contains("entries behind"));
+    until_healthy(&cluster);
+}
+
+#[apply(test_case!)]
+fn every_metric_of_the_example_alerts_and_dashboard_is_exported() {
+    let addr = free_addr();
+    let voter = Voter::start(":", &format!("--health {addr}"));
+    voter.lab.once("run k -- true").expect(0);
+    let metrics = until("the metrics are served", || {
+        let mut stream = TcpStream::connect(&addr).ok()?;
+        write!(stream, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").ok()?;
+        let mut text = String::new();
+        stream.read_to_string(&mut text).ok()?;
+        text.contains("200 OK").then_some(text)
+    });
+    assert!(metrics.contains("# TYPE raft_once_store_sync_bytes summary"));
+    let examples = concat!(
+        include_str!("../../../examples/deploy/alerts.yaml"),
+        include_str!("../../../examples/deploy/grafana.json"),
+    );
+    let words = examples.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    // A job has metrics only after it has run.
+    for name in words.filter(|word| word.starts_with("raft_once_") && !word.contains("by_job")) {
+        assert!(
+            metrics.contains(&format!("\n{name}{{")),
+            "{name}: {metrics}"
+        );
+    }
+}

@@ -1,0 +1,19 @@
+//! Running voters: membership, tickets, health, backups, failing disks and recovery.
+
+mod addresses;
+mod alerts;
+mod backup;
+mod corruption;
+mod disasters;
+mod failed_disk;
+mod file_permissions;
+mod health;
+mod inspect;
+mod members;
+mod refusals;
+mod relay;
+mod restored_disks;
+mod split_brain;
+mod stalls;
+mod tickets;
+mod voter_states;

@@ -1,0 +1,100 @@
+//! `once exempt` starts a service that outlives the work around it.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use super::descendants::{WORKER, running_workers, wait_for_exit};
+use super::whole_work::{run_job, wait_for_status};
+use crate::support::once::{Lab, ended, signal};
+use crate::support::wait::until;
+use crate::voter::Voter;
+
+/// Writes `bin/work`, which starts two services and then an ordinary worker, and ends with `end`.
+/// One service stays in its process group. The other detaches, and loses its environment as an ssh
+/// master does.
+fn prepare(lab: &Lab, end: &str) {
+    lab.stub("worker", WORKER);
+    let work = format!(
+        "#!/bin/sh
+        started() {{ until [ $(wc -l < workers) = $1 ]; do sleep 0.01; done; }}
+        touch workers
+        bin/once exempt -- bin/worker &
+        bin/once exempt -- setsid -f env -i bin/worker
+        started 2
+        bin/worker &
+        started 3
+        {end}"
+    );
+    lab.stub("work", &work);
+}
+
+#[track_caller]
+fn assert_only_services_run(lab: &Lab) {
+    assert_eq!(running_workers(lab), lab.lines("workers")[..2]);
+}
+
+fn end_services(lab: &Lab) {
+    fs::write(lab.path("go"), "").unwrap();
+    until("the services end", || running_workers(lab).is_empty());
+}
+
+#[apply(test_case!)]
+fn failed_job_leaves_its_services_running_and_names_what_it_ended() {
+    let voter = Voter::start("exec 2> log", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    prepare(lab, "exit 1");
+
+    run_job(lab, "job", json!({}));
+    wait_for_status(lab, "job", "FAILED");
+    assert_only_services_run(lab);
+
+    let worker = format!("worker (pid {})", lab.lines("workers")[2]);
+    let error = lab.json("jobs get job")["last"]["error"].to_string();
+    assert!(error.contains(&worker), "{error}");
+    until("it is logged", || {
+        lab.lines("log").concat().contains(&worker)
+    });
+    end_services(lab);
+}
+
+#[apply(test_case!)]
+fn interrupted_task_or_lock_leaves_its_services_running_without_the_lock() {
+    for subcommand in ["run", "lock"] {
+        let lab = Lab::new();
+        prepare(&lab, "wait");
+        let mut once = lab.start([subcommand, "a", "--", "bin/work"]);
+        until("all run", || lab.lines("workers").len() == 3);
+
+        signal(&once, Signal::SIGTERM);
+        wait_for_exit(&mut once);
+        assert_only_services_run(&lab);
+        lab.once("lock a --no-wait -- true").expect(0);
+
+        end_services(&lab);
+        ended(once).expect(143);
+    }
+}
+
+/// As in a pane of an exempt tmux server.
+#[apply(test_case!)]
+fn once_inside_a_service_supervises_its_own_work() {
+    let lab = Lab::new();
+    prepare(&lab, "wait");
+    let mut once = lab.start(["exempt", "--", "bin/once", "run", "a", "--", "bin/work"]);
+    until("all run", || lab.lines("workers").len() == 3);
+
+    signal(&once, Signal::SIGTERM);
+    wait_for_exit(&mut once);
+    assert_only_services_run(&lab);
+    end_services(&lab);
+}
+
+#[apply(test_case!)]
+fn exit_code_is_that_of_the_command() {
+    let lab = Lab::new();
+    lab.once("exempt -- exit 3").expect(3);
+    lab.script("once exempt -- no-such-command").expect(127);
+    lab.script("once exempt -- /").expect(126);
+}

@@ -1,0 +1,58 @@
+//! A log filter that outlives its failed script writes the script's last output before it is ended.
+
+use serde_json::json;
+
+use super::whole_work::{run_job, wait_for_status};
+use crate::support::once::{Lab, ended};
+use crate::voter::Voter;
+
+/// Writes `bin/work`, whose filter writes only after the script has ended with `end`.
+fn prepare(lab: &Lab, end: &str) {
+    let filter = r#"read -rd ''; sleep 0.1; echo "filtered: $REPLY""#;
+    lab.stub(
+        "work",
+        &format!("#!/bin/bash\nexec > >({filter})\necho disk full\n{end}\n"),
+    );
+}
+
+#[apply(test_case!)]
+fn last_output_of_a_failed_job_reaches_its_history() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    prepare(lab, "exit 1");
+
+    run_job(lab, "job", json!({}));
+    wait_for_status(lab, "job", "FAILED");
+    let error = &lab.json("jobs get job")["last"]["error"];
+    assert_eq!(error, "exit code 1: filtered: disk full");
+}
+
+#[apply(test_case!)]
+fn last_output_of_a_failed_task_or_lock_is_written() {
+    for (call, end, code) in [
+        ("run a --at-least-once --retries 0", "exit 1", 1),
+        ("run a", "kill -KILL $$", 137),
+        ("lock a", "kill -KILL $$", 137),
+    ] {
+        let lab = Lab::new();
+        prepare(&lab, end);
+        let out = lab.once(&format!("{call} -- exec bin/work")).expect(code);
+        assert_eq!(out.trim(), "filtered: disk full", "{call}");
+    }
+}
+
+/// As in a container, which ends with its first process.
+#[apply(test_case!)]
+#[requires(PID_NAMESPACES)]
+fn last_output_of_a_failed_task_is_written_before_pid_1_exits() {
+    let lab = Lab::new();
+    prepare(&lab, "exit 1");
+
+    let mut unshare = lab.command("unshare");
+    unshare
+        .args(["-pf", "--mount-proc", env!("CARGO_BIN_EXE_once")])
+        .args(["run", "a", "--"])
+        .arg(lab.path("bin/work"));
+    let out = ended(unshare.spawn().unwrap()).expect(1);
+    assert_eq!(out.trim(), "filtered: disk full");
+}
