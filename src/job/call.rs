@@ -35,7 +35,8 @@ const REDIRECTS_MAX: usize = 5;
 /// Timeout for the call or command that delivers a failure notification.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Shorter than `NOTIFY_TIMEOUT`, so that the error shows whether a webhook is unreachable or slow.
+/// The connect timeout of a notification. It is shorter than `NOTIFY_TIMEOUT`, so that the error
+/// shows whether a webhook is unreachable or slow.
 const NOTIFY_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMMAND_NOT_ALLOWED: &str = "this worker does not allow this command: allow it on all voters";
@@ -50,6 +51,7 @@ type Headers = Vec<(String, String)>;
 enum RequestFailure {
     /// The request may or may not have arrived.
     NoResponse(String),
+    /// The server responded, but the response is neither a success nor a redirect to follow.
     Rejected(String, Box<Response>),
 }
 
@@ -58,13 +60,16 @@ enum RequestFailure {
 pub(crate) struct ActionRunner {
     client: Result<Client, String>,
     notification_client: Result<Client, String>,
+
     rules: JobRules,
     /// Identifies the cluster and namespace to which the commands belong.
     pub(super) scope: u64,
     notification_permits: Arc<Semaphore>,
+
     targets: TargetFilter,
     /// The error from loading the system's trust roots. If set, HTTPS calls fail with it.
     trust_store_error: Option<String>,
+
     #[cfg(test)]
     stub: Option<ActionStub>,
     /// Collects the bodies of notifications in tests, instead of sending them.
@@ -86,6 +91,7 @@ impl ActionRunner {
             Ok(config) => (Ok(config.with_no_client_auth()), None),
             Err(error) => (tls_config_with_roots(RootCertStore::empty()), Some(error)),
         };
+
         Self {
             trust_store_error: trust_store_error.map(|error| error.to_string()),
             ..Self::with_tls_config(rules, config)
@@ -112,6 +118,7 @@ impl ActionRunner {
             }
             client.build().map_err(|error| describe_error(&error))
         };
+
         Self {
             client: build_client(None),
             notification_client: build_client(Some(NOTIFY_CONNECT_TIMEOUT)),
@@ -150,11 +157,13 @@ impl ActionRunner {
         interrupt: impl Future<Output = AttemptResult>,
     ) -> AttemptResult {
         let time_limit = Duration::from_millis(spec.timeout_ms);
+
         #[cfg(test)]
         if let Some(stub) = &self.stub {
             let action = async { stub(key.into(), attempt).await.into() };
             return first_of(action, first_of(interrupt, time_out(time_limit))).await;
         }
+
         match &spec.action {
             Action::Call(call) => first_of(self.run_call(call, key, time_limit), interrupt).await,
             // Check again, because the job may have changed since this worker decided to claim it.
@@ -192,19 +201,23 @@ impl ActionRunner {
     ) -> Result<Response, RequestFailure> {
         let client = client.clone().map_err(RequestFailure::NoResponse)?;
         let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NoResponse)?;
+
         let mut redirects = 0;
         loop {
             let request = self
                 .build_request(&client, call, &method, &url, &headers)
                 .map_err(RequestFailure::NoResponse)?;
+
+            // Strip the URL from an error, because it may be a credential.
             let response = request.header(IDEMPOTENCY_KEY, key).send().await;
-            // Strip the URL from the error, because it may be a credential.
             let response = response.map_err(|error| {
                 RequestFailure::NoResponse(describe_error(&error.without_url()))
             })?;
+
             if is_completed(&method, response.status()) {
                 return Ok(response);
             }
+
             let location = response.headers().get(LOCATION);
             let location = location.and_then(|location| location.to_str().ok());
             match redirect_target(&method, &url, response.status(), location) {
@@ -241,6 +254,7 @@ impl ActionRunner {
             crate::sync::lock(outbox).push(report.json.clone());
             return Ok(());
         }
+
         let _permit = self.notification_permits.acquire().await;
         match action {
             Action::Call(call) => {
@@ -258,22 +272,27 @@ impl ActionRunner {
     ) -> Result<(), DeliveryError> {
         let url = webhook::resolve(&call.url, self.rules.secrets.as_deref());
         call.url = url.map_err(DeliveryError::new)?;
+
         call.body.clone_from(&report.json);
+
+        // Match by prefix, because the stored name has a suffix if its value comes from a file.
         let is_content_type =
             |(name, _): &(String, String)| name.to_ascii_lowercase().starts_with("content-type");
         if !call.headers.iter().any(is_content_type) {
             let json = ("Content-Type".into(), "application/json".into());
             call.headers.push(json);
         }
+
         let request = self.call(&self.notification_client, &call, &report.key);
-        request.await.map(drop).map_err(|error| match error {
-            RequestFailure::NoResponse(reason) => DeliveryError::new(reason),
+        match request.await {
+            Ok(_) => Ok(()),
+            Err(RequestFailure::NoResponse(reason)) => Err(DeliveryError::new(reason)),
             // Omit the body, which may quote the URL.
-            RequestFailure::Rejected(reason, response) => DeliveryError {
+            Err(RequestFailure::Rejected(reason, response)) => Err(DeliveryError {
                 reason,
                 retry_after: response::retry_after(&response),
-            },
-        })
+            }),
+        }
     }
 
     async fn notify_command(
@@ -284,6 +303,7 @@ impl ActionRunner {
         if !argv.first().is_some_and(|name| self.rules.allows(name)) {
             return Err(DeliveryError::new(COMMAND_NOT_ALLOWED));
         }
+
         let user = self.rules.user.as_deref();
         let env = [
             ("ONCE_FAILURE", report.json.as_str()),
@@ -291,8 +311,10 @@ impl ActionRunner {
         ];
         let interrupt = time_out(NOTIFY_TIMEOUT);
         let running = command(argv, &report.key, &env, user, self.scope, interrupt);
+
         // A process that cannot be killed must not hold up the destination's other notifications.
         let result = first_of(running, time_out(NOTIFY_TIMEOUT + TERMINATION_TIMEOUT)).await;
+
         if result.outcome.is_success() {
             Ok(())
         } else {
@@ -304,6 +326,7 @@ impl ActionRunner {
         let method = Method::from_bytes(call.method.as_bytes())
             .map_err(|_| format!("invalid method {:?}", call.method))?;
         let url = Url::parse(&call.url).map_err(|error| format!("invalid URL: {error}"))?;
+
         let secrets_dir = self.rules.secrets.as_deref();
         let headers = call
             .headers
@@ -328,24 +351,27 @@ impl ActionRunner {
                 "HTTPS calls are unavailable on this worker: {error}"
             ));
         }
+
         let mut request = client.request(method.clone(), url.clone());
         for (name, value) in headers {
             request = request.header(name, value);
         }
+
         // The response body is shown to users, so prevent the server from compressing it.
-        let names = headers.iter().map(|(name, _)| name);
-        if !names
-            .into_iter()
-            .any(|name| ACCEPT_ENCODING == name.as_str())
-        {
+        let has_accept_encoding = headers
+            .iter()
+            .any(|(name, _)| ACCEPT_ENCODING == name.as_str());
+        if !has_accept_encoding {
             request = request.header(ACCEPT_ENCODING, "identity");
         }
+
         if !call.body.is_empty() {
             request = request.body(call.body.clone());
         } else if matches!(*method, Method::POST | Method::PUT | Method::PATCH) {
             // hyper omits the length of an empty body, which some servers reject with 411.
             request = request.header(CONTENT_LENGTH, "0");
         }
+
         Ok(request)
     }
 }
@@ -362,6 +388,7 @@ async fn first_of(
     }
 }
 
+/// Waits for `time_limit`, and returns the result of an attempt that has timed out.
 async fn time_out(time_limit: Duration) -> AttemptResult {
     sleep(time_limit).await;
     AttemptResult::failed(timeout_reason(time_limit))
@@ -391,6 +418,7 @@ fn redirect_target(
     let Some(to) = location.and_then(|to| from.join(to).ok()) else {
         return Err(format!("HTTP {status}"));
     };
+
     match status {
         StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {}
         StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND | StatusCode::SEE_OTHER => {
@@ -403,6 +431,7 @@ fn redirect_target(
         }
         _ => return Err(format!("HTTP {status}")),
     }
+
     let is_https_upgrade = from.scheme() == "http"
         && to.scheme() == "https"
         && from.host() == to.host()

@@ -24,19 +24,19 @@ pub(super) fn wait_for_changes(
         let subscription = &*client.subscription;
         let group = client.group();
         let mut watcher = KeyWatcher::new(subscription, None);
+
         loop {
             let query = StateQuery::JobChanges { group, after };
-            let read = subscription
-                .read_monotonic(query)
-                .await
-                .map(|response| match response {
-                    Response::Jobs(JobsResponse::Changes(job::ChangedJobs { jobs, upto }))
-                        if upto > after =>
-                    {
-                        ControlFlow::Break((upto, jobs))
-                    }
-                    _ => ControlFlow::Continue(after),
-                });
+            let response = subscription.read_monotonic(query).await;
+            let read = response.map(|response| match response {
+                Response::Jobs(JobsResponse::Changes(job::ChangedJobs { jobs, upto }))
+                    if upto > after =>
+                {
+                    ControlFlow::Break((upto, jobs))
+                }
+                _ => ControlFlow::Continue(after),
+            });
+
             if let Some(changes) = watcher.break_or_wait(read).await? {
                 return Ok(changes);
             }

@@ -92,6 +92,7 @@ impl JobsClient {
 
     /// Returns a random claim ID with this marker.
     pub(super) fn new_marked_id(&self, marker: Marker) -> ClaimId {
+        // The payload is the lower half of a random ID.
         marker.id(u128::from_be_bytes(self.new_claim_id().0) as u64)
     }
 
@@ -104,6 +105,7 @@ impl JobsClient {
         hasher.update(&self.subscription.network().network_id()?.0);
         hasher.update(self.subscription.group().as_bytes());
         hasher.update(key.as_bytes());
+
         let mut id = ClaimId([0; 16]);
         id.0.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
         Some(id)
@@ -140,8 +142,10 @@ impl JobsClient {
         if self.has_level_1_voters() {
             return Ok(JobDetails::default());
         }
+
         match self.query(JobsQuery::Details { job }).await {
             Ok(JobsResponse::Details(details)) => Ok(*details),
+            // A voter of release 0.1.0 may have connected since the check above.
             Err(RequestError::Offline(_)) if self.has_level_1_voters() => Ok(JobDetails::default()),
             Err(error) => Err(error),
             Ok(_) => Err(RequestError::NO_RESPONSE),
@@ -158,6 +162,7 @@ impl JobsClient {
             || self.subscription.network().client().min_voter_level() < QUEUE_LEVEL;
         let (mut from, to) = jobs.into_inner();
         let mut queued = Vec::new();
+
         while !is_unsupported() {
             let page = match self.query(JobsQuery::Notifications { from, to }).await {
                 Ok(JobsResponse::Notifications(Some(page))) => page,
@@ -166,12 +171,14 @@ impl JobsClient {
                 Err(error) => return Err(error),
                 Ok(_) => return Err(RequestError::NO_RESPONSE),
             };
+
             queued.extend(page.queued);
             match page.next {
                 Some(next) => from = next,
                 None => return Ok(Some(NotificationPage { queued, ..page })),
             }
         }
+
         Ok(None)
     }
 
@@ -180,6 +187,7 @@ impl JobsClient {
         let Some((first, last)) = jobs.first().zip(jobs.last()) else {
             return Ok(());
         };
+
         let page = self.notifications(first.id()..=last.id()).await?;
         for queued in page.into_iter().flat_map(|page| page.queued) {
             if let Ok(index) = jobs.binary_search_by_key(&queued.row.job, Status::id) {
@@ -213,9 +221,11 @@ impl JobsClient {
             .subscription
             .request(RequestBody::Jobs { group, query })
             .await?;
+
         if let JobsResponse::Job { version, .. } | JobsResponse::Page { version, .. } = &response {
             self.subscription.observe_version(*version, None);
         }
+
         Ok(response)
     }
 
@@ -246,6 +256,7 @@ impl JobsClient {
         let Some(status) = self.status(lookup) else {
             return Ok(None);
         };
+
         let details = self.details(status.id()).await?;
         let mut status = status.with_details(details);
         self.add_notifications(std::slice::from_mut(&mut status))
@@ -301,6 +312,7 @@ impl JobsClient {
         let job = existing.id();
         let finalize = self.command(job, finalize_id, Version::ZERO, JobStep::FinalizeFailures);
         self.commit(finalize).await?;
+
         // Voters of release 0.1.0 understand only `Change`.
         let use_legacy_step = document.on_failure.is_none() && !existing.has_on_failure();
         let changed = self.update(id, job, |job, _| {
@@ -313,6 +325,7 @@ impl JobsClient {
                 JobStep::ChangeWith(spec, action.map(Arc::new))
             })
         });
+
         Ok(changed.await?.with_on_failure(document))
     }
 
@@ -341,25 +354,30 @@ impl JobsClient {
         job: JobId,
         step: impl Fn(Option<&Status>, Timestamp) -> Result<JobStep, JobsError>,
     ) -> Result<(JobReply, JobWorkers), JobsError> {
-        let mut level_retries = 0..LEVEL_RETRIES_MAX;
+        let mut level_retries = 0;
+
         for _ in 0..CONFLICT_RETRIES_MAX {
             let lookup = self.lookup(JobsQuery::Get { job }).await?;
             let version = lookup.version;
             let workers = lookup.workers.clone();
             let status = self.status(lookup);
+
             let step = step(status.as_ref(), timestamp(workers.now_ms))?;
             let programs = step.programs().collect::<Vec<_>>().join(",");
             let command = self.command(job, id, version, step);
             let reply = self.commit(command).await?;
+
             match reply.refusal {
                 None => return Ok((reply, workers)),
                 Some(JobRefusal::Changed) => {}
-                Some(JobRefusal::NotFinalized) if level_retries.next().is_some() => {
+                Some(JobRefusal::NotFinalized) if level_retries < LEVEL_RETRIES_MAX => {
+                    level_retries += 1;
                     sleep(LEVEL_RETRY_INTERVAL).await;
                 }
                 Some(refusal) => return Err(JobsError::from_refusal(refusal, &programs)),
             }
         }
+
         Err(JobsError::Busy)
     }
 

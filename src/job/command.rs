@@ -16,7 +16,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
 use super::outcome::{AttemptResult, OutputTail};
-use super::supervised::{GRACE_TIMEOUT, Record, Supervised, warn_if_marker_is_unreadable};
+use super::supervised::{CommandRecord, GRACE_TIMEOUT, Supervised, warn_if_marker_is_unreadable};
 pub(super) use super::supervised::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::engine::state_machine::task::{Failure, Outcome};
 use crate::supervisor::{Entry, MARKER_ENV, describe, describe_first};
@@ -43,7 +43,8 @@ const FIRST_NON_STDIO_FD: i32 = 3;
 const CHUNK_BYTES: usize = 4 * 1024;
 const DRAIN_CHUNKS_MAX: usize = 256;
 
-/// How many ended processes the history names. It has little space, which the error needs too.
+/// How many terminated processes the history names. It has little space, which the error message
+/// needs too.
 const ENDED_NAMED_MAX: usize = 2;
 
 /// Runs a command with the additional variables `env`, as `user` if given, and captures the end of
@@ -62,30 +63,37 @@ pub(super) async fn command(
     let Some((program, arguments)) = argv.split_first() else {
         return AttemptResult::failed("the command is empty");
     };
+
     let mut command = build_command(program, arguments, key, env);
     let user = match user.map(|user| run_as(&mut command, user)).transpose() {
         Ok(user) => user,
         Err(reason) => return AttemptResult::failed(reason),
     };
-    let record = Record::create(scope);
+
+    let record = CommandRecord::create(scope);
     command.env(MARKER_ENV, &record.marker);
+
     let spawned = io::pipe().and_then(|(output, input)| {
         // Scripts open `/dev/stderr`, which requires owning the pipe. If a container forbids the
         // change of owner, only those scripts fail.
         if user.is_some() {
             let _ = fchown(&input, user, None);
         }
+
         command.stdout(input.try_clone()?).stderr(input);
         let output = Receiver::from_owned_fd(output.into())?;
         isolate(&mut command)?;
         Ok((command.spawn()?, output))
     });
+
     // Close our copies of the pipe's write end, or the reader would never see EOF.
     drop(command);
+
     let (child, output) = match spawned {
         Ok(spawned) => spawned,
         Err(error) => return AttemptResult::failed(format!("cannot start {program:?}: {error}")),
     };
+
     if let Some(id) = child.id() {
         let is_other_user = user.is_some_and(|user| user != geteuid().as_raw());
         warn_if_marker_is_unreadable(Pid::from_raw(id as i32), is_other_user);
@@ -93,6 +101,7 @@ pub(super) async fn command(
 
     let mut running = Running::new(child, record);
     let mut tail = OutputTail::default();
+
     // Reading continues during termination, or a command that logs its cleanup could block.
     let reading = async {
         read_all(&output, &mut tail).await;
@@ -102,6 +111,7 @@ pub(super) async fn command(
         end = running.wait_or_terminate(interrupt) => end,
         () = reading => unreachable!("the reader never completes"),
     };
+
     if let Err(error) = read_remaining(output, &mut tail) {
         tracing::warn!(%error, "cannot read the output of {program:?}");
     }
@@ -110,12 +120,13 @@ pub(super) async fn command(
         let processes = describe(&end.ended);
         tracing::warn!(key, "ended the unfinished work of {program:?}: {processes}");
 
-        // The result of an interruption says by itself that the work was ended.
+        // The result of an interruption already implies that the work was terminated.
         if !end.is_interrupted {
             let first = describe_first(ENDED_NAMED_MAX, &end.ended);
             tail.push(format!("\nonce: ended {first}").as_bytes());
         }
     }
+
     end.result.with_output(tail.as_bytes())
 }
 
@@ -132,6 +143,7 @@ fn outcome_of(exit_status: io::Result<ExitStatus>) -> Outcome {
 
 fn build_command(program: &str, arguments: &[String], key: &str, env: &[(&str, &str)]) -> Command {
     let mut command = Command::new(program);
+
     for (name, _) in std::env::vars_os() {
         if name
             .as_encoded_bytes()
@@ -140,6 +152,7 @@ fn build_command(program: &str, arguments: &[String], key: &str, env: &[(&str, &
             command.env_remove(name);
         }
     }
+
     command
         .args(arguments)
         .env("ONCE_IDEMPOTENCY_KEY", key)
@@ -147,9 +160,11 @@ fn build_command(program: &str, arguments: &[String], key: &str, env: &[(&str, &
         .envs(env.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true);
+
     if let Some(hook) = BEFORE_SPAWN.get() {
         hook(&mut command);
     }
+
     command
 }
 
@@ -170,6 +185,7 @@ fn run_as(command: &mut Command, name: &str) -> Result<u32, String> {
     let user = user.and_then(|user| user.ok_or("no such user".into()));
     let user = user.map_err(|error| format!("cannot run the command as {name}: {error}"))?;
     let uid = user.uid.as_raw();
+
     // Setting the UID also drops root's supplementary groups.
     command
         .uid(uid)
@@ -196,12 +212,14 @@ struct End {
 }
 
 impl Running {
-    fn new(command: Child, record: Record) -> Self {
+    fn new(command: Child, record: CommandRecord) -> Self {
         let pid = command.id().map(|id| Pid::from_raw(id as i32));
         let work = pid.map(|pid| Supervised::new(pid, record));
         Self { command, work }
     }
 
+    /// Waits for the command or for `interrupt`. Unless the command has succeeded by itself, then
+    /// terminates whatever remains of its work.
     async fn wait_or_terminate(&mut self, interrupt: impl Future<Output = AttemptResult>) -> End {
         let (result, is_interrupted) = tokio::select! {
             biased;
@@ -211,7 +229,8 @@ impl Running {
 
         let mut ended = Vec::new();
         if let Some(work) = &self.work {
-            // What a failed command has left would run beside the retry or the next tick.
+            // Processes that a failed command has left behind would run concurrently with the retry
+            // or the next tick.
             let has_failed = !result.outcome.is_success();
             if is_interrupted || (has_failed && !work.settle().await) {
                 (ended, _) = tokio::join!(work.terminate(GRACE_TIMEOUT), self.command.wait());
@@ -235,8 +254,8 @@ impl Drop for Running {
     }
 }
 
-/// Reads what a command wrote before it exited. That is in the pipe by now, but the runtime may not
-/// have seen the readiness event.
+/// Reads what a command wrote before it exited. That output is already in the pipe, but the runtime
+/// may not have seen the readiness event, so this reads from the descriptor directly.
 fn read_remaining(output: Receiver, tail: &mut OutputTail) -> io::Result<()> {
     let mut pipe = File::from(output.into_nonblocking_fd()?);
     let mut chunk = [0; CHUNK_BYTES];
@@ -246,6 +265,7 @@ fn read_remaining(output: Receiver, tail: &mut OutputTail) -> io::Result<()> {
             Ok(count) => tail.push(&chunk[..count]),
         }
     }
+
     // Keep draining the pipe, because background children may continue to write.
     let background_output = Receiver::from_owned_fd(pipe.into())?;
     tokio::spawn(async move { read_all(&background_output, &mut OutputTail::default()).await });
@@ -262,6 +282,7 @@ async fn read_all(output: &Receiver, tail: &mut OutputTail) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => return,
         }
+
         // Yield, so that a command that never stops writing cannot starve its own timeout.
         tokio::task::consume_budget().await;
     }
@@ -344,7 +365,7 @@ mod tests {
         let script = format!("trap '' TERM; {}", script(&file, "wait")[2]);
         let mut command = build_command("sh", &["-c".into(), script], "k", &[]);
         isolate(&mut command).unwrap();
-        let mut running = Running::new(command.spawn().unwrap(), Record::create(0));
+        let mut running = Running::new(command.spawn().unwrap(), CommandRecord::create(0));
         let child = wait_for_child_pid(&file).await;
         let work = running.work.take().unwrap();
         let grace = Duration::from_millis(20);

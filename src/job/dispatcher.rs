@@ -29,7 +29,7 @@ use crate::id::Version;
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 const LIST_INTERVAL_PER_ROW: Duration = Duration::from_millis(5);
 
-/// How often a busy destination is checked: its claim usually ends long before its timeout.
+/// How often a busy destination is checked, because its claim usually ends long before its timeout.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a stopping worker waits for the leader before it leaves the queue to other workers.
@@ -56,6 +56,8 @@ pub(super) async fn run_dispatcher(notifier: Arc<Notifier>, stop: CancellationTo
         active: BTreeMap::new(),
     };
     stop.run_until_cancelled(dispatcher.run()).await;
+
+    // The executions that ended last may have queued notifications since the previous listing.
     if let Ok(Ok(Some(queue))) = timeout(STOP_TIMEOUT, dispatcher.notifier.queue()).await {
         dispatcher.start_due(queue);
     }
@@ -66,6 +68,7 @@ struct Dispatcher {
     notifier: Arc<Notifier>,
     stop: CancellationToken,
     senders: JoinSet<()>,
+    /// The sender of each destination that has one.
     active: BTreeMap<DestinationId, AbortHandle>,
 }
 
@@ -77,6 +80,8 @@ impl Dispatcher {
                 Ok(None) => (0, Duration::MAX),
                 Err(_) => (0, Duration::ZERO),
             };
+
+            // Always wait for the interval, and then until there may be something new to send.
             let interval = LIST_INTERVAL + LIST_INTERVAL_PER_ROW * rows as u32;
             sleep(interval).await;
             tokio::select! {
@@ -93,14 +98,16 @@ impl Dispatcher {
     fn start_due(&mut self, mut queue: NotificationPage) -> Duration {
         self.active.retain(|_, sender| !sender.is_finished());
         queue.queued.sort_by_key(|entry| entry.row.queued_version);
+
         let mut due = BTreeMap::<DestinationId, Vec<DueNotification>>::new();
         let mut next_due = Duration::MAX;
         for QueuedNotification { row, destination } in queue.queued {
             let age = Duration::from_millis(queue.now_ms.abs_diff(row.queued_at_ms));
             let has_destination = destination.is_some() || self.notifier.has_fallback();
-            // A notification that cannot be sent stays queued until its TTL ends, and is then
-            // discarded.
-            let retry = row.retry.filter(|_| has_destination);
+
+            // A notification cannot be sent if it has no destination or the workers have given up
+            // on it. It then stays queued until its TTL ends, and is discarded.
+            let retry = if has_destination { row.retry } else { None };
             let wait = match retry {
                 Some(retry) => Duration::from_millis(retry.remaining_ms(queue.now_ms)),
                 None if row.attempts == 0 => NO_DESTINATION_TTL.saturating_sub(age),
@@ -110,12 +117,14 @@ impl Dispatcher {
                 next_due = next_due.min(wait);
                 continue;
             }
+
             due.entry(destination).or_default().push(DueNotification {
                 row,
                 is_expired: retry.is_none(),
                 retry_until: Instant::now() + RETRY_TIMEOUT.saturating_sub(age),
             });
         }
+
         for (destination, notifications) in due {
             if self.active.len() < SENDERS_MAX && !self.active.contains_key(&destination) {
                 let sender = DestinationSender {
@@ -126,6 +135,7 @@ impl Dispatcher {
                 self.active.insert(destination, handle);
             }
         }
+
         next_due
     }
 }
@@ -166,8 +176,10 @@ impl DestinationSender {
                 Ok(NotificationClaim::Gone) => (Duration::ZERO, false),
                 Err(_) => return,
             };
+
             let delay_elapsed = sleep(delay.min(BUSY_INTERVAL));
-            if self.stop.run_until_cancelled(delay_elapsed).await.is_none() || is_busy {
+            let is_stopping = self.stop.run_until_cancelled(delay_elapsed).await.is_none();
+            if is_stopping || is_busy {
                 return;
             }
         }
@@ -187,10 +199,12 @@ impl DestinationSender {
             self.commit(&due.row, id, discard).await?;
             return Ok(NotificationClaim::Gone);
         }
+
         loop {
             let Some(action) = self.notifier.destination(due.row.job).await? else {
                 return Ok(NotificationClaim::Gone);
             };
+
             let attempt = attempts.saturating_add(1);
             let claim = NotifyStep::Claim { attempt };
             let wait = match self.commit(&due.row, id, claim).await? {
@@ -202,6 +216,7 @@ impl DestinationSender {
                     });
                 }
             };
+
             // Wait out the normal send interval here. Giving up would leave the destination idle
             // until the next listing.
             if wait > SEND_INTERVAL {
@@ -227,6 +242,7 @@ impl DestinationSender {
             worker: row.worker.clone(),
         };
         let report = FailureReport::new(&self.notifier.client.namespace, job, &incident);
+
         let (result, busy_for) = match self.notifier.send(action, &report).await {
             Ok(()) => (DeliveryResult::Delivered, SEND_INTERVAL),
             Err(error) => {
@@ -236,15 +252,19 @@ impl DestinationSender {
                 (result, error.retry_after.max(SEND_INTERVAL))
             }
         };
+
+        // The notification of a stop must not start the quiet period, which would suppress real
+        // failures. Settling a delivery starts that period unless the notification is gone, so
+        // discard it first.
         let is_delivered_stop = result == DeliveryResult::Delivered && incident.is_stop();
         if is_delivered_stop {
-            // Settling a delivery starts the quiet period, unless the notification is gone.
             let attempts = row.attempts.saturating_add(1);
             let discard_id = self.notifier.client.new_claim_id();
             let _ = self
                 .commit(row, discard_id, NotifyStep::Discard { attempts })
                 .await;
         }
+
         let cooldown_ms = busy_for.as_millis() as u64;
         let settle = NotifyStep::Settle {
             result,
@@ -252,20 +272,24 @@ impl DestinationSender {
         };
         // This fails only if the node shuts down, in which case the claim expires.
         let _ = self.commit(row, id, settle).await;
+
         if is_delivered_stop {
-            self.report_failure_behind(row).await;
+            self.report_suppressed_failure(row).await;
         }
+
         busy_for
     }
 
-    /// Reports a real failure that was not queued because the notification of a stop stood for it.
-    async fn report_failure_behind(&self, stop: &NotificationRow) {
+    /// Reports a real failure that happened while the notification of a stop was pending. The
+    /// cluster did not queue it, because a job has at most one notification of each kind.
+    async fn report_suppressed_failure(&self, stop: &NotificationRow) {
         let client = &self.notifier.client;
         let lookup = || async { Ok(client.lookup(JobsQuery::Get { job: stop.job }).await?) };
         let observed = retry_while_offline(lookup).await.ok();
         let Some(observed) = observed.and_then(|found| found.observed) else {
             return;
         };
+
         let later = incidents(&observed.job, stop.kind, stop.queued_version, 0);
         if let Some(failure) = later.iter().find(|incident| !incident.is_stop()) {
             sleep(SEND_INTERVAL).await;
@@ -285,6 +309,7 @@ impl DestinationSender {
             queued_version: row.queued_version,
             step,
         });
+
         let command = client.command(row.job, id, Version::ZERO, step);
         retry_while_offline(|| async { Ok(client.propose(command.clone()).await?) }).await
     }
@@ -293,6 +318,7 @@ impl DestinationSender {
 fn failure_result(cause: &DeliveryError, is_retried: bool, attempt: u32) -> DeliveryResult {
     let mut error = cause.to_string();
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+
     if is_retried {
         let after_ms = delivery::backoff(attempt).as_millis() as u64;
         DeliveryResult::Retry { error, after_ms }

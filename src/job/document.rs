@@ -61,6 +61,7 @@ impl JobDocument {
     pub(super) fn parse(text: &str, now: Timestamp, name: Option<&str>) -> Result<Self> {
         let mut job = NewJob::parse(text)?;
         job.name = job.name.or_else(|| name.map(String::from));
+
         let on_failure = job.on_failure.take().map(|on_failure| {
             let prefix_field = |error: JobError| {
                 let field = match error.field.as_str() {
@@ -71,6 +72,7 @@ impl JobDocument {
             };
             build_failure_action(on_failure).map_err(prefix_field)
         });
+
         Ok(Self {
             on_failure: on_failure.transpose()?,
             spec: build_spec(job, now)?,
@@ -84,14 +86,12 @@ pub(super) fn parse_on_failure(text: &str) -> Result<Action> {
 }
 
 fn build_failure_action(on_failure: OnFailure) -> Result<Action> {
-    if on_failure
-        .method
-        .as_ref()
-        .is_some_and(|method| !METHODS_WITH_BODY.contains(&method.as_str()))
-    {
+    let lacks_body = |method: &String| !METHODS_WITH_BODY.contains(&method.as_str());
+    if on_failure.method.as_ref().is_some_and(lacks_body) {
         let message = "a notification has a JSON body: use POST, PUT or PATCH";
         return invalid("method", message);
     }
+
     let api = on_failure.api.map(|url| webhook::to_stored(url, check_url));
     build_action(ActionFields {
         api: api.transpose().or_else(|message| invalid("api", message))?,
@@ -110,6 +110,7 @@ pub(super) fn spec_created_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec>
     if let Some(message) = Schedule::refusal(&spec.schedule) {
         return invalid("schedule", message);
     }
+
     let schedule = Schedule::from_spec(spec).or_else(|message| invalid("schedule", message))?;
     let Some(after) = schedule.tick_at(now) else {
         return invalid("", "the leader's clock is not set");
@@ -118,6 +119,7 @@ pub(super) fn spec_created_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec>
         let message = format!("{:?} is in the past: use a later time", spec.schedule);
         return invalid("schedule", message);
     }
+
     let mut spec = spec.clone();
     spec.base.after = after;
     Ok(spec)
@@ -150,6 +152,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         );
         return invalid("timezone", message);
     };
+
     job.schedule = Schedule::normalize(&job.schedule);
     let schedule =
         Schedule::parse(&job.schedule, zone).or_else(|message| invalid("schedule", message))?;
@@ -158,6 +161,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         let message = "the schedule is a single date and time: omit this field";
         return invalid("isRecurring", message);
     }
+
     let Some(after) = schedule.tick_at(now) else {
         return invalid("", "this machine's clock is not set");
     };
@@ -165,14 +169,17 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         let message = format!("{:?} is never due: there is no such date", job.schedule);
         return invalid("schedule", message);
     }
+
     let description = job.description.take().unwrap_or_default();
     if description.len() > DESCRIPTION_BYTES_MAX {
         return invalid("description", "the description exceeds 1,024 bytes");
     }
+
     let name = job.name.take();
     if let Some(message) = name.as_deref().and_then(|name| check_name(name).err()) {
         return invalid("name", message);
     }
+
     let timeout_range = TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX;
     let timeout_ms = duration_ms("timeout", job.timeout.take(), timeout_range)?;
     let start_within_range = 1_000..=START_WITHIN_MS_MAX;
@@ -181,8 +188,10 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         overlap: build_overlap(&job)?,
         start_within_ms: duration_ms("startWithin", job.start_within.take(), start_within_range)?,
     };
+
     let policy = build_policy(&mut job)?;
-    let text = std::mem::take(&mut job.schedule);
+    let schedule_text = std::mem::take(&mut job.schedule);
+
     if let Some(url) = &job.api {
         check_url(url).or_else(|message| invalid("api", message))?;
     }
@@ -193,8 +202,9 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         body: job.body,
         command: job.command,
     })?;
+
     let base = BaseSpec {
-        schedule: text,
+        schedule: schedule_text,
         zone: zone_name,
         after,
         policy,
@@ -206,6 +216,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         description,
         action,
     };
+
     let spec = JobSpec { base, extension };
     spec.check().or_else(|message| invalid("", message))?;
     Ok(spec)
@@ -215,6 +226,7 @@ fn build_policy(job: &mut NewJob) -> Result<Policy> {
     let delay_ms = duration_ms("retryDelay", job.retry_delay.take(), 1..=RETRY_DELAY_MS_MAX)?;
     let never_retried =
         "an AT_MOST_ONCE job is never retried: omit this field, or use AT_LEAST_ONCE";
+
     match (job.r#type, job.max_retry_count) {
         (_, Some(retries)) if retries > RETRIES_MAX => {
             invalid("maxRetryCount", "must be an integer from 0 to 1000")
@@ -274,6 +286,7 @@ fn build_action(mut fields: ActionFields) -> Result<Action> {
                     "this field belongs to an api, but the job has a command",
                 );
             }
+
             if !(1..=ARGUMENTS_MAX).contains(&argv.len()) {
                 let message = "must be a list of 1 to 64 strings, starting with the program";
                 return invalid("command", message);
@@ -283,6 +296,7 @@ fn build_action(mut fields: ActionFields) -> Result<Action> {
                     "the program must not be empty, and no argument may contain a NUL byte";
                 return invalid("command", message);
             }
+
             Ok(Action::Command(argv))
         }
     }
@@ -293,6 +307,7 @@ fn check_url(url: &str) -> std::result::Result<(), String> {
     if url.chars().any(|c| c.is_control() || c.is_whitespace()) {
         return Err("the URL must not contain spaces or line breaks".into());
     }
+
     let parsed = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
     if !matches!(parsed.scheme(), "http" | "https") {
         let scheme = parsed.scheme();
@@ -313,11 +328,14 @@ fn build_call(fields: ActionFields, url: String) -> Result<Call> {
         return invalid("method", message);
     }
     let mut headers = build_headers(fields.headers.unwrap_or_default())?;
+
     let body = match fields.body {
         None => String::new(),
         Some(Value::String(text)) => text,
         Some(json) => json.to_string(),
     };
+
+    // Match by prefix, because the stored name has a suffix if its value comes from a file.
     let has_content_type = headers
         .iter()
         .any(|(name, _)| name.to_ascii_lowercase().starts_with("content-type"));
@@ -328,12 +346,14 @@ fn build_call(fields: ActionFields, url: String) -> Result<Call> {
         };
         headers.push(("Content-Type".into(), content_type.into()));
     }
+
     if !body.is_empty() && matches!(method.as_str(), "GET" | "HEAD") {
         return invalid(
             "body",
             format!("a {method} request has no body: omit this field"),
         );
     }
+
     Ok(Call {
         method,
         url,
@@ -346,6 +366,7 @@ fn build_headers(entries: BTreeMap<String, HeaderValue>) -> Result<Vec<(String, 
     if entries.len() >= ARGUMENTS_MAX {
         return invalid("headers", "at most 63 headers are allowed");
     }
+
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     let header = |(name, value): (String, HeaderValue)| {
         let is_reserved = |reserved: &&str| name.eq_ignore_ascii_case(reserved);
@@ -358,6 +379,7 @@ fn build_headers(entries: BTreeMap<String, HeaderValue>) -> Result<Vec<(String, 
         };
         parsed.or_else(|message| invalid(&format!("headers.{name}"), message))
     };
+
     entries.into_iter().map(header).collect()
 }
 
@@ -374,11 +396,13 @@ fn duration_ms(
         }
         Some(new_job::Duration::Seconds(seconds)) => seconds.saturating_mul(1_000),
     };
+
     if range.contains(&ms) {
         return Ok(Some(ms));
     }
-    let [min, max] =
-        [range.start(), range.end()].map(|end| duration::format(Duration::from_millis(*end)));
+
+    let min = duration::format(Duration::from_millis(*range.start()));
+    let max = duration::format(Duration::from_millis(*range.end()));
     invalid(field, format!("must be from {min} to {max}"))
 }
 

@@ -8,12 +8,14 @@ const UNITS: [(&str, f64); 6] = [
     ("s", 1_000.0),
     ("m", 60_000.0),
     ("h", 3_600_000.0),
-    ("d", 86_400_000.0),
+    ("d", DAY_MS),
     ("w", 604_800_000.0),
 ];
 
 /// Longer durations are rejected as likely mistakes.
 const DAYS_MAX: f64 = 36_500.0;
+
+const DAY_MS: f64 = 86_400_000.0;
 
 /// Parses one or more numbers, each followed by a unit.
 pub fn parse(text: &str) -> Result<Duration, String> {
@@ -23,23 +25,28 @@ pub fn parse(text: &str) -> Result<Duration, String> {
              m, h, d, w)"
         )
     };
+
     let mut remaining = text;
     let mut ms = 0.0;
     while !remaining.is_empty() {
-        let digits = remaining.find(|c: char| !c.is_ascii_digit() && c != '.');
-        let (number, suffix) = remaining.split_at(digits.ok_or_else(invalid)?);
+        let number_end = remaining.find(|c: char| !c.is_ascii_digit() && c != '.');
+        let (number, suffix) = remaining.split_at(number_end.ok_or_else(invalid)?);
         let number: f64 = number.parse().map_err(|_| invalid())?;
+
         let unit = UNITS.iter().find(|(unit, _)| suffix.starts_with(unit));
         let (unit, unit_ms) = unit.ok_or_else(invalid)?;
+
         ms += number * unit_ms;
         remaining = &suffix[unit.len()..];
     }
-    if ms > DAYS_MAX * 86_400_000.0 {
+
+    if ms > DAYS_MAX * DAY_MS {
         return Err(format!("{text:?} is longer than a hundred years"));
     }
     if ms < 1.0 {
         return Err(format!("{text:?} is zero: use at least 1ms"));
     }
+
     Ok(Duration::from_millis(ms.round() as u64))
 }
 
@@ -47,6 +54,8 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 pub fn format(duration: Duration) -> String {
     let mut ms = duration.as_millis() as u64;
     let mut text = String::new();
+
+    // Hours are the largest unit of the output.
     for (unit, unit_ms) in UNITS[..4].iter().rev() {
         let count = ms / *unit_ms as u64;
         if count > 0 {
@@ -54,6 +63,7 @@ pub fn format(duration: Duration) -> String {
             ms %= *unit_ms as u64;
         }
     }
+
     if text.is_empty() { "0s".into() } else { text }
 }
 

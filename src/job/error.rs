@@ -83,18 +83,21 @@ impl JobsError {
             JobRefusal::ClockSkew => Self::ClockJumped,
             JobRefusal::NameTaken => Self::NameTaken,
             JobRefusal::Changed => Self::Busy,
-            JobRefusal::CommandsNotAllowed => Self::Refused(JobError {
-                field: "command".into(),
-                message: format!(
-                    "the voters do not allow jobs to run {programs}: add it to the list of each \
-                     voter, as in `once serve --allow-commands={programs},..`, or use an api{}",
-                    if programs.starts_with('/') {
-                        ""
-                    } else {
-                        ". Write the full path in both places, as in /usr/bin/env"
-                    }
-                ),
-            }),
+            JobRefusal::CommandsNotAllowed => {
+                let path_advice = if programs.starts_with('/') {
+                    ""
+                } else {
+                    ". Write the full path in both places, as in /usr/bin/env"
+                };
+                Self::Refused(JobError {
+                    field: "command".into(),
+                    message: format!(
+                        "the voters do not allow jobs to run {programs}: add it to the list of \
+                         each voter, as in `once serve --allow-commands={programs},..`, or use an \
+                         api{path_advice}"
+                    ),
+                })
+            }
             JobRefusal::NotFinalized => Self::not_finalized(),
             JobRefusal::Missing
             | JobRefusal::Paused

@@ -104,44 +104,46 @@ impl Executor {
 
     async fn skip(&self, id: ClaimId, skipped: SkippedTicks) -> StepOutcome {
         let job = self.job_handle();
-        match retry_while_offline(|| job.skip(id, skipped)).await {
-            Ok((row, is_recorded)) => {
-                let SkippedTicks { ticks, last, .. } = skipped;
-                if is_recorded {
-                    self.count(|metrics| &metrics.job_executions_missed, "missed", ticks);
-                    tracing::warn!(
-                        job = self.job.spec.name(),
-                        "Job {} ({}) missed {last}, not run; ticks missed: {ticks}",
-                        self.job.id,
-                        job_type(&self.job)
-                    );
-                    let reason = format!("ticks missed: {ticks}");
-                    let incident = self.incident(FailureKind::Missed, Slot::Tick(last), reason);
-                    return StepOutcome::NotRun(row, self.notify_unless_queued(incident));
-                }
-                StepOutcome::Job(row)
-            }
-            Err(_) => StepOutcome::Down,
+        let Ok((row, is_recorded)) = retry_while_offline(|| job.skip(id, skipped)).await else {
+            return StepOutcome::Down;
+        };
+        if !is_recorded {
+            return StepOutcome::Job(row);
         }
+
+        let SkippedTicks { ticks, last, .. } = skipped;
+        self.count(|metrics| &metrics.job_executions_missed, "missed", ticks);
+        tracing::warn!(
+            job = self.job.spec.name(),
+            "Job {} ({}) missed {last}, not run; ticks missed: {ticks}",
+            self.job.id,
+            job_type(&self.job)
+        );
+
+        let reason = format!("ticks missed: {ticks}");
+        let incident = self.incident(FailureKind::Missed, Slot::Tick(last), reason);
+        StepOutcome::NotRun(row, self.notify_unless_queued(incident))
     }
 
     async fn claim(&self, claim: ExecutionClaim) -> StepOutcome {
         let job = self.job_handle();
         let id = claim.id;
         let slot = claim.slot;
+
         // If a response is lost, retry with the same claim ID. The next response shows who owns the
         // slot.
         match retry_while_offline(|| job.claim(id, slot, claim.attempt)).await {
             Ok(ClaimResult::Won(execution, job)) => {
-                let time = if self
-                    .time
-                    .is_valid(self.client.subscription.network().clock())
-                {
+                // If the machine was suspended while the claim was pending, the extrapolated time
+                // would hide how late the claim is.
+                let clock = self.client.subscription.network().clock();
+                let time = if self.time.is_valid(clock) {
                     self.time
                 } else {
                     // This cannot be denied, because the claim needed the same permission.
                     LeaderTime::fetch(&self.client).await.unwrap_or(self.time)
                 };
+
                 let late_ms = time.now_ms().saturating_sub(claim.start_by_ms);
                 if late_ms > CLAIM_GRACE_MS {
                     self.fail_late_claim(claim, late_ms, job).await
@@ -167,18 +169,19 @@ impl Executor {
         let mut result = AttemptResult::failed(format!(
             "claimed {late_s} s too late, not run: no majority answered in time"
         ));
+
         let job = self.job_handle();
         let slot = claim.slot;
         if matches!(slot, Slot::Tick(_)) {
             // A retry would be even later.
             result.retry = Some(Retry::Never);
         }
-        if retry_while_offline(|| job.finish(claim.id, slot, result.clone()))
-            .await
-            .is_err()
-        {
+
+        let recorded = retry_while_offline(|| job.finish(claim.id, slot, result.clone())).await;
+        if recorded.is_err() {
             return StepOutcome::Down;
         }
+
         self.count(|metrics| &metrics.job_executions_missed, "missed", 1);
         let id = self.job.id;
         let kind = job_type(&self.job);
@@ -186,6 +189,7 @@ impl Executor {
             job = self.job.spec.name(),
             "Job {id} ({kind}) was claimed {late_s} s too late for {slot}, not run"
         );
+
         if matches!(slot, Slot::Tick(_)) {
             let incident = self.incident(FailureKind::Failed, slot, result.reason());
             return StepOutcome::NotRun(Some(row), self.notify_unless_queued(incident));
@@ -205,6 +209,7 @@ impl Executor {
         let slot = execution.slot;
         let key = idempotency_key(&self.job, slot);
         let job = self.job_handle();
+
         let result = {
             let deleted = CancellationToken::new();
             let interrupt = async {
@@ -218,12 +223,15 @@ impl Executor {
                     }
                 }
             };
+
             let running = self.runner.run(spec, &key, execution.attempt, interrupt);
             let running = AssertUnwindSafe(running).catch_unwind();
+
             let heartbeats = async {
                 loop {
                     sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
-                    // An attempt that has merely expired continues, because its outcome may count.
+                    // If the claim has lost the slot only because the attempt has expired, the
+                    // action continues, because its outcome may still count.
                     if job.renew(id, slot).await == Ok(false)
                         && self.client.is_deleted(self.job.id).await
                     {
@@ -231,6 +239,7 @@ impl Executor {
                     }
                 }
             };
+
             tokio::select! {
                 result = running => {
                     result.unwrap_or_else(|_| Outcome::failed("the worker panicked").into())
@@ -238,13 +247,17 @@ impl Executor {
                 () = heartbeats => unreachable!("the heartbeat loop never completes"),
             }
         };
+
         self.log_result(execution, &result);
+
         // Retry until the leader responds or the node shuts down.
         let recorded = retry_while_offline(|| job.finish(id, slot, result.clone())).await;
+
         if rows.borrow().delete_request().is_some() {
-            // The lookup makes the leader complete the deletion, in case its caller is gone.
+            // The lookup makes the leader complete the deletion, in case its requester has exited.
             self.client.is_deleted(self.job.id).await;
         }
+
         let has_failed = matches!(result.outcome, Outcome::Failed(_));
         if recorded == Ok(true) && has_failed && self.is_last_attempt(execution, &result) {
             let incident = self.incident(FailureKind::Failed, slot, result.reason());
@@ -264,7 +277,8 @@ impl Executor {
             .await
             .ok()?
             .stop_request(execution)?;
-        // Without a leader, stop the action all the same and omit the name.
+
+        // If no leader responds, stop the action anyway, without the requester's name.
         let history = self.client.history().await.unwrap_or_default();
         let failure = stopped_by(requester(&history, request));
         Some(AttemptResult::from(Outcome::Failed(failure)).without_retry())
@@ -281,8 +295,13 @@ impl Executor {
 
     /// Returns a future that reports a failure, unless the cluster has queued its notification.
     pub(super) fn notify_unless_queued(&self, incident: Incident) -> BoxFuture<'static, ()> {
-        let notifier = (!self.has_queue).then(|| self.notifier.clone());
+        let notifier = if self.has_queue {
+            None
+        } else {
+            Some(self.notifier.clone())
+        };
         let job = self.job.clone();
+
         Box::pin(async move {
             if let Some(notifier) = notifier {
                 notifier.notify_directly(&job, &incident).await;
@@ -299,6 +318,7 @@ impl Executor {
         let id = self.job.id;
         let kind = job_type(&self.job);
         let name = self.job.spec.name();
+
         let outcome_word = match &result.outcome {
             Outcome::Succeeded { .. } => {
                 self.count(|metrics| &metrics.job_executions_succeeded, "succeeded", 1);
@@ -330,14 +350,17 @@ impl Executor {
                 "failed"
             }
         };
+
         if !self.job.spec.is_recurring && matches!(execution.slot, Slot::Tick(_)) {
             tracing::info!("Non-recurring job {id} {outcome_word}, schedule deleted");
         }
     }
 
+    /// Adds `amount` to the node's counter that `total` selects, and to the job's own counter.
     fn count(&self, total: impl Fn(&NodeMetrics) -> &Counter, outcome: &'static str, amount: u32) {
         let metrics = &self.client.subscription.network().client().metrics;
         total(metrics).add(amount.into());
+
         let group = self.client.group();
         let job = self.job.id.as_u64();
         metrics.by_job.add(group, job, outcome, amount.into());

@@ -44,9 +44,11 @@ impl FailureReport {
             FailureKind::Missed => "missed",
             FailureKind::Abandoned => "abandoned",
         };
-        // The queue stores only the number of missed ticks.
+
+        // The queue stores only the number of missed ticks, so take their cause from the job's row.
         let miss = job.execution(*slot).and_then(Miss::of);
         let reason = miss.map_or_else(|| one_line(reason), Miss::summary);
+
         Self::with_status(status, namespace, job, *slot, &reason, worker)
     }
 
@@ -74,11 +76,13 @@ impl FailureReport {
             Slot::Tick(tick) => format!("{tick} {}", job.spec.zone),
             Slot::Now(_) => slot.to_string(),
         };
+
         // Quote the reason as code and replace angle brackets, so that a target's response cannot
         // inject chat mentions.
         let quoted = reason.replace('`', "'").replace('<', "(").replace('>', ")");
         let text =
             format!("Job {name} {status}: `{quoted}` ({when}, namespace {namespace}, on {worker})");
+
         let message = json!({
             "text": text,
             "namespace": namespace,
@@ -89,6 +93,7 @@ impl FailureReport {
             "error": reason,
             "worker": worker,
         });
+
         Self {
             key: format!("{}-{status}", idempotency_key(job, slot)),
             text,

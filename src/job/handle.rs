@@ -77,6 +77,7 @@ impl Jobs {
         let identity = &mut client.identity;
         identity.retain(|c| !c.is_control());
         identity.truncate(identity.floor_char_boundary(ACTOR_BYTES_MAX));
+
         let when = When::new(
             client.subscription.view().clone(),
             client.subscription.clone(),
@@ -124,10 +125,12 @@ impl Jobs {
                 message,
             })
         };
+
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             return Err(refused("the key must be 1 to 255 bytes long".into()));
         }
         let document = self.client().parse_document(json, None)?;
+
         // The claim ID depends on the network ID, which a node learns from its first response.
         let job = JobId::default();
         self.client().lookup(JobsQuery::Get { job }).await?;
@@ -135,6 +138,7 @@ impl Jobs {
             .client()
             .claim_id_for_key(key)
             .ok_or(JobsError::Offline)?;
+
         let status = match self.client().create_with_id(id, &document).await {
             // The job's only tick has passed, but an earlier call may have created it in time.
             Err(JobsError::Refused(error)) => {
@@ -148,6 +152,7 @@ impl Jobs {
             }
             created => created?,
         };
+
         if !status.matches_spec(&document.spec) {
             let message = format!(
                 "this key has already created a different job, {}",
@@ -155,6 +160,7 @@ impl Jobs {
             );
             return Err(refused(message));
         }
+
         Ok(status)
     }
 
@@ -186,6 +192,8 @@ impl Jobs {
         self.upsert(name, json, true).await
     }
 
+    /// Creates the job with this name, or changes it if `may_change` is set. Starts over if another
+    /// call creates or deletes the job concurrently.
     async fn upsert(
         &self,
         name: &str,
@@ -194,6 +202,7 @@ impl Jobs {
     ) -> Result<(Status, Applied), JobsError> {
         let document = self.client().parse_document(json, Some(name))?;
         let id = self.client().new_claim_id();
+
         for _ in 0..CONFLICT_RETRIES_MAX {
             let result = match self.find(&document.spec.extension.name).await? {
                 None => match self.client().create_with_id(id, &document).await {
@@ -213,6 +222,7 @@ impl Jobs {
             };
             return Ok(result);
         }
+
         Err(JobsError::Busy)
     }
 
@@ -278,10 +288,13 @@ impl Jobs {
                 _ => return Err(JobsError::Offline),
             }
         }
+
+        // The leader's last page may have exceeded the limit.
         if let Some(first_excluded) = page.get(limit) {
             from = Some(first_excluded.id());
             page.truncate(limit);
         }
+
         self.client().add_notifications(&mut page).await?;
         Ok((page, from))
     }
@@ -300,11 +313,13 @@ impl Jobs {
         limit: usize,
     ) -> Result<Vec<Execution>, JobsError> {
         let job = self.get(id).await?.ok_or(JobsError::Missing)?;
+
         let before = before.unwrap_or(Version::new(u64::MAX));
         let query = JobsQuery::Executions { job: id, before };
         let JobsResponse::Executions(archived) = self.client().query(query).await? else {
             return Err(JobsError::Offline);
         };
+
         let mut executions = job.history();
         executions.retain(|execution| execution.version < before);
         executions.extend(
@@ -312,6 +327,7 @@ impl Jobs {
                 .iter()
                 .map(|execution| job.archived_execution(execution)),
         );
+
         // A long-running execution stays in the job's row, so it can be older than archived ones.
         executions.sort_by_key(|execution| std::cmp::Reverse(execution.version));
         // An execution that is archived between the two reads appears in both lists.
@@ -403,12 +419,13 @@ impl Jobs {
             Err(JobsError::Missing) => return Ok(()),
             prepared => prepared?,
         }
+
         let claim_id = self.client().new_claim_id();
         let delete = |_: Option<&Status>, _| Ok(JobStep::Delete);
         self.client()
             .commit_with_retry(claim_id, id, delete)
-            .await
-            .map(drop)
+            .await?;
+        Ok(())
     }
 
     /// Runs a worker until the network is shut down. It claims ticks, makes calls or runs commands,
@@ -444,6 +461,7 @@ impl Jobs {
         // Read the start time first: building an `ActionRunner` is slow on a busy machine, and
         // ticks that come due meanwhile must not count as missed.
         let started_at = Instant::now();
+
         let runner = ActionRunner::new(self.client().subscription.network().job_rules());
         in_runtime(Box::pin(worker::run_worker(
             self.client(),
@@ -504,12 +522,13 @@ impl Jobs {
         let action = json.map(document::parse_on_failure).transpose();
         let action = action.map_err(JobsError::Refused)?.map(Arc::new);
         self.client().check_supported(action.as_deref())?;
+
         let id = self.client().new_claim_id();
         let step = JobStep::SetOnFailure(action);
-        let set = self
-            .client()
-            .commit_with_retry(id, ALL_JOBS, |_, _| Ok(step.clone()));
-        set.await.map(drop)
+        self.client()
+            .commit_with_retry(id, ALL_JOBS, |_, _| Ok(step.clone()))
+            .await?;
+        Ok(())
     }
 
     async fn commit_step(&self, id: JobId, step: JobStep) -> Result<Status, JobsError> {

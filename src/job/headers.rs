@@ -62,15 +62,19 @@ pub(super) fn read_secret(label: &str, file: &str, dir: Option<&Path>) -> Result
     let dir = dir.ok_or_else(|| {
         error_message("this worker has no secrets directory: start it with --job-secrets FOLDER")
     })?;
+
     // Guard against path traversal here too, because the stored name was validated by another node.
     if !is_valid_file_name(file) {
         return Err(error_message("that name is invalid"));
     }
+
+    // Read one byte more than the limit, to detect a file that exceeds it.
     let mut text = String::new();
     let opened = std::fs::File::open(dir.join(file));
     let read = opened.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
     let length =
         read.map_err(|error| error_message(&format!("the worker cannot read it: {error}")))?;
+
     let text = text.trim_end_matches(['\r', '\n']);
     if is_valid_value(text) && length as u64 <= VALUE_BYTES_MAX {
         Ok(text.into())
@@ -88,7 +92,7 @@ pub(super) fn is_valid_file_name(name: &str) -> bool {
 fn is_valid_value(value: &str) -> bool {
     value
         .bytes()
-        .all(|byte| byte == b'\t' || (0x20..0x7f).contains(&byte))
+        .all(|byte| byte == b'\t' || (b' '..=b'~').contains(&byte))
 }
 
 #[cfg(test)]

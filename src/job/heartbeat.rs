@@ -27,6 +27,7 @@ pub(super) struct LeaderTime {
 impl LeaderTime {
     /// Returns the leader's time at the instant `at`, in Unix milliseconds.
     pub(super) fn ms_at(&self, at: Instant) -> u64 {
+        // `at` may be before or after the sample, so at most one of these is nonzero.
         let since_ms = at.saturating_duration_since(self.received_at).as_millis() as u64;
         let before_ms = self.received_at.saturating_duration_since(at).as_millis() as u64;
         (self.leader_ms + since_ms).saturating_sub(before_ms)
@@ -40,7 +41,8 @@ impl LeaderTime {
     /// been suspended, during which [`Instant`] does not advance.
     pub(super) fn is_valid(&self, clock: &Clock) -> bool {
         let since_ms = self.received_at.elapsed().as_millis() as u64;
-        clock.now_ms().abs_diff(self.local_ms + since_ms) <= DEFAULT_START_WITHIN_MS
+        let expected_ms = self.local_ms + since_ms;
+        clock.now_ms().abs_diff(expected_ms) <= DEFAULT_START_WITHIN_MS
     }
 
     /// Sends a heartbeat, retrying until the leader responds with its time. Fails if this node's
@@ -48,6 +50,7 @@ impl LeaderTime {
     pub(super) async fn fetch(client: &JobsClient) -> Result<Self, Denied> {
         let rules = client.subscription.network().job_rules();
         let programs = JobWorkers::advertised_programs(rules.programs_allowed());
+
         loop {
             let heartbeat = JobsQuery::WorkerHeartbeat {
                 worker: client.identity.clone(),

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
+/// A JSON value in which no object has a duplicate key.
 pub(super) struct UniqueKeys(pub(super) Value);
 
 impl<'de> Deserialize<'de> for UniqueKeys {
@@ -102,14 +103,23 @@ fn split_value<'a, T: Deserialize<'a>>(text: &'a str) -> Option<(T, &'a str, &'a
     Some((value, own, rest))
 }
 
+/// Removes the white space outside strings.
 fn minify(json: &str) -> String {
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    let is_kept = |c: &char| {
-        is_in_string ^= *c == '"' && !is_escaped;
-        is_escaped = *c == '\\' && !is_escaped;
-        is_in_string || !c.is_ascii_whitespace()
-    };
-    json.chars().filter(is_kept).collect()
+    let mut minified = String::new();
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
+    for c in json.chars() {
+        if c == '"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
+        is_escaped = c == '\\' && !is_escaped;
+
+        if is_in_string || !c.is_ascii_whitespace() {
+            minified.push(c);
+        }
+    }
+    minified
 }
 
 /// Rewords the end of a deserializer's message, which names the Rust type that it expected.
@@ -128,11 +138,15 @@ pub fn without_rust_types(message: &str) -> String {
         ),
         ("variant identifier", "a string"),
     ];
-    let reworded = ENDINGS.iter().find_map(|(rust, replacement)| {
-        Some(format!("{}{replacement}", message.strip_suffix(rust)?))
-    });
-    reworded.unwrap_or_else(|| match message.rsplit_once("expected struct ") {
+
+    for (ending, replacement) in ENDINGS {
+        if let Some(start) = message.strip_suffix(ending) {
+            return format!("{start}{replacement}");
+        }
+    }
+
+    match message.rsplit_once("expected struct ") {
         Some((start, _)) => format!("{start}expected an object"),
         None => message.into(),
-    })
+    }
 }

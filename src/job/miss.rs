@@ -16,6 +16,7 @@ impl Miss {
             ExecutionResult::Missed => (1, SkipReason::Late),
             _ => return None,
         };
+
         let cause = match reason {
             SkipReason::Late if Marker::Full.is_on(execution.claim) => "every worker was full",
             SkipReason::Late => "no worker was there in time",

@@ -181,9 +181,13 @@ impl NewJob {
     /// Deserializes a job without validating its values. A body becomes the string that is sent.
     pub(super) fn parse(text: &str) -> Result<Self> {
         let mut job: Self = parse(text)?;
+
+        // Take a JSON body from the original text, because `Value` sorts keys and rounds long
+        // numbers.
         if job.body.as_ref().is_some_and(|body| !body.is_string()) {
             job.body = field_text(text, "body").map(Value::String).or(job.body);
         }
+
         Ok(job)
     }
 }
@@ -194,11 +198,14 @@ impl OnFailure {
     }
 }
 
+/// Deserializes a document in two passes. The first rejects invalid JSON and duplicate keys, and
+/// the second reads the fields.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
     let mut json = serde_json::Deserializer::from_str(text);
     let UniqueKeys(document) =
         serde_path_to_error::deserialize(&mut json).map_err(|error| field_error(&error))?;
     json.end().map_err(|error| syntax_error(&error))?;
+
     if !document.is_object() {
         return invalid("", "a job must be a JSON object");
     }
@@ -217,13 +224,15 @@ fn field_error(error: &serde_path_to_error::Error<serde_json::Error>) -> JobErro
     if !error.inner().is_data() {
         return syntax_error(error.inner());
     }
+
     let names = error.path().iter().filter_map(|part| match part {
         Segment::Map { key } => Some(key.as_str()),
         _ => None,
     });
     let field = names.collect::<Vec<_>>().join(".");
+
+    // The name of a missing field appears only in serde's message, as in "missing field `type`".
     let text = error.inner().to_string();
-    // The name of a missing field appears only in serde's message.
     let (kind, name) = text.split_once(" field `").unwrap_or_default();
     let (name, expected_fields) = name.split_once('`').unwrap_or_default();
     match kind {

@@ -37,9 +37,10 @@ pub(super) struct Notifier {
     runner: ActionRunner,
     /// Signaled when the namespace changes, because a notification may have been queued.
     pub(super) changed: Notify,
+    /// Whether a listing has shown that the cluster has a notification queue.
     has_queue: AtomicBool,
-    /// When each direct notification of the current quiet period was sent, unless the cluster
-    /// recorded it.
+    /// When each direct notification of the current quiet period was sent. It holds only those that
+    /// the cluster did not record.
     sent_at: Mutex<BTreeMap<(JobId, FailureKind), Instant>>,
     #[cfg(test)]
     pub(super) ignores_queue: bool,
@@ -118,20 +119,25 @@ impl Notifier {
         if self.is_queued(job.id, incident.kind).await || !self.claim(job.id, incident).await {
             return;
         }
+
         let report = FailureReport::new(&self.client.namespace, job, incident);
         let deadline = Instant::now() + DIRECT_RETRY_TIMEOUT;
         for attempt in 1.. {
             let Err(error) = self.send(&action, &report).await else {
                 return;
             };
+
             let delay = delivery::backoff(attempt).max(error.retry_after);
             let is_retried = Instant::now() + delay < deadline;
             self.log_failure(job, &error, is_retried);
             if !is_retried {
                 break;
             }
+
             sleep(delay).await;
         }
+
+        // The notification was not delivered, so it must not start a local quiet period.
         lock(&self.sent_at).remove(&(job.id, incident.kind));
     }
 
@@ -141,25 +147,28 @@ impl Notifier {
         if self.ignores_queue {
             return false;
         }
+
         let queue =
             retry_while_offline(|| async { Ok(self.client.notifications(job..=job).await?) }).await;
-        // `ClaimFailureReport` respects the queue's quiet period, but a missed tick does not use
-        // that step.
-        let contains_kind =
-            |page: NotificationPage| page.queued.iter().any(|entry| entry.row.kind == kind);
-        queue
-            .ok()
-            .flatten()
-            .is_some_and(|page| kind == FailureKind::Missed || contains_kind(page))
+        let Ok(Some(page)) = queue else {
+            return false;
+        };
+
+        // A failure that is not in the queue may fall within the queue's quiet period. The step
+        // `ClaimFailureReport` checks that later, but a missed tick does not use that step, so it
+        // counts as covered whenever the cluster has a queue.
+        kind == FailureKind::Missed || page.queued.iter().any(|entry| entry.row.kind == kind)
     }
 
     /// Returns whether this worker wins the right to send the notification.
     async fn claim(&self, job: JobId, incident: &Incident) -> bool {
-        // Only the execution's worker sees a stop.
+        // Only the worker that ran a stopped execution sees the stop, so it has no competitor.
         if incident.is_stop() {
             return true;
         }
-        // Level 2 has one quiet period for each job, which a missed tick must not start.
+
+        // Let the cluster choose the sender. Feature level 2 has only one quiet period for each
+        // job, which a missed tick must not start.
         if incident.kind != FailureKind::Missed && !self.client.has_level_1_voters() {
             let id = self.client.new_claim_id();
             let slot = incident.slot;
@@ -171,17 +180,18 @@ impl Notifier {
                 result => return result == Ok(None),
             }
         }
+
         // The cluster cannot arbitrate, so deduplicate locally. That works for a failure that only
         // one worker sees, but every worker sees an abandoned execution and would report it.
         if incident.kind == FailureKind::Abandoned {
             return false;
         }
+
         let mut sent_at = lock(&self.sent_at);
         sent_at.retain(|_, at| at.elapsed() < QUIET_PERIOD);
-        let is_first = !sent_at.contains_key(&(job, incident.kind));
-        sent_at
-            .entry((job, incident.kind))
-            .or_insert_with(Instant::now);
+        let key = (job, incident.kind);
+        let is_first = !sent_at.contains_key(&key);
+        sent_at.entry(key).or_insert_with(Instant::now);
         is_first
     }
 }
@@ -196,9 +206,14 @@ pub(super) fn incidents(
     let incidents = job.executions.iter().filter_map(|execution| {
         let end = execution.end.as_ref()?;
         let (kind, reason) = failure_of(job, execution)?;
+
         let ended_ms = execution.at_ms.saturating_add(end.duration_ms);
         let is_new = end.version > after && ended_ms > since_ms;
-        (kind == wanted && is_new).then(|| Incident {
+        if kind != wanted || !is_new {
+            return None;
+        }
+
+        Some(Incident {
             kind,
             slot: execution.slot,
             reason,

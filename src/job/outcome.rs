@@ -7,7 +7,7 @@ use crate::engine::state_machine::task::Outcome;
 /// `ERROR_BYTES_MAX`.
 pub(super) const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
-/// Deeper indentation would take too much of the stored output.
+/// The most spaces of indentation that a line keeps. More would take too much of the stored output.
 const INDENT_MAX: usize = 4;
 
 /// Marks the start of truncated output.
@@ -46,12 +46,17 @@ impl AttemptResult {
     pub(super) fn with_output(mut self, output: &[u8]) -> Self {
         let from = output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let text = String::from_utf8_lossy(&output[from..]);
+
         let lines = text.split(['\n', '\r']).filter_map(|line| {
             let line = without_escape_sequences(line).replace(|c: char| c.is_control(), " ");
             let indent = line.len() - line.trim_start_matches(' ').len();
             let words = one_line(&line);
-            (!words.is_empty()).then(|| " ".repeat(indent.min(INDENT_MAX)) + &words)
+            if words.is_empty() {
+                return None;
+            }
+            Some(" ".repeat(indent.min(INDENT_MAX)) + &words)
         });
+
         self.output = lines.collect::<Vec<_>>().join("\n").trim_start().into();
         self
     }
@@ -61,6 +66,7 @@ impl AttemptResult {
         let Outcome::Failed(failure) = &self.outcome else {
             return self.outcome.clone();
         };
+
         let bytes_left = ERROR_BYTES_MAX.saturating_sub(failure.to_string().len() + ": ".len());
         let output = suffix(&self.output, bytes_left);
         let outcome = match output.trim() {
@@ -110,22 +116,22 @@ fn without_escape_sequences(line: &str) -> String {
         }
 
         // Any other sequence has parameters, and then one final character.
-        let last = match part.strip_prefix('[') {
+        let after_parameters = match part.strip_prefix('[') {
             Some(control) => control.trim_start_matches(|c| matches!(c, ' '..='?')),
             None => part.trim_start_matches(|c| matches!(c, ' '..='/')),
         };
-        text.push_str(
-            last.strip_prefix(|c| matches!(c, '0'..='~'))
-                .unwrap_or(last),
-        );
+        let after_sequence = after_parameters.strip_prefix(|c| matches!(c, '0'..='~'));
+        text.push_str(after_sequence.unwrap_or(after_parameters));
     }
     text
 }
 
+/// Returns the end of `output` that fits in `bytes_max`, with a marker if it was truncated.
 fn suffix(output: &str, bytes_max: usize) -> String {
     if output.len() <= bytes_max {
         return output.into();
     }
+
     let suffix_len = bytes_max.saturating_sub(TRUNCATION_MARKER.len());
     let from = output.ceil_char_boundary(output.len() - suffix_len);
     format!("{TRUNCATION_MARKER}{}", &output[from..])

@@ -54,16 +54,18 @@ pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Pla
             _ => Plan::CheckLiveness,
         };
     }
+
     if let Some(request) = job.pending_manual_run() {
         return Plan::Claim(Slot::Now(request), 1);
     }
-    match (
-        job.is_paused || job.is_exhausted,
-        job.active_executions().next(),
-    ) {
-        (false, _) => plan_ticks(job, schedule, clock),
-        (true, None) => Plan::Idle,
-        (true, Some(_)) => Plan::CheckLiveness,
+
+    let is_scheduled = !job.is_paused && !job.is_exhausted;
+    if is_scheduled {
+        plan_ticks(job, schedule, clock)
+    } else if job.active_executions().next().is_some() {
+        Plan::CheckLiveness
+    } else {
+        Plan::Idle
     }
 }
 
@@ -74,18 +76,24 @@ fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
         schedule,
         clock,
     };
+
     let Some(first) = ticks.after(job.last_tick) else {
         return Plan::Idle;
     };
     if first.due_ms + clock.jitter_ms > clock.now_ms {
         return Plan::WaitUntil(first.due_ms + clock.jitter_ms);
     }
+
+    // With `overlap: skip`, drop the ticks that were due before the last execution ended.
     if let Some(until_ms) = ticks.busy_until_ms()
         && first.due_ms < until_ms
     {
         let last = ticks.last_due(until_ms - 1).unwrap_or(first);
         return ticks.skip(first, last, SkipReason::Overlap);
     }
+
+    // Several ticks may be due. Within the catch-up window they run in order, starting with the
+    // first. After it, only the last one runs.
     let last = if job.spec.is_recurring {
         ticks
             .last_due(clock.now_ms - clock.jitter_ms)
@@ -96,14 +104,17 @@ fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     let catch_up_until_ms = start_by_ms(job, first.due_ms).min(first.due_ms + CATCH_UP_WINDOW_MS);
     let can_catch_up = clock.now_ms <= catch_up_until_ms;
     let next = if can_catch_up { first } else { last };
+
     if ticks.may_start(next) {
         if next == first {
             return Plan::Claim(Slot::Tick(first.tick), 1);
         }
+
         // Record the earlier ticks as skipped first. The next evaluation claims the latest one.
         let last_skipped = ticks.before(last).unwrap_or(first);
         return ticks.skip(first, last_skipped, ticks.skip_reason(last_skipped.due_ms));
     }
+
     // This worker may not start the tick, but another one may until the deadline.
     let deadline_ms = if next == last {
         start_by_ms(job, last.due_ms)
@@ -113,7 +124,13 @@ fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     if clock.now_ms > deadline_ms {
         return ticks.skip(first, last, ticks.skip_reason(deadline_ms));
     }
-    let later = ticks.after(last.tick).filter(|_| job.spec.is_recurring);
+
+    // Evaluate the job again when the deadline has passed or another tick is due.
+    let later = if job.spec.is_recurring {
+        ticks.after(last.tick)
+    } else {
+        None
+    };
     let later_ms = later.map_or(u64::MAX, |later| later.due_ms + clock.jitter_ms);
     Plan::WaitUntil(later_ms.min(deadline_ms.saturating_add(1)))
 }
@@ -170,12 +187,14 @@ impl Ticks<'_> {
 
     /// Returns the reason that a tick had not started by `by_ms`.
     fn skip_reason(&self, by_ms: u64) -> SkipReason {
-        // `at_ms` is the start of the last attempt, and earlier ones held up ticks too.
+        // `at_ms` is the start of the last attempt. A retried run counts as begun, because its
+        // earlier attempts delayed ticks too.
         let has_begun = self
             .job
             .last_run()
             .is_some_and(|run| run.attempt > 1 || run.at_ms <= by_ms);
         let was_busy = has_begun && last_end_ms(self.job) > Some(by_ms);
+
         if self.job.spec.is_exclusive() && was_busy {
             SkipReason::Overlap
         } else {
@@ -183,6 +202,7 @@ impl Ticks<'_> {
         }
     }
 
+    /// Returns the plan that records the ticks from `first` to `last` as skipped.
     fn skip(&self, first: DueTick, last: DueTick, reason: SkipReason) -> Plan {
         let mut ticks = 1;
         let mut current = first;
@@ -190,8 +210,10 @@ impl Ticks<'_> {
             && ticks < SKIPPED_COUNT_MAX
             && let Some(next) = self.after(current.tick)
         {
-            (current, ticks) = (next, ticks + 1);
+            current = next;
+            ticks += 1;
         }
+
         Plan::Skip(SkippedTicks {
             first: first.tick,
             last: last.tick,
@@ -209,6 +231,7 @@ pub(super) fn start_by_ms(job: &JobRow, due_ms: u64) -> u64 {
     if job.is_at_least_once() {
         return u64::MAX;
     }
+
     // Time spent waiting for the previous execution does not count as lateness.
     let waited_until_ms = match job.spec.extension.overlap {
         Overlap::Forbid => last_end_ms(job).unwrap_or(0),

@@ -34,12 +34,14 @@ pub(super) async fn read_failure(response: Response, reason: String) -> AttemptR
     };
     let retry_after = header(RETRY_AFTER);
     let content_type = header(CONTENT_TYPE);
+
     let body = read_body(response).await;
     let body = if content_type.contains("html") {
         strip_html_tags(&body)
     } else {
         body
     };
+
     AttemptResult {
         retry: retry_decision(status, &retry_after, Timestamp::now()),
         ..AttemptResult::failed(reason).with_output(&body)
@@ -57,6 +59,7 @@ pub(super) async fn read_success(mut response: Response, deadline: Instant) -> A
         .iter()
         .any(|text| content_type.contains(text));
     let is_html = content_type.contains("html");
+
     let mut tail = OutputTail::default();
     let drain = async {
         while let Ok(Some(chunk)) = response.chunk().await {
@@ -66,6 +69,7 @@ pub(super) async fn read_success(mut response: Response, deadline: Instant) -> A
         }
     };
     let _ = timeout_at(deadline, drain).await;
+
     let result = AttemptResult::from(Outcome::SUCCESS);
     if is_html {
         result.with_output(&strip_html_tags(tail.as_bytes()))
@@ -99,6 +103,7 @@ fn retry_decision(status: StatusCode, retry_after: &str, now: Timestamp) -> Opti
     if (status.is_client_error() || status.is_redirection()) && !is_transient {
         return Some(Retry::Never);
     }
+
     let delay_ms = parse_retry_after_ms(retry_after, now)?;
     Some(Retry::After { delay_ms })
 }
@@ -115,8 +120,9 @@ fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
     let delay_ms = match retry_after.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
-            u64::try_from(parse_http_date(retry_after)?.as_millisecond() - now.as_millisecond())
-                .ok()?
+            // A date in the past yields no delay.
+            let retry_at = parse_http_date(retry_after)?;
+            u64::try_from(retry_at.as_millisecond() - now.as_millisecond()).ok()?
         }
     };
     Some(delay_ms.min(RETRY_AFTER_MS_MAX))
@@ -124,26 +130,32 @@ fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
 
 /// Parses an HTTP date in any of the three formats of RFC 9110, section 5.6.7.
 fn parse_http_date(text: &str) -> Option<Timestamp> {
+    if let Ok(at) = rfc2822::parse(text) {
+        return Some(at.timestamp());
+    }
+
     let obsolete_formats = ["%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let parse_obsolete = || {
-        let mut parsed = obsolete_formats
-            .iter()
-            .map(|form| strtime::parse(form, text));
-        let at = parsed.find_map(Result::ok)?.to_datetime().ok()?;
-        TimeZone::UTC.to_timestamp(at).ok()
-    };
-    rfc2822::parse(text).map_or_else(|_| parse_obsolete(), |at| Some(at.timestamp()))
+    let parsed = obsolete_formats
+        .iter()
+        .find_map(|format| strtime::parse(format, text).ok())?;
+    let at = parsed.to_datetime().ok()?;
+    TimeZone::UTC.to_timestamp(at).ok()
 }
 
+/// Replaces every byte of each tag with a space.
 fn strip_html_tags(html: &[u8]) -> Vec<u8> {
-    let mut in_tag = false;
-    let text = html.iter().map(|byte| {
-        in_tag |= *byte == b'<';
-        let replacement = if in_tag { b' ' } else { *byte };
-        in_tag &= *byte != b'>';
-        replacement
-    });
-    text.collect()
+    let mut text = Vec::with_capacity(html.len());
+    let mut is_in_tag = false;
+    for &byte in html {
+        if byte == b'<' {
+            is_in_tag = true;
+        }
+        text.push(if is_in_tag { b' ' } else { byte });
+        if byte == b'>' {
+            is_in_tag = false;
+        }
+    }
+    text
 }
 
 #[cfg(test)]

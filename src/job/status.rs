@@ -67,6 +67,7 @@ impl Status {
                 "no worker: start a voter with `once serve --jobs {namespace}`"
             )),
         };
+
         Self {
             observed,
             details: JobDetails::default(),
@@ -85,6 +86,7 @@ impl Status {
     /// most severe kind first.
     pub(super) fn add_notification(&mut self, queued: &NotificationRow) {
         let Some(error) = &queued.error else { return };
+
         let disposition = match queued.retry {
             Some(_) => "to be retried",
             None => "given up",
@@ -127,6 +129,7 @@ impl Status {
         let first_due_ms = self
             .schedule()
             .and_then(|schedule| schedule.due_ms(blocked::first_unclaimed(job, &schedule)?));
+
         let is_due = first_due_ms.is_some_and(|due_ms| due_ms <= self.now_ms() + ms);
         let has_work = is_due || job.pending_manual_run().is_some();
         has_work && self.no_worker_note.is_none()
@@ -189,14 +192,17 @@ impl Status {
     /// Returns up to `limit` upcoming runs, or none if the job is paused or over.
     pub fn next_runs(&self, limit: usize) -> Vec<NextRun> {
         let job = &self.observed.job;
-        let limit = match (job.is_paused || job.is_exhausted, job.spec.is_recurring) {
-            (true, _) => 0,
-            (false, true) => limit,
-            (false, false) => limit.min(1),
+        let limit = if job.is_paused || job.is_exhausted {
+            0
+        } else if job.spec.is_recurring {
+            limit
+        } else {
+            limit.min(1)
         };
         let Some(schedule) = self.schedule() else {
             return Vec::new();
         };
+
         let now = schedule.tick_at(self.now).unwrap_or(job.last_tick);
         let upcoming = schedule.upcoming(job.last_tick.max(now)).take(limit);
         let runs = upcoming.map_while(|(tick, at)| {
@@ -213,6 +219,7 @@ impl Status {
         if job.is_paused || job.is_exhausted {
             return None;
         }
+
         let Some(schedule) = self.schedule() else {
             return Some("this build cannot read its schedule or its time zone".into());
         };
@@ -223,6 +230,7 @@ impl Status {
                 job.last_tick, job.id
             ));
         }
+
         let is_idle =
             job.pending_manual_run().is_none() && job.active_executions().next().is_none();
         if is_idle && schedule.next(job.last_tick).is_none() {
@@ -231,6 +239,7 @@ impl Status {
                 "its only time has passed: run it with `once jobs run-now {id}`, or delete it"
             ));
         }
+
         self.no_worker_note
             .clone()
             .or_else(|| self.blocked_note(&schedule))
@@ -253,14 +262,21 @@ impl Status {
         let job = self.row();
         let now_ms = self.now_ms();
         let name = self.name().map_or_else(|| job.id.to_string(), String::from);
+
         if let Some((run, at_ms)) = blocked::blocking_run(job, schedule, now_ms) {
+            if at_ms > now_ms {
+                return None;
+            }
             let reason = blocked::describe_run(job, run);
-            return (at_ms <= now_ms)
-                .then(|| format!("blocked because {reason}: end it with `once jobs stop {name}`"));
+            return Some(format!(
+                "blocked because {reason}: end it with `once jobs stop {name}`"
+            ));
         }
+
         if !self.has_worker || !blocked::is_starved(job, schedule, now_ms) {
             return None;
         }
+
         let remedy = if job.is_running() {
             format!("end its runs with `once jobs stop {name}`")
         } else {
@@ -297,21 +313,18 @@ impl Status {
             document::spec_created_at(spec, self.now)?
         };
         changed.base.after = self.continues_after(spec).unwrap_or(changed.after);
+
         // An active execution of a tick can block a change of zone. The job would continue after
         // that tick, which may be hours away in the new zone, and a retry would get a different
         // idempotency key.
-        let has_retries = self.observed.job.is_at_least_once();
+        let job = self.row();
+        let has_retries = job.is_at_least_once();
         let blocks_zone_change = |active: &job::ExecutionRow| match active.slot {
             Slot::Tick(tick) => has_retries || tick > changed.after,
             Slot::Now(_) => false,
         };
-        if spec.zone != self.observed.job.spec.zone
-            && self
-                .observed
-                .job
-                .active_executions()
-                .any(blocks_zone_change)
-        {
+        let changes_zone = spec.zone != job.spec.zone;
+        if changes_zone && job.active_executions().any(blocks_zone_change) {
             return Err(JobError {
                 field: "timezone".into(),
                 message:
@@ -320,6 +333,7 @@ impl Status {
                         .into(),
             });
         }
+
         Ok(changed)
     }
 
@@ -374,6 +388,7 @@ impl Status {
     /// failure therefore stays visible while the job runs again.
     pub fn trouble(&self) -> Option<State> {
         let history = self.history();
+
         let mut latest = history.iter().rev().take(RECENT_MAX);
         let has_finished_attempt =
             |run: &&Execution| run.state != State::Running || run.retries > 0;
@@ -408,6 +423,7 @@ impl Status {
             ExecutionPhase::Missed => State::Missed,
             ExecutionPhase::Abandoned => State::Abandoned,
         };
+
         const UNRESPONSIVE: &str = "the worker has stopped reporting";
         let (error, missed) = match execution.end.as_ref().map(|end| &end.result) {
             Some(
@@ -418,11 +434,15 @@ impl Status {
                 (Some(UNRESPONSIVE.into()), 0)
             }
             Some(ExecutionResult::Skipped { .. } | ExecutionResult::Missed) => {
-                Miss::of(execution).map_or((None, 0), |miss| (Some(miss.describe()), miss.ticks))
+                match Miss::of(execution) {
+                    Some(miss) => (Some(miss.describe()), miss.ticks),
+                    None => (None, 0),
+                }
             }
             None if state == State::Abandoned => (Some(UNRESPONSIVE.into()), 0),
             Some(ExecutionResult::Ended(Outcome::Succeeded { .. })) | None => (None, 0),
         };
+
         let (error, error_lines) = match error {
             Some(text) if text.contains('\n') => (
                 Some(one_line(&text)),
@@ -430,11 +450,16 @@ impl Status {
             ),
             error => (error, Vec::new()),
         };
+
+        // The leader drops the retry of a stopped execution by claiming an attempt that never runs,
+        // so that attempt does not count.
+        let attempts = if Marker::Stop.is_on(execution.claim) {
+            execution.attempt.saturating_sub(1)
+        } else {
+            execution.attempt
+        };
+
         let duration_of = |end: &ExecutionEnd| Duration::from_millis(end.duration_ms);
-        // The attempt with which the leader dropped a stopped execution's retry never ran.
-        let attempts = execution
-            .attempt
-            .saturating_sub(Marker::Stop.is_on(execution.claim).into());
         Execution {
             job: job.id,
             slot: execution.slot,
@@ -468,6 +493,7 @@ impl Status {
         let job = &self.observed.job;
         let spec = &self.observed.job.spec;
         let format_ms = |ms: u64| duration::format(Duration::from_millis(ms));
+
         let (call, command) = match &spec.action {
             Action::Call(call) => (Some(call), None),
             Action::Command(argv) => (None, Some(argv.clone())),
@@ -484,9 +510,11 @@ impl Status {
                 Some(format_ms(backoff_first_ms)),
             ),
         };
+
         let history = self.history();
         let recent = &history[history.len().saturating_sub(RECENT_MAX)..];
         let next = self.next_runs(1).first().copied();
+
         JobView {
             id: job.id.as_u64(),
             name: self.name().map(String::from),

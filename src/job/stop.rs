@@ -19,7 +19,8 @@ use crate::engine::state_machine::job::{ExecutionResult, ExecutionRow, JobRow, J
 use crate::engine::state_machine::task::{HistoryAction, HistoryRow};
 use crate::id::Version;
 
-/// Long enough for a command's grace period, and for the attempt of a dead worker to expire.
+/// How long a stop waits for executions to end. It is long enough for a command's grace period, and
+/// for the attempt of a dead worker to expire.
 const STOP_TIMEOUT: Duration = Duration::from_millis(LIVENESS_TIMEOUT_MS + 5_000);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -75,23 +76,30 @@ pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, St
         .active_executions()
         .map(|active| active.slot)
         .collect();
-    // The last run may have been abandoned before this call. The first stop always reports that,
-    // and later ones do while its worker is known to be down.
+
+    // The last run may have been abandoned before this call. The first stop after that always
+    // reports it, and later stops report it only while its worker is known to be down.
     let last_run = before
         .last_run()
         .filter(|run| before.stop_request(run).is_none());
-    let watched: Vec<Slot> = (slots.iter().copied().chain(last_run.map(|run| run.slot))).collect();
-    let mut unreached = Unreached::default();
+    let mut watched = slots.clone();
+    watched.extend(last_run.map(|run| run.slot));
+    let mut unreached = UnreachedWorkers::default();
     unreached.update(&initial, &watched);
+
     // Commit the request even if nothing is active, because an abandoned execution may be alive.
     request_stop(client, before).await?;
+
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         let status = lookup(client, id).await?;
         unreached.update(&status, &watched);
+
         let job = status.row();
         let is_target = |active: &&ExecutionRow| slots.contains(&active.slot);
         let Some(active) = job.active_executions().find(is_target) else {
+            // All executions have ended in the cluster's state, but a command may still be running
+            // on a worker that did not see the request.
             let worker = match unreached.0.into_values().next() {
                 Some(worker) => Some(worker),
                 None => find_dead_worker(client, job, &slots).await?,
@@ -101,28 +109,32 @@ pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, St
                 None => Ok(slots),
             };
         };
+
         let is_late = Instant::now() >= deadline;
         if active.end.is_none() && is_late {
             let worker = active.worker.clone();
             return Err(StopError::StillRunning { worker });
         }
+
+        // A tick's retry is not claimed while the job is paused, so waiting for it is pointless.
         let is_retry_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
         if job.stop_request(active).is_none() && !is_late {
-            // A retry was claimed before the request committed.
+            // A retry was claimed after the version that the request covers, so send another.
             request_stop(client, job).await?;
         } else if active.end.is_some() && (is_late || is_retry_paused) {
             return Err(StopError::RetryPending);
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The workers of the attempts that had no live worker when they were last seen. They are
-/// remembered, because the leader overwrites an expired attempt when it drops the retry.
+/// The workers that were unresponsive when their attempts were last seen, by the attempt's version.
+/// They are remembered, because the leader overwrites an expired attempt when it drops the retry.
 #[derive(Default)]
-struct Unreached(BTreeMap<Version, String>);
+struct UnreachedWorkers(BTreeMap<Version, String>);
 
-impl Unreached {
+impl UnreachedWorkers {
     fn update(&mut self, status: &Status, slots: &[Slot]) {
         let job = status.row();
         for attempt in slots.iter().filter_map(|slot| job.execution(*slot)) {
@@ -130,7 +142,8 @@ impl Unreached {
                 None => status.heartbeat_age_ms(attempt.slot) > LIVENESS_TIMEOUT_MS / 2,
                 Some(end) => is_expiry(end),
             };
-            // A call ends with its worker.
+
+            // Only a command can outlive its worker. An HTTP call ends with it.
             if is_unreached && job.spec.program().is_some() {
                 self.0.insert(attempt.version, attempt.worker.clone());
             } else {
@@ -149,25 +162,29 @@ async fn find_dead_worker(
 ) -> Result<Option<String>, JobsError> {
     let stopped = stopped.iter().filter_map(|slot| job.execution(*slot));
     let executions: Vec<&ExecutionRow> = stopped.chain(job.last_run()).collect();
-    let has_expired = |it: &ExecutionRow| it.end.as_ref().is_some_and(|end| is_expiry(&end.result));
+    let has_expired =
+        |run: &ExecutionRow| run.end.as_ref().is_some_and(|end| is_expiry(&end.result));
     let has_suspect = executions
         .iter()
-        .any(|it| it.attempt > 1 || has_expired(it));
+        .any(|run| run.attempt > 1 || has_expired(run));
     if !has_suspect || job.spec.program().is_none() {
         return Ok(None);
     }
+
     let request = RequestBody::Members(MembersRequest::List);
     let MembersResponse(members) = client.subscription.request(request).await?;
     let mut down = members
         .unwrap_or_default()
         .into_iter()
-        .filter(|it| it.error.is_some());
+        .filter(|member| member.error.is_some());
+
     let may_have_run = |name: &str| {
         executions
             .iter()
-            .any(|it| it.attempt > 1 || it.worker == name)
+            .any(|run| run.attempt > 1 || run.worker == name)
     };
-    Ok(down.find(|it| may_have_run(&it.name)).map(|it| it.name))
+    let suspect = down.find(|member| may_have_run(&member.name));
+    Ok(suspect.map(|member| member.name))
 }
 
 fn is_expiry(result: &ExecutionResult) -> bool {
@@ -177,13 +194,16 @@ fn is_expiry(result: &ExecutionResult) -> bool {
     )
 }
 
+/// Requests a stop of all executions that were claimed up to this version of the job. The request
+/// is a `Change` that keeps the spec, with a marked ID.
 async fn request_stop(client: &JobsClient, job: &JobRow) -> Result<(), JobsError> {
     let request = Marker::Stop.id(job.changed.as_u64());
     let keep_spec = |current: Option<&Status>, _| {
         let spec = &current.ok_or(JobsError::Missing)?.row().spec;
         Ok(JobStep::Change(Arc::clone(spec)))
     };
-    client.update(request, job.id, keep_spec).await.map(drop)
+    client.update(request, job.id, keep_spec).await?;
+    Ok(())
 }
 
 /// Stops a job's executions and keeps new ones from starting, so that a job that replaces it cannot
@@ -191,13 +211,16 @@ async fn request_stop(client: &JobsClient, job: &JobRow) -> Result<(), JobsError
 /// deletes itself.
 pub(super) async fn prepare_deletion(client: &JobsClient, id: JobId) -> Result<(), JobsError> {
     let status = lookup(client, id).await?;
-    if status.row().active_executions().next().is_none() && !status.may_start_within(IMMINENT_MS) {
+    let is_active = status.row().active_executions().next().is_some();
+    if !is_active && !status.may_start_within(IMMINENT_MS) {
         return Ok(());
     }
+
     let request = Marker::Delete.id(status.version().as_u64());
     client
         .update(request, id, |_, _| Ok(JobStep::Pause))
         .await?;
+
     let deadline = Instant::now() + STOP_TIMEOUT;
     while lookup(client, id).await?.row().is_running() {
         if Instant::now() >= deadline {
@@ -209,6 +232,7 @@ pub(super) async fn prepare_deletion(client: &JobsClient, id: JobId) -> Result<(
         }
         sleep(POLL_INTERVAL).await;
     }
+
     Ok(())
 }
 

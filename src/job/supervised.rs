@@ -1,9 +1,10 @@
 //! Ends the work of a job's command, even if the worker that started it was killed.
 //!
 //! While a command runs, a file in the temporary directory is named after its marker and holds its
-//! process identity. A file whose worker is dead therefore stands for unfinished work, as opposed to
-//! a daemon that a finished command has left. The cluster cannot tell them apart, because a retry
-//! overwrites the attempt, a deletion removes it, and notifications have none.
+//! process identity. A file whose worker is dead therefore stands for unfinished work, as opposed
+//! to a daemon that a finished command has left behind. The cluster's state cannot distinguish the
+//! two, because a retry overwrites the attempt, a deletion removes it, and a command that sends a
+//! notification has no attempt.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,33 +23,38 @@ use crate::supervisor::{
     Entry, LookError, Process, SETTLE_TIMEOUT, Work, describe, has_proc, unless_absent,
 };
 
-/// The grace period between SIGTERM and SIGKILL. With one heartbeat interval, it is below the
+/// The grace period between SIGTERM and SIGKILL. This plus one heartbeat interval is less than the
 /// liveness timeout, so the commands of a worker that shuts down end before another worker retries.
 pub(super) const GRACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time in which all work ends, unless it cannot be killed.
 pub(super) const TERMINATION_TIMEOUT: Duration = Duration::from_secs(11);
 
-/// The pause before a step is repeated that has failed for lack of threads, descriptors or memory.
+/// The delay before retrying a step that has failed for lack of threads, descriptors or memory.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The file of a command. It is removed when this is dropped.
-pub(super) struct Record {
+/// The file that records a running command. The file is removed when this is dropped.
+pub(super) struct CommandRecord {
+    /// The name of the file, which the command's processes also have in their environment.
     pub(super) marker: String,
+    /// `None` if the file could not be created.
     path: Option<PathBuf>,
     /// Open until the command has been spawned.
     file: Option<File>,
 }
 
-impl Record {
-    /// Records a command before it starts, so that no kill leaves it unrecorded. A failure does not
-    /// keep it from starting, because a container may have no writable directory, and needs none.
+impl CommandRecord {
+    /// Records a command before it starts, so that it has a record whenever the worker is killed.
+    ///
+    /// A failure does not keep the command from starting, because a container may have no writable
+    /// directory, and needs none.
     pub(super) fn create(scope: u64) -> Self {
         let this = this_process();
         let worker = this.map(format_process).unwrap_or_default();
         let prefix = prefix(scope).unwrap_or_default();
         let marker = format!("{prefix}{worker}.{:x}", rand::random::<u64>());
         let path = std::env::temp_dir().join(&marker);
+
         let warn = |error: &io::Error| {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
@@ -59,8 +65,15 @@ impl Record {
                 );
             });
         };
-        let file = this.and_then(|_| File::create_new(&path).inspect_err(warn).ok());
-        let path = file.is_some().then_some(path);
+
+        // Without this worker's identity in its name, no other worker would recognize the file.
+        let file = if this.is_some() {
+            File::create_new(&path).inspect_err(warn).ok()
+        } else {
+            None
+        };
+        let path = if file.is_some() { Some(path) } else { None };
+
         Self { marker, path, file }
     }
 }
@@ -77,26 +90,29 @@ fn this_process() -> Option<Process> {
     Some(*THIS.get_or_init(|| this))
 }
 
-impl Drop for Record {
+impl Drop for CommandRecord {
     fn drop(&mut self) {
-        let _ = self.path.as_ref().map(fs::remove_file);
+        if let Some(path) = &self.path {
+            let _ = fs::remove_file(path);
+        }
     }
 }
 
 /// The work of a command, with its record.
 pub(super) struct Supervised {
     work: Work,
-    _record: Record,
+    _record: CommandRecord,
 }
 
 impl Supervised {
     /// Tracks a command that has just been spawned with the record's marker.
-    pub(super) fn new(pid: Pid, mut record: Record) -> Arc<Self> {
+    pub(super) fn new(pid: Pid, mut record: CommandRecord) -> Arc<Self> {
         let command = Process::of(pid);
         if let Some((mut file, command)) = record.file.take().zip(command) {
-            // The marker alone still finds most of the work.
+            // An error is ignored, because the marker alone still finds most of the work.
             let _ = file.write_all(format_process(command).as_bytes());
         }
+
         let command = command.unwrap_or(Process { started_at: 0, pid });
         Arc::new(Self {
             work: Work::marked(record.marker.clone(), command),
@@ -104,14 +120,15 @@ impl Supervised {
         })
     }
 
-    /// Gives what an exited command has left a moment to end by itself, and returns whether it has.
+    /// Waits briefly for the processes that an exited command has left behind, and returns whether
+    /// they have all ended by themselves.
     pub(super) async fn settle(self: &Arc<Self>) -> bool {
         let settling = self.on_thread(|work| work.settle_blocking(SETTLE_TIMEOUT, <[_]>::is_empty));
         settling.await.unwrap_or(false)
     }
 
-    /// Sends SIGTERM, and SIGKILL after `grace`, and waits until all processes have ended. That
-    /// continues if the future is dropped. Returns the processes that it has signaled.
+    /// Sends SIGTERM, and SIGKILL after `grace`, and waits until all processes have ended. Returns
+    /// the processes that it has signaled. The termination continues if the future is dropped.
     pub(super) async fn terminate(self: &Arc<Self>, grace: Duration) -> Vec<Entry> {
         let mut ended = std::pin::pin!(async {
             while self.terminate_on_thread(grace).await.is_err() {
@@ -127,10 +144,12 @@ impl Supervised {
             }
             ended.await;
         }
+
         self.work.ended()
     }
 
-    /// Kills the work without waiting for it. Its orphans follow when the search has found them.
+    /// Kills the work without waiting for it. Its orphans are killed as soon as the search for them
+    /// has found them.
     pub(super) fn kill(self: &Arc<Self>) {
         self.work.kill_promptly();
         drop(self.terminate_on_thread(Duration::ZERO));
@@ -142,7 +161,7 @@ impl Supervised {
     }
 
     /// Runs `wait` on a new thread, because the runtime's threads send heartbeats, and its blocking
-    /// pool has fewer threads than a worker has commands. The receiver fails if none can be
+    /// pool has fewer threads than a worker has commands. The receiver fails if no thread can be
     /// started.
     fn on_thread<T: Send + 'static>(
         self: &Arc<Self>,
@@ -159,16 +178,16 @@ impl Supervised {
     }
 }
 
-/// Warns once if this worker cannot read the marker of `command`, and therefore not that of its
-/// orphans either.
+/// Warns once if this worker cannot read the marker of `command`, because it then cannot read the
+/// markers of the command's orphans either.
 pub(super) fn warn_if_marker_is_unreadable(command: Pid, is_other_user: bool) {
     static WARNING: Once = Once::new();
     if !cfg!(target_os = "linux") || WARNING.is_completed() {
         return;
     }
 
-    // A command of the same user is not probed: it is unreadable for a moment as it starts or
-    // exits.
+    // A command of the same user is not probed, because its environment is unreadable for a moment
+    // as it starts or exits.
     let is_refused = || {
         File::open(format!("/proc/{command}/environ")).is_err_and(|error| {
             matches!(
@@ -213,11 +232,12 @@ pub(super) async fn terminate_leftovers(scope: u64) {
         }
     };
 
-    let terminating = leftovers.iter().map(|one| one.terminate(GRACE_TIMEOUT));
-    // One process that cannot be killed must not keep this worker from all jobs.
+    // The wait has a timeout, because one process that cannot be killed must not keep this worker
+    // from running any job.
+    let terminating = leftovers.iter().map(|work| work.terminate(GRACE_TIMEOUT));
     let _ = timeout(TERMINATION_TIMEOUT, join_all(terminating)).await;
 
-    for ended in leftovers.iter().map(|one| one.work.ended()) {
+    for ended in leftovers.iter().map(|leftover| leftover.work.ended()) {
         if !ended.is_empty() {
             let processes = describe(&ended);
             tracing::warn!("terminated a command that a killed worker had left: {processes}");
@@ -231,9 +251,10 @@ async fn find_leftovers(scope: u64) -> Result<Vec<Arc<Supervised>>, LookError> {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => None,
         dir => unless_absent(dir)?,
     };
+
     let mut files = Vec::new();
     for file in dir.into_iter().flatten().flatten() {
-        files.extend(LeftFile::read(&file, &prefix)?);
+        files.extend(LeftoverFile::read(&file, &prefix)?);
     }
     if files.is_empty() {
         return Ok(Vec::new());
@@ -244,33 +265,36 @@ async fn find_leftovers(scope: u64) -> Result<Vec<Arc<Supervised>>, LookError> {
 }
 
 /// The record of a command whose worker is dead.
-struct LeftFile {
+struct LeftoverFile {
     marker: String,
     path: PathBuf,
     command: Option<Process>,
 }
 
-impl LeftFile {
-    /// Returns `None` if `file` is not such a record.
+impl LeftoverFile {
+    /// Returns `None` unless `file` is the record of a command whose worker is dead.
     fn read(file: &fs::DirEntry, prefix: &str) -> io::Result<Option<Self>> {
+        // A marker consists of the prefix, the worker's identity, a dot and a random number.
         let marker = file.file_name().into_string().unwrap_or_default();
         let worker = marker.strip_prefix(prefix);
         let Some(worker) = worker.and_then(|rest| parse_process(rest.split_once('.')?.0)) else {
             return Ok(None);
         };
 
-        // Any user can create files here.
+        // Any user can create files in the temporary directory, so trust only this user's.
         let metadata = file.metadata();
-        let is_own = metadata.is_ok_and(|it| it.is_file() && it.uid() == geteuid().as_raw());
+        let is_own = metadata
+            .is_ok_and(|metadata| metadata.is_file() && metadata.uid() == geteuid().as_raw());
         if !is_own || worker.is_running()? {
             return Ok(None);
         }
 
+        // If the file is gone, another worker has already ended the command.
         let path = file.path();
-        // If it is gone, another worker has dealt with it.
         let Some(text) = unless_absent(fs::read(&path))? else {
             return Ok(None);
         };
+
         let command = parse_process(&String::from_utf8_lossy(&text));
         Ok(Some(Self {
             marker,
@@ -280,7 +304,7 @@ impl LeftFile {
     }
 }
 
-fn recover(files: Vec<LeftFile>) -> Result<Vec<Arc<Supervised>>, LookError> {
+fn recover(files: Vec<LeftoverFile>) -> Result<Vec<Arc<Supervised>>, LookError> {
     let host = Work::scan_host_blocking()?;
     let mut found = Vec::new();
     for file in files {
@@ -290,8 +314,8 @@ fn recover(files: Vec<LeftFile>) -> Result<Vec<Arc<Supervised>>, LookError> {
     }
 
     // Dropping a record removes its file, so none is created while a step can still fail.
-    let supervise = |(work, file): (Work, LeftFile)| {
-        let _record = Record {
+    let supervise = |(work, file): (Work, LeftoverFile)| {
+        let _record = CommandRecord {
             marker: file.marker,
             path: Some(file.path),
             file: None,
@@ -301,8 +325,8 @@ fn recover(files: Vec<LeftFile>) -> Result<Vec<Arc<Supervised>>, LookError> {
     Ok(found.into_iter().map(supervise).collect())
 }
 
-/// Returns how the markers of a scope begin. A process identity is valid only within one boot and
-/// PID namespace, so those are included.
+/// Returns the prefix of the markers of a scope. It includes a hash of the boot ID and the PID
+/// namespace, because a process identity is valid only within those.
 fn prefix(scope: u64) -> io::Result<String> {
     static MACHINE: OnceLock<String> = OnceLock::new();
     let machine = match MACHINE.get() {
@@ -310,14 +334,15 @@ fn prefix(scope: u64) -> io::Result<String> {
         None => {
             let boot = unless_absent(fs::read("/proc/sys/kernel/random/boot_id"))?;
             let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
-            let both = [
+            let identity = [
                 &boot.unwrap_or_default(),
                 namespace.as_os_str().as_encoded_bytes(),
             ]
             .concat();
-            MACHINE.get_or_init(|| blake3::hash(&both).to_hex()[..16].into())
+            MACHINE.get_or_init(|| blake3::hash(&identity).to_hex()[..16].into())
         }
     };
+
     Ok(format!("once-work-{scope:x}-{machine}-"))
 }
 

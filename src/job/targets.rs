@@ -15,6 +15,10 @@ const AWS_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254
 const DOCUMENTATION_V4: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const DOCUMENTATION_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
 
+/// The port of the discard service. Any port would do, because connecting a UDP socket sends
+/// nothing.
+const DISCARD_PORT: u16 = 9;
+
 const REFUSED: &str = "jobs may not call this machine or link-local addresses; to allow this, \
                        start the voter with --allow-local-calls";
 
@@ -73,17 +77,21 @@ fn is_host_address(addr: IpAddr) -> bool {
         IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), DOCUMENTATION_V4.into()),
         IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED.into(), DOCUMENTATION_V6.into()),
     };
+
     let can_bind = |ip| UdpSocket::bind((ip, 0)).is_ok();
     if !can_bind(unassigned) {
         return can_bind(addr);
     }
+
     let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect((addr, 9))?;
+        socket.connect((addr, DISCARD_PORT))?;
         socket.local_addr()
     });
     source.is_ok_and(|source| source.ip() == addr)
 }
 
+/// Returns whether `addr` is in a range that refers to this machine or its local link, or is the
+/// address of a metadata service.
 fn is_local(addr: IpAddr) -> bool {
     match addr.to_canonical() {
         IpAddr::V4(addr) => {

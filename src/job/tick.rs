@@ -54,9 +54,13 @@ impl WorkerJob {
             }
             StepResponse::Committed(reply) => reply,
         };
+
         let job = reply.job;
-        let claimed = job.as_ref().filter(|_| reply.refusal.is_none());
-        let execution = claimed.and_then(|row| row.execution(slot).cloned());
+        if reply.refusal.is_some() {
+            return Ok(ClaimResult::Lost(job));
+        }
+
+        let execution = job.as_ref().and_then(|row| row.execution(slot).cloned());
         Ok(match (execution, job) {
             (Some(execution), Some(job)) => ClaimResult::Won(execution, job),
             (_, job) => ClaimResult::Lost(job),
@@ -97,6 +101,7 @@ impl WorkerJob {
             },
             (outcome, _) => JobStep::Finish { slot, outcome },
         };
+
         let reply = self.step(claim, step).await?;
         Ok(reply.refusal.is_none())
     }

@@ -1,8 +1,9 @@
 //! A worker's alerts for blocked jobs: a gauge, a log line and one notification.
 //!
 //! The cluster queues notifications only for executions that have ended, so these are sent
-//! directly. Every worker observes every job, and only the one that owns the blocking run sends. If
-//! it dies, the run is abandoned, which is reported, or retried by a worker that then sends.
+//! directly. Every worker observes every job, but only the owner of the blocking run sends the
+//! notification. If that worker dies, the run is either abandoned, which is reported as a failure,
+//! or retried by another worker, which then sends the notification.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use super::schedule::Schedule;
 use super::{Slot, Tick};
 use crate::engine::state_machine::job::{ExecutionResult, JobRow, REPORT_INTERVAL_MS};
 
-/// Ends a job's retries before its next notification can start, which bounds their number.
+/// How long a notification is retried. Its retries end before the job's next notification can
+/// start, which bounds the number of deliveries in progress.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
 
 pub(super) struct Watchdog {
@@ -35,6 +37,7 @@ pub(super) struct Watchdog {
 pub(super) struct Blockage {
     /// The first tick that this worker had no capacity for since the job last started.
     pub(super) full_since: Option<Tick>,
+    /// The most recent alert for this job.
     latest: Option<Alert>,
 }
 
@@ -47,18 +50,26 @@ struct Alert {
 }
 
 impl Blockage {
-    /// Returns the alert for `slot`, unless it is handled or follows another within the quiet
-    /// period.
+    /// Returns the alert for `slot`, unless it has been handled or an alert for another slot is
+    /// still within its quiet period.
     fn open_alert(&mut self, slot: Slot, now_ms: u64) -> Option<&mut Alert> {
-        self.latest.take_if(|alert| {
+        let is_outdated = self.latest.as_ref().is_some_and(|alert| {
             alert.slot != slot && now_ms.abs_diff(alert.at_ms) >= REPORT_INTERVAL_MS
         });
+        if is_outdated {
+            self.latest = None;
+        }
+
         let alert = self.latest.get_or_insert(Alert {
             slot,
             at_ms: now_ms,
             is_handled: false,
         });
-        (alert.slot == slot && !alert.is_handled).then_some(alert)
+        if alert.slot == slot && !alert.is_handled {
+            Some(alert)
+        } else {
+            None
+        }
     }
 }
 
@@ -86,20 +97,28 @@ impl Watchdog {
         if now_ms < at_ms {
             return false;
         }
-        // If the job became blocked between two attempts, the owner of the next one reports it.
-        let has_witness = run.end.as_ref().is_none_or(|end| {
+
+        // The owner of an attempt reports the blockage if the attempt is still running, or was
+        // running when the job became blocked and did not expire. If the job became blocked between
+        // two attempts, the owner of the next one reports it.
+        let has_reporter = run.end.as_ref().is_none_or(|end| {
             end.result != ExecutionResult::Expired && run.at_ms + end.duration_ms >= at_ms
         });
-        if has_witness && let Some(alert) = blockage.open_alert(run.slot, now_ms) {
+        if has_reporter && let Some(alert) = blockage.open_alert(run.slot, now_ms) {
+            // While another worker's attempt is running, the alert stays open, because that worker
+            // may die and this one may take over the retry.
             let is_own = run.worker == self.notifier.client.identity;
             alert.is_handled = is_own || run.end.is_some();
             if is_own {
                 self.report(job, run.slot, &blocked::describe_run(job, run));
             }
         }
+
         true
     }
 
+    /// Returns whether the job is blocked because this worker has no capacity for its ticks, and
+    /// reports a tick that is overdue.
     fn check_capacity(
         &mut self,
         job: &Arc<JobRow>,
@@ -107,24 +126,30 @@ impl Watchdog {
         blockage: &mut Blockage,
         now_ms: u64,
     ) -> bool {
-        let is_scheduled = !job.is_paused && !job.is_exhausted;
-        let Some(tick) = blockage.full_since.filter(|_| is_scheduled) else {
+        if job.is_paused || job.is_exhausted {
+            return false;
+        }
+        let Some(tick) = blockage.full_since else {
             return false;
         };
-        // Once a tick is recorded as missed, the cluster queues a notification with this reason.
-        // A single waiting tick has no owner, so each full worker sends, with the same key.
-        if tick > job.last_tick
+
+        // If the tick has been recorded as missed, the cluster has queued a notification with this
+        // reason. A tick that is still waiting has no owner, so every full worker reports it, with
+        // the same idempotency key.
+        let is_waiting = tick > job.last_tick;
+        if is_waiting
             && blocked::is_overdue(schedule, tick, now_ms)
             && let Some(alert) = blockage.open_alert(Slot::Tick(tick), now_ms)
         {
             alert.is_handled = true;
             self.report(job, Slot::Tick(tick), WORKERS_FULL);
         }
+
         blocked::blocked_at_ms(job, schedule, tick).is_some_and(|at_ms| at_ms <= now_ms)
     }
 
     pub(super) fn set_blocked_jobs(&mut self, count: usize) {
-        // Workers of other namespaces share the gauge.
+        // Workers of other namespaces share the gauge, so apply only the difference.
         let gauge = &self.notifier.metrics().jobs_blocked;
         gauge.add(count.saturating_sub(self.blocked_jobs));
         gauge.sub(self.blocked_jobs.saturating_sub(count));
@@ -133,10 +158,13 @@ impl Watchdog {
 
     fn report(&mut self, job: &Arc<JobRow>, slot: Slot, reason: &str) {
         tracing::warn!(job = job.spec.name(), "Job {} is blocked: {reason}", job.id);
+
         let client = &self.notifier.client;
         let report = FailureReport::blocked(&client.namespace, job, slot, reason, &client.identity);
+
         let send_at = self.next_send.max(Instant::now());
         self.next_send = send_at + SEND_INTERVAL;
+
         while self.deliveries.try_join_next().is_some() {}
         let delivery = deliver(self.notifier.clone(), job.clone(), report, send_at);
         self.deliveries.spawn(delivery);
@@ -152,6 +180,7 @@ impl Drop for Watchdog {
 async fn deliver(notifier: Arc<Notifier>, job: Arc<JobRow>, report: FailureReport, at: Instant) {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     sleep_until(at).await;
+
     for attempt in 1.. {
         if notifier.client.is_deleted(job.id).await {
             return;
@@ -162,12 +191,14 @@ async fn deliver(notifier: Arc<Notifier>, job: Arc<JobRow>, report: FailureRepor
         let Err(error) = notifier.send(&action, &report).await else {
             return;
         };
+
         let delay = delivery::backoff(attempt).max(error.retry_after);
         let is_retried = Instant::now() + delay < deadline;
         notifier.log_failure(&job, &error, is_retried);
         if !is_retried {
             return;
         }
+
         sleep(delay).await;
     }
 }

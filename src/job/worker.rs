@@ -59,30 +59,37 @@ const RUNNING_PER_JOB_MAX: u32 = 4;
 /// The delay before retrying a step that was refused or panicked.
 const REFUSED_BACKOFF_MS: u64 = 60_000;
 
-/// More jobs than a namespace can hold. The change feed omits deletions, so a worker notices one
-/// only at the job's next tick. Above this limit, it drops its idle jobs and reloads the namespace.
+/// The maximum number of tracked jobs, which is more than a namespace can hold. The change feed
+/// omits deletions, so a worker notices one only at the job's next tick. Above this limit, it drops
+/// its idle jobs and reloads the namespace.
 const TRACKED_MAX: usize = 20_000;
+
+/// The due time of a job that has just changed, and must be evaluated immediately. All jobs get it
+/// when the leader's clock is set back.
+const JUST_CHANGED: u64 = 0;
 
 struct Worker {
     client: JobsClient,
     runner: ActionRunner,
     notifier: Arc<Notifier>,
     watchdog: Watchdog,
+
     tracked: BTreeMap<JobId, TrackedJob>,
     time: LeaderTime,
-    /// The timer queue: when to evaluate each job, by the leader's clock. A time of 0 means that
-    /// the job has just changed.
+    /// The timer queue: when to evaluate each job, by the leader's clock, or `JUST_CHANGED`.
     due: BTreeSet<(u64, JobId)>,
     /// The leader's time at the previous poll, to detect a clock that was set back.
     last_poll_ms: u64,
     /// When this worker started, by the leader's time.
     started_ms: u64,
+
     /// Whether the warning about disallowed commands has been logged.
     has_warned_of_commands: bool,
     /// Set during a graceful shutdown, when no new step starts.
     is_stopping: bool,
     /// Interrupts the running executions.
     exiting: CancellationToken,
+
     steps: JoinSet<CompletedStep>,
     running: JoinSet<JobId>,
     running_by_job: BTreeMap<JobId, RunningJob>,
@@ -128,8 +135,10 @@ pub(super) async fn run_worker(
     stop: impl Future<Output = ()>,
 ) -> Result<(), JobsError> {
     tokio::pin!(stop);
+
     let preparing = async {
-        // An observer knows the cluster's ID only once it is connected.
+        // The scope is derived after the first heartbeat, because an observer knows the cluster's
+        // ID only once it is connected.
         let time = LeaderTime::fetch(client).await;
         runner.scope = command_scope(client);
         terminate_leftovers(runner.scope).await;
@@ -144,18 +153,27 @@ pub(super) async fn run_worker(
     let Some(time) = client.subscription.unless_down(first_heartbeat).await? else {
         return Ok(());
     };
+
     let mut worker = Worker::new(client.clone(), runner, time?, started_at);
+
+    // The dispatcher stops only after the event loop, so that it can send the notifications of the
+    // last executions.
     let stopped = CancellationToken::new();
     let dispatching = run_dispatcher(worker.notifier.clone(), stopped.clone());
     let running = worker.run(stop).inspect(|_| stopped.cancel());
     let working = async { tokio::join!(running, dispatching).0 };
     let result = client.subscription.unless_down(working).await;
+
+    // Executions are still running only if the node has shut down or the event loop has failed.
+    // Interrupt them, and give their commands time to exit.
     worker.exiting.cancel();
     let terminated = async { while worker.running.join_next().await.is_some() {} };
     let _ = timeout(TERMINATION_TIMEOUT, terminated).await;
+
     // Abort the remaining tasks and wait for them, so that no command outlives this call.
     worker.running.shutdown().await;
     worker.notifications.shutdown().await;
+
     Ok(result??)
 }
 
@@ -195,9 +213,11 @@ impl Worker {
         let mut changes = wait_for_changes(self.client.clone(), Version::ZERO);
         let client = self.client.clone();
         let mut heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
-        let mut _work = None;
+
+        // The guard is replaced, not dropped first, so that there is no gap between two iterations.
+        let mut _work_guard = None;
         while !self.is_stopping || !self.is_idle() {
-            _work = self.track_work();
+            _work_guard = self.track_work();
 
             let sleep_for = Duration::from_millis(self.sleep_ms());
             tokio::select! {
@@ -213,6 +233,7 @@ impl Worker {
                     for job in changed {
                         self.track(job);
                     }
+
                     if self.tracked.len() > TRACKED_MAX {
                         self.untrack_idle();
                         cursor = Version::ZERO;
@@ -232,10 +253,12 @@ impl Worker {
                 Some(_) = self.notifications.join_next() => {}
                 () = sleep(sleep_for), if !self.is_stopping => {}
             }
+
             if !self.is_stopping {
                 self.start_due();
             }
         }
+
         Ok(())
     }
 
@@ -259,13 +282,14 @@ impl Worker {
     }
 
     fn sleep_ms(&self) -> u64 {
-        let next = self.due.first().map_or(u64::MAX, |(due_ms, _)| *due_ms);
-        if self.can_start() {
-            next.saturating_sub(self.time.now_ms())
-                .clamp(1, POLL_INTERVAL_MS)
-        } else {
-            POLL_INTERVAL_MS
+        if !self.can_start() {
+            return POLL_INTERVAL_MS;
         }
+
+        let next_due_ms = self.due.first().map_or(u64::MAX, |(due_ms, _)| *due_ms);
+        next_due_ms
+            .saturating_sub(self.time.now_ms())
+            .clamp(1, POLL_INTERVAL_MS)
     }
 
     fn running_max(&self) -> usize {
@@ -273,23 +297,26 @@ impl Worker {
         rules.concurrency_max.unwrap_or(usize::MAX).min(RUNNING_MAX)
     }
 
+    /// Returns whether another step may start: there is capacity for it, and this worker's sample
+    /// of the leader's time is still valid.
     fn can_start(&self) -> bool {
         let steps_max = match self.running_max().saturating_sub(self.running.len()) {
             0 => STEPS_WHILE_FULL_MAX,
             free => free,
         };
         let has_capacity = self.steps.len() < steps_max;
-        has_capacity
-            && self
-                .time
-                .is_valid(self.client.subscription.network().clock())
+
+        let clock = self.client.subscription.network().clock();
+        has_capacity && self.time.is_valid(clock)
     }
 
     fn check_blocked(&mut self) {
         let now_ms = self.time.now_ms();
         let mut blocked_jobs = 0;
         for tracked in self.tracked.values_mut() {
-            blocked_jobs += usize::from(tracked.check_blocked(&mut self.watchdog, now_ms));
+            if tracked.check_blocked(&mut self.watchdog, now_ms) {
+                blocked_jobs += 1;
+            }
         }
         self.watchdog.set_blocked_jobs(blocked_jobs);
     }
@@ -307,23 +334,29 @@ impl Worker {
     fn track(&mut self, job: Arc<JobRow>) {
         let id = job.id;
         self.report_abandoned(&job);
+
+        // Pass the row to the job's executions, which check it for a stop request.
         if let Some(running) = self.running_by_job.get(&id)
             && running.rows.borrow().changed < job.changed
         {
             running.rows.send_replace(job.clone());
         }
+
         let previous = self.tracked.get(&id);
         if previous.is_some_and(|tracked| tracked.job.changed >= job.changed) {
             return;
         }
+
+        // Parse the schedule only if it has changed.
         let with_same_schedule = previous.filter(|tracked| {
             let spec = &tracked.job.spec;
-            (&spec.schedule, &spec.zone) == (&job.spec.schedule, &job.spec.zone)
+            spec.schedule == job.spec.schedule && spec.zone == job.spec.zone
         });
         let schedule = match with_same_schedule {
             Some(tracked) => Ok(tracked.schedule.clone()),
             None => Schedule::from_spec(&job.spec).map(Arc::new),
         };
+
         if !self.allows(&job) {
             return self.untrack(id);
         }
@@ -334,8 +367,10 @@ impl Worker {
                 return self.untrack(id);
             }
         };
+
         let mut tracked = match self.tracked.remove(&id) {
             Some(mut old) => {
+                // If a run has started, the job no longer waits for capacity.
                 let last_start = |row: &JobRow| row.last_run().map(|run| run.version);
                 if last_start(&job) > last_start(&old.job) {
                     old.blockage.full_since = None;
@@ -355,10 +390,12 @@ impl Worker {
                 blockage: Blockage::default(),
             },
         };
-        // A retry may replace this row before the next periodic check.
+
+        // Check for a blockage now, because a retry may replace this row before the next periodic
+        // check.
         tracked.check_blocked(&mut self.watchdog, self.time.now_ms());
         self.tracked.insert(id, tracked);
-        self.set_due(id, Some(0));
+        self.set_due(id, Some(JUST_CHANGED));
     }
 
     /// Reports executions whose worker has died. Every worker that sees one tries to report it.
@@ -380,13 +417,16 @@ impl Worker {
             .spec
             .program()
             .is_none_or(|program| rules.allows(program));
-        if !is_allowed && !std::mem::replace(&mut self.has_warned_of_commands, true) {
+
+        if !is_allowed && !self.has_warned_of_commands {
+            self.has_warned_of_commands = true;
             let id = job.id;
             tracing::warn!(
                 "Job {id} has a command that is not allowed here: this worker leaves such jobs \
                  to workers that are started with `once serve --allow-commands`"
             );
         }
+
         is_allowed
     }
 
@@ -399,6 +439,7 @@ impl Worker {
         let Some(tracked) = self.tracked.get_mut(&id) else {
             return;
         };
+
         if let Some(previous_ms) = std::mem::replace(&mut tracked.due_ms, due_ms) {
             self.due.remove(&(previous_ms, id));
         }
@@ -411,7 +452,9 @@ impl Worker {
     fn untrack_idle(&mut self) {
         let idle = self.tracked.iter().filter(|(_, tracked)| !tracked.is_busy);
         let idle: Vec<JobId> = idle.map(|(id, _)| *id).collect();
-        idle.into_iter().for_each(|id| self.untrack(id));
+        for id in idle {
+            self.untrack(id);
+        }
     }
 
     /// Evaluates every job that is due, as far as capacity allows.
@@ -420,10 +463,13 @@ impl Worker {
         if now_ms + POLL_INTERVAL_MS < self.last_poll_ms {
             // The clock was set back, and the times in `due` come from the old clock.
             let ids: Vec<JobId> = self.tracked.keys().copied().collect();
-            ids.into_iter().for_each(|id| self.set_due(id, Some(0)));
+            for id in ids {
+                self.set_due(id, Some(JUST_CHANGED));
+            }
             self.started_ms = self.started_ms.min(now_ms);
         }
         self.last_poll_ms = now_ms;
+
         while let Some((due_ms, id)) = self.due.first().copied()
             && due_ms <= now_ms
             && self.can_start()
@@ -433,13 +479,14 @@ impl Worker {
         }
     }
 
-    /// Plans a job, and either spawns its next step or sets its timer. `due_ms` is 0 if the job has
-    /// just changed.
+    /// Plans a job, and either spawns its next step or sets its timer. `due_ms` is the time of the
+    /// timer that has fired, or `JUST_CHANGED`.
     fn evaluate(&mut self, id: JobId, due_ms: u64, now_ms: u64) {
         let running_max = self.running_max();
         let Some(tracked) = self.tracked.get_mut(&id).filter(|tracked| !tracked.is_busy) else {
             return;
         };
+
         let clock = LeaderClock {
             now_ms,
             started_ms: self.started_ms,
@@ -448,6 +495,9 @@ impl Worker {
         let running_here = self.running_by_job.get(&id).map_or(0, |job| job.executions);
         let is_full = running_here >= RUNNING_PER_JOB_MAX || self.running.len() >= running_max;
         let plan = plan(&tracked.job, &tracked.schedule, clock);
+
+        // Remember whether a tick is waiting for capacity, for the watchdog and for the record of
+        // missed ticks.
         match plan {
             Plan::Claim(Slot::Tick(tick), 1)
                 if is_full || !tracked.job.has_room_for(&self.client.identity) =>
@@ -460,11 +510,12 @@ impl Worker {
             }
             _ => {}
         }
+
         let step = match plan {
             Plan::Idle => return self.untrack(id),
             // An execution is active, and its worker may die before the next tick.
             Plan::WaitUntil(at_ms) if tracked.job.active_executions().next().is_some() => {
-                if due_ms == 0 {
+                if due_ms == JUST_CHANGED {
                     return self.set_due(id, Some(at_ms.min(now_ms + LIVENESS_TIMEOUT_MS)));
                 }
                 WorkerStep::CheckLiveness(Duration::from_millis(at_ms.saturating_sub(now_ms)))
@@ -472,10 +523,11 @@ impl Worker {
             Plan::WaitUntil(at_ms) => return self.set_due(id, Some(at_ms)),
             // This worker has only just seen the execution, so give its owner time to send a
             // heartbeat.
-            Plan::CheckLiveness if due_ms == 0 => {
+            Plan::CheckLiveness if due_ms == JUST_CHANGED => {
                 return self.set_due(id, Some(now_ms + LIVENESS_TIMEOUT_MS));
             }
             Plan::CheckLiveness => WorkerStep::CheckLiveness(Duration::MAX),
+            // The marker records that the ticks were missed for lack of capacity.
             Plan::Skip(skipped)
                 if skipped.reason == SkipReason::Late && tracked.blockage.full_since.is_some() =>
             {
@@ -486,11 +538,16 @@ impl Worker {
                 return self.set_due(id, Some(now_ms + POLL_INTERVAL_MS));
             }
             Plan::Claim(slot, attempt) => {
-                let previous = tracked.claim;
-                let retried =
-                    previous.filter(|claim| (claim.slot, claim.attempt) == (slot, attempt));
+                // A repeated claim on the same attempt reuses its ID, because a duplicate of the
+                // first request may still commit.
+                let claim_id = match tracked.claim {
+                    Some(pending) if pending.slot == slot && pending.attempt == attempt => {
+                        pending.id
+                    }
+                    _ => self.client.new_claim_id(),
+                };
                 let claim = ExecutionClaim {
-                    id: retried.map_or_else(|| self.client.new_claim_id(), |claim| claim.id),
+                    id: claim_id,
                     slot,
                     attempt,
                     start_by_ms: tracked.start_by_ms(slot, attempt, now_ms),
@@ -499,6 +556,7 @@ impl Worker {
                 WorkerStep::Claim(claim)
             }
         };
+
         tracked.is_busy = true;
         let base_version = tracked.job.changed;
         let job = tracked.job.clone();
@@ -541,6 +599,7 @@ impl Worker {
             tracked.claim = None;
             latest = max_by_key(job, &tracked.job, |row| row.changed);
         }
+
         let running = self
             .running_by_job
             .entry(job.id)
@@ -550,6 +609,7 @@ impl Worker {
             });
         running.executions += 1;
         let rows = running.rows.subscribe();
+
         let executor = self.executor(job.clone());
         self.running.spawn(async move {
             executor.execute(claim, &execution, rows).await;
@@ -559,22 +619,25 @@ impl Worker {
 
     fn on_step_completed(&mut self, completed: CompletedStep) {
         let now_ms = self.time.now_ms();
-        let mut changed_during_step = false;
+
         // Handle the outcome even if the job is no longer tracked, because its claim may have just
         // succeeded.
+        let mut changed_during_step = false;
         if let Some(tracked) = self.tracked.get_mut(&completed.id) {
             tracked.is_busy = false;
             changed_during_step = tracked.job.changed > completed.base_version;
         }
+
         match completed.outcome {
             StepOutcome::Job(Some(job)) => {
                 self.track(job);
+
                 let tracked = self.tracked.get(&completed.id);
                 let has_changed =
                     tracked.is_some_and(|tracked| tracked.job.changed > completed.base_version);
                 // If the job is unchanged, the leader would refuse the same step again.
                 let due_ms = if has_changed {
-                    0
+                    JUST_CHANGED
                 } else {
                     now_ms + REFUSED_BACKOFF_MS
                 };
@@ -592,11 +655,11 @@ impl Worker {
             StepOutcome::Claimed { id, execution, job } => {
                 self.spawn_execution(id, execution, &job);
                 self.track(job);
-                self.set_due(completed.id, Some(0));
+                self.set_due(completed.id, Some(JUST_CHANGED));
             }
             // The delay was computed for an outdated version of the job.
             StepOutcome::RetryAfter(_) if changed_during_step => {
-                self.set_due(completed.id, Some(0));
+                self.set_due(completed.id, Some(JUST_CHANGED));
             }
             StepOutcome::RetryAfter(delay) => {
                 let delay_ms: u64 = delay.as_millis().try_into().unwrap_or(u64::MAX);
@@ -618,6 +681,7 @@ impl TrackedJob {
             // Retries have no deadline, because the first attempt started in time.
             return u64::MAX;
         }
+
         let due_ms = match slot {
             Slot::Tick(tick) => self.schedule.due_ms(tick),
             Slot::Now(_) => None,
@@ -638,7 +702,8 @@ async fn catch_step_panic(id: JobId, work: impl Future<Output = StepOutcome>) ->
     })
 }
 
-/// Returns the same number for every worker of this cluster and namespace, in every release.
+/// Returns the scope by which a worker recognizes the commands of a killed worker. It is the same
+/// for every worker of this cluster and namespace, in every release.
 fn command_scope(client: &JobsClient) -> u64 {
     let cluster = client.subscription.network().network_id();
     let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
@@ -650,6 +715,8 @@ fn command_scope(client: &JobsClient) -> u64 {
 fn jitter_ms(identity: &str, id: JobId) -> u64 {
     let hash = blake3::hash(format!("{identity}/{id}").as_bytes());
     let [first, second, ..] = *hash.as_bytes();
+
+    // Scale 16 bits of the hash to `0..JITTER_MS_MAX`.
     u64::from(u16::from_be_bytes([first, second])) * JITTER_MS_MAX / (1 << 16)
 }
 

@@ -16,6 +16,7 @@ pub(super) fn describe_error(error: &reqwest::Error) -> String {
             None => break,
         }
     }
+
     let summary = if error.is_connect() {
         "cannot connect"
     } else {

@@ -37,6 +37,8 @@ impl ZoneClock {
     pub(super) fn tick_at(&self, now: Timestamp) -> Option<Tick> {
         let local = self.zone.to_datetime(now);
         let tick = civil::to_tick(local)?;
+
+        // Outside a fold, and in its first pass, the tick is simply the civil time.
         let AmbiguousOffset::Fold { before, after } =
             self.zone.to_ambiguous_timestamp(local).offset()
         else {
@@ -45,11 +47,14 @@ impl ZoneClock {
         if self.zone.to_offset(now) == before {
             return Some(tick);
         }
+
+        // In the second pass, find the last civil time before the clock was set back.
         let first_pass = before.to_timestamp(local).ok()?;
         let Some(transition) = self.last_transition(first_pass, now) else {
             return Some(tick);
         };
         let last = before.to_datetime(transition) - SECOND;
+
         let is_end_of_hour = (last.minute(), last.second()) == (59, 59);
         if is_end_of_hour && before.duration_since(after) <= SignedDuration::from_hours(1) {
             Some(tick.second_pass())
@@ -77,6 +82,7 @@ impl ZoneClock {
         let AmbiguousOffset::Gap { before, after } = offset else {
             return None;
         };
+
         // Interpreted with the new offset, the time falls before the transition.
         let at = self.next_transition(after.to_timestamp(civil).ok()?)?;
         Some(Gap {
@@ -97,6 +103,7 @@ impl ZoneClock {
             let offset = self.zone.to_offset(at);
             let occurrence = civil::find(cron, offset.to_datetime(at), direction)?;
             let occurrence = offset.to_timestamp(occurrence).ok()?;
+
             // A match beyond a transition used the wrong offset, so search again from the
             // transition.
             at = match direction {

@@ -14,6 +14,10 @@ const FIELDS: [(usize, &str, u64); 6] = [
     (7, "", 0),
 ];
 
+/// Indexes into the six fields.
+const DAY_OF_MONTH: usize = 3;
+const DAY_OF_WEEK: usize = 5;
+
 /// Splits a schedule into six fields, seconds first. Returns `None` for a shorthand or a single
 /// time.
 fn fields(text: &str) -> Option<Vec<&str>> {
@@ -26,14 +30,16 @@ fn fields(text: &str) -> Option<Vec<&str>> {
 
 /// Returns day of month and day of week if both are restricted and no `+` requires both to match.
 fn both_days<'a>(fields: &[&'a str]) -> Option<[&'a str; 2]> {
-    let days = [fields[3], fields[5]];
+    let days = [fields[DAY_OF_MONTH], fields[DAY_OF_WEEK]];
     let is_restricted = |day: &&str| !matches!(*day, "*" | "?");
-    (days.iter().all(is_restricted) && !days[1].contains('+')).then_some(days)
+    let requires_both = fields[DAY_OF_WEEK].contains('+');
+    (days.iter().all(is_restricted) && !requires_both).then_some(days)
 }
 
 /// Returns the reason to reject this schedule for a new job, if any.
 pub(super) fn refusal(text: &str) -> Option<String> {
     let fields = fields(text)?;
+
     // If either field starts with a star, crontab requires both to match, but Kubernetes does not.
     if let Some([day_of_month, day_of_week]) = both_days(&fields)
         && (day_of_month.starts_with('*') || day_of_week.starts_with('*'))
@@ -44,11 +50,15 @@ pub(super) fn refusal(text: &str) -> Option<String> {
              first Monday of a month, write MON#1"
         ));
     }
+
+    // Reject a step that exceeds its field, such as `*/90` for minutes, which cannot mean "every 90
+    // minutes".
     fields.iter().zip(FIELDS).find_map(|(field, limits)| {
         let (values, unit, seconds) = limits;
         let steps = field.split(',').filter_map(|part| part.split_once('/'));
         let mut steps = steps.filter_map(|(_, step)| step.parse::<u64>().ok());
         let step = steps.find(|step| *step > values as u64)?;
+
         let fits_every = seconds > 0 && step.saturating_mul(seconds) <= EVERY_S_MAX;
         let advice = if fits_every {
             format!("use \"@every {step}{unit}\"")
@@ -70,6 +80,7 @@ pub(super) fn hints(text: &str) -> Vec<String> {
                 .into(),
         );
     }
+
     let Some(fields) = fields(text) else {
         return hints;
     };
@@ -79,14 +90,16 @@ pub(super) fn hints(text: &str) -> Vec<String> {
              write +{day_of_week}"
         ));
     }
+
     let has_number = |day: &str| {
         let day = day.split(['#', '/']).next().unwrap_or_default();
         day.contains(|c: char| c.is_ascii_digit())
     };
     // Only Quartz requires a question mark, so the schedule was probably written for it.
-    if fields[3] == "?" && fields[5].split(',').any(has_number) {
+    if fields[DAY_OF_MONTH] == "?" && fields[DAY_OF_WEEK].split(',').any(has_number) {
         hints.push("day 1 is Monday here, and Sunday in Quartz: write names, as in MON".into());
     }
+
     hints
 }
 

@@ -130,6 +130,7 @@ impl Schedule {
         ticks.map_while(|tick| Some((tick, self.due(tick)?)))
     }
 
+    /// Returns the tick nearest to `from` in `direction` that satisfies `predicate`.
     fn find(
         &self,
         from: Tick,
@@ -156,11 +157,13 @@ impl Schedule {
         iter::from_fn(move || {
             let occurrence = civil::find(cron, at?, direction)?;
             let gap = self.clock.gap(occurrence);
+
             // All matches within a gap collapse into one run, named after the first.
             let tick = match &gap {
                 Some(gap) => civil::find(cron, gap.from, Direction::Forward)?,
                 None => occurrence,
             };
+
             at = match direction {
                 Direction::Forward => gap
                     .map(|gap| gap.until)
@@ -182,10 +185,12 @@ impl Schedule {
             };
             Some(due)
         });
+
         let ticks = instants.map_while(|due| Some((self.clock.tick_at(due)?, due)));
         ticks
             .take(SEARCH_STEPS_MAX)
-            // Some repeated times have no ticks of their own.
+            // Some repeated times have no ticks of their own, and map to a tick that is due at
+            // another instant. See `ZoneClock::tick_at`.
             .filter(|(tick, due)| self.clock.due(*tick) == Some(*due))
             .map(|(tick, _)| tick)
     }

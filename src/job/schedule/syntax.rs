@@ -77,12 +77,14 @@ pub(super) fn parse(text: &str, clock: &ZoneClock) -> Result<Times, String> {
             "invalid schedule {text:?}: write six fields, {FIELD_NAMES}"
         ));
     }
+
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     if let Some((_, zone)) = words.first().and_then(|word| word.split_once("TZ=")) {
         return Err(format!(
             "a schedule cannot contain a time zone: move {zone:?} to the field timezone"
         ));
     }
+
     match words[..] {
         [form, ..] if form.starts_with('@') => parse_shorthand(&words),
         [date, ..] if is_date(date) => parse_single(&words.join("T"), clock).map(Times::Single),
@@ -100,6 +102,7 @@ fn parse_shorthand(words: &[&str]) -> Result<Times, String> {
     if let Some((_, text)) = SHORTHANDS.iter().find(|(name, _)| *name == form) {
         return parse_fields(&text.split(' ').collect::<Vec<_>>());
     }
+
     match form.split_once(' ').unwrap_or((&form, "")) {
         ("@every", "") => Err("@every needs a duration, as in \"@every 5m\"".into()),
         ("@every", every) => {
@@ -131,9 +134,14 @@ fn is_date(word: &str) -> bool {
 
 /// Parses a date and time, either civil or with a UTC offset.
 fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
+    // Look for a UTC offset only after the `T`, because the date contains hyphens too.
     let time_start = text.find('T').map_or(text.len(), |at| at + 1);
-    let offset = text[time_start..].find(['Z', 'z', '+', '-']);
-    let (civil, offset) = text.split_at(offset.map_or(text.len(), |at| time_start + at));
+    let offset_start = match text[time_start..].find(['Z', 'z', '+', '-']) {
+        Some(at) => time_start + at,
+        None => text.len(),
+    };
+    let (civil, offset) = text.split_at(offset_start);
+
     let malformed = || format!("invalid date and time {text:?}: write it as 2027-01-01T09:00:00");
     let seconds = if civil.len() == "2027-01-01T09:00".len() {
         ":00"
@@ -149,6 +157,8 @@ fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
     if offset.is_empty() {
         return Ok(tick);
     }
+
+    // Convert the instant to the job's zone, where some repeated times have no tick of their own.
     let at: Timestamp = format!("{tick}{offset}").parse().map_err(|_| malformed())?;
     let in_zone = clock
         .tick_at(at)
@@ -175,27 +185,26 @@ fn parse_fields(words: &[&str]) -> Result<Times, String> {
     for (index, word) in words.iter().enumerate() {
         check_names(index, word)?;
     }
+
     if words[0].split([',', '-', '/']).any(|part| part == "60") {
         return Err(
             "the second 60 is a leap second, which schedules do not have: use 0 to 59".into(),
         );
     }
+
     let parser = CronParser::builder()
         .seconds(Seconds::Required)
         .year(Year::Disallowed);
-    let normalized =
-        FIELDS
-            .iter()
-            .zip(words)
-            .enumerate()
-            .map(|(index, (field, word))| match index {
-                DAY_OF_MONTH => field.expand_wraparound(&truncate_after_w(word)),
-                _ => field.expand_wraparound(word),
-            });
-    let cron = parser
-        .build()
-        .parse(&normalized.collect::<Vec<_>>().join(" "));
+    let mut normalized = Vec::new();
+    for (index, (field, word)) in FIELDS.iter().zip(words).enumerate() {
+        normalized.push(match index {
+            DAY_OF_MONTH => field.expand_wraparound(&truncate_after_w(word)),
+            _ => field.expand_wraparound(word),
+        });
+    }
+    let cron = parser.build().parse(&normalized.join(" "));
     let cron = cron.map_err(|error| format!("invalid schedule {:?}: {error}", words.join(" ")))?;
+
     if words[HOUR].contains(['*', '/']) {
         Ok(Times::Periodic(cron))
     } else {
@@ -229,6 +238,7 @@ fn check_names(index: usize, word: &str) -> Result<(), String> {
                 .trim_start_matches('+'),
             _ => &part,
         };
+
         if value.bytes().any(|byte| byte.is_ascii_alphabetic()) && !names.contains(&value) {
             return Err(match names {
                 [] => format!("{word:?} has letters in a field of numbers"),
@@ -256,7 +266,11 @@ impl Field {
     /// support them.
     fn expand_wraparound(&self, word: &str) -> String {
         // A leading `+` requires both day of month and day of week to match.
-        let (prefix, list) = word.split_at(usize::from(word.starts_with('+')));
+        let (prefix, list) = match word.strip_prefix('+') {
+            Some(list) => ("+", list),
+            None => ("", word),
+        };
+
         let parts = list.split(',').map(|part| {
             let numbers = self.wraparound_values(part).into_iter().flatten();
             let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
@@ -275,19 +289,28 @@ impl Field {
         let from = self.number(from)?;
         let to = self.number(to)?;
         let step = step.parse().ok().filter(|step| *step > 0)?;
-        (from > to).then(|| {
-            let numbers = (from..=to + self.count).step_by(step);
-            numbers.map(|number| (number - self.min) % self.count + self.min)
-        })
+        if from <= to {
+            return None;
+        }
+
+        // Count past the field's maximum, and wrap each value: the hours `22-2` become 22 to 26,
+        // and then 22, 23, 0, 1 and 2.
+        let numbers = (from..=to + self.count).step_by(step);
+        Some(numbers.map(|number| (number - self.min) % self.count + self.min))
     }
 
+    /// Parses one value of this field, which is a name or a number.
     fn number(&self, text: &str) -> Option<usize> {
         let is_name = |name: &&str| name.eq_ignore_ascii_case(text);
         if let Some(index) = self.names.iter().position(is_name) {
             return Some(self.min + index);
         }
-        let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse().ok().filter(|_| is_number)?;
+
+        // `parse` alone would accept a leading `+`.
+        if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
+        let number: usize = text.parse().ok()?;
         (self.min..=self.max).contains(&number).then_some(number)
     }
 }
