@@ -1,7 +1,7 @@
 //! Checks a history against the guarantees of a write-once cell. Linearizability is compositional,
 //! so each cell is checked separately.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::ops::AddAssign;
 
@@ -87,25 +87,29 @@ pub(super) fn check_values(cell: &CellHistory) -> Result<(), Violation> {
 
 /// Checks that the history could have been recorded from real calls on a handle.
 fn check_well_formed(cell: &CellHistory) -> Result<(), Violation> {
-    let mut proposed = HashMap::new();
+    let mut proposed = HashSet::new();
     for op in cell.iter() {
         let malformed = |reason| Violation::Malformed {
             cell: cell.number,
             what: reason,
             operation: op.to_string(),
         };
+
         if op.returned.is_some_and(|(at, _)| at < op.invoked) {
             return Err(malformed("it ended before it began"));
         }
         if !is_possible_outcome(op.call, op.outcome()) {
             return Err(malformed("this call has no such outcome"));
         }
-        if let Some(value) = op.call.proposes()
-            && proposed.insert(value, op).is_some()
-        {
-            return Err(malformed("another call has proposed the same value"));
+
+        if let Some(value) = op.call.proposes() {
+            let is_new = proposed.insert(value);
+            if !is_new {
+                return Err(malformed("another call has proposed the same value"));
+            }
         }
     }
+
     Ok(())
 }
 
@@ -129,6 +133,7 @@ fn is_possible_outcome(call: Call, outcome: Outcome) -> bool {
 fn check_winners(cell: &CellHistory) -> Result<(), Violation> {
     let mut winning_op: Option<&Operation> = None;
     for op in cell.iter() {
+        // The operation that conflicts with this one: an earlier winner, or the claim itself.
         let conflict = match op.outcome() {
             Outcome::Won { .. } => winning_op.replace(op),
             Outcome::Lost { winner } if op.call.proposes() == Some(winner) => Some(op),
@@ -147,15 +152,19 @@ fn check_winners(cell: &CellHistory) -> Result<(), Violation> {
 
 /// Checks that every observed value had already been proposed for this cell.
 fn check_validity(cell: &CellHistory) -> Result<(), Violation> {
-    let proposed: HashMap<u64, u64> = cell
+    let proposed_at: HashMap<u64, u64> = cell
         .iter()
         .filter_map(|op| Some((op.call.proposes()?, op.invoked)))
         .collect();
+
     for op in cell.iter() {
         let (Some(value), Some(ended)) = (op.observed_value(), op.ended()) else {
             continue;
         };
-        if proposed.get(&value).is_none_or(|&invoked| invoked > ended) {
+        if proposed_at
+            .get(&value)
+            .is_none_or(|&invoked| invoked > ended)
+        {
             return Err(Violation::Validity {
                 cell: cell.number,
                 value,
@@ -163,6 +172,7 @@ fn check_validity(cell: &CellHistory) -> Result<(), Violation> {
             });
         }
     }
+
     Ok(())
 }
 
@@ -171,10 +181,12 @@ fn check_agreement(cell: &CellHistory) -> Result<(), Violation> {
     let Some((first, value)) = cell.value() else {
         return Ok(());
     };
-    match cell.iter().find(|op| {
+
+    let disagreeing = cell.iter().find(|op| {
         op.observed_value()
             .is_some_and(|observed| observed != value)
-    }) {
+    });
+    match disagreeing {
         None => Ok(()),
         Some(other) => Err(Violation::Agreement {
             cell: cell.number,
@@ -187,6 +199,7 @@ fn check_agreement(cell: &CellHistory) -> Result<(), Violation> {
 /// Checks that a handle that has seen its cell decided never finds it empty again, even in a local
 /// read. Reads through other handles are covered by `check_linearizability`.
 fn check_stability(cell: &CellHistory) -> Result<(), Violation> {
+    // For each client, find the earliest-returning operation that shows the cell to be decided.
     let mut first_decided = BTreeMap::<u32, &Operation>::new();
     for op in cell.iter().filter(|op| op.decided_by().is_some()) {
         let first = first_decided.entry(op.client).or_insert(op);
@@ -194,15 +207,19 @@ fn check_stability(cell: &CellHistory) -> Result<(), Violation> {
             *first = op;
         }
     }
+
     for op in cell.iter() {
-        let is_empty = matches!(op.outcome(), Outcome::Saw { value: None, .. });
-        let Some(earlier) = first_decided.get(&op.client).filter(|_| is_empty) else {
+        if !matches!(op.outcome(), Outcome::Saw { value: None, .. }) {
+            continue;
+        }
+        let Some(earlier) = first_decided.get(&op.client) else {
             continue;
         };
-        if earlier
+
+        let had_seen_decision = earlier
             .decided_by()
-            .is_some_and(|decided_at| decided_at < op.invoked)
-        {
+            .is_some_and(|decided_at| decided_at < op.invoked);
+        if had_seen_decision {
             return Err(Violation::Stability {
                 cell: cell.number,
                 knew: earlier.to_string(),
@@ -210,12 +227,16 @@ fn check_stability(cell: &CellHistory) -> Result<(), Violation> {
             });
         }
     }
+
     Ok(())
 }
 
 fn count(cell: &CellHistory, checked: &mut Checked) {
     checked.cells += 1;
-    checked.cells_decided += u64::from(linearizability::first_decided(cell).is_some());
+    if linearizability::first_decided(cell).is_some() {
+        checked.cells_decided += 1;
+    }
+
     for op in cell.iter() {
         match op.call {
             Call::Read => checked.observations += 1,

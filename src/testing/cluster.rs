@@ -11,8 +11,8 @@ use crate::engine::protocol::RequestBody;
 use crate::engine::transport::sim::SimNet;
 use crate::node::{Network, NetworkBuilder, NetworkError};
 
-/// One more name than the largest valid cluster has, so that a huge count is refused without a huge
-/// allocation.
+/// The names of the voters. There is one more than the largest valid cluster has, so that a huge
+/// count is refused without a huge allocation.
 const NAMES: [char; 6] = ['a', 'b', 'c', 'd', 'e', 'f'];
 const FIRST_PORT: u16 = 7400;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -92,9 +92,11 @@ impl Cluster {
             .voters(list)
             .secret("the secret of every simulated cluster")
             .clock(clock.clone());
+
         // Creating a ticket validates the voter list, which the loop below would not do if it is
         // empty.
         builder.ticket()?;
+
         let mut cluster = Self {
             sim: SimCluster::on(net, clock, 0),
             builder,
@@ -104,10 +106,12 @@ impl Cluster {
             let node = cluster.start_voter(voter).await?;
             cluster.voters.push(node);
         }
+
         for voter in &cluster.voters {
             // Nothing can shut a voter down before the test has the cluster.
             let _ = voter.ready().await;
         }
+
         Ok(cluster)
     }
 
@@ -146,9 +150,11 @@ impl Cluster {
         let is_leader = |node: &Network| {
             !node.stop_token().is_cancelled() && node.status().leader == Some(node.node_id())
         };
+
         loop {
             for (voter, node) in self.voters.iter().enumerate() {
-                // A partitioned leader does not know yet that it has been replaced.
+                // A partitioned leader does not know yet that it has been replaced, so request a
+                // read index, which a quorum must confirm.
                 let confirm = node
                     .client()
                     .request(RequestBody::ReadIndex, Instant::now() + CONFIRM_TIMEOUT);

@@ -43,7 +43,7 @@ pub(crate) struct ClockAssumptions {
     pub(crate) is_ttl_guaranteed: bool,
     /// Until when all voters' clocks were correct.
     pub(crate) correct_until_ms: u64,
-    /// How much longer than its TTL an entry may last while they are.
+    /// How much longer than its TTL an entry may last while all clocks are correct.
     pub(crate) slack_ms: u64,
 }
 
@@ -77,7 +77,7 @@ struct Moment {
 }
 
 #[derive(Debug)]
-struct Call {
+struct MapCall {
     handle: u32,
     key: u32,
     request: Request,
@@ -90,7 +90,7 @@ struct Call {
 #[derive(Clone, Copy)]
 struct Returned<'a> {
     id: usize,
-    call: &'a Call,
+    call: &'a MapCall,
     end: Moment,
     response: Response,
 }
@@ -124,7 +124,7 @@ pub(crate) struct Coverage {
 
 #[derive(Debug, Default)]
 pub(crate) struct ExpiringHistory {
-    calls: Vec<Call>,
+    calls: Vec<MapCall>,
     events: u64,
 }
 
@@ -136,7 +136,7 @@ impl ExpiringHistory {
     /// Records the start of a call, and returns its ID.
     pub(crate) fn invoke(&mut self, now_ms: u64, handle: u32, key: u32, request: Request) -> usize {
         let start = self.next_moment(now_ms);
-        self.calls.push(Call {
+        self.calls.push(MapCall {
             handle,
             key,
             request,
@@ -160,9 +160,12 @@ impl ExpiringHistory {
     pub(crate) fn describe(&self, broken: &Broken) -> String {
         let key = self.calls[broken.call].key;
         let mut text = format!("expiring key {key}: {broken:?}");
+
         for (id, call) in self.calls.iter().enumerate() {
             if call.key == key {
-                let (handle, start, request) = (call.handle, call.start.ms, call.request);
+                let handle = call.handle;
+                let start = call.start.ms;
+                let request = call.request;
                 let end = call.end.map(|(end, response)| (end.ms, response));
                 let _ = write!(
                     text,
@@ -175,23 +178,30 @@ impl ExpiringHistory {
 
     pub(crate) fn check(&self, clocks: ClockAssumptions) -> Result<Coverage, Broken> {
         let entries = self.entries()?;
+
         let mut keys = BTreeMap::<u32, Vec<Returned<'_>>>::new();
         for returned in self.returned() {
             keys.entry(returned.call.key).or_default().push(returned);
         }
+
         let mut coverage = Coverage::default();
         for (key, calls) in keys {
             let of_key = entries.iter().filter(|(_, entry)| entry.key == key);
             let of_key: Vec<_> = of_key.map(|(version, entry)| (*version, entry)).collect();
             coverage.entries += of_key.len() as u64;
             coverage.reclaimed += of_key.len().saturating_sub(1) as u64;
+
             for (returned, position) in calls.iter().zip(positions(&calls)?) {
                 for (version, entry) in &of_key {
                     returned.check_entry(position, *version, entry, clocks)?;
                 }
-                coverage.seen_expired += u64::from(position.is_gone && position.version > 0);
+
+                if position.is_gone && position.version > 0 {
+                    coverage.seen_expired += 1;
+                }
             }
         }
+
         Ok(coverage)
     }
 
@@ -215,6 +225,7 @@ impl ExpiringHistory {
             Some(((call.key, value), (call.start, ttl_ms)))
         });
         let proposals: BTreeMap<_, _> = proposals.collect();
+
         let mut entries = BTreeMap::new();
         for returned in self.returned() {
             let (version, value) = match returned.response {
@@ -222,10 +233,12 @@ impl ExpiringHistory {
                 Response::Value { value, .. } => (None, value),
                 Response::Absent => continue,
             };
+
             let key = returned.call.key;
             let proposal = proposals.get(&(key, value));
             let proposal = proposal.filter(|(start, _)| start.sequence < returned.end.sequence);
             let (start, ttl_ms) = proposal.ok_or(returned.breaks(Rule::NotProposed))?;
+
             let Some(version) = version else { continue };
             let entry = entries.entry(version).or_insert(Entry {
                 key,
@@ -236,8 +249,10 @@ impl ExpiringHistory {
             if (entry.key, entry.value) != (key, value) {
                 return Err(returned.breaks(Rule::TwoWinners));
             }
+
             entry.deadline_ms_max = entry.deadline_ms_max.min(returned.end.ms + ttl_ms);
         }
+
         Ok(entries)
     }
 }
@@ -246,10 +261,12 @@ impl ExpiringHistory {
 fn positions(calls: &[Returned<'_>]) -> Result<Vec<Position>, Broken> {
     let mut positions: Vec<Position> = Vec::new();
     for returned in calls {
+        // The floor is the latest position among the calls that this one must reflect.
         let earlier = calls.iter().zip(&positions);
         let binding = earlier.filter(|(earlier, _)| returned.must_reflect(earlier));
         let floor = binding.map(|(_, position)| *position).max();
         let floor = floor.unwrap_or_default();
+
         let position = match returned.response {
             Response::Entry { version, .. } => Position {
                 version,
@@ -259,11 +276,13 @@ fn positions(calls: &[Returned<'_>]) -> Result<Vec<Position>, Broken> {
                 is_gone: true,
                 ..floor
             },
+            // The version is unknown, so this response does not constrain later ones.
             Response::Value { .. } => {
                 positions.push(Position::default());
                 continue;
             }
         };
+
         if position < floor {
             return Err(returned.breaks(Rule::WentBack));
         }
@@ -323,6 +342,7 @@ impl Returned<'_> {
         if proposed == Some(entry.value) && version > version_max {
             return Err(self.breaks(Rule::TookEffectAgain));
         }
+
         let live = Position {
             version,
             is_gone: false,
@@ -330,11 +350,13 @@ impl Returned<'_> {
         if clocks.is_ttl_guaranteed && position > live && self.end.ms < entry.deadline_ms_min {
             return Err(self.breaks(Rule::ExpiredEarly));
         }
+
         let is_overdue = self.call.start.ms > entry.deadline_ms_max + clocks.slack_ms
             && self.end.ms < clocks.correct_until_ms;
         if position == live && is_overdue && self.call.request.notices_deadline() {
             return Err(self.breaks(Rule::ExpiredLate));
         }
+
         Ok(())
     }
 }

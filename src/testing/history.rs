@@ -109,6 +109,7 @@ impl History {
             operation.returned.is_none(),
             "finished already: {operation}"
         );
+
         operation.returned = Some((at, outcome));
         self.clock = self.clock.max(at);
     }
@@ -141,6 +142,7 @@ impl History {
             merged.clock = merged.clock.max(history.clock);
             merged.operations.extend(history.operations);
         }
+
         merged.operations.sort_by_key(|operation| operation.invoked);
         merged
     }

@@ -61,12 +61,15 @@ pub(super) fn check_linearizability(cell: &CellHistory) -> Result<(), Violation>
         why: reason,
         late: late.to_string(),
     };
+
     if let Some(empty) = last_empty(cell).filter(|op| op.invoked > decided_by) {
         return Err(violation("it was found empty later by", empty));
     }
+
     let winner = cell.value().and_then(|(_, value)| cell.proposer(value));
     if let Some(winner) = winner.filter(|op| op.invoked > decided_by) {
         return Err(violation("its value was proposed later by", winner));
     }
+
     Ok(())
 }

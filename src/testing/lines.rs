@@ -43,7 +43,9 @@ impl History {
     /// Returns a [`LineError`] for the first malformed line.
     pub fn from_lines(lines: &str) -> Result<Self, LineError> {
         let mut history = Self::new();
+        // The calls whose invocation has been read, but whose response has not.
         let mut unfinished = BTreeMap::new();
+
         for (index, line) in lines.split_inclusive('\n').enumerate() {
             let Some(text) = line.strip_suffix('\n') else {
                 break;
@@ -52,6 +54,7 @@ impl History {
                 line: index + 1,
                 text: text.to_owned(),
             })?;
+
             let Operation {
                 client,
                 cell,
@@ -60,6 +63,7 @@ impl History {
                 returned,
             } = operation;
             let key = (invoked, client, cell, call);
+
             match returned {
                 None => {
                     unfinished.insert(key, history.add(operation));
@@ -72,6 +76,7 @@ impl History {
                 },
             }
         }
+
         Ok(history)
     }
 }
@@ -98,6 +103,7 @@ impl fmt::Display for Operation {
         if let Some((at, _)) = self.returned {
             write!(f, "{at}")?;
         }
+
         write!(f, " client {} cell {} ", self.client, self.cell)?;
         match self.call {
             Call::Write(value) => write!(f, "write {value}")?,
@@ -107,6 +113,7 @@ impl fmt::Display for Operation {
             Call::ReadLinearizable => write!(f, "read_linearizable")?,
             Call::Wait => write!(f, "wait")?,
         }
+
         match self.outcome() {
             Outcome::Acknowledged { version } => write!(f, ": acknowledged at {version}"),
             Outcome::Won { version } => write!(f, ": won at {version}"),
@@ -136,6 +143,7 @@ fn parse(text: &str) -> Option<Operation> {
     let [times, "client", client, "cell", cell, call @ ..] = invocation.as_slice() else {
         return None;
     };
+
     let (invoked, at) = times.split_once("..")?;
     let outcome = parse_outcome(response)?;
     Some(Operation {

@@ -1,7 +1,8 @@
 //! Voters on a simulated network, whose simulated disks outlive their processes.
 //!
-//! This is the one fixture for a simulated cluster. [`Cluster`](super::Cluster) is its public face,
-//! and `node/tests/machines.rs` adds the faults and waits that only this crate's tests need.
+//! This is the only fixture for a simulated cluster. [`Cluster`](super::Cluster) is its public
+//! interface, and `node/tests/machines.rs` adds the faults and waits that only this crate's tests
+//! need.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +53,7 @@ impl SimCluster {
         self.disk_seed += 1;
         let disk = self.disks.entry(name);
         let disk = disk.or_insert_with(|| SimDisk::new(self.disk_seed));
+
         let builder = settings.name(name).on_disk(disk).simulated(&self.net);
         let node = builder.start().await?;
         self.nodes.insert(name, node.clone());
@@ -69,6 +71,7 @@ impl SimCluster {
             self.net.kill(node.local_addr());
             node.state_cell().report(Event::Stop(StopCause::Dropped));
         }
+
         let disk = recover(&self.disks[&name]);
         self.disks.insert(name, disk);
     }

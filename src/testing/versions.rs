@@ -25,7 +25,7 @@ use super::operation::{Operation, Outcome};
 use super::violation::Violation;
 
 /// A version, and the operation that returned it.
-type Witness<'a> = (u64, &'a Operation);
+type VersionedOp<'a> = (u64, &'a Operation);
 
 pub(super) fn check_versions(cell: &CellHistory) -> Result<(), Violation> {
     check_unique(cell)?;
@@ -51,10 +51,10 @@ fn violation(
 fn check_unique(cell: &CellHistory) -> Result<(), Violation> {
     let mut by_version = HashMap::<u64, &Operation>::new();
     for op in cell.iter().filter(|op| op.is_command()) {
-        if let Some(other) = op
-            .version()
-            .and_then(|version| by_version.insert(version, op))
-        {
+        let Some(version) = op.version() else {
+            continue;
+        };
+        if let Some(other) = by_version.insert(version, op) {
             let rule = "no two commands have one version";
             return Err(violation(cell, rule, other, op));
         }
@@ -75,13 +75,16 @@ fn check_monotonic(cell: &CellHistory) -> Result<(), Violation> {
     }
     events.sort_by_key(|&(time, is_return, ..)| (time, is_return));
 
-    let mut highest: Option<Witness> = None;
-    let mut highest_by_client = BTreeMap::<u32, Witness>::new();
+    // Replay the events in order. Each return raises the highest version seen so far, and each
+    // invocation is checked against it.
+    let mut highest: Option<VersionedOp> = None;
+    let mut highest_by_client = BTreeMap::<u32, VersionedOp>::new();
     for (_, is_return, version, op) in events {
         if is_return {
             if highest.is_none_or(|(previous, _)| previous < version) {
                 highest = Some((version, op));
             }
+
             let previous = highest_by_client.entry(op.client).or_insert((version, op));
             if previous.0 < version {
                 *previous = (version, op);
@@ -100,6 +103,7 @@ fn check_monotonic(cell: &CellHistory) -> Result<(), Violation> {
             return Err(violation(cell, rule, before, op));
         }
     }
+
     Ok(())
 }
 
@@ -109,32 +113,41 @@ fn check_decision_version(cell: &CellHistory) -> Result<(), Violation> {
     let Some((upper_bound, upper)) = decided_at_or_before(cell, winner) else {
         return Ok(());
     };
+
     // Version 0 is an empty log.
     if upper_bound == 0 {
         return Err(violation(cell, "no command is at 0", upper, upper));
     }
+
     let lower = decided_after(cell, winner);
     if let Some((_, lower)) = lower.filter(|(version, _)| *version >= upper_bound) {
         let rule = "the cell was not decided when this was committed";
         return Err(violation(cell, rule, lower, upper));
     }
+
     // `Won` carries the exact winning version.
     let won = winner.filter(|op| matches!(op.outcome(), Outcome::Won { .. }));
     if let Some(won) = won.filter(|op| op.version().is_some_and(|version| version > upper_bound)) {
         let rule = "the cell is decided by its first command";
         return Err(violation(cell, rule, won, upper));
     }
+
     Ok(())
 }
 
 /// Returns the exclusive lower bound on the winning version: the greatest version returned while
 /// the cell was still undecided.
-fn decided_after<'a>(cell: &CellHistory<'a>, winner: Option<&'a Operation>) -> Option<Witness<'a>> {
+fn decided_after<'a>(
+    cell: &CellHistory<'a>,
+    winner: Option<&'a Operation>,
+) -> Option<VersionedOp<'a>> {
+    // The cell was undecided when the winner, or an empty linearizable read, was invoked.
     let undecided_at = winner
         .into_iter()
         .chain(last_empty(cell))
         .map(|op| op.invoked)
         .max()?;
+
     cell.iter()
         .filter(|op| op.ended().is_some_and(|ended| ended < undecided_at))
         .filter_map(|op| Some((op.version()?, op)))
@@ -145,14 +158,20 @@ fn decided_after<'a>(cell: &CellHistory<'a>, winner: Option<&'a Operation>) -> O
 fn decided_at_or_before<'a>(
     cell: &CellHistory<'a>,
     winner: Option<&'a Operation>,
-) -> Option<Witness<'a>> {
+) -> Option<VersionedOp<'a>> {
     cell.iter()
         .filter(|op| op.decided_by().is_some())
         .filter_map(|op| {
-            // Any other command comes strictly after the winner's.
+            // Any other command comes strictly after the winner's, which lowers the bound by one.
             let is_after_winner = op.is_command()
                 && winner.is_some_and(|winner| winner.call.proposes() != op.call.proposes());
-            Some((op.version()?.saturating_sub(u64::from(is_after_winner)), op))
+            let version = op.version()?;
+            let bound = if is_after_winner {
+                version.saturating_sub(1)
+            } else {
+                version
+            };
+            Some((bound, op))
         })
         .min_by_key(|&(version, _)| version)
 }
