@@ -23,6 +23,7 @@ impl LocalCells<'_> {
         if let Some(existing) = self.read(name)? {
             return Ok(existing);
         }
+
         let encoded = encode(value);
         let winner = self.0.write(|transaction| {
             transaction.check(

@@ -42,12 +42,14 @@ fn claim_path(dir: &StateDir, claim: ClaimId) -> PathBuf {
 /// Creates the file for a claim that is about to be committed, and locks or marks it.
 pub(super) fn acquire(dir: &StateDir, claim: ClaimId, holder: ClaimHolder) -> io::Result<File> {
     dir.create_dir(&claims_dir(dir))?;
+
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true);
     let mode = dir.file_mode();
     let mut file = options.mode(mode).open(claim_path(dir, claim))?;
     // Override the umask.
     file.set_permissions(Permissions::from_mode(mode))?;
+
     match holder {
         ClaimHolder::Process => file.lock()?,
         ClaimHolder::Script => file.write_all(SCRIPT_MARKER.as_bytes())?,

@@ -70,6 +70,7 @@ impl Database {
         if Self::is_new(dir, &path)? {
             return Ok(None);
         }
+
         let database = Self::open(path)?;
         database.wait_for_schema_blocking(stop)?;
         Ok(Some(database))
@@ -85,8 +86,10 @@ impl Database {
             Err(error) if error.kind() == ErrorKind::NotFound => Self::create(dir, &path)?,
             repaired => repaired.map_err(|error| CliError::io("cannot write", &path, &error))?,
         }
+
         let database = Self::open(path)?;
         database.wait_for_schema_blocking(stop)?;
+
         // TRUNCATE avoids creating and deleting the journal for each write. PERSIST would be faster
         // still, but a user who cannot read the journal would mistake it for a hot journal of a
         // crashed process.
@@ -100,11 +103,14 @@ impl Database {
     /// or claim files exist.
     fn is_new(dir: &StateDir, path: &Path) -> Result<bool, CliError> {
         // Check the companion files first, because another process may be creating everything right
-        // now.
+        // now. It creates the database before them, so in the opposite order this process could
+        // miss the database, then find a companion, and wrongly report data loss.
         let has_entry = |name| dir.path().join(name).symlink_metadata().is_ok();
         let has_companions = [JOURNAL_FILE, CLAIMS_DIR].into_iter().any(has_entry);
+
         let exists = path.try_exists();
         let exists = exists.map_err(|error| CliError::io("cannot access", path, &error))?;
+
         if !exists && has_companions {
             return Err(data_loss_error(path, "it is missing"));
         }
@@ -117,32 +123,39 @@ impl Database {
         if !Self::is_new(dir, path)? {
             return Ok(());
         }
+
         let temp_path = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
         let created = Self::initialize(dir, &temp_path, path).and_then(|()| {
             match fs::hard_link(&temp_path, path) {
-                Err(link_error) if link_error.kind() != ErrorKind::AlreadyExists => {
-                    // FAT has no hard links. Initialize the file in place instead, while other
-                    // processes wait for the schema.
-                    drop(
-                        dir.open(path)
-                            .map_err(|error| CliError::io("cannot create", path, &error))?,
-                    );
-                    let database = Self::open(path.into())?;
-                    let create_schema = || database.connection.execute_batch(SCHEMA);
-                    database.retry_while_busy(&CancellationToken::new(), create_schema)
-                }
-                _ => Ok(()),
+                Ok(()) => Ok(()),
+                // Another process has won the race.
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+                // FAT has no hard links.
+                Err(_) => Self::create_in_place(dir, path),
             }
         });
+
         // A leftover temporary file is harmless.
         let _ = fs::remove_file(&temp_path);
         created
     }
 
+    /// Creates the database at its final path, while other processes wait for its schema.
+    fn create_in_place(dir: &StateDir, path: &Path) -> Result<(), CliError> {
+        let file = dir.open(path);
+        drop(file.map_err(|error| CliError::io("cannot create", path, &error))?);
+
+        let database = Self::open(path.into())?;
+        let create_schema = || database.connection.execute_batch(SCHEMA);
+        database.retry_while_busy(&CancellationToken::new(), create_schema)
+    }
+
+    /// Creates a complete database at `temp_path`. Errors name `path`, which is its destination.
     fn initialize(dir: &StateDir, temp_path: &Path, path: &Path) -> Result<(), CliError> {
-        // SQLite copies this file's mode to the journal.
+        // Create the file here to set its mode, which SQLite copies to the journal.
         let file = dir.open(temp_path);
         drop(file.map_err(|error| CliError::io("cannot write", path, &error))?);
+
         // No other process knows this file, so it needs no journal on disk.
         let sql = format!("PRAGMA journal_mode = MEMORY; {SCHEMA}");
         let result = Self::open(temp_path.into())?.connection.execute_batch(&sql);
@@ -157,8 +170,10 @@ impl Database {
             | OpenFlags::SQLITE_OPEN_NOFOLLOW;
         let opened = Connection::open_with_flags(&path, flags);
         let connection = opened.map_err(|error| sqlite_error(&path, &error))?;
+
         let result = connection.busy_timeout(BUSY_TIMEOUT);
         result.map_err(|error| sqlite_error(&path, &error))?;
+
         Ok(Self {
             connection,
             path,
@@ -179,6 +194,7 @@ impl Database {
                 // For example, copying to a full disk leaves an empty file.
                 return Err(data_loss_error(&self.path, "it is empty"));
             }
+
             std::thread::sleep(SCHEMA_POLL_INTERVAL);
         }
         Ok(())
@@ -189,6 +205,7 @@ impl Database {
             self.connection
                 .query_row("PRAGMA user_version", [], |row| row.get(0))
         })?;
+
         match format {
             0 => Ok(false),
             FORMAT_VERSION => Ok(true),
@@ -213,6 +230,7 @@ impl Database {
                     .query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
             locked.inspect_err(|_| self.roll_back())
         })?;
+
         let result = query(Table(self));
         self.roll_back();
         self.take_first_error()?;
@@ -227,6 +245,7 @@ impl Database {
         change: impl FnOnce(Table) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
         self.retry_while_busy(stop, || self.connection.execute_batch("BEGIN IMMEDIATE"))?;
+
         let result = self.change(change);
         if result.is_err() {
             self.roll_back();
@@ -234,25 +253,34 @@ impl Database {
         result
     }
 
+    /// Runs `change` in the write transaction that is open, and commits it.
     fn change<T>(&self, change: impl FnOnce(Table) -> Result<T, CliError>) -> Result<T, CliError> {
         if !self.has_schema(&CancellationToken::new())? {
             return Err(data_loss_error(&self.path, "it is empty"));
         }
+
         let result = change(Table(self));
         self.take_first_error()?;
         let output = result?;
+
         // The commit is not cancelable: it waits only for readers, which finish quickly.
         let never_canceled = CancellationToken::new();
         let mut commit_error = None;
         let committed = self.retry_while_busy(&never_canceled, || {
             let committed = self.connection.execute_batch("COMMIT");
-            committed.inspect_err(|error| {
+            if let Err(error) = &committed {
                 // A busy error means that readers still hold the lock and nothing was written. Any
                 // other error leaves the commit in doubt.
                 let is_busy = error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy);
-                commit_error = (!is_busy).then(|| error.to_string());
-            })
+                commit_error = if is_busy {
+                    None
+                } else {
+                    Some(error.to_string())
+                };
+            }
+            committed
         });
+
         match commit_error {
             Some(reason) => {
                 let message = format!(
@@ -293,6 +321,7 @@ impl Database {
                 Ok(output) => return Ok(output),
                 Err(error) => error,
             };
+
             if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) {
                 return Err(sqlite_error(&self.path, &error));
             }
@@ -310,6 +339,7 @@ impl Database {
                 );
                 return Err(CliError::new(UNAVAILABLE, message));
             }
+
             std::thread::sleep(backoff.next_delay());
         }
     }
@@ -360,12 +390,18 @@ impl Table<'_> {
         storage_error(&self.0.path, error)
     }
 
+    /// Runs a statement unless an earlier one has failed. The first error is stored, and fails the
+    /// transaction when it ends.
     fn execute(&self, sql: &str, params: impl rusqlite::Params) {
-        let mut first_error = self.0.first_error.borrow_mut();
         // On a full disk, SQLite rolls back the transaction itself, so a later statement would
         // autocommit on its own.
-        if first_error.is_none() {
-            *first_error = self.0.connection.execute(sql, params).err().map(Into::into);
+        let mut first_error = self.0.first_error.borrow_mut();
+        if first_error.is_some() {
+            return;
+        }
+
+        if let Err(error) = self.0.connection.execute(sql, params) {
+            *first_error = Some(error.into());
         }
     }
 }
@@ -394,6 +430,7 @@ impl Rows for Table<'_> {
             [key],
             |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, u32>(1)?)),
         );
+
         match result.optional()? {
             None => Ok(None),
             Some((value, crc)) => {
@@ -411,9 +448,11 @@ impl Rows for Table<'_> {
         let mut statement = self.0.connection.prepare(
             "SELECT key, value, crc FROM rows WHERE key >= ?1 AND key < ?2 ORDER BY key",
         )?;
+
         let mut rows = statement.query([&range.start, &range.end])?;
         while let Some(row) = rows.next()? {
-            let (key, value): (Vec<u8>, Vec<u8>) = (row.get(0)?, row.get(1)?);
+            let key: Vec<u8> = row.get(0)?;
+            let value: Vec<u8> = row.get(1)?;
             verify_crc(&key, &value, row.get(2)?)?;
             if !visit(&key, &value) {
                 break;

@@ -12,8 +12,9 @@ use raft_once::internal::supervisor::{Entry, describe};
 
 use crate::output::console;
 
+/// The processes that hold a lock which they have inherited.
 pub(crate) struct Heirs {
-    /// Empty if this user may not inspect them.
+    /// The processes with their PIDs. It is empty if this user may not inspect them.
     processes: Vec<(u32, Entry)>,
     path: PathBuf,
 }
@@ -23,14 +24,17 @@ impl Heirs {
     pub(super) fn find(path: &Path, who: &str) -> Option<Self> {
         let (_, taker, _) = console::parse_process_label(who)?;
         let path = path.canonicalize().ok()?;
+
+        // If the taker's files cannot be inspected, assume that it holds the lock while it exists.
         let exists = || kill(Pid::from_raw(taker as i32), None) != Err(Errno::ESRCH);
         if holds_lock(taker, &path).unwrap_or_else(exists) {
             return None;
         }
+
         let dirs = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = dirs.filter_map(|dir| dir.file_name().to_str()?.parse().ok());
-        let pids = pids.filter(|pid| holds_lock(*pid, &path) == Some(true));
-        let processes = pids
+        let holders = pids.filter(|pid| holds_lock(*pid, &path) == Some(true));
+        let processes = holders
             .filter_map(|pid| Some((pid, Entry::read(Pid::from_raw(pid as i32)).ok()??)))
             .collect();
         Some(Self { processes, path })
@@ -41,7 +45,11 @@ impl Heirs {
     }
 
     pub(crate) fn describe(&self, who: &str) -> String {
-        let processes: Vec<Entry> = self.processes.iter().map(|(_, it)| it.clone()).collect();
+        let processes: Vec<Entry> = self
+            .processes
+            .iter()
+            .map(|(_, entry)| entry.clone())
+            .collect();
         if processes.is_empty() {
             return format!(
                 "a process that cannot be identified, because {who} has exited or is in another \
@@ -53,19 +61,21 @@ impl Heirs {
     }
 }
 
-/// Returns `None` if the process is gone or may not be inspected.
+/// Returns whether a process holds the lock at `path`, or `None` if the process is gone or may not
+/// be inspected.
 fn holds_lock(pid: u32, path: &Path) -> Option<bool> {
     for file in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
         let target = match fs::read_link(file.path()) {
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return None,
             target => target,
         };
-        // A waiter has the file open too, but without a lock.
-        let info =
-            || fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", file.file_name().display()));
-        if target.is_ok_and(|target| target == path)
-            && info().is_ok_and(|info| info.contains("FLOCK"))
-        {
+        if !target.is_ok_and(|target| target == path) {
+            continue;
+        }
+
+        // A waiter has the file open too, but only a holder's descriptor lists a lock.
+        let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", file.file_name().display()));
+        if info.is_ok_and(|info| info.contains("FLOCK")) {
             return Some(true);
         }
     }

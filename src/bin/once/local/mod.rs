@@ -40,7 +40,7 @@ use database::{Database, Table};
 pub(super) use error::TaskStoreError;
 use state_dir::StateDir;
 pub(super) use state_dir::{create_private_dir, create_state_dir, state_dir};
-use tasks::{Transaction, TransactionLocks};
+use tasks::{ChangedLocks, Transaction, TransactionLocks};
 
 use crate::error::{CliError, IN_DOUBT};
 use crate::resource::desired::{AppliedTask, DesiredTask};
@@ -81,6 +81,7 @@ impl LocalTasks {
                 "invalid namespace: it must be 1 to 80 bytes long, without control characters",
             ));
         }
+
         Ok(Self {
             state_dir: state_dir.into(),
             group: GroupId::of_tasks(namespace),
@@ -137,10 +138,12 @@ impl LocalTasks {
         let Some(dir) = StateDir::find(&self.state_dir)? else {
             return Ok(None);
         };
+
         let _owner = dir.act_as_owner()?;
         let Some(database) = Database::open_to_read(&dir, &self.stop)? else {
             return Ok(None);
         };
+
         let result = database.read(&self.stop, |table| {
             query(&self.transaction(&dir, table, None))
         });
@@ -154,28 +157,34 @@ impl LocalTasks {
     ) -> Result<T, CliError> {
         let dir = StateDir::create(&self.state_dir)?;
         let _owner = dir.act_as_owner()?;
-        let mut locks = Default::default();
+
+        let mut locks = ChangedLocks::default();
         let result = Database::open_to_write(&dir, &self.stop)?.write(&self.stop, |table| {
             let transaction = self.transaction(&dir, table, Some(self.holder));
             let result = change(&transaction);
             locks = transaction.state.locks.changed.take();
             result
         });
+
         match &result {
             // Release locks only after the commit: a process that finds a lock free must also find
             // the outcome.
             Ok(_) => {
-                let freed = locks.freed.into_iter();
-                freed.for_each(|claim| claim_locks::release(&dir, claim));
+                for claim in locks.freed {
+                    claim_locks::release(&dir, claim);
+                }
                 lock(&self.last_write).lock = locks.held.map(|(_, lock)| lock);
             }
             // The claim may have been committed, so keep its file.
             Err(error) if error.code == IN_DOUBT => {}
+            // Nothing was committed, so remove the file of the new claim.
             Err(_) => {
-                let held = locks.held.iter();
-                held.for_each(|(claim, _)| claim_locks::release(&dir, *claim));
+                if let Some((claim, _)) = &locks.held {
+                    claim_locks::release(&dir, *claim);
+                }
             }
         }
+
         result
     }
 
@@ -198,8 +207,10 @@ impl LocalTasks {
             Ok((tasks, task))
         });
         let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
+
         self.write(|transaction| {
             let applied = desired.iter().map(|(tasks, task)| {
+                // The tasks may belong to different namespaces, which share one SQLite transaction.
                 let LocalState { rows, locks, .. } = &transaction.state;
                 let in_namespace = tasks.transaction(locks.dir, *rows, locks.holder);
                 let applied = task.apply(&in_namespace).now_or_never();
@@ -243,6 +254,7 @@ impl TaskService for LocalTasks {
     }
 
     async fn query(&self, query: TasksQuery) -> Result<TasksResponse, TaskStoreError> {
+        // The response if the database does not exist yet.
         let empty_response = match &query {
             TasksQuery::Page { .. } => TasksResponse::Page {
                 tasks: Vec::new(),
@@ -258,6 +270,7 @@ impl TaskService for LocalTasks {
                 observed: None,
             },
         };
+
         let response = self
             .run_blocking(|this| this.read(|transaction| resolve_now(transaction.query(query))));
         Ok(response.await?.unwrap_or(empty_response))

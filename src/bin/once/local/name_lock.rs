@@ -55,9 +55,12 @@ impl LockUser {
             who,
             ..self.clone()
         };
+
         // Mutual exclusion does not depend on this, so errors are ignored.
         let _ = file.set_len(0);
-        let _ = serde_json::to_vec(&user).map(|text| file.write_all(&text));
+        if let Ok(text) = serde_json::to_vec(&user) {
+            let _ = file.write_all(&text);
+        }
         user
     }
 
@@ -93,14 +96,17 @@ impl LockFiles {
     pub(crate) fn new(state_dir: &Path, user: LockUser) -> Result<Self, CliError> {
         let dir = StateDir::create(state_dir)?;
         let locks_dir = dir.path().join(LOCKS_DIR);
+
         // Hash the name, because it may contain characters that are invalid in a file name.
         let group = GroupId::of_leases(&user.namespace);
         let digest = blake3::keyed_hash(group.as_bytes(), user.name.as_bytes()).to_hex();
         let path = locks_dir.join(digest.as_str());
+
         let owner = dir.act_as_owner()?;
         let created = dir.create_dir(&locks_dir);
         created.map_err(|error| CliError::io("cannot lock", &path, &error))?;
         drop(owner);
+
         Ok(Self {
             dir,
             locks_dir,
@@ -125,6 +131,9 @@ impl LockFiles {
         let lock_error = |error| self.lock_error(&error);
         let (number, entry) = self.enqueue()?;
         on_queued();
+
+        // Wait for the nearest live entry before this one, until there is none. A predecessor that
+        // gives up may leave earlier waiters behind, so the queue is read again each time.
         let predecessor = || {
             let queue = self.queue().map_err(lock_error)?;
             let mut earlier = queue.into_iter().rev().filter(|(other, _)| *other < number);
@@ -136,10 +145,13 @@ impl LockFiles {
                 file.lock_shared().map_err(lock_error)?;
             }
         }
+
+        // Leave the queue only after acquiring the lock, so that the next waiter cannot overtake.
         let lock = self.lock_file(true)?;
         // A leftover entry is removed by a later sweep.
         let _ = remove_file(self.entry_path(number));
         drop(entry);
+
         lock.ok_or_else(|| lock_error(ErrorKind::WouldBlock.into()))
     }
 
@@ -159,6 +171,8 @@ impl LockFiles {
         CliError::io("cannot lock", &self.path, error)
     }
 
+    /// Locks the lock file, regardless of the queue. Returns `None` if it has a holder and
+    /// `should_block` is not set.
     fn lock_file(&self, should_block: bool) -> Result<Option<NameLock>, CliError> {
         let lock_error = |error| self.lock_error(&error);
         loop {
@@ -166,6 +180,7 @@ impl LockFiles {
                 let _owner = self.dir.act_as_owner()?;
                 self.dir.open(&self.path).map_err(lock_error)?
             };
+
             if should_block {
                 file.lock().map_err(lock_error)?;
             } else {
@@ -175,6 +190,7 @@ impl LockFiles {
                     Err(TryLockError::Error(error)) => return Err(lock_error(error)),
                 }
             }
+
             // The previous holder may have unlinked this file, and another process may have locked
             // a new one at the same path.
             if is_same_file(&file, &self.path) {
@@ -195,12 +211,14 @@ impl LockFiles {
         for entry in read_dir(&self.locks_dir)? {
             let path = entry?.path();
             let is_same_lock = path.with_extension("") == self.path;
-            if let Some(number) = queue_position(&path).filter(|_| is_same_lock)
+            if is_same_lock
+                && let Some(number) = queue_position(&path)
                 && is_held(&path)
             {
                 queue.push((number, path));
             }
         }
+
         queue.sort_unstable();
         Ok(queue)
     }
@@ -213,12 +231,15 @@ impl LockFiles {
             // look stale.
             let locks_dir = File::open(&self.locks_dir)?;
             locks_dir.lock()?;
+
+            // Remove the entries of dead waiters, for all names.
             for entry in read_dir(&self.locks_dir)? {
                 let path = entry?.path();
                 if queue_position(&path).is_some() && !is_held(&path) {
                     let _ = remove_file(path);
                 }
             }
+
             let last = self.queue()?.pop();
             let number = last.map_or(0, |(number, _)| number + 1);
             let entry = self.dir.open(&self.entry_path(number))?;
@@ -240,9 +261,12 @@ impl NameLock {
     pub(crate) fn release(self) {
         let Self { file, files, .. } = self;
         drop(file);
+
         let Ok(_owner) = files.dir.act_as_owner() else {
             return;
         };
+
+        // Locking the file again succeeds only if no other process has inherited or acquired it.
         if let Ok(current) = File::open(&files.path)
             && current.try_lock().is_ok()
             && is_same_file(&current, &files.path)
@@ -262,34 +286,51 @@ pub(crate) fn lock_users(
     let Some(dir) = StateDir::find(state_dir)? else {
         return Ok(Vec::new());
     };
+
     let owner = dir.act_as_owner()?;
     let locks_dir = dir.path().join(LOCKS_DIR);
     let files = match read_dir(&locks_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         files => files.map_err(|error| CliError::io("cannot access", &locks_dir, &error))?,
     };
+
     let users = files.flatten().filter_map(|entry| {
         let path = entry.path();
         let user = LockUser::read(&path).filter(|user| user.namespace == namespace)?;
-        is_held(&path).then(|| (user, queue_position(&path), path))
+        if !is_held(&path) {
+            return None;
+        }
+        Some((user, queue_position(&path), path))
     });
     let mut users: Vec<_> = users.collect();
+
     // Acting as the owner would keep root from inspecting processes.
     drop(owner);
+
+    // A holder has no position, and therefore sorts before its waiters.
     users.sort_unstable_by(|(a, a_position, _), (b, b_position, _)| {
         (&a.name, a_position).cmp(&(&b.name, b_position))
     });
+
     let users = users.into_iter().map(|(user, position, path)| {
-        let heirs = position.is_none().then(|| heirs(&path, &user.who));
-        (user, position.is_some(), heirs.flatten())
+        let is_waiting = position.is_some();
+        let heirs = if is_waiting {
+            None
+        } else {
+            heirs(&path, &user.who)
+        };
+        (user, is_waiting, heirs)
     });
     Ok(users.collect())
 }
 
 /// Returns the processes that hold the lock in place of `who`, unless it has just been released.
 fn heirs(path: &Path, who: &str) -> Option<Heirs> {
-    let is_unchanged = || LockUser::read(path).is_some_and(|user| user.who == who);
-    Heirs::find(path, who).filter(|_| is_held(path) && is_unchanged())
+    let heirs = Heirs::find(path, who)?;
+
+    // The lock may have been released or acquired by another process during the search.
+    let is_unchanged = is_held(path) && LockUser::read(path).is_some_and(|user| user.who == who);
+    is_unchanged.then_some(heirs)
 }
 
 /// Returns the sequence number of a queue entry, or `None` for a lock file.

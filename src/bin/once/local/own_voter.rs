@@ -28,6 +28,9 @@ pub(crate) fn mark_running() -> Option<File> {
 /// Returns the path of the ticket if the voter is running.
 pub(crate) fn running_ticket_path() -> Option<PathBuf> {
     let path = ticket_path().ok().filter(|path| path.is_file())?;
+
+    // Query which lock would conflict with a write lock. Only the voter's read lock can.
     let holder = fcntl_getlk(File::open(&path).ok()?, &Flock::from(FlockType::WriteLock));
-    holder.ok()?.map(|_| path)
+    let is_running = matches!(holder, Ok(Some(_)));
+    is_running.then_some(path)
 }

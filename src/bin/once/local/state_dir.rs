@@ -19,6 +19,14 @@ use crate::files::trusted_dir;
 /// Overrides the location of the state directory.
 const STATE_DIR_ENV: &str = "ONCE_STATE_DIR";
 
+/// Bits of a file's mode.
+const WORLD_WRITABLE: u32 = 0o002;
+const GROUP_WRITABLE: u32 = 0o020;
+
+/// How many directories are fsynced after one was created: `~/.local/state/once` and its three
+/// nearest ancestors, for example.
+const SYNCED_DIRS_MAX: usize = 4;
+
 /// Returns this user's state directory: `$ONCE_STATE_DIR`, `$XDG_STATE_HOME/once` or
 /// `~/.local/state/once`.
 pub(crate) fn state_dir() -> Result<PathBuf, CliError> {
@@ -27,12 +35,14 @@ pub(crate) fn state_dir() -> Result<PathBuf, CliError> {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
+
     if let Some(dir) = env_path(STATE_DIR_ENV) {
         return Ok(dir);
     }
     if let Some(state) = env_path("XDG_STATE_HOME").filter(|state| state.is_absolute()) {
         return Ok(state.join("once"));
     }
+
     let home = env_path("HOME").filter(|home| home.is_absolute());
     let home = home.ok_or_else(|| {
         CliError::usage(format!(
@@ -59,6 +69,7 @@ pub(crate) fn create_private_dir(dir: &Path) -> Result<(), CliError> {
 /// locks are unreliable.
 pub(crate) fn create_state_dir(dir: &Path) -> Result<(), CliError> {
     create_private_dir(dir)?;
+
     let name = file_system::network_type(dir)
         .map_err(|error| CliError::io("cannot inspect the file system of", dir, &error))?;
     match name {
@@ -76,7 +87,7 @@ pub(crate) fn create_state_dir(dir: &Path) -> Result<(), CliError> {
 
 /// Fsyncs a directory and its nearest ancestors, so that newly created ones survive a crash.
 fn sync_ancestors(dir: &Path) {
-    let ancestors = dir.ancestors().take(4);
+    let ancestors = dir.ancestors().take(SYNCED_DIRS_MAX);
     for parent in ancestors.filter(|path| !path.as_os_str().is_empty()) {
         if let Ok(file) = File::open(parent) {
             // This may fail for a directory of another user, which existed already.
@@ -103,10 +114,11 @@ impl StateDir {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(CliError::io("cannot access", path, &error)),
         };
+
         let metadata = fs::metadata(&path);
         let metadata = metadata.map_err(|error| CliError::io("cannot access", &path, &error))?;
         let mode = metadata.permissions().mode();
-        if mode & 0o002 != 0 {
+        if mode & WORLD_WRITABLE != 0 {
             let message = format!(
                 "{path} is world-writable, so any user can change what runs: run `chmod o-w \
                  {path}`",
@@ -114,6 +126,7 @@ impl StateDir {
             );
             return Err(CliError::usage(message));
         }
+
         if path.join("tasks").is_dir() && !path.join("once.db").exists() {
             let message = format!(
                 "{path} contains tasks of an older version of once that this version cannot \
@@ -122,10 +135,11 @@ impl StateDir {
             );
             return Err(CliError::new(UNAVAILABLE, message));
         }
+
         Ok(Some(Self {
             path,
             owner: FileOwner::of(&metadata),
-            is_shared: mode & 0o020 != 0,
+            is_shared: mode & GROUP_WRITABLE != 0,
         }))
     }
 
@@ -161,11 +175,9 @@ impl StateDir {
         let mode = self.file_mode();
         if needs_chmod(&fs::symlink_metadata(path)?, mode) {
             let mut options = OpenOptions::new();
-            self.open_with_mode(options.read(true), OFlag::empty(), path, mode)
-                .map(drop)
-        } else {
-            Ok(())
+            self.open_with_mode(options.read(true), OFlag::empty(), path, mode)?;
         }
+        Ok(())
     }
 
     /// Creates a subdirectory if it is missing.
@@ -175,10 +187,12 @@ impl StateDir {
         {
             return Err(error);
         }
+
+        // In a shared directory, the setgid bit gives new files the directory's group.
         let mode = if self.is_shared { 0o2770 } else { 0o700 };
         let mut options = OpenOptions::new();
-        self.open_with_mode(options.read(true), OFlag::O_DIRECTORY, path, mode)
-            .map(drop)
+        self.open_with_mode(options.read(true), OFlag::O_DIRECTORY, path, mode)?;
+        Ok(())
     }
 
     /// Opens `path` and corrects its mode if this user owns it, because the umask may differ or the
@@ -203,6 +217,7 @@ impl StateDir {
     /// file that the owner cannot use, and the owner's symlinks cannot escalate privileges.
     pub(super) fn act_as_owner(&self) -> Result<PrivilegeGuard, CliError> {
         let guard = act_as(self.owner, &self.path)?;
+
         // With systemd's `DynamicUser=`, the owner cannot traverse this path, but SQLite needs the
         // full path.
         if let Err(error) = self.path.metadata() {
@@ -213,6 +228,7 @@ impl StateDir {
             );
             return Err(CliError::new(UNAVAILABLE, message));
         }
+
         Ok(guard)
     }
 }

@@ -66,9 +66,11 @@ impl ClaimLocks for TransactionLocks<'_> {
         if version.as_u64().is_multiple_of(VERSIONS_PER_SWEEP) {
             claim_locks::sweep(self.dir);
         }
+
         if before == after {
             return Ok(());
         }
+
         let mut changed = self.changed.borrow_mut();
         changed.freed.extend(before);
         if let Some((claim, holder)) = after.zip(self.holder) {
@@ -78,6 +80,7 @@ impl ClaimLocks for TransactionLocks<'_> {
             })?;
             changed.held = Some((claim, lock));
         }
+
         Ok(())
     }
 }

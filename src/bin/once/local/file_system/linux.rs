@@ -70,6 +70,7 @@ pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
     if kind == FUSE {
         return Ok(fuse_mount(dir).and_then(remote_driver));
     }
+
     let entry = REMOTE.iter().find(|(magic, _)| *magic == kind);
     Ok(entry.map(|(_, name)| (*name).into()))
 }
@@ -80,6 +81,7 @@ pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static
     if kind == FUSE && fuse_mount(dir).is_some_and(|(driver, _)| driver == CONTAINER_FUSE) {
         return Ok(Some(CONTAINER_DESCRIPTION));
     }
+
     let entry = EPHEMERAL.iter().find(|(magic, _)| *magic == kind);
     Ok(entry.map(|(_, description)| *description))
 }
@@ -92,12 +94,14 @@ fn magic_number(dir: &Path) -> io::Result<i64> {
 /// The driver name and the source of a FUSE mount.
 type FuseMount = (String, String);
 
+/// Finds the mount that contains `dir`, by the mount ID that the kernel lists for an open file.
 fn fuse_mount(dir: &Path) -> Option<FuseMount> {
     let file = File::open(dir).ok()?;
     let fd_info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
     let mount = fd_info
         .lines()
         .find_map(|line| line.strip_prefix("mnt_id:"));
+
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     find_mount(&mounts, mount?.trim())
 }
@@ -106,6 +110,8 @@ fn fuse_mount(dir: &Path) -> Option<FuseMount> {
 fn find_mount(mounts: &str, mount_id: &str) -> Option<FuseMount> {
     let mut mounts = mounts.lines();
     let mount = mounts.find(|mount| mount.split(' ').next() == Some(mount_id))?;
+
+    // The type and the source follow a separator, as in `... - fuse.sshfs host:/path rw`.
     let mut fields = mount.split_once(" - ")?.1.split(' ');
     let kind = fields.next()?;
     let source = fields.next()?;

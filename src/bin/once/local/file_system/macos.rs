@@ -8,13 +8,14 @@ use nix::sys::statfs::statfs;
 
 /// Returns the name of the directory's file system if other machines may share it.
 pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
-    if rustix::fs::statfs(dir)?.f_flags & MNT_LOCAL as u32 != 0 {
+    let is_local = rustix::fs::statfs(dir)?.f_flags & MNT_LOCAL as u32 != 0;
+    if is_local {
         return Ok(None);
     }
     Ok(Some(statfs(dir)?.filesystem_type_name().into()))
 }
 
-/// Describes the directory's file system if it ends with a container or a reboot.
+/// Describes the directory's file system if its contents are lost with the container or on reboot.
 pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
     Ok((statfs(dir)?.filesystem_type_name() == "tmpfs").then_some("in memory"))
 }
