@@ -42,6 +42,7 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
     let join_timeout = common.answer_within;
     let permit = DialPermit::acquire(join_timeout).await;
     let network = join_briefly(&ticket, join_timeout, common.relay.clone()).await?;
+
     // If the voters are slow to accept or reject the ticket, continue: the first request waits for
     // them.
     let response = timeout(SLOW_NOTICE_DELAY, network.wait_until_accepted()).await;
@@ -49,6 +50,7 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
     let Ok(Some(reason)) = response else {
         return Ok(network);
     };
+
     leave(&network).await;
     Err(CliError::new(UNAVAILABLE, reason))
 }
@@ -65,6 +67,7 @@ pub(crate) async fn leave(network: &Network) {
             () = closed => {}
         }
     };
+
     // Whatever is not released in time expires on its own.
     let _ = timeout(LEAVE_TIMEOUT, shutdown).await;
 }
@@ -109,12 +112,14 @@ impl Cluster {
     pub(crate) async fn with_slow_notice<T>(&self, work: impl Future<Output = T>) -> T {
         let notice = async {
             sleep(SLOW_NOTICE_DELAY).await;
-            if !self.has_reported_slow.swap(true, Ordering::Relaxed) {
+            let was_reported = self.has_reported_slow.swap(true, Ordering::Relaxed);
+            if !was_reported {
                 let reason = self.network.diagnose().reason();
                 console::note(self.json, &format!("no answer yet, retrying: {reason}"));
             }
             std::future::pending().await
         };
+
         tokio::select! {
             result = work => result,
             never = notice => never,
@@ -132,16 +137,17 @@ impl Cluster {
     async fn run_outage_reporter(&self) -> Infallible {
         let mut failed_checks = 0;
         let mut has_reported = false;
+
         loop {
             sleep(SLOW_NOTICE_DELAY).await;
-            failed_checks = if self.network.can_write() {
-                0
-            } else {
-                failed_checks + 1
-            };
-            if failed_checks == 0 {
+            if self.network.can_write() {
+                failed_checks = 0;
                 has_reported = false;
-            } else if failed_checks >= OUTAGE_THRESHOLD && !has_reported {
+                continue;
+            }
+
+            failed_checks += 1;
+            if failed_checks >= OUTAGE_THRESHOLD && !has_reported {
                 has_reported = true;
                 let reason = self.network.diagnose().reason();
                 console::note(
@@ -176,7 +182,7 @@ impl Cluster {
         }
     }
 
-    /// Says why requests get no response, as a clause of a longer message.
+    /// Returns why requests get no response, as a clause of a longer message.
     pub(crate) fn outage_cause(&self) -> String {
         let fault = self.network.permanent_fault();
         fault.unwrap_or_else(|| "no majority of the voters answers".into())
@@ -190,6 +196,7 @@ impl Cluster {
                 return reason;
             }
         }
+
         // The node was shut down, which the caller's request reports.
         std::future::pending().await
     }
@@ -218,6 +225,7 @@ impl Cluster {
     ) -> Result<TaskClaim, CliError> {
         let deadline = Instant::now() + self.retry_timeout;
         let mut in_doubt_since = None;
+
         loop {
             match task.claim(id).await {
                 Ok(claim) => return Ok(claim),
@@ -235,6 +243,7 @@ impl Cluster {
                 Err(TaskError::Offline) if Instant::now() < deadline && !stop.is_cancelled() => {}
                 Err(error) => return Err(error.into()),
             }
+
             if in_doubt_since.is_some_and(|since| since.elapsed() >= IN_DOUBT_TIMEOUT) {
                 return Err(TaskError::InDoubt(id).into());
             }

@@ -46,6 +46,8 @@ impl DialPermit {
             if file.try_lock().is_err() {
                 timeout(max_wait, lock_unless_stalled(&file)).await??;
             }
+
+            // No voter responded to the last dialer, so do not make the next one wait.
             if file.metadata()?.len() > 0 {
                 file.unlock()?;
             }
@@ -57,7 +59,9 @@ impl DialPermit {
     /// Releases the permit, and records whether a voter responded.
     pub(super) fn release(self, has_response: bool) {
         if let Ok(file) = self.0 {
-            let _ = file.set_len(u64::from(!has_response));
+            let length = if has_response { 0 } else { 1 };
+            let _ = file.set_len(length);
+
             // Not every system counts an unchanged length as a modification.
             let _ = file.set_modified(SystemTime::now());
         }
@@ -69,30 +73,37 @@ impl DialPermit {
 async fn lock_unless_stalled(file: &File) -> io::Result<()> {
     let modified = || file.metadata()?.modified();
     let mut last_modified = modified()?;
-    let (tx, mut rx) = oneshot::channel();
-    let clone = file.try_clone()?;
+
     // A wait for a file lock cannot be canceled. If the caller has closed its file by the time this
     // thread gets the lock, closing the clone releases it.
+    let (tx, mut rx) = oneshot::channel();
+    let clone = file.try_clone()?;
     thread::Builder::new().spawn(move || {
         let result = clone.lock();
         drop(clone);
         let _ = tx.send(result);
     })?;
+
     loop {
         if let Ok(result) = timeout(STALL_TIMEOUT, &mut rx).await {
             return result.map_err(io::Error::other)?;
         }
-        if std::mem::replace(&mut last_modified, modified()?) == last_modified {
+
+        let modified_at = modified()?;
+        if modified_at == last_modified {
             return Err(ErrorKind::TimedOut.into());
         }
+        last_modified = modified_at;
     }
 }
 
+/// Opens one of this user's permit files, chosen by the process ID. Each file is one permit.
 fn open_permit_file() -> io::Result<File> {
     let user = geteuid().as_raw();
     let cores = thread::available_parallelism()?.get() as u32;
     let shard = std::process::id() % (DIALERS_PER_CORE * cores);
     let path = std::env::temp_dir().join(format!("once-{user}-dials.{shard}"));
+
     let file = OpenOptions::new()
         .create(true)
         .write(true)
@@ -100,9 +111,11 @@ fn open_permit_file() -> io::Result<File> {
         .mode(0o600)
         .custom_flags(OFlag::O_NOFOLLOW.bits())
         .open(path)?;
+
     // Any user can plant a file there, or a hard link to another file.
     let metadata = file.metadata()?;
-    if metadata.uid() == user && metadata.nlink() == 1 && metadata.len() <= 1 {
+    let is_trusted = metadata.uid() == user && metadata.nlink() == 1 && metadata.len() <= 1;
+    if is_trusted {
         Ok(file)
     } else {
         Err(ErrorKind::PermissionDenied.into())

@@ -109,18 +109,27 @@ pub(super) fn load_ticket(common: &CommonArgs) -> Result<Option<Ticket>, CliErro
             .ok()
             .filter(|text| !text.is_empty()),
     };
+
     if text.is_none() {
         nesting::warn_if_outer_uses_cluster(common.json);
         warn_if_ticket_is_empty(common);
     }
+
     Ok(text.map(|text| text.parse()).transpose()?)
 }
 
 /// Warns of a ticket setting that is present but empty, which is how a missing CI secret arrives.
 fn warn_if_ticket_is_empty(common: &CommonArgs) {
-    let flag = common.ticket_file.as_ref().map(|_| "--ticket-file");
-    let mut variables = ["ONCE_TICKET_FILE", TICKET_ENV].into_iter();
-    if let Some(setting) = flag.or(variables.find(|name| std::env::var_os(name).is_some())) {
+    // There is no ticket, so any setting that is present must be empty.
+    let setting = if common.ticket_file.is_some() {
+        Some("--ticket-file")
+    } else {
+        ["ONCE_TICKET_FILE", TICKET_ENV]
+            .into_iter()
+            .find(|name| std::env::var_os(name).is_some())
+    };
+
+    if let Some(setting) = setting {
         let text = format!(
             "{setting} is empty, so `once` uses only this machine and not a cluster: give it a \
              ticket or, if this is intended, remove it"
@@ -129,7 +138,8 @@ fn warn_if_ticket_is_empty(common: &CommonArgs) {
     }
 }
 
-/// Warns if the user's own voter is running, whose tasks and cells are not those of local state.
+/// Warns if the user's own voter is running, because its tasks and cells are separate from the
+/// local state that this invocation uses.
 fn warn_if_own_voter_is_running(json: bool) {
     if let Some(path) = own_voter::running_ticket_path() {
         let text = format!(
@@ -155,21 +165,25 @@ impl TaskStore {
     ) -> Result<Self, CliError> {
         let executor = identity(common);
         let Some(ticket) = ticket else {
-            // With local state, every host would run the command.
+            // A relay shows that a cluster was intended. With local state, every host would run the
+            // command.
             if common.relay.is_some() {
                 return Err(CliError::usage(
                     "a relay is set but no ticket: use --ticket-file (or --pass-ticket on an outer \
                      `once`), or unset --relay and ONCE_RELAY to use local state",
                 ));
             }
+
             warn_if_own_voter_is_running(common.json);
             let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &executor)?;
             return Ok(Self::Local(tasks));
         };
+
         let cluster_id = data_encoding::HEXLOWER.encode(&ticket.cluster);
         let network = join(ticket, common).await?;
         let tasks = Tasks::new(&network, common.namespace()).identity(executor);
         deliver_saved(&network, &cluster_id).await;
+
         let namespace = common.namespace().to_owned();
         Ok(Self::Cluster(Box::new(Cluster {
             network,
@@ -232,6 +246,7 @@ impl TaskStore {
         if self.is_cluster() {
             self.status(name).await?;
         }
+
         change.await.map_err(|error| match error {
             TaskStoreError::Task(TaskError::Offline) => {
                 let message = format!(
@@ -268,6 +283,7 @@ impl TaskStore {
                     }
                     cli_error
                 });
+
                 let lock = tasks.take_lock();
                 Ok(attach_lock(claim?, lock))
             }
@@ -306,12 +322,13 @@ impl TaskStore {
         } else {
             Duration::MAX
         };
+
         let task = self.task(name);
-        if let Ok(Ok(is_claimable)) =
-            timeout(release_timeout, task.release(claim, outcome.clone())).await
-        {
+        let released = timeout(release_timeout, task.release(claim, outcome.clone())).await;
+        if let Ok(Ok(is_claimable)) = released {
             return Ok(is_claimable);
         }
+
         // The release has failed or timed out. Voters of the first release do not support it at
         // all.
         match self
@@ -340,6 +357,7 @@ impl TaskStore {
         if let Self::Cluster(cluster) = self {
             return deliver_or_save(cluster, name, claim, outcome, deadline, stop).await;
         }
+
         loop {
             match self.finish(name, claim, outcome.clone()).await {
                 // The disk may be full only briefly, and recording an outcome is idempotent.
@@ -361,6 +379,7 @@ impl TaskStore {
             // The claim's file lock already proves liveness.
             return std::future::pending().await;
         };
+
         let renew = || cluster.tasks.renew(name, claim, Some(process.clone()));
         while !matches!(renew().await, Ok(false)) {
             sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
@@ -387,9 +406,11 @@ impl TaskStore {
             Self::Local(tasks) => return tasks.apply(desired),
             Self::Cluster(cluster) => cluster,
         };
+
         let tasks_for = |task: &DesiredTask| {
             Tasks::new(&cluster.network, &task.namespace).identity(cluster.tasks.caller())
         };
+
         let validation =
             iter(desired)
                 .map(Ok)
@@ -399,6 +420,7 @@ impl TaskStore {
                     task.check(status.as_ref(), &cluster.network).await
                 });
         validation.await?;
+
         let applied = iter(desired).map(|task| task.apply(tasks_for(task)));
         applied.buffered(APPLY_CONCURRENCY).try_collect().await
     }
@@ -414,6 +436,7 @@ impl TaskStore {
             }
             None => return,
         };
+
         let text = format!(
             "{reason}, so other containers cannot see them: use a cluster (--ticket-file), or \
              set ONCE_STATE_DIR to a directory that they share on this machine"
@@ -436,6 +459,7 @@ impl TaskStore {
         let Self::Cluster(cluster) = self else {
             return Ok(task_entries.collect());
         };
+
         let jobs = Jobs::new(&cluster.network, &cluster.namespace);
         let job_entries = match jobs.history().await {
             Ok(job_entries) => job_entries,
@@ -443,6 +467,7 @@ impl TaskStore {
             Err(JobsError::Denied(_)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
+
         let job_entries = job_entries.into_iter().map(|entry| (entry, true));
         let mut history: Vec<_> = task_entries.chain(job_entries).collect();
         history.sort_by_key(|(entry, _)| entry.version);
@@ -457,21 +482,24 @@ impl TaskStore {
     ) -> Result<(), CliError> {
         match (self, state) {
             (Self::Local(tasks), Some(State::Running)) => {
-                let (exit_tx, mut exit_rx) = oneshot::channel();
                 let version = async || {
                     let status = self.status(name).await?;
                     Ok::<_, CliError>(status.map(|status| status.version))
                 };
                 let initial_version = version().await?;
-                let local_tasks = tasks.clone();
-                let task = name.to_owned();
+
                 // A wait for a file lock cannot be canceled, so it runs on a detached thread that
                 // exits with the process.
+                let (exit_tx, mut exit_rx) = oneshot::channel();
+                let local_tasks = tasks.clone();
+                let task = name.to_owned();
                 std::thread::Builder::new()
                     .spawn(move || exit_tx.send(local_tasks.wait_for_executor_blocking(&task)))?;
+
                 loop {
                     let exit = timeout(EXECUTOR_CHECK_INTERVAL, &mut exit_rx).await;
                     let has_changed = version().await? != initial_version;
+
                     if let Ok(wait_result) = exit {
                         wait_result.unwrap_or(Ok(()))?;
                         // If the executor died, the task stays unchanged for a while, so avoid a
@@ -481,6 +509,7 @@ impl TaskStore {
                         }
                         return Ok(());
                     }
+
                     // The task may have been reset while its old executor keeps running.
                     if has_changed {
                         return Ok(());
@@ -514,6 +543,7 @@ impl TaskStore {
                 }
                 status => status?,
             };
+
             let state = status.as_ref().map(|status| status.state);
             match status {
                 Some(status) if status.has_ended() || status.state == State::Abandoned => {

@@ -1,8 +1,8 @@
 //! A durable outbox for outcomes that could not reach a quorum.
 //!
 //! Each outcome is a file in the state directory until a later `once` delivers it. A claim stays
-//! with its executor, so a late outcome still counts unless an operator or another attempt got
-//! there first. Delivery is idempotent.
+//! with its executor, so a late outcome still counts unless an operator or another attempt has
+//! recorded one first. Delivery is idempotent.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -87,6 +87,7 @@ impl SavedOutcome {
         // have no other directory.
         let state_path = state_dir()?;
         create_private_dir(&state_path)?;
+
         // This directory belongs to root even if the state directory belongs to another user.
         let dir = outbox_dir()?;
         if !dir.is_dir() {
@@ -94,6 +95,7 @@ impl SavedOutcome {
                 .and_then(|()| File::open(&state_path)?.sync_all())
                 .map_err(|error| CliError::io("cannot create the directory", &dir, &error))?;
         }
+
         let path = dir.join(&self.claim);
         self.write(&dir, &path)
             .map_err(|error| CliError::io("cannot write", &path, &error))?;
@@ -106,20 +108,26 @@ impl SavedOutcome {
                 "10,000 saved outcomes are already waiting for the cluster",
             ));
         }
+
+        // Write a temporary file and rename it, so that a crash leaves no partial outcome.
         let temp_path = path.with_extension("new");
         let mut options = File::options();
         let mut file =
             permissions::open(options.write(true).create(true).truncate(true), &temp_path)?;
         file.write_all(&serde_json::to_vec(self)?)?;
         file.sync_all()?;
+
         fs::rename(&temp_path, path)?;
         File::open(dir)?.sync_all()
     }
 
+    /// Sends the outcome to the cluster. `Ok` means that its file is no longer needed, which is
+    /// also the case if the claim ID is malformed or the cluster refuses the outcome permanently.
     async fn deliver(&self, network: &Network) -> Result<(), TaskError> {
         let Ok(claim) = self.claim.parse() else {
             return Ok(());
         };
+
         let task = Tasks::new(network, &self.namespace).task(&self.task);
         match task.finish(claim, self.outcome()).await {
             Err(error) if !is_final(&error) => Err(error),
@@ -149,18 +157,21 @@ pub(super) async fn deliver_saved(network: &Network, cluster_id: &str) {
     let (Ok(outbox), Ok(state_path)) = (outbox_dir(), state_dir()) else {
         return;
     };
+
     // Early builds used one directory for all users.
     let entries = [outbox, state_path.join("undelivered")].map(fs::read_dir);
-    let id = network.network_id().map(|id| id.to_string());
-    let is_ours = |record: &SavedOutcome| {
-        record.cluster == cluster_id || (id.is_some() && record.network == id)
-    };
     let files = entries.into_iter().flatten().flatten().flatten();
+
+    let network_id = network.network_id().map(|id| id.to_string());
+    let is_ours = |record: &SavedOutcome| {
+        record.cluster == cluster_id || (network_id.is_some() && record.network == network_id)
+    };
     let records = files.filter_map(|entry| {
         let path = entry.path();
         let record = read_saved(&path).filter(is_ours)?;
         Some((path, record))
     });
+
     let mut delivered = 0;
     for (path, record) in records {
         match record.deliver(network).await {
@@ -169,6 +180,7 @@ pub(super) async fn deliver_saved(network: &Network, cluster_id: &str) {
             Err(TaskError::Denied(_)) => continue,
             Err(_) => return,
         }
+
         // If the file stays, it is delivered again, which changes nothing.
         let _ = fs::remove_file(path);
         delivered += 1;
@@ -192,10 +204,12 @@ pub(super) async fn deliver_or_save(
     let task = cluster.tasks.task(name);
     let finish = || task.finish(claim, outcome.clone());
     let save = || record.save();
+
     let (error, saved) = match retry_delivery(finish, save, deadline, stop).await {
         Delivery::Settled(result) => return Ok(result?),
         Delivery::Undelivered(error, saved) => (error, saved),
     };
+
     let advice = match saved {
         Ok(path) => format!(
             "the outcome is saved in {}, and the next `once` here records it",
@@ -209,6 +223,7 @@ pub(super) async fn deliver_or_save(
             outcome_exit_code(&outcome)
         ),
     };
+
     let cause = match &error {
         TaskError::Denied(_) => {
             let message = format!("{error}; {advice}, given a ticket that allows it");
@@ -244,12 +259,15 @@ async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
         let mut attempt = std::pin::pin!(finish());
         let result = match timeout(SAVE_DELAY, &mut attempt).await {
             Ok(result) => result,
+            // The attempt is slow. Save the outcome in case this process is killed, and keep
+            // waiting for the same attempt.
             Err(_) => {
                 saved.get_or_insert_with(&save);
                 let result = stop.run_until_cancelled(attempt).await;
                 result.unwrap_or(Err(TaskError::Offline))
             }
         };
+
         match result {
             Err(TaskError::Offline) if Instant::now() < deadline && !stop.is_cancelled() => {
                 saved.get_or_insert_with(&save);
@@ -271,9 +289,11 @@ async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
 
 /// Reads a saved outcome. Returns `None` for a temporary, oversized or malformed file.
 fn read_saved(path: &Path) -> Option<SavedOutcome> {
-    if path.extension().is_some() || fs::metadata(path).ok()?.len() > SAVED_OUTCOME_BYTES_MAX {
+    let is_temporary = path.extension().is_some();
+    if is_temporary || fs::metadata(path).ok()?.len() > SAVED_OUTCOME_BYTES_MAX {
         return None;
     }
+
     let text = fs::read(path).ok()?;
     if text.is_empty() {
         let warning = format!(
@@ -283,6 +303,7 @@ fn read_saved(path: &Path) -> Option<SavedOutcome> {
         );
         console::note(false, &warning);
     }
+
     serde_json::from_slice(&text).ok()
 }
 
