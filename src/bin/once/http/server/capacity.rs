@@ -1,21 +1,21 @@
 //! The connections of a port: at most a fixed number, each with a deadline for its current phase.
 //!
-//! While all places are taken, new connections wait in the kernel's backlog, where they cost no
-//! file descriptor, and the port frees places for them:
+//! Each connection holds a permit. While all permits are taken, new connections wait in the
+//! kernel's backlog, where they cost no file descriptor, and the port frees permits for them:
 //!
 //! 1. Each response closes its connection, which no client notices as an error.
 //! 2. The connection that has been idle the longest is evicted.
-//! 3. If there is none, the client that has been sending or receiving the longest is evicted, after a
-//!    grace period.
+//! 3. If there is none, the client that has been sending or receiving the longest is evicted, after
+//!    a grace period.
 //! 4. Clients that have sent nothing come last and get five times that period, because an event
 //!    loop opens all connections of a burst before it writes to the first.
 //!
-//! With the full grace period, a flood would drain from the backlog at only one set of places per
-//! period. Once the backlog has stood for a whole period, however, the clients in it have already
-//! had time to send, so the period shrinks.
+//! With the full grace period, each permit would serve only one connection of a flood per period,
+//! and the backlog would drain slowly. Once the backlog has persisted for a whole period, however,
+//! the clients in it have already had time to send, so the period shrinks.
 //!
-//! A connection is never evicted while the voter works on its request. Such requests are limited to
-//! a part of the places by `shedding/` and `kube/watch_limit.rs`.
+//! A connection is never evicted while the voter works on its request. `shedding/` and
+//! `kube/watch_limit.rs` limit such requests to a fraction of the permits.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -34,33 +34,44 @@ use crate::http::metrics::{HttpMetrics, Refusal};
 /// How many times shorter the grace period is for idle connections, and during a standing backlog.
 const SHORT_GRACE_DIVISOR: u32 = 10;
 
+/// How many times longer the grace period is for clients that have sent nothing yet.
+const UNUSED_GRACE_FACTOR: u32 = 5;
+
+/// Hands out the connection permits of one port.
 pub(super) struct Capacity {
     max: usize,
     timeouts: Timeouts,
     metrics: Arc<HttpMetrics>,
     state: Mutex<State>,
-    /// Wakes `acquire` when a place is freed or changes its phase.
+    /// Wakes `acquire` when a permit is freed, or when the victim is spared.
     changed: Notify,
 }
 
-/// Connections that may be evicted, by the start of their phase and their ID.
+/// Connections that may be evicted, by the start of their phase and their ID. The first entry has
+/// therefore been in its phase the longest.
 type Candidates = BTreeMap<(Instant, u64), Arc<AtomicWaker>>;
 
 #[derive(Default)]
 struct State {
+    /// How many permits are held.
     occupied: usize,
     last_id: u64,
+
+    /// Connections that are between requests, or past their last response.
     idle: Candidates,
+    /// Connections whose clients are sending a request or receiving a response.
     transferring: Candidates,
     /// Connections whose clients have sent nothing yet.
     unused: Candidates,
+
     /// The connection that is being evicted. It is spared if it changes its phase first.
     victim: Option<u64>,
-    /// Since when connections have been waiting for a place.
+    /// The time since which connections have been waiting for a permit.
     backlog_since: Option<Instant>,
 }
 
 impl State {
+    /// Returns the set for connections in `phase`, or `None` if they must not be evicted.
     fn candidates(&mut self, phase: Phase) -> Option<&mut Candidates> {
         match phase {
             Phase::Idle | Phase::Lingering => Some(&mut self.idle),
@@ -82,8 +93,8 @@ impl Capacity {
         })
     }
 
-    /// Waits for a free place, evicting a connection if necessary. Only one task may call this.
-    pub(super) async fn acquire(self: &Arc<Self>) -> Arc<Place> {
+    /// Waits for a free permit, evicting a connection if necessary. Only one task may call this.
+    pub(super) async fn acquire(self: &Arc<Self>) -> Arc<ConnectionPermit> {
         loop {
             let next_check = {
                 let mut state = lock(&self.state);
@@ -92,22 +103,27 @@ impl Capacity {
                 }
                 self.start_eviction(&mut state)
             };
+
             let _ = timeout_at(next_check, self.changed.notified()).await;
         }
     }
 
-    /// Records that no connection is waiting for a place.
+    /// Records that no connection is waiting for a permit.
     pub(super) fn on_backlog_drained(&self) {
         lock(&self.state).backlog_since = None;
     }
 
-    fn occupy(self: &Arc<Self>, state: &mut State) -> Arc<Place> {
+    fn occupy(self: &Arc<Self>, state: &mut State) -> Arc<ConnectionPermit> {
         state.occupied += 1;
         state.last_id += 1;
         self.metrics.connections.increment(1);
-        let (id, now, waker) = (state.last_id, Instant::now(), Arc::<AtomicWaker>::default());
+
+        let id = state.last_id;
+        let now = Instant::now();
+        let waker = Arc::<AtomicWaker>::default();
         state.unused.insert((now, id), waker.clone());
-        Arc::new(Place {
+
+        Arc::new(ConnectionPermit {
             capacity: self.clone(),
             id,
             phase: Mutex::new((Phase::New, now)),
@@ -117,65 +133,84 @@ impl Capacity {
 
     /// Starts to evict a connection whose grace period has passed. Returns when to retry.
     fn start_eviction(&self, state: &mut State) -> Instant {
-        let (now, grace) = (Instant::now(), self.timeouts.grace);
+        let now = Instant::now();
+        let grace = self.timeouts.grace;
         let short_grace = grace / SHORT_GRACE_DIVISOR;
-        let backlog_age = now - *state.backlog_since.get_or_insert(now);
+        let backlog_since = *state.backlog_since.get_or_insert(now);
+        let backlog_age = now - backlog_since;
+
+        // `acquire` needs only one permit, so one eviction at a time is enough.
         let mut next_check = now + short_grace;
         if state.victim.is_some() {
             return next_check;
         }
-        let (slow_grace, unused_grace) = (grace, 5 * grace);
-        let shrink_if =
-            |is_standing: bool, period| period / if is_standing { SHORT_GRACE_DIVISOR } else { 1 };
-        // While slow clients take most places, evicting those drains the backlog fast enough.
+
+        let transferring_grace = if backlog_age >= grace {
+            short_grace
+        } else {
+            grace
+        };
+
+        // Unused connections keep their full period unless they outnumber the slow clients. While
+        // slow clients hold most permits, evicting those drains the backlog fast enough.
+        let mut unused_grace = UNUSED_GRACE_FACTOR * grace;
         let is_unused_flood =
             backlog_age >= unused_grace && state.unused.len() > state.transferring.len();
+        if is_unused_flood {
+            unused_grace /= SHORT_GRACE_DIVISOR;
+        }
+
         for (candidates, period) in [
             (&state.idle, short_grace),
-            (
-                &state.transferring,
-                shrink_if(backlog_age >= slow_grace, slow_grace),
-            ),
-            (&state.unused, shrink_if(is_unused_flood, unused_grace)),
+            (&state.transferring, transferring_grace),
+            (&state.unused, unused_grace),
         ] {
             let Some((&(since, id), waker)) = candidates.first_key_value() else {
                 continue;
             };
             if since + period <= now {
+                // The victim's own task closes the connection, in `ConnectionPermit::run`.
                 state.victim = Some(id);
                 waker.wake();
                 break;
             }
             next_check = next_check.min(since + period);
         }
+
         next_check
     }
 }
 
-/// The place of one connection. Only the connection's task uses it.
-pub(super) struct Place {
+/// The permit of one connection, which also tracks its phase. Only the connection's task uses it.
+pub(super) struct ConnectionPermit {
     capacity: Arc<Capacity>,
     id: u64,
     /// The current phase, and when it began.
     phase: Mutex<(Phase, Instant)>,
+    /// Wakes the connection's task when it is chosen for eviction.
     waker: Arc<AtomicWaker>,
 }
 
-impl Place {
+impl ConnectionPermit {
     /// Drives `connection` until it ends, exceeds the timeout of its phase, or is evicted.
     pub(super) async fn run(&self, connection: impl Future<Output = ()>) {
         let mut connection = pin!(connection);
         let mut timer = pin!(sleep_until(self.deadline()));
+
         let refusal = poll_fn(|cx| {
-            // The connection goes first, so that a client is not blamed if this task runs late.
+            // Poll the connection first. If this task runs late, the client's data may have arrived
+            // in time, and the change of phase then saves it from a timeout or an eviction.
             if connection.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(None);
             }
+
             self.waker.register(cx.waker());
             if lock(&self.capacity.state).victim == Some(self.id) {
                 return Poll::Ready(Some(Refusal::Evicted));
             }
-            // A timer that is too early is moved only when it fires, which is rare.
+
+            // The deadline changes with every phase. The timer is moved immediately only if it
+            // would fire too late. If it is too early, it is moved when it fires, which is rare.
             let deadline = self.deadline();
             if deadline < timer.deadline() {
                 timer.as_mut().reset(deadline);
@@ -183,12 +218,16 @@ impl Place {
             loop {
                 ready!(timer.as_mut().poll(cx));
                 if timer.deadline() == deadline {
-                    let is_routine = matches!(self.phase(), Phase::Idle | Phase::Lingering);
-                    return Poll::Ready((!is_routine).then_some(Refusal::Timeout));
+                    // A timeout after the last response is routine, and is not a refusal.
+                    return Poll::Ready(match self.phase() {
+                        Phase::Idle | Phase::Lingering => None,
+                        _ => Some(Refusal::Timeout),
+                    });
                 }
                 timer.as_mut().reset(deadline);
             }
         });
+
         if let Some(refusal) = refusal.await {
             self.capacity.metrics.record_refusal(refusal);
         }
@@ -198,10 +237,12 @@ impl Place {
         lock(&self.phase).0
     }
 
+    /// Ends the current phase and starts `phase`, with a new timeout and grace period.
     pub(super) fn enter(&self, phase: Phase) {
         let now = Instant::now();
         let mut state = lock(&self.capacity.state);
         self.end_phase(&mut state);
+
         *lock(&self.phase) = (phase, now);
         if let Some(candidates) = state.candidates(phase) {
             candidates.insert((now, self.id), self.waker.clone());
@@ -215,8 +256,8 @@ impl Place {
         }
     }
 
-    /// Returns whether another connection is waiting for a place.
-    pub(super) fn is_wanted(&self) -> bool {
+    /// Returns whether another connection is waiting for a permit.
+    pub(super) fn is_contended(&self) -> bool {
         lock(&self.capacity.state).backlog_since.is_some()
     }
 
@@ -230,13 +271,16 @@ impl Place {
         if let Some(candidates) = state.candidates(phase) {
             candidates.remove(&(since, self.id));
         }
-        if state.victim.take_if(|id| *id == self.id).is_some() {
+
+        // If this connection was the victim, the eviction is over, and `acquire` must look again.
+        if state.victim == Some(self.id) {
+            state.victim = None;
             self.capacity.changed.notify_one();
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut state = lock(&self.capacity.state);
         self.end_phase(&mut state);
@@ -270,9 +314,9 @@ mod tests {
 
     /// Starts a connection that stays in `phase`.
     async fn connect(capacity: &Arc<Capacity>, phase: Phase) -> JoinHandle<()> {
-        let place = capacity.acquire().await;
-        place.enter(phase);
-        tokio::spawn(async move { place.run(pending()).await })
+        let permit = capacity.acquire().await;
+        permit.enter(phase);
+        tokio::spawn(async move { permit.run(pending()).await })
     }
 
     #[tokio::test(start_paused = true)]
@@ -283,14 +327,14 @@ mod tests {
             (Phase::Idle, 120),
             (Phase::Streaming, 3_660),
         ] {
-            let (place, start) = (capacity(1).acquire().await, Instant::now());
+            let (permit, start) = (capacity(1).acquire().await, Instant::now());
             let connection = async {
-                place.enter(Phase::Handling);
+                permit.enter(Phase::Handling);
                 sleep(10 * SECOND).await;
-                place.enter(phase);
+                permit.enter(phase);
                 pending::<()>().await;
             };
-            place.run(connection).await;
+            permit.run(connection).await;
             assert_eq!(start.elapsed(), (10 + seconds) * SECOND, "{phase:?}");
         }
     }
@@ -332,16 +376,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn victim_whose_request_has_arrived_is_spared() {
         let capacity = capacity(1);
-        let place = capacity.acquire().await;
+        let permit = capacity.acquire().await;
         // Its task runs only after it has been chosen.
         assert!(timeout(6 * SECOND, capacity.acquire()).await.is_err());
         let mut has_responded = false;
         let connection = async {
-            place.enter(Phase::Handling);
+            permit.enter(Phase::Handling);
             sleep(SECOND).await;
             has_responded = true;
         };
-        place.run(connection).await;
+        permit.run(connection).await;
         assert!(has_responded);
     }
 }

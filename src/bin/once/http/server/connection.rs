@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::capacity::Place;
+use super::capacity::ConnectionPermit;
 use super::phase::Phase;
 use super::progress::{TrackedBody, TrackedStream};
 use super::tls::{self, Tls};
@@ -37,10 +37,11 @@ const FORWARDED_HEAD_BYTES_MAX: usize = 256 * 1024;
 const FORWARDED_HEADERS_MAX: usize = 4_096;
 
 pub(super) struct Connection {
-    pub(super) place: Arc<Place>,
+    pub(super) permit: Arc<ConnectionPermit>,
     pub(super) routes: Router,
     /// `None` if the port is plaintext only.
     pub(super) tls: Option<Arc<Tls>>,
+    /// Whether the connection may serve more than one request.
     pub(super) is_persistent: bool,
     /// Canceled when the port has closed.
     pub(super) stop: CancellationToken,
@@ -50,9 +51,11 @@ impl Connection {
     pub(super) async fn serve(self, stream: TcpStream) {
         // The events of a watch are small writes, which must not wait for an acknowledgment.
         let _ = stream.set_nodelay(true);
+
         let serving = async {
             #[cfg(target_os = "linux")]
-            learn_of_hangup(&stream).await;
+            wait_until_hangup_is_seen(&stream).await;
+
             match &self.tls {
                 // Boxed, so that plaintext connections do not pay for the state of TLS.
                 Some(tls) if tls::starts_with_handshake(&stream).await => {
@@ -61,25 +64,30 @@ impl Connection {
                 _ => self.serve_http(stream, &[]).await,
             }
         };
-        self.place.run(serving).await;
+        self.permit.run(serving).await;
     }
 
     async fn serve_tls(&self, tls: &Tls, stream: TcpStream) {
-        self.place.enter(Phase::Head);
+        self.permit.enter(Phase::Head);
         let Ok((stream, client_chain)) = tls.accept(stream).await else {
             return;
         };
-        self.place.enter(Phase::New);
+
+        // The handshake is complete, but no byte of a request has arrived yet.
+        self.permit.enter(Phase::New);
         self.serve_http(stream, &client_chain).await;
     }
 
-    /// `client_chain` is empty unless the client has presented a certificate.
+    /// Serves requests until the connection ends. `client_chain` is empty unless the client has
+    /// presented a certificate.
     async fn serve_http(
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
         client_chain: &[CertificateDer<'static>],
     ) {
         let is_body_unread = Arc::<AtomicBool>::default();
+
+        // hyper's timeout for the head is disabled, because the permit enforces one for each phase.
         let mut http = http1::Builder::new();
         http.header_read_timeout(None)
             .max_buf_size(HEAD_BYTES_MAX)
@@ -88,22 +96,26 @@ impl Connection {
             http.max_buf_size(FORWARDED_HEAD_BYTES_MAX)
                 .max_headers(FORWARDED_HEADERS_MAX);
         }
+
         let io = TokioIo::new(TrackedStream {
             stream: &mut stream,
-            place: &self.place,
+            permit: &self.permit,
         });
         let service = service_fn(|request| self.respond(request, client_chain, &is_body_unread));
         let mut serving = http.serve_connection(io, service);
-        // A client that disconnects is not worth reporting.
+
+        // Errors are ignored, because a client that disconnects is not worth reporting.
         if self.stop.run_until_cancelled(&mut serving).await.is_none() {
-            // Each further request could leave work that the node's shutdown has to wait for.
+            // The port has closed. Finish the current request and accept no other, because each
+            // could leave work that the node's shutdown has to wait for.
             Pin::new(&mut serving).graceful_shutdown();
             let _ = (&mut serving).await;
         }
         drop(serving);
+
         if is_body_unread.load(Ordering::Relaxed) {
             // Closing with unread data resets the connection, which can destroy the error response.
-            self.place.enter(Phase::Lingering);
+            self.permit.enter(Phase::Lingering);
             let _ = copy(&mut stream, &mut sink()).await;
         }
     }
@@ -114,19 +126,28 @@ impl Connection {
         client_chain: &[CertificateDer<'static>],
         is_body_unread: &Arc<AtomicBool>,
     ) -> Result<Response, Infallible> {
+        // Only the front proxy may name a user. The header is ignored from any other client.
         let proxy = self.front_proxy_of(client_chain);
-        // The header is ignored from any other client.
-        if let Some(user) = (proxy.as_ref()).and_then(|proxy| proxy.user(request.headers())) {
+        if let Some(proxy) = &proxy
+            && let Some(user) = proxy.user(request.headers())
+        {
             request.extensions_mut().insert(user);
         }
+
         let request = request.map(|body| self.track_request_body(body, is_body_unread));
         let mut response = self.routes.clone().oneshot(request).await?;
-        // On a new connection, the API server presents its new certificate.
+
+        // A client's certificate is fixed for the life of a connection. If it is not accepted,
+        // closing the connection makes the API server reconnect and present its new one.
         let is_chain_refused = proxy.is_none() && !client_chain.is_empty();
-        if is_chain_refused || is_body_unread.load(Ordering::Relaxed) || self.place.is_wanted() {
+        let should_close = is_chain_refused
+            || is_body_unread.load(Ordering::Relaxed)
+            || self.permit.is_contended();
+        if should_close {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
+
         Ok(response.map(|body| self.track_response_body(body)))
     }
 
@@ -136,41 +157,58 @@ impl Connection {
 
     fn track_request_body(&self, body: Incoming, is_unread: &Arc<AtomicBool>) -> Body {
         if body.is_end_stream() {
-            self.place.enter(Phase::Handling);
+            self.permit.enter(Phase::Handling);
             return Body::empty();
         }
-        let (place, phases) = (self.place.clone(), (Phase::Body, Phase::Handling));
-        Body::new(TrackedBody::new(body, place, phases, is_unread.clone()))
+
+        Body::new(TrackedBody::new(
+            body,
+            self.permit.clone(),
+            Phase::Body,
+            Phase::Handling,
+            is_unread.clone(),
+        ))
     }
 
     fn track_response_body(&self, body: Body) -> Body {
+        // A body of known length is complete. Any other is the stream of a watch.
         if body.size_hint().exact().is_some() {
-            self.place.enter(Phase::Response);
+            self.permit.enter(Phase::Response);
             return body;
         }
-        let (place, phases) = (self.place.clone(), (Phase::Streaming, Phase::Response));
-        Body::new(TrackedBody::new(body, place, phases, Arc::default()))
+
+        Body::new(TrackedBody::new(
+            body,
+            self.permit.clone(),
+            Phase::Streaming,
+            Phase::Response,
+            Arc::default(),
+        ))
     }
 }
 
-/// If the client has left while it waited in the backlog, waits until tokio has noticed. It reads a
-/// new socket before its first poll for events, and hyper would then start the request without
-/// seeing the end of the stream behind it.
+/// If the client disconnected while it waited in the backlog, waits until tokio has noticed that.
+///
+/// tokio reads a new socket before it first polls for the socket's events. Without this wait, hyper
+/// would start the request without seeing the end of the stream behind it.
 #[cfg(target_os = "linux")]
-async fn learn_of_hangup(stream: &TcpStream) {
+async fn wait_until_hangup_is_seen(stream: &TcpStream) {
     use std::os::fd::AsFd;
 
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     use tokio::io::{Interest, Ready};
 
+    // Check with the kernel directly, without blocking.
     let hangup = PollFlags::from_bits_retain(nix::libc::POLLRDHUP);
-    if poll(
+    let ready_count = poll(
         &mut [PollFd::new(stream.as_fd(), hangup)],
         PollTimeout::ZERO,
-    ) != Ok(1)
-    {
+    );
+    if ready_count != Ok(1) {
         return;
     }
+
+    // Yielding lets the runtime poll for events.
     let is_unaware = |ready: Ready| !ready.is_read_closed();
     while stream.ready(Interest::READABLE).await.is_ok_and(is_unaware) {
         tokio::task::yield_now().await;

@@ -49,11 +49,14 @@ impl Chain {
         ends.min().unwrap_or(Timestamp::MAX)
     }
 
-    /// Returns how many certificates are valid, from the leaf up to the first that is not, and why
-    /// that one is not. Clients need the leaf, but may find another path than through the rest.
+    /// Returns the index of the first certificate that is not valid at `now`, and the reason.
+    ///
+    /// The index is also the number of valid certificates before it, counted from the leaf. Clients
+    /// need the leaf, but may find a path to their root that avoids the rest of the chain.
     fn first_invalid(&self, now: Timestamp) -> Option<(usize, String)> {
         let mut periods = self.periods.iter().enumerate();
         let (index, period) = periods.find(|(_, period)| !period.contains(&now))?;
+
         let number = index + 1;
         let reason = if now > *period.end() {
             format!(
@@ -86,12 +89,18 @@ impl OperatorCertificate {
     /// Reloads the files forever. While they are unusable, the last good certificate stays in use.
     pub(crate) async fn keep_current(self: &Arc<Self>, metrics: &HttpMetrics) -> Infallible {
         let expiry = metrics.certificate_expiry();
-        let (mut last_error, mut logged_error, mut logged_invalid) = (None, None, None);
+        let mut last_error = None;
+        let mut logged_error = None;
+        let mut logged_invalid = None;
+
         loop {
             let current = lock(&self.current).clone();
             expiry.set(current.expires_at().as_second() as f64);
+
             let invalid = current.first_invalid(Timestamp::now());
-            if let Some((_, reason)) = invalid.as_ref().filter(|_| invalid != logged_invalid) {
+            if invalid != logged_invalid
+                && let Some((_, reason)) = &invalid
+            {
                 tracing::warn!(reason, "serving an invalid HTTP certificate: renew it");
             }
             logged_invalid = invalid;
@@ -100,7 +109,9 @@ impl OperatorCertificate {
             let this = self.clone();
             let reloaded = spawn_blocking(move || this.reload()).await;
             let error = reloaded.ok().and_then(Result::err);
-            // An error that lasts for one poll is normal, because two files cannot change together.
+
+            // Log an error once, when it occurs for the second time in a row. An error that lasts
+            // for one poll is normal, because the two files cannot be replaced atomically.
             if error == last_error && error != logged_error {
                 if let Some(error) = &error {
                     tracing::warn!(error, "still serving the previous HTTP certificate");
@@ -111,14 +122,24 @@ impl OperatorCertificate {
         }
     }
 
+    /// Reads the files, and serves their certificate from now on if it has changed.
     fn reload(&self) -> Result<(), String> {
         let chain = read(&self.chain_file, &self.key_file).map_err(|error| error.message)?;
-        let (mut current, now) = (lock(&self.current), Timestamp::now());
-        if let Some((valid, reason)) = chain.first_invalid(now)
-            && (current.first_invalid(now)).is_none_or(|(valid_before, _)| valid < valid_before)
-        {
-            return Err(format!("{}: {reason}", self.chain_file.display()));
+        let mut current = lock(&self.current);
+        let now = Timestamp::now();
+
+        // A chain with an invalid certificate never replaces a valid chain. It replaces an invalid
+        // one if it starts with at least as many valid certificates.
+        if let Some((valid_count, reason)) = chain.first_invalid(now) {
+            let is_worse = match current.first_invalid(now) {
+                Some((current_valid_count, _)) => valid_count < current_valid_count,
+                None => true,
+            };
+            if is_worse {
+                return Err(format!("{}: {reason}", self.chain_file.display()));
+            }
         }
+
         if chain.certified.cert != current.certified.cert {
             *current = chain;
             tracing::info!("reloaded the HTTP certificate");
@@ -128,11 +149,13 @@ impl OperatorCertificate {
 }
 
 fn read(chain_file: &Path, key_file: &Path) -> Result<Chain, CliError> {
+    // Reading one byte beyond the limit lets `parse` recognize a file that is too long.
     let mut chain = Vec::new();
     File::open(chain_file)
         .and_then(|file| file.take(PEM_BYTES_MAX + 1).read_to_end(&mut chain))
         .map_err(|error| CliError::unreadable(chain_file, &error))?;
     let key = secret_file::read_bytes(key_file, PEM_BYTES_MAX)?;
+
     parse(&chain, &key).map_err(|reason| {
         CliError::usage(format!(
             "the certificate in {} and the key in {} cannot be used: {reason}",
@@ -147,17 +170,20 @@ pub(crate) fn parse(chain: &[u8], key: &[u8]) -> Result<Chain, String> {
     if chain.len() as u64 > PEM_BYTES_MAX {
         return Err("the chain exceeds 64 KiB: leave out the certificates of other issuers".into());
     }
+
     let chain = pem::certificates(chain)?;
     if chain.is_empty() {
         let reason = "expected certificates in PEM format: convert DER with `openssl x509 -inform \
                       der`, and PKCS #12 with `openssl pkcs12 -nodes`";
         return Err(reason.into());
     }
+
     let periods = chain
         .iter()
         .enumerate()
         .map(|(index, der)| validity(index, der));
     let periods = periods.collect::<Result<_, _>>()?;
+
     let key = pem::private_key(key)?.ok_or(
         "expected an unencrypted private key in PEM format: convert DER with `openssl pkey -inform \
          der`",
@@ -169,6 +195,7 @@ pub(crate) fn parse(chain: &[u8], key: &[u8]) -> Result<Chain, String> {
          P-256 or P-384, or Ed25519. If it is such an ECDSA key, as keytool writes it, repair it \
          with `openssl ec -in KEY -out NEW -param_enc named_curve -conv_form uncompressed`"
     })?;
+
     let certified = Arc::new(CertifiedKey::new(chain, key));
     match certified.keys_match() {
         Ok(()) => Ok(Chain { certified, periods }),
@@ -184,11 +211,13 @@ fn validity(index: usize, der: &[u8]) -> Result<RangeInclusive<Timestamp>, Strin
     let Ok((_, certificate)) = parse_x509_certificate(der) else {
         return Err(format!("certificate {} of the chain is corrupt", index + 1));
     };
+
     if index == 0 && certificate.version() != X509Version::V3 {
         let reason = "the certificate has no extensions: issue it with a subjectAltName, which \
                       `openssl x509 -req` takes from -extfile";
         return Err(reason.into());
     }
+
     let period = certificate.validity();
     let [start, end] = [period.not_before, period.not_after]
         .map(|time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX));

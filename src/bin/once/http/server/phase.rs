@@ -41,7 +41,7 @@ pub(crate) struct Timeouts {
     pub(crate) request: Duration,
     /// Between requests. With zero, each connection serves one request.
     pub(crate) idle: Duration,
-    /// How long a client may stay in one phase before it can be evicted to free its place.
+    /// How long a client may stay in one phase before it can be evicted to free its permit.
     pub(crate) grace: Duration,
 }
 

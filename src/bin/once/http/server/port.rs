@@ -1,4 +1,4 @@
-//! An HTTP listener, which accepts connections as long as it has room for them.
+//! An HTTP listener, which accepts connections as long as it has permits for them.
 
 use std::convert::Infallible;
 use std::io;
@@ -38,9 +38,11 @@ impl Port {
             SocketAddr::V4(_) => TcpSocket::new_v4()?,
             SocketAddr::V6(_) => TcpSocket::new_v6()?,
         };
+
         // A restart must not wait for the old connections to leave TIME_WAIT.
         socket.set_reuseaddr(true)?;
         socket.bind(addr)?;
+
         Ok(Self {
             listener: socket.listen(BACKLOG)?,
             connections_max,
@@ -76,8 +78,10 @@ impl Port {
         let capacity = Capacity::new(self.connections_max, timeouts, metrics);
         let stop = CancellationToken::new();
         let _stop_on_drop = stop.clone().drop_guard();
+
         loop {
-            // Unconstrained, or a spent budget of this task would look like an empty backlog.
+            // Try without waiting first, to learn whether the backlog is empty. The attempt is
+            // unconstrained, or an exhausted coop budget would look like an empty backlog.
             let accepted = match unconstrained(self.listener.accept()).now_or_never() {
                 Some(accepted) => accepted,
                 None => {
@@ -85,10 +89,11 @@ impl Port {
                     self.listener.accept().await
                 }
             };
+
             match accepted {
                 Ok((stream, _)) => {
                     let connection = Connection {
-                        place: capacity.acquire().await,
+                        permit: capacity.acquire().await,
                         routes: routes.clone(),
                         tls: self.tls.clone(),
                         is_persistent: !timeouts.idle.is_zero(),
@@ -100,6 +105,8 @@ impl Port {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(_) => sleep(ACCEPT_BACKOFF).await,
             }
+
+            // The unconstrained `accept` never yields, so let other tasks run during a flood.
             consume_budget().await;
         }
     }

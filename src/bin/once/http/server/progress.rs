@@ -9,13 +9,13 @@ use std::task::{Context, Poll, ready};
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::capacity::Place;
+use super::capacity::ConnectionPermit;
 use super::phase::Phase;
 
-/// Notices the first byte of a request, and the last of a response.
+/// A stream that advances the phase at the first byte of a request and the last byte of a response.
 pub(super) struct TrackedStream<'a, S> {
     pub(super) stream: S,
-    pub(super) place: &'a Place,
+    pub(super) permit: &'a ConnectionPermit,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<'_, S> {
@@ -25,7 +25,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<'_, S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        self.place.advance(&[Phase::New, Phase::Idle], Phase::Head);
+        self.permit.advance(&[Phase::New, Phase::Idle], Phase::Head);
         Poll::Ready(Ok(()))
     }
 }
@@ -47,15 +47,16 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<'_, S> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
-    /// Otherwise hyper would copy each response into a buffer that never shrinks.
+    /// Returns `true`, because hyper would otherwise copy each response into a buffer that never
+    /// shrinks.
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    /// hyper flushes only after it has written all that it has buffered.
+    /// Ends the phase `Response`, because hyper flushes only after it has written its whole buffer.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-        self.place.advance(&[Phase::Response], Phase::Idle);
+        self.permit.advance(&[Phase::Response], Phase::Idle);
         Poll::Ready(Ok(()))
     }
 
@@ -67,25 +68,28 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<'_, S> {
 /// A body whose phase lasts until it is dropped.
 pub(super) struct TrackedBody<B> {
     body: B,
-    place: Arc<Place>,
+    permit: Arc<ConnectionPermit>,
     phase: Phase,
     next_phase: Phase,
     is_unread: Arc<AtomicBool>,
 }
 
 impl<B> TrackedBody<B> {
-    /// Enters `phase`. `is_unread` is set until the body has been read to its end.
+    /// Enters `phase`, which `next_phase` follows when the body is dropped. `is_unread` is set
+    /// until the body has been read to its end.
     pub(super) fn new(
         body: B,
-        place: Arc<Place>,
-        (phase, next_phase): (Phase, Phase),
+        permit: Arc<ConnectionPermit>,
+        phase: Phase,
+        next_phase: Phase,
         is_unread: Arc<AtomicBool>,
     ) -> Self {
-        place.enter(phase);
+        permit.enter(phase);
         is_unread.store(true, Ordering::Relaxed);
+
         Self {
             body,
-            place,
+            permit,
             phase,
             next_phase,
             is_unread,
@@ -115,6 +119,6 @@ impl<B: Body + Unpin> Body for TrackedBody<B> {
 
 impl<B> Drop for TrackedBody<B> {
     fn drop(&mut self) {
-        self.place.advance(&[self.phase], self.next_phase);
+        self.permit.advance(&[self.phase], self.next_phase);
     }
 }

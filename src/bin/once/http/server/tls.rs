@@ -46,11 +46,16 @@ pub(crate) struct Certificate {
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().unwrap_or_default();
-        let for_service = self.authority.as_ref().and_then(|it| it.issue(name));
-        for_service.or_else(|| match &self.operator {
+        if let Some(authority) = &self.authority
+            && let Some(for_service) = authority.issue(name)
+        {
+            return Some(for_service);
+        }
+
+        match &self.operator {
             Some(operator) if name != CERTIFIED_NAME => Some(operator.current()),
             _ => Some(self.self_signed.clone()),
-        })
+        }
     }
 }
 
@@ -66,6 +71,8 @@ impl Certificate {
             let text = generated.cert.pem() + &generated.signing_key.serialize_pem();
             secret_file::write_new(path, text.trim_end())?;
         }
+
+        // The file holds both the certificate and its key.
         let pem = secret_file::read_generated(path, PEM_BYTES_MAX)?;
         let chain =
             operator_certificate::parse(pem.as_bytes(), pem.as_bytes()).map_err(|error| {
@@ -75,6 +82,7 @@ impl Certificate {
                  next start generates a new one"
                 ))
             })?;
+
         Ok(Self {
             self_signed: chain.certified,
             operator: None,
@@ -117,6 +125,7 @@ impl ClientAuth {
             .map_err(|error| error.to_string())?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(certificate);
+
         Ok(Self {
             acceptor: Arc::new(config).into(),
             verifier,
@@ -136,8 +145,8 @@ impl Tls {
         })
     }
 
-    /// Accepts forwarded requests from `front_proxy` instead of an earlier one. A client certificate
-    /// remains optional, but one that is presented must come from the proxy's CA.
+    /// Accepts forwarded requests from `front_proxy` instead of an earlier one. A client
+    /// certificate remains optional, but one that is presented must come from the proxy's CA.
     pub(crate) fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
         let verifier = Arc::new(front_proxy.verifier(self.refusals.clone())?);
         let client_auth = ClientAuth::new(self.certificate.clone(), verifier, Some(front_proxy))?;
@@ -154,18 +163,23 @@ impl Tls {
         let stream = client_auth.acceptor.accept(stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let chain = chain.to_vec();
-        if let (Some(proxy), Some(certificate)) = (client_auth.front_proxy, chain.first())
+
+        // The handshake has verified the issuer, but not the name. A client with another name is
+        // served like one without a certificate, and reported in case it is the API server.
+        if let Some(proxy) = client_auth.front_proxy
+            && let Some(certificate) = chain.first()
             && !proxy.matches_client(Some(&chain))
         {
             let cause = "its common name is not allowed; if this is the API server, add the name \
                          to --front-proxy-names";
             self.refusals.report(certificate, cause);
         }
+
         Ok((stream, chain))
     }
 
-    /// Returns the front proxy if a client's `chain` identifies it now. A connection can outlive
-    /// its certificate, and the settings under which it was accepted.
+    /// Returns the front proxy if a client's `chain` identifies it now. The chain is verified again
+    /// because a connection can outlive its certificate, and the settings that accepted it.
     pub(crate) fn front_proxy_of(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<FrontProxy>> {
         let (certificate, intermediates) = chain.split_first()?;
         let ClientAuth {
@@ -173,6 +187,7 @@ impl Tls {
             front_proxy,
             ..
         } = lock(&self.client_auth).clone();
+
         let front_proxy = front_proxy.filter(|proxy| proxy.matches_client(Some(chain)))?;
         let verified = verifier.verify_client_cert(certificate, intermediates, UnixTime::now());
         verified.is_ok().then_some(front_proxy)

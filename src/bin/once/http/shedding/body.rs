@@ -1,8 +1,8 @@
 //! Bodies of requests and responses, within a budget of memory.
 //!
-//! A slow client keeps its body in the voter's memory for up to a minute. Bodies are charged for the
-//! bytes that have arrived, not for their announced length, so that holding the budget takes real
-//! traffic. Small bodies are free, so that large ones cannot starve them.
+//! A slow client keeps its body in the voter's memory for up to a minute. Bodies are charged for
+//! the bytes that have arrived, not for their announced length, so that holding the budget takes
+//! real traffic. Small bodies are free, so that large ones cannot starve them.
 
 use std::sync::Arc;
 
@@ -10,15 +10,16 @@ use axum::body::{Body, Bytes, HttpBody, to_bytes};
 use futures::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The limit on connections bounds the total of these.
+/// This many bytes of each body are not charged. The limit on connections bounds their total.
 pub(crate) const FREE_BYTES: usize = 16 * 1024;
 
+/// The budget that all bodies in transit share.
 const BUFFERED_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The most that one body is charged, so that even the longest list can be sent.
 const CHARGE_MAX: usize = BUFFERED_BYTES_MAX / 4;
 
-/// No endpoint accepts more.
+/// The most of a request body that needs to be kept, because no endpoint accepts more.
 const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// How much of an oversized body is read and discarded. A client that is still sending when the
@@ -31,6 +32,7 @@ pub(crate) enum BodyError {
     OutOfBudget,
 }
 
+/// A semaphore with one permit per byte.
 pub(crate) struct MemoryBudget(Arc<Semaphore>);
 
 impl MemoryBudget {
@@ -38,6 +40,7 @@ impl MemoryBudget {
         Self(Arc::new(Semaphore::new(BUFFERED_BYTES_MAX)))
     }
 
+    /// Returns an empty charge, which grows with the bodies of one request.
     pub(crate) fn open_charge(&self) -> Charge {
         let permit = self.0.clone().try_acquire_many_owned(0);
         Charge(permit.expect("the semaphore is never closed"))
@@ -48,11 +51,13 @@ impl MemoryBudget {
 pub(crate) struct Charge(OwnedSemaphorePermit);
 
 impl Charge {
-    /// Receives a request's body. One that is too long for every endpoint is truncated, but stays
-    /// too long.
+    /// Receives a request's body. A body that is too long for every endpoint is truncated, but to a
+    /// length that still exceeds their limits, so the handler refuses it.
     pub(crate) async fn receive(&mut self, body: Body) -> Result<Body, BodyError> {
         let mut chunks = body.into_data_stream();
-        let (mut bytes, mut length) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut length = 0;
+
         while length <= DISCARDED_BYTES_MAX
             && let Some(chunk) = chunks.next().await
         {
@@ -63,16 +68,21 @@ impl Charge {
                 bytes.extend_from_slice(&chunk);
             }
         }
+
         Ok(bytes.into())
     }
 
-    /// Charges for a response's body until it has been sent. A stream has its own bound.
+    /// Charges for a response's body until it has been sent. A stream is not charged, because it
+    /// has its own bound.
     pub(crate) async fn attach(mut self, body: Body) -> Result<Body, BodyError> {
         let length = body.size_hint().exact().unwrap_or(0) as usize;
         if length <= FREE_BYTES {
             return Ok(body);
         }
+
         self.grow_to(length)?;
+
+        // The bytes own the charge, so it lasts until hyper has written and dropped them.
         let bytes = to_bytes(body, length).await;
         let charged = ChargedBytes {
             bytes: bytes.map_err(|_| BodyError::Incomplete)?,
@@ -81,11 +91,13 @@ impl Charge {
         Ok(Bytes::from_owner(charged).into())
     }
 
+    /// Raises the charge to cover a body of `length` bytes. It never waits, and never shrinks.
     fn grow_to(&mut self, length: usize) -> Result<(), BodyError> {
         let total = length.saturating_sub(FREE_BYTES).min(CHARGE_MAX);
         let missing = total.saturating_sub(self.0.num_permits());
         if missing > 0 {
-            let more = (self.0.semaphore().clone()).try_acquire_many_owned(missing as u32);
+            let semaphore = self.0.semaphore().clone();
+            let more = semaphore.try_acquire_many_owned(missing as u32);
             self.0.merge(more.map_err(|_| BodyError::OutOfBudget)?);
         }
         Ok(())

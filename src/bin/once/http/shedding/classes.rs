@@ -9,6 +9,7 @@ use hyper::http::request::Parts;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Class {
+    /// A read that this voter serves from its own state.
     LocalRead,
     /// A read that needs a quorum.
     Read,
@@ -17,7 +18,8 @@ pub(crate) enum Class {
     Write,
 }
 
-/// The cheapest class that the requests of a route may have. Its handler requeues the others.
+/// The class of a route, which is the cheapest that its requests may have. The handler requeues a
+/// request that turns out to need another class.
 struct Declaration {
     method: Method,
     path: &'static str,
@@ -37,8 +39,10 @@ impl Classes {
             &Method::HEAD => &Method::GET,
             method => method,
         };
+
         let mut declarations = self.0.iter();
-        let Some(route) = declarations.find(|it| it.method == method && Some(it.path) == path)
+        let Some(route) =
+            declarations.find(|route| route.method == method && Some(route.path) == path)
         else {
             return if method.is_safe() {
                 Class::Read
@@ -46,11 +50,12 @@ impl Classes {
                 Class::Write
             };
         };
+
         let mut params = request.uri.query().unwrap_or_default().split('&');
-        let with_id = route
-            .with_id
-            .filter(|_| params.any(|param| param.starts_with("id=")));
-        with_id.unwrap_or(route.class)
+        match route.with_id {
+            Some(class) if params.any(|param| param.starts_with("id=")) => class,
+            _ => route.class,
+        }
     }
 }
 
@@ -68,6 +73,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
         }
     }
 
+    /// Adds a route whose requests start in `class`.
     pub(crate) fn on<T: 'static>(
         mut self,
         method: Method,
@@ -77,6 +83,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
     ) -> Self {
         let filter = MethodFilter::try_from(method.clone()).expect("routes have standard methods");
         self.router = self.router.route(path, on(filter, handler));
+
         self.classes.0.push(Declaration {
             method,
             path,

@@ -6,8 +6,8 @@
 //! to [`OVERLOAD_TIMEOUT`]. Clients learn of a refusal early, and those that pass still have
 //! most of their own timeout left.
 //!
-//! A gate through which no request has passed recently is stalled rather than overloaded, usually by
-//! an election. Its requests wait until their deadline, as those in progress do.
+//! A gate through which no request has passed recently is stalled rather than overloaded, usually
+//! by an election. Its requests wait until their deadline, as those in progress do.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,9 @@ const OVERLOAD_TIMEOUT: Duration = Duration::from_millis(200);
 /// Why a request did not pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GateError {
+    /// Other requests are being served, but too slowly for this one to get its turn.
     Overloaded,
+    /// No request has been served recently.
     Stalled,
 }
 
@@ -38,11 +40,13 @@ pub(super) struct Gate {
 #[derive(Default)]
 struct State {
     in_progress: usize,
+    /// The number of requests so far, which numbers them in order of arrival.
     arrivals: u64,
-    /// By order of arrival. A request passes when it is removed from here.
+    /// The waiting requests, in order of arrival. A request passes when it is removed from here.
     queue: BTreeMap<u64, oneshot::Sender<()>>,
     /// When the queue was last empty.
     queue_started_at: Option<Instant>,
+    /// When a request was last served.
     last_progress_at: Option<Instant>,
 }
 
@@ -75,13 +79,18 @@ impl Gate {
                 arrival: state.arrivals,
                 was_queued: !state.queue.is_empty() || state.in_progress >= (self.limit)(),
             };
+
             if !pass.was_queued {
                 state.in_progress += 1;
                 return Ok(pass);
             }
-            let (now, (tx, rx)) = (Instant::now(), oneshot::channel());
+
+            let now = Instant::now();
+            let (tx, rx) = oneshot::channel();
             state.queue.insert(pass.arrival, tx);
-            let is_burst = now - *state.queue_started_at.get_or_insert(now) < BURST_TIMEOUT;
+
+            let queue_started_at = *state.queue_started_at.get_or_insert(now);
+            let is_burst = now - queue_started_at < BURST_TIMEOUT;
             let timeout = if is_burst {
                 BURST_TIMEOUT
             } else {
@@ -89,6 +98,9 @@ impl Gate {
             };
             (pass, rx, now + timeout)
         };
+
+        // A request that times out during a stall keeps its position, and checks again later. On
+        // an error, dropping the pass removes it from the queue.
         while timeout_at(next_check.min(deadline), &mut turn)
             .await
             .is_err()
@@ -96,13 +108,19 @@ impl Gate {
             self.check_stall(deadline)?;
             next_check = Instant::now() + BURST_TIMEOUT;
         }
+
         Ok(pass)
     }
 
     /// Fails unless a request whose timeout has passed should go on waiting.
     fn check_stall(&self, deadline: Instant) -> Result<(), GateError> {
-        let (state, now) = (lock(&self.state), Instant::now());
-        if (state.last_progress_at).is_some_and(|at| now - at < BURST_TIMEOUT) {
+        let state = lock(&self.state);
+        let now = Instant::now();
+        let is_progressing = state
+            .last_progress_at
+            .is_some_and(|at| now - at < BURST_TIMEOUT);
+
+        if is_progressing {
             Err(GateError::Overloaded)
         } else if now >= deadline || state.queue.len() > self.stalled_max {
             Err(GateError::Stalled)
@@ -122,9 +140,14 @@ impl Pass {
 impl Drop for Pass {
     fn drop(&mut self) {
         let mut state = lock(&self.gate.state);
-        if state.queue.remove(&self.arrival).is_none() {
+
+        // A request that is no longer in the queue has passed, even if it has not noticed yet.
+        let was_waiting = state.queue.remove(&self.arrival).is_some();
+        if !was_waiting {
             state.in_progress -= 1;
         }
+
+        // The limit may have changed, so any number of requests may pass.
         while state.in_progress < (self.gate.limit)()
             && let Some((_, turn)) = state.queue.pop_first()
         {
@@ -132,6 +155,7 @@ impl Drop for Pass {
             // If the request has just left, dropping its pass undoes this.
             let _ = turn.send(());
         }
+
         if state.queue.is_empty() {
             state.queue_started_at = None;
         }

@@ -14,7 +14,6 @@ use axum::body::HttpBody;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use futures::future::OptionFuture;
 use hyper::{Method, StatusCode};
 use raft_once::Network;
 use raft_once::internal::lock;
@@ -33,28 +32,32 @@ const LONG_POLLS_MAX: usize = 512;
 /// Local reads wait for no other voter, so more of them at a time would only take more memory.
 const LOCAL_READS_MAX: usize = 64;
 
-/// Reads and renewals do not grow the window, although they need as many round trips as writes.
+/// The gates for reads and renewals admit at least this many, if the connections suffice. These
+/// requests do not grow the admission window, although they need as many round trips as writes.
 const QUERIES_MIN: usize = 512;
 
-/// The bytes of the large values that are being written. Each is copied several times on its way,
-/// so the others wait here, where they exist once and can still be refused.
+/// The maximum total size of the large values that are being written. A write copies its value
+/// several times, so further values wait here, where they exist once and can still be refused.
 const WRITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(crate) struct Shedder {
     network: Network,
     classes: Classes,
-    /// By `Class`.
+    /// One gate per class, indexed by `Class`.
     gates: [Arc<Gate>; 4],
+
     long_polls: Semaphore,
     long_polls_max: usize,
+
     memory: MemoryBudget,
     writing_bytes: Semaphore,
+
     metrics: Arc<HttpMetrics>,
 }
 
 impl Shedder {
-    /// Requests that wait for the cluster cannot be evicted, so each kind of them may occupy only
-    /// a part of `connections_max`.
+    /// Creates the shedder. Requests that wait for the cluster cannot be evicted, so each kind of
+    /// them may occupy only a fraction of `connections_max`.
     pub(crate) fn new(
         network: &Network,
         classes: Classes,
@@ -62,13 +65,15 @@ impl Shedder {
         metrics: Arc<HttpMetrics>,
     ) -> Arc<Self> {
         let share = connections_max / 4;
-        // The node's window follows what the cluster serves. It grows only while calls are waiting
-        // for it, so the limit must exceed it.
+
+        // The node's admission window follows what the cluster serves. It grows only while calls
+        // are waiting for it, so a gate's limit must exceed it.
         let following_window = |min: usize, max: usize| {
             let client = network.client().clone();
             Gate::new(move || (client.window() * 3 / 2).max(min).min(max), share)
         };
         let long_polls_max = LONG_POLLS_MAX.min(share);
+
         Arc::new(Self {
             network: network.clone(),
             classes,
@@ -86,19 +91,26 @@ impl Shedder {
         })
     }
 
+    /// Receives the body, waits for a permit, runs the handler, and charges for its response.
     async fn handle(self: Arc<Self>, request: Request, next: Next) -> Result<Response, ApiError> {
         let (mut head, mut body) = request.into_parts();
         let mut charge = self.memory.open_charge();
+
         if !body.is_end_stream() {
             let received = charge.receive(body).await;
             body = received.map_err(|error| self.refuse_body(error, false))?;
             yield_to_connection().await;
         }
+
         let deadline = Instant::now() + self.network.write_timeout();
         let length = body.size_hint().lower() as usize;
         let is_large_write = head.method == Method::PUT && length > FREE_BYTES;
-        let turn = OptionFuture::from(is_large_write.then(|| self.wait_to_write(length)));
-        let _turn = turn.await.transpose()?;
+        let _writing_permit = if is_large_write {
+            Some(self.wait_to_write(length).await?)
+        } else {
+            None
+        };
+
         let permit = RequestPermit(Arc::new(PermitState {
             shedder: self.clone(),
             deadline,
@@ -107,34 +119,44 @@ impl Shedder {
         }));
         permit.requeue(self.classes.of(&head)).await?;
         head.extensions.insert(permit.clone());
+
         let is_write = !head.method.is_safe();
         let response = tokio::select! {
             biased;
             response = next.run(Request::from_parts(head, body)) => response,
             () = permit.expired_in_outage() => return Err(self.refuse(GateError::Stalled)),
         };
+
+        // A 503 does not count as progress, or a stalled gate would look overloaded.
         if response.status() != StatusCode::SERVICE_UNAVAILABLE {
             permit.finish();
         } else if let Some(error) = ApiError::of_state(&self.network) {
-            // The `Offline` of tasks, jobs and leases has no cause, and blames the quorum.
+            // The `Offline` of tasks, jobs and leases carries no cause, so its message blames the
+            // quorum. The voter's state has the real cause.
             return Err(error);
         }
+
         let (response_head, response_body) = response.into_parts();
         let charged = charge.attach(response_body).await;
         let charged = charged.map_err(|error| self.refuse_body(error, is_write))?;
         Ok(Response::from_parts(response_head, charged))
     }
 
-    /// Waits until a large value may be written. It leaves some of the timeout for the gate.
+    /// Waits until a large value may be written. The wait ends after three quarters of the write
+    /// timeout, which leaves the rest for the gate.
     async fn wait_to_write(&self, bytes: usize) -> Result<SemaphorePermit<'_>, ApiError> {
-        let turn = (self.writing_bytes).acquire_many(bytes.min(WRITING_BYTES_MAX) as u32);
-        let turn = timeout(self.network.write_timeout() * 3 / 4, turn).await;
-        let turn = turn.ok().and_then(Result::ok);
-        turn.ok_or_else(|| self.refuse(GateError::Overloaded))
+        let permits = bytes.min(WRITING_BYTES_MAX) as u32;
+        let acquiring = self.writing_bytes.acquire_many(permits);
+        match timeout(self.network.write_timeout() * 3 / 4, acquiring).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(self.refuse(GateError::Overloaded)),
+        }
     }
 
+    /// Records a refusal and returns its error: 429 for an overload, and 503 for an outage.
     fn refuse(&self, error: GateError) -> ApiError {
-        // Requests that this voter serves alone look like progress even without a quorum.
+        // The gate alone cannot tell the two apart, because requests that this voter serves from
+        // its own state look like progress even without a quorum.
         if error == GateError::Overloaded && self.network.can_write() {
             self.metrics.record_refusal(Refusal::Overload);
             let message = "this voter receives more requests than the cluster serves, and has not \
@@ -153,11 +175,13 @@ impl Shedder {
         )
     }
 
-    /// A request that `may_have_written` does not get 429, which promises that nothing was done.
+    /// Returns the error for a body that could not be buffered. A request that `may_have_written`
+    /// does not get 429, because that status promises that nothing was done.
     fn refuse_body(&self, error: BodyError, may_have_written: bool) -> ApiError {
         if let BodyError::Incomplete = error {
             return ApiError::bad_request("", "the body is incomplete");
         }
+
         self.metrics.record_refusal(Refusal::Memory);
         let message = "too many large bodies are in transit at this voter: retry later";
         if may_have_written {
@@ -182,9 +206,10 @@ async fn yield_to_connection() {
     let mut has_yielded = false;
     // Unlike `yield_now`, this does not wait for the runtime to poll for I/O.
     poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
+        if has_yielded {
             return Poll::Ready(());
         }
+        has_yielded = true;
         cx.waker().wake_by_ref();
         Poll::Pending
     })
@@ -209,6 +234,7 @@ impl RequestPermit {
     /// effect, because it can fail with 429.
     pub(crate) async fn requeue(&self, class: Class) -> Result<(), ApiError> {
         self.finish();
+
         let shedder = &self.0.shedder;
         let pass = shedder.gates[class as usize].enter(self.0.deadline).await;
         *lock(&self.0.pass) = Some(pass.map_err(|error| shedder.refuse(error))?);
@@ -230,22 +256,28 @@ impl RequestPermit {
                 format!("{count} requests are already waiting at this voter: try another voter");
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, message)
         })?;
+
         self.finish();
         Ok(timeout(duration, future).await.ok())
     }
 
+    /// Releases the regular permit, and records the request as progress of its gate.
     fn finish(&self) {
         if let Some(pass) = lock(&self.0.pass).take() {
             pass.finish();
         }
     }
 
-    /// Resolves at the deadline if the request has queued and the voter has no quorum. The handler's
-    /// own timeout started only after the queue, and would end too late.
+    /// Resolves at the deadline if the request has queued and the voter has no quorum. The
+    /// handler's own timeout started only after the queue, and would end too late.
     async fn expired_in_outage(&self) {
         sleep_until(self.0.deadline).await;
-        let was_queued = lock(&self.0.pass).as_ref().is_some_and(|it| it.was_queued);
-        if !(was_queued || self.0.is_large_write) || self.0.shedder.network.can_write() {
+
+        let was_queued = lock(&self.0.pass)
+            .as_ref()
+            .is_some_and(|pass| pass.was_queued);
+        let may_have_waited = was_queued || self.0.is_large_write;
+        if !may_have_waited || self.0.shedder.network.can_write() {
             pending::<()>().await;
         }
     }
