@@ -57,19 +57,26 @@ impl Aggregator {
         let mut settings = Value::Null;
         let mut last_error = None;
         let mut last_refusal: Option<(String, Instant)> = None;
+
         loop {
             let error = self.refresh(tls, &mut settings).await.err();
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            if error != last_error
+                && let Some(error) = &error
+            {
                 tracing::warn!(
                     error,
                     "cannot read the settings of the Kubernetes API server"
                 );
             }
             last_error = error;
+
+            // A refused certificate ends the long wait early, because it may mean that the front
+            // proxy's CA has been rotated.
             sleep(RETRY_INTERVAL).await;
             if last_error.is_none() {
                 let _ = timeout(POLL_INTERVAL, refusals.wait()).await;
             }
+
             let should_log = |reason: &String| {
                 let last = last_refusal.as_ref();
                 last.is_none_or(|(last, at)| last != reason || at.elapsed() > REFUSAL_LOG_INTERVAL)
@@ -81,16 +88,19 @@ impl Aggregator {
         }
     }
 
-    /// Reloads the settings and checks the permissions. A ready voter stays ready during an outage
-    /// of the API server, which would otherwise find no endpoint when it returns.
+    /// Reloads the settings, checks the permissions, and updates the voter's readiness.
     async fn refresh(&self, tls: &Tls, settings: &mut Value) -> Result<(), String> {
         let trust_result = self.trust_front_proxy(tls, settings).await;
         let access = self.api_server.check_namespace_access().await;
         let is_denied = matches!(access, Err(ApiServerError::Forbidden(_)));
         let access = access.map_err(|error| format!("cannot list namespaces: {error}"));
         let result = trust_result.and(access);
+
+        // A ready voter becomes unready only if it is denied access. It stays ready during an
+        // outage of the API server, which would otherwise find no endpoint when it returns.
         let mut failure = lock(&self.failure);
-        if result.is_ok() || is_denied || failure.is_some() {
+        let is_unready = failure.is_some();
+        if result.is_ok() || is_denied || is_unready {
             *failure = result.clone().err();
         }
         result
@@ -101,10 +111,8 @@ impl Aggregator {
         let current = self.api_server.front_proxy().await;
         let current = current.map_err(|error| error.to_string())?;
         if current != *settings || settings.is_null() {
-            tls.trust(FrontProxy::from_config_map(
-                &current,
-                &self.front_proxy_names,
-            )?)?;
+            let front_proxy = FrontProxy::from_config_map(&current, &self.front_proxy_names)?;
+            tls.trust(front_proxy)?;
             *settings = current;
         }
         Ok(())

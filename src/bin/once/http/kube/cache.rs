@@ -25,12 +25,17 @@ pub(super) struct TaskCache {
     namespaces: BTreeMap<GroupId, CachedNamespace>,
     /// The version of the last command in any cached namespace.
     version: Version,
+
+    /// The tombstones, oldest first.
     removals: VecDeque<Removal>,
+
     /// The tasks that have ended and have a TTL, ordered by expiry time in Unix milliseconds.
     expiring: BTreeSet<(u64, GroupId, String)>,
     /// The claimed at-most-once tasks, which can switch between running and abandoned without a log
     /// entry.
     running: BTreeSet<(GroupId, String)>,
+
+    /// False until the first snapshot has been applied.
     is_loaded: bool,
 }
 
@@ -61,7 +66,9 @@ pub(super) struct CacheChange {
     pub(super) group: GroupId,
     /// The version from which a client that has received this change resumes.
     pub(super) version: Version,
+    /// `None` if the task was created.
     pub(super) before: Option<Arc<Status>>,
+    /// `None` if the task was removed.
     pub(super) after: Option<Arc<Status>>,
     /// Set if the change is replayed to a resuming client. The earlier state is then unknown, so
     /// the task may have had any labels.
@@ -97,12 +104,15 @@ impl TaskCache {
         if self.caches_all {
             return Arc::new(());
         }
+
+        // All watches of a namespace share one guard. If none is left, this creates a new one.
         let namespace = self.namespaces.entry(group).or_default();
         let guard = namespace.watchers.upgrade().unwrap_or_default();
         namespace.watchers = Arc::downgrade(&guard);
         guard
     }
 
+    /// Returns whether a watched namespace has yet to be read for the first time.
     pub(super) fn has_unloaded(&self) -> bool {
         !self.caches_all
             && self
@@ -131,23 +141,34 @@ impl TaskCache {
             self.version = self.version.max(delta.version);
             changes.extend(self.apply_delta(delta, previous));
         }
+
         self.is_loaded = true;
         for namespace in self.namespaces.values_mut() {
             namespace.is_loaded = true;
         }
+
         self.compact();
         sort(&mut changes);
         changes
     }
 
+    /// Applies the delta of one namespace, and returns its changes, unsorted. `previous` is the
+    /// cache's version before this snapshot.
     fn apply_delta(&mut self, delta: TasksDelta, previous: Version) -> Vec<CacheChange> {
         let group = delta.group;
         let namespace = self.namespaces.entry(group).or_default();
-        let is_first_read = !(namespace.is_loaded || (self.caches_all && self.is_loaded));
         namespace.version = delta.version;
+
+        // If all namespaces are cached, one that appears after the first snapshot is new, so its
+        // tasks do produce events.
+        let was_loaded = namespace.is_loaded || (self.caches_all && self.is_loaded);
+        let is_first_read = !was_loaded;
+
         let mut removed = Vec::new();
         let mut changes = Vec::new();
         for mut status in delta.changed {
+            // Another generation means that the task was reset or recreated. The old one is
+            // reported as removed, at a version that sorts before the creation of the new one.
             let mut before = namespace.tasks.remove(&status.name);
             if let Some(old) = before.take_if(|old| old.generation != status.generation) {
                 removed.push(CacheChange::removal(
@@ -156,6 +177,7 @@ impl TaskCache {
                     just_before(status.generation),
                 ));
             }
+
             // Abandonment is not in the log, so preserve it, or a label change would revive the
             // task.
             let is_abandoned =
@@ -163,13 +185,17 @@ impl TaskCache {
             if status.state == State::Running && before.as_ref().is_some_and(is_abandoned) {
                 status.state = State::Abandoned;
             }
+
             let status = Arc::new(status);
             namespace.tasks.insert(status.name.clone(), status.clone());
             changes.push(CacheChange::update(group, before, status));
         }
+
+        // `remaining` is set only if a task may have been removed.
         if let Some(remaining) = &delta.remaining {
-            // Only the last event may carry the version of the last removal. Otherwise a client
-            // that resumes after an earlier event would miss the remaining removals.
+            // The delta has only the version of the last removal, and only the last event may carry
+            // it. Otherwise a client that resumes after an earlier event would miss the remaining
+            // removals. If an update has the same version, that update is the last event.
             let is_removed = |name: &String, _: &mut Arc<Status>| !remaining.contains(name);
             let mut removed_tasks = namespace.tasks.extract_if(.., is_removed).peekable();
             let is_version_shared = changes.iter().any(|change| change.version == delta.removed);
@@ -181,6 +207,8 @@ impl TaskCache {
                 removed.push(CacheChange::removal(group, old, version));
             }
         }
+
+        // Removals before the first read have no tombstones, so no watch can resume before them.
         if is_first_read {
             namespace.compacted = delta.removed;
         } else if delta.remaining.is_some() {
@@ -191,13 +219,23 @@ impl TaskCache {
                 changes: removed.clone(),
             });
         }
-        removed.extend(changes);
-        removed
-            .iter()
-            .for_each(|change| self.update_indexes(change));
-        if is_first_read { Vec::new() } else { removed }
+
+        // Removals go first, because the old and the new generation of a task share their name in
+        // the indexes.
+        let mut all_changes = removed;
+        all_changes.extend(changes);
+        for change in &all_changes {
+            self.update_indexes(change);
+        }
+
+        if is_first_read {
+            Vec::new()
+        } else {
+            all_changes
+        }
     }
 
+    /// Keeps `running` and `expiring` consistent with a change.
     fn update_indexes(&mut self, change: &CacheChange) {
         let group = change.group;
         if let Some(old) = &change.before {
@@ -206,6 +244,7 @@ impl TaskCache {
                 self.expiring.remove(&(at_ms, group, old.name.clone()));
             }
         }
+
         if let Some(new) = &change.after {
             // Reading an unresponsive at-least-once task would expire its attempt, which a watch
             // must not cause.
@@ -221,9 +260,13 @@ impl TaskCache {
     /// Drops the oldest tombstones beyond `TOMBSTONES_MAX`. Watches can no longer resume from
     /// before them.
     fn compact(&mut self) {
+        // An entry without tombstones counts as one, so that the queue itself stays bounded.
         let size = |removal: &Removal| removal.changes.len().max(1);
         let mut total: usize = self.removals.iter().map(size).sum();
-        while let Some(oldest) = self.removals.pop_front_if(|_| total > TOMBSTONES_MAX) {
+
+        while total > TOMBSTONES_MAX
+            && let Some(oldest) = self.removals.pop_front()
+        {
             total -= size(&oldest);
             if let Some(namespace) = self.namespaces.get_mut(&oldest.group) {
                 namespace.compacted = namespace.compacted.max(oldest.version);
@@ -231,11 +274,13 @@ impl TaskCache {
         }
     }
 
+    /// Evicts the namespaces that no watch needs, with their tombstones and index entries.
     fn drop_unwatched(&mut self) {
         let count = self.namespaces.len();
         let is_kept =
             |namespace: &CachedNamespace| self.caches_all || namespace.watchers.strong_count() > 0;
         self.namespaces.retain(|_, namespace| is_kept(namespace));
+
         if self.namespaces.len() < count {
             let is_cached = |group: &GroupId| self.namespaces.contains_key(group);
             self.removals.retain(|removal| is_cached(&removal.group));
@@ -254,14 +299,20 @@ impl TaskCache {
         match check {
             LeaderCheck::Liveness => self.running.iter().cloned().collect(),
             LeaderCheck::Expiry => {
-                let expired = self.expiring.iter().take_while(|entry| entry.0 <= now_ms);
+                let expired = self
+                    .expiring
+                    .iter()
+                    .take_while(|(at_ms, _, _)| *at_ms <= now_ms);
                 let expired = expired.take(EXPIRIES_MAX);
-                expired.map(|entry| (entry.1, entry.2.clone())).collect()
+                expired
+                    .map(|(_, group, name)| (*group, name.clone()))
+                    .collect()
             }
         }
     }
 
-    /// Records that the leader considers a claimed task running or abandoned.
+    /// Records that the leader considers a claimed task running or abandoned. Returns the change,
+    /// unless the cache already agrees or holds another attempt.
     pub(super) fn set_liveness(&mut self, group: GroupId, current: &Status) -> Option<CacheChange> {
         let tasks = &mut self.namespaces.get_mut(&group)?.tasks;
         let cached = tasks.get_mut(&current.name)?;
@@ -270,15 +321,18 @@ impl TaskCache {
         if !is_same_attempt || cached.state == current.state {
             return None;
         }
+
         let mut status = Status::clone(cached);
         status.state = current.state;
-        // The task's own version would move a resuming client backward.
+        // This change has no log entry and so no version. It takes the cache's, because the task's
+        // own version would move a resuming client backward.
         status.version = self.version;
         let status = Arc::new(status);
         let before = std::mem::replace(cached, status.clone());
         Some(CacheChange::update(group, Some(before), status))
     }
 
+    /// Iterates over the namespace `scope`, or over all namespaces if it is `None`.
     fn in_scope(
         &self,
         scope: Option<GroupId>,
@@ -310,8 +364,13 @@ impl TaskCache {
     /// Returns whether every task that existed at `client_version` is still cached or has a
     /// tombstone. A task that was created and removed between two refreshes has neither.
     pub(super) fn can_replay(&self, scope: Option<GroupId>, client_version: Version) -> bool {
-        self.in_scope(scope)
-            .all(|(_, namespace)| namespace.compacted <= client_version)
+        let has_all_tombstones = self
+            .in_scope(scope)
+            .all(|(_, namespace)| namespace.compacted <= client_version);
+
+        // If the client's version lies between two refreshes that have a removal between them, the
+        // client may know a task that this cache has never seen.
+        has_all_tombstones
             && self
                 .removals_after(scope, client_version)
                 .all(|removal| removal.after >= client_version)
@@ -326,25 +385,33 @@ impl TaskCache {
         is_resumed: bool,
     ) -> Vec<CacheChange> {
         let replayed = |group, status: &Arc<Status>| {
-            let before = (status.generation <= client_version).then(|| status.clone());
+            // The state at `client_version` is unknown. If the task existed then, its latest state
+            // stands in for it, so that the client gets a modification instead of a creation.
+            let existed = status.generation <= client_version;
+            let before = existed.then(|| status.clone());
             (status.version > client_version).then(|| CacheChange {
                 is_replayed: is_resumed,
                 ..CacheChange::update(group, before, status.clone())
             })
         };
+
         let mut changes = Vec::new();
-        let removals = self
-            .removals_after(scope, client_version)
-            .filter(|_| is_resumed);
-        for removal in removals.flat_map(|removal| &removal.changes) {
-            let last = removal.before.as_ref();
-            changes.extend(last.and_then(|status| replayed(removal.group, status)));
-            changes.push(removal.clone());
+        if is_resumed {
+            let removals = self.removals_after(scope, client_version);
+            for removal in removals.flat_map(|removal| &removal.changes) {
+                // The client may also have missed the task's last change before its removal.
+                if let Some(last) = &removal.before {
+                    changes.extend(replayed(removal.group, last));
+                }
+                changes.push(removal.clone());
+            }
         }
+
         for (group, namespace) in self.in_scope(scope) {
             let tasks = namespace.tasks.values();
             changes.extend(tasks.filter_map(|status| replayed(*group, status)));
         }
+
         sort(&mut changes);
         changes
     }
@@ -385,6 +452,7 @@ fn is_claimed(status: &Status) -> bool {
     matches!(status.state, State::Running | State::Abandoned)
 }
 
+/// Returns when a task expires, in Unix milliseconds, if it has ended and has a TTL.
 pub(super) fn expiry_ms(status: &Status) -> Option<u64> {
     let since_epoch = expires_at(status)?.duration_since(UNIX_EPOCH).ok()?;
     since_epoch.as_millis().try_into().ok()

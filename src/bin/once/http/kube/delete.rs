@@ -37,10 +37,12 @@ pub(super) async fn delete(
     body: Bytes,
 ) -> Result<Response, KubeError> {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::One)?;
+
     let not_found = || KubeError::not_found(&name);
     let status = read_task(&api, &namespace, &name).await?;
     let deleted = deletion.delete(status.ok_or_else(not_found)?).await?;
     let deleted = deleted.ok_or_else(not_found)?;
+
     let uid = uid(&namespace, &name, deleted.generation);
     let success = json!({
         "kind": "Status",
@@ -63,10 +65,12 @@ pub(super) async fn delete_collection(
 ) -> Result<Response, KubeError> {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::Collection)?;
     let format = ResponseFormat::negotiate(&headers, &options)?;
+
     let mut page = ListPage::read(&api, Some(&namespace), &options).await?;
     let listed = iter(std::mem::take(&mut page.tasks));
     let deleted = listed.map(|(_, status)| deletion.delete(status));
     let deleted: Vec<_> = deleted.buffered(CONCURRENT_DELETIONS).try_collect().await?;
+
     let warnings = deletion.warnings(deleted.iter().flatten());
     let deleted = deleted.into_iter().flatten();
     page.tasks = deleted.map(|status| (namespace.clone(), status)).collect();
@@ -88,6 +92,7 @@ impl<'a> Deletion<'a> {
                        ownerReferences, then delete it without this option";
             return Err(KubeError::invalid("", "propagationPolicy", message));
         }
+
         Ok(Self {
             api,
             namespace,
@@ -102,21 +107,24 @@ impl<'a> Deletion<'a> {
         let name = status.name.clone();
         let tasks = tasks(self.api, self.namespace);
         let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
+
         for _ in 0..WRITE_ATTEMPTS_MAX {
             let uid = uid(self.namespace, &name, status.generation);
-            if !self
-                .request
-                .meets_preconditions(&uid, &status.version.to_string())
-            {
+            let version = status.version.to_string();
+            if !self.request.meets_preconditions(&uid, &version) {
                 break;
             }
-            let is_deleted = self.request.is_dry_run || {
-                let deleted = task.delete_if_unchanged(status.version).await;
-                deleted.map_err(|error| KubeError::from_task_error(error, &name))?
-            };
+            if self.request.is_dry_run {
+                return Ok(Some(status));
+            }
+
+            let result = task.delete_if_unchanged(status.version).await;
+            let is_deleted = result.map_err(|error| KubeError::from_task_error(error, &name))?;
             if is_deleted {
                 return Ok(Some(status));
             }
+
+            // The task has changed since it was read. Retry only if it is still selected.
             match read_task(self.api, self.namespace, &name).await? {
                 Some(current) if self.selector.matches(self.namespace, &current) => {
                     status = current;
@@ -124,9 +132,11 @@ impl<'a> Deletion<'a> {
                 _ => return Ok(None),
             }
         }
+
         Err(KubeError::conflict(&name))
     }
 
+    /// Returns the warnings about the options, and about each deleted task that is still running.
     fn warnings<'s>(&self, deleted: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
         let running = deleted
             .into_iter()
@@ -139,6 +149,7 @@ impl<'a> Deletion<'a> {
                  two commands may run concurrently"
             )
         });
+
         let option_warnings = self.request.warnings.iter().cloned();
         option_warnings.chain(running).collect()
     }

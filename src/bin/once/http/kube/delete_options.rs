@@ -38,6 +38,7 @@ impl DeleteOptions {
         if body.is_empty() {
             return Ok(Self::default());
         }
+
         let options: Option<Self> = serde_json::from_slice(body)
             .map_err(|error| KubeError::bad_request(format!("invalid DeleteOptions: {error}")))?;
         Ok(options.unwrap_or_default())
@@ -46,6 +47,7 @@ impl DeleteOptions {
     fn from_query(query: &QueryOptions, target: DeleteTarget) -> Result<Self, KubeError> {
         let mut options = Self::default();
         let mut preconditions = DeletePreconditions::default();
+
         for (name, value) in query.iter() {
             let invalid = || KubeError::bad_request(format!("invalid value for {name}: {value:?}"));
             match name {
@@ -70,6 +72,7 @@ impl DeleteOptions {
                 }
             }
         }
+
         options.preconditions = Some(preconditions);
         Ok(options)
     }
@@ -113,6 +116,7 @@ impl DeleteRequest {
         })
     }
 
+    /// Validates the options from one source, the query or the body, and adds them to the request.
     fn add(&mut self, options: DeleteOptions) -> Result<(), KubeError> {
         if let Some(kind) = options.kind.filter(|kind| kind != "DeleteOptions") {
             let message = format!("the body must be of kind DeleteOptions, not {kind:?}");
@@ -122,12 +126,16 @@ impl DeleteRequest {
             let field = "ignoreStoreReadErrorWithClusterBreakingPotential";
             return Err(KubeError::invalid("", field, "Forbidden: not supported"));
         }
+
         self.is_dry_run |= is_dry_run(options.dry_run.iter().flatten().map(String::as_str))?;
         self.preconditions.extend(options.preconditions);
+
         if options.grace_period_seconds > Some(0) {
             let warning = "the grace period has no effect: a task is deleted immediately";
             self.warnings.push(warning.into());
         }
+
+        // `orphanDependents: true` is the older spelling of the policy `Orphan`.
         let invalid = |message: &str| Err(KubeError::invalid("", "propagationPolicy", message));
         match (
             options.propagation_policy.as_deref(),

@@ -23,6 +23,7 @@ pub(super) fn routes() -> Router<KubeApi> {
         .route("/apis/konductor.io/v1", get(resources))
         .route("/openapi/v2", get(openapi_2))
         .route("/openapi/v3/apis/konductor.io/v1", get(openapi_3));
+
     documents()
         .into_iter()
         .fold(dynamic_routes, |routes, (path, document)| {
@@ -39,6 +40,7 @@ fn documents() -> [(&'static str, Value); 6] {
         "gitVersion": format!("v1.{KUBERNETES_MINOR}.0+once.{}", env!("CARGO_PKG_VERSION")),
         "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
     });
+
     let group_version = json!({ "groupVersion": API_VERSION, "version": "v1" });
     let group = json!({
         "kind": "APIGroup",
@@ -48,6 +50,7 @@ fn documents() -> [(&'static str, Value); 6] {
         "preferredVersion": group_version,
     });
     let groups = json!({ "kind": "APIGroupList", "apiVersion": "v1", "groups": [group] });
+
     let events = json!({
         "name": "events",
         "singularName": "event",
@@ -56,6 +59,7 @@ fn documents() -> [(&'static str, Value); 6] {
         "verbs": ["list"],
     });
     let openapi_link = json!({ "serverRelativeURL": "/openapi/v3/apis/konductor.io/v1" });
+
     [
         ("/version", version),
         ("/api", json!({ "kind": "APIVersions", "versions": ["v1"] })),
@@ -89,6 +93,7 @@ async fn resources() -> Response {
         "update",
         "watch",
     ];
+
     // Tasks are not in the category `all`: `kubectl delete all --all` clears workloads and keeps
     // their data, so it must also keep the record of the migrations that ran on that data.
     let onces = json!({
@@ -112,9 +117,11 @@ async fn openapi_2(headers: HeaderMap) -> Response {
     if accepted.is_some_and(|accepted| accepted.contains("protobuf")) {
         return response::with_content_type(StatusCode::OK, "application/octet-stream", "");
     }
+
     let text = OPENAPI.replace("#/components/schemas/", "#/definitions/");
     let mut openapi: Value = serde_json::from_str(&text).expect("openapi.json is valid JSON");
     to_swagger(&mut openapi);
+
     let swagger = json!({
         "swagger": "2.0",
         "info": openapi["info"],
@@ -132,15 +139,22 @@ fn to_swagger(value: &mut Value) {
         Value::Object(fields) => fields,
         _ => return,
     };
+
     fields.values_mut().for_each(to_swagger);
+
+    // A reference that is wrapped in `allOf` becomes a plain reference.
     if let Some(mut all_of) = fields.remove("allOf") {
         fields.insert("$ref".into(), all_of[0]["$ref"].take());
     }
+
+    // A parameter, which has the field `in`, states its type directly.
     if fields.contains_key("in")
         && let Some(mut schema) = fields.remove("schema")
     {
         fields.insert("type".into(), schema["type"].take());
     }
+
+    // A body has one schema for all media types.
     if let Some(Value::Object(content)) = fields.remove("content") {
         let schema = content.values().next().map(|media| media["schema"].clone());
         fields.insert("schema".into(), schema.unwrap_or_default());
@@ -149,6 +163,8 @@ fn to_swagger(value: &mut Value) {
             fields.insert("consumes".into(), content.keys().cloned().collect());
         }
     }
+
+    // A request body is a parameter. The recursion above has already converted its `content`.
     if let Some(mut body) = fields.remove("requestBody") {
         fields.insert("consumes".into(), body["consumes"].take());
         let parameter = json!({ "name": "body", "in": "body", "schema": body["schema"] });

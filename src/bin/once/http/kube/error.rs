@@ -24,7 +24,7 @@ pub(super) struct KubeError {
     name: String,
     /// The `StatusCause` objects of the response.
     causes: Vec<Value>,
-    /// Nothing was done, so clients may retry automatically.
+    /// Set if nothing was done, so that clients may retry automatically.
     is_retryable: bool,
 }
 
@@ -102,6 +102,7 @@ impl KubeError {
         let lines = lines.collect::<Vec<_>>().join("\n");
         let plural = if count == 1 { "" } else { "s" };
         let message = format!("Apply failed with {count} conflict{plural}: {lines}");
+
         let mut error = Self::new(StatusCode::CONFLICT, "Conflict", message);
         for (owner, paths) in conflicts {
             for path in paths {
@@ -205,6 +206,7 @@ impl From<ApiError> for KubeError {
 impl KubeError {
     /// Returns the object of kind `Status`.
     pub(super) fn to_status(&self) -> Value {
+        // As in Kubernetes, a validation error names the kind, and other errors the resource.
         let kind = if self.reason == "Invalid" {
             KIND
         } else {
@@ -215,6 +217,7 @@ impl KubeError {
         if self.is_retryable {
             details["retryAfterSeconds"] = RETRY_AFTER_S.into();
         }
+
         json!({
             "kind": "Status",
             "apiVersion": "v1",

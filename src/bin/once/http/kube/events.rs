@@ -46,10 +46,13 @@ pub(super) async fn list(
         let message = "events cannot be watched: use `kubectl get once -w`";
         return Err(KubeError::bad_request(message));
     }
+
     let selector = options.selector_with_fields(&FIELDS)?;
     let is_task = selector.matches_field("involvedObject.kind", KIND);
     let tasks = tasks(&api, &namespace);
     let name = selector.required_value("involvedObject.name");
+
+    // `kubectl describe` selects one task by name, which saves listing the namespace.
     let statuses = match name {
         _ if !is_task => Ok(Vec::new()),
         Some(name) => {
@@ -60,6 +63,7 @@ pub(super) async fn list(
     };
     let statuses =
         statuses.map_err(|error| KubeError::from_task_error(error, name.unwrap_or_default()))?;
+
     let items = statuses
         .iter()
         .flat_map(|status| events(&namespace, status));
@@ -76,6 +80,7 @@ fn matches(selector: &Selector, event: &Value) -> bool {
         };
         selector.matches_field(field, value.as_str().unwrap_or_default())
     };
+
     // Events have no labels.
     FIELDS.iter().all(allows) && selector.matches_labels(&BTreeMap::new())
 }
@@ -108,12 +113,15 @@ fn events(namespace: &str, status: &Status) -> Vec<Value> {
             "count": 1,
         })
     };
+
     let created = format!("created by {}", status.created_by);
     let mut events = vec![event("Normal", "Created", status.created_at, created)];
+
     if let (Some(executor), Some(at)) = (&status.executor, status.executed_at) {
         let claimed = format!("attempt {} started by {executor}", status.attempt);
         events.push(event("Normal", "Claimed", at, claimed));
     }
+
     if let (Some(outcome), Some(at)) = (&status.outcome, status.ended_at) {
         let (kind, reason) = if outcome.is_success() {
             ("Normal", "Succeeded")

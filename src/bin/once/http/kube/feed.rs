@@ -25,6 +25,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 /// How many batches a watch may lag before it is ended. Its client then resumes or lists again.
 const BATCHES_MAX: usize = 1_024;
 
+/// How often the leader is queried about tasks that may have expired, and about running ones.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(3);
 const CONCURRENT_CHECKS: usize = 16;
@@ -60,11 +61,14 @@ pub(super) struct ChangeBatch {
 pub(super) enum WatchStart {
     /// Begins with an event for each existing task.
     Existing,
+    /// Replays the changes after this version.
     After(Version),
+    /// Reports only future changes.
     Now,
 }
 
 pub(super) struct FeedSubscription {
+    /// The changes between the start of the watch and the first of `updates`.
     pub(super) initial: ChangeBatch,
     pub(super) updates: broadcast::Receiver<Arc<ChangeBatch>>,
     /// The namespaces in scope that have tasks.
@@ -81,6 +85,7 @@ impl TaskFeed {
         let tasks = VoterTasks::new(network).expect("only voters serve HTTP");
         let mut changed_rx = tasks.subscribe();
         changed_rx.mark_changed();
+
         Self {
             network: network.clone(),
             tasks,
@@ -118,6 +123,7 @@ impl TaskFeed {
         };
         let latest = timeout(self.network.write_timeout(), retry).await;
         let latest = latest.map_err(|_| KubeError::from_task_error(TaskError::Offline, ""))?;
+
         match client_version {
             Some(client_version) if client_version > latest => {
                 Err(KubeError::too_new(client_version, latest))
@@ -137,12 +143,17 @@ impl TaskFeed {
         scope: Option<GroupId>,
         start: WatchStart,
     ) -> Result<FeedSubscription, KubeError> {
+        // The lock is held until the receiver exists, so that no batch is published between the
+        // initial changes and the first update.
         let mut state = self.state.lock().await;
         let cache_guard = scope.map(|group| state.cache.track(group));
+
+        // A namespace that was not watched before must be read even if no task has changed.
         if state.cache.has_unloaded() {
             state.changed_rx.mark_changed();
         }
         self.refresh(&mut state).await.ok_or_else(storage_failed)?;
+
         let cache = &state.cache;
         let changes = match start {
             WatchStart::Existing => cache.replay(scope, Version::ZERO, false),
@@ -152,6 +163,7 @@ impl TaskFeed {
             WatchStart::After(_) => return Err(KubeError::too_old()),
             WatchStart::Now => Vec::new(),
         };
+
         Ok(FeedSubscription {
             initial: ChangeBatch {
                 changes,
@@ -167,11 +179,13 @@ impl TaskFeed {
         let mut changed_rx = self.tasks.subscribe();
         loop {
             let started_at = Instant::now();
-            // After a storage failure the voter stops.
+            // The error is ignored, because after a storage failure the voter stops.
             let _ = self.refresh(&mut *self.state.lock().await).await;
+
             // A refresh reads one row per namespace. Sleeping four times as long keeps it below 20%
             // of a CPU core.
-            sleep(REFRESH_INTERVAL.max(4 * started_at.elapsed().min(EXPIRY_INTERVAL))).await;
+            let refresh_time = started_at.elapsed().min(EXPIRY_INTERVAL);
+            sleep(REFRESH_INTERVAL.max(4 * refresh_time)).await;
             let _ = changed_rx.changed().await;
         }
     }
@@ -181,24 +195,34 @@ impl TaskFeed {
     ///
     /// Cancel safe: the state changes only after the last await.
     async fn refresh(&self, state: &mut FeedState) -> Option<()> {
+        // The notification is consumed on a clone, so that it remains pending if the read is
+        // canceled or fails.
         let mut changed_rx = state.changed_rx.clone();
-        let (versions, caches_all) = (state.cache.versions(), state.cache.caches_all());
-        if !changed_rx.has_changed().ok()? || (versions.is_empty() && !caches_all) {
+        let versions = state.cache.versions();
+        let caches_all = state.cache.caches_all();
+        let has_changed = changed_rx.has_changed().ok()?;
+        let caches_nothing = versions.is_empty() && !caches_all;
+        if !has_changed || caches_nothing {
             return Some(());
         }
+
+        // Consume it before the read, so that a change during the read causes another refresh.
         changed_rx.mark_unchanged();
-        let deltas = self.tasks.deltas(versions, caches_all);
-        let changes = state.cache.apply(deltas.await?);
+        let deltas = self.tasks.deltas(versions, caches_all).await?;
+
+        let changes = state.cache.apply(deltas);
         state.changed_rx = changed_rx;
         state.publish(changes);
         Some(())
     }
 
+    /// Queries the leader every `interval` about the tasks that are due for `check`.
     async fn run_checks(&self, check: LeaderCheck, interval: Duration) {
         loop {
             sleep(interval).await;
             let now_ms = self.network.clock().now_ms();
             let due = self.state.lock().await.cache.tasks_to_check(check, now_ms);
+
             let due = iter(due.into_iter().map(Ok));
             let checks = due.try_for_each_concurrent(CONCURRENT_CHECKS, |(group, name)| {
                 self.check(group, name)
@@ -208,7 +232,8 @@ impl TaskFeed {
         }
     }
 
-    /// Reads a task at the leader, which removes it if it has expired.
+    /// Reads a task at the leader, which removes it if it has expired, and publishes a change of
+    /// its liveness. A removal arrives through the log instead.
     async fn check(&self, group: GroupId, name: String) -> Result<(), TaskError> {
         if let Some(status) = self.tasks.status(group, name).await? {
             let mut state = self.state.lock().await;
@@ -218,12 +243,14 @@ impl TaskFeed {
         Ok(())
     }
 
+    /// Ends all watches if this voter is out of date at two consecutive checks.
     async fn run_staleness_check(&self) {
         let mut was_stale = false;
         loop {
             sleep(STALENESS_CHECK_INTERVAL).await;
             let has_watches = self.state.lock().await.batch_tx.receiver_count() > 0;
             let is_stale = has_watches && !self.tasks.has_caught_up(STALENESS_CHECK_INTERVAL).await;
+
             if is_stale && was_stale {
                 // Dropping the old sender closes every subscription.
                 self.state.lock().await.batch_tx = broadcast::Sender::new(BATCHES_MAX);

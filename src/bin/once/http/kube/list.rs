@@ -61,6 +61,7 @@ async fn respond(
     if options.is_set("watch") {
         return watch::start(api, namespace, options, format).await;
     }
+
     let page = ListPage::read(api, namespace.as_deref(), options).await?;
     Ok(page.respond(format))
 }
@@ -78,6 +79,7 @@ impl ListPage {
         if client_version.is_some() {
             api.feed.catch_up(client_version).await?;
         }
+
         let token = options.get("continue").unwrap_or_default();
         let mut page = match namespace {
             Some(name) => Self::read_namespace(api, name, &selector, token, limit).await?,
@@ -86,6 +88,7 @@ impl ListPage {
         if is_exact && Some(page.version) > client_version {
             return Err(KubeError::expired("only the current version is kept"));
         }
+
         // Later pages report the version of the first, so that a watch from it also sees changes to
         // tasks that were already listed.
         let first_page = token.rsplit_once(TOKEN_SEPARATOR);
@@ -102,19 +105,29 @@ impl ListPage {
         from: &str,
         limit: usize,
     ) -> Result<Self, KubeError> {
+        // A selector that requires one name needs only the task at that name, and no further page.
         let name = selector.required_value(NAME);
-        let (from, limit) = name.map_or((from, limit), |name| (name.max(from), 1));
+        let (from, limit) = match name {
+            Some(name) => (name.max(from), 1),
+            None => (from, limit),
+        };
         let page = tasks(api, namespace).page_at(from, limit).await;
         let (page, next, version) = page.map_err(|error| KubeError::from_task_error(error, ""))?;
-        let last = page.last().filter(|_| next.is_some() && name.is_none());
-        let last = last.map(|status| status.name.clone());
+
+        // The cursor is the last task that was read, even if the selector excludes it.
+        let has_more = next.is_some() && name.is_none();
+        let cursor = match page.last() {
+            Some(last) if has_more => Some(last.name.clone()),
+            _ => None,
+        };
+
         let selected = page.into_iter();
         let selected = selected.filter(|status| selector.matches(namespace, status));
         Ok(Self {
             tasks: selected
                 .map(|status| (namespace.to_owned(), status))
                 .collect(),
-            cursor: last,
+            cursor,
             version,
         })
     }
@@ -127,21 +140,27 @@ impl ListPage {
     ) -> Result<Self, KubeError> {
         let namespaces = api.namespaces()?;
         api.feed.catch_up(None).await?;
+
         // Most namespaces never have a task, and the voter's own state shows which ones do.
         let group_versions: BTreeMap<_, _> = api.feed.namespaces().await?.into_iter().collect();
         let mut names = namespaces.list().await?;
-        // No namespace has a slash in its name.
+
+        // The token starts with `NAMESPACE/`, and no namespace has a slash in its name.
         let (first_namespace, from) = token.split_once('/').unwrap_or_default();
         names.retain(|name| {
             name.as_str() >= first_namespace
                 && selector.matches_field(NAMESPACE, name)
                 && group_versions.contains_key(&GroupId::of_tasks(name))
         });
+
         let mut merged = Self {
             tasks: Vec::new(),
             cursor: None,
             version: group_versions.values().copied().max().unwrap_or_default(),
         };
+
+        // Namespaces are read concurrently but merged in order. The page ends at the first one that
+        // has more tasks than were read, or than fit.
         let read = |name: String| async move {
             let start = if name == first_namespace { from } else { "" };
             let page = Self::read_namespace(api, &name, selector, start, limit).await?;
@@ -152,16 +171,19 @@ impl ListPage {
             let (namespace, page) = result?;
             merged.tasks.extend(page.tasks);
             merged.cursor = page.cursor.map(|name| format!("{namespace}/{name}"));
+
             if merged.tasks.len() > limit {
                 merged.tasks.truncate(limit);
                 let last = merged.tasks.last();
                 merged.cursor = last
                     .map(|(task_namespace, status)| format!("{task_namespace}/{}", status.name));
             }
+
             if merged.cursor.is_some() {
                 break;
             }
         }
+
         Ok(merged)
     }
 
@@ -172,6 +194,7 @@ impl ListPage {
             "resourceVersion": version.to_string(),
             "continue": self.cursor.map(token).unwrap_or_default(),
         });
+
         let rows = self.tasks.iter();
         let rows = rows.map(|(namespace, status)| row(namespace, status));
         ok(&format.render_list(metadata, rows.collect()))

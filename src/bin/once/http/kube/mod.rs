@@ -62,6 +62,7 @@ const RESOURCE: &str = "onces";
 /// Maximum attempts at a write that conflicts with concurrent changes.
 const WRITE_ATTEMPTS_MAX: u32 = 64;
 
+/// The maximum number of `Warning` headers in one response.
 const WARNINGS_MAX: usize = 16;
 
 #[derive(Clone)]
@@ -71,7 +72,8 @@ pub(super) struct KubeApi {
     identity: String,
     feed: Arc<TaskFeed>,
     watch_limit: Arc<WatchLimit>,
-    /// This and `namespaces` are set if the voter serves the API server of a Kubernetes cluster.
+
+    /// Set, like `namespaces`, if the voter serves the API server of a Kubernetes cluster.
     aggregator: Option<Arc<Aggregator>>,
     namespaces: Option<Arc<Namespaces>>,
 }
@@ -94,14 +96,15 @@ impl FromRequestParts<KubeApi> for UserApi {
 impl KubeApi {
     pub(super) fn new(api: &Api, connections_max: usize) -> Self {
         let aggregator = api.aggregator.clone();
+        let has_api_server = aggregator.is_some();
+        let namespaces = aggregator.clone().map(Namespaces::new).map(Arc::new);
+
         Self {
             network: api.network.clone(),
             identity: api.identity.clone(),
-            feed: Arc::new(TaskFeed::new(&api.network, aggregator.is_some())),
-            watch_limit: Arc::new(WatchLimit::new(connections_max, aggregator.is_some())),
-            namespaces: aggregator
-                .clone()
-                .map(|aggregator| Arc::new(Namespaces::new(aggregator))),
+            feed: Arc::new(TaskFeed::new(&api.network, has_api_server)),
+            watch_limit: Arc::new(WatchLimit::new(connections_max, has_api_server)),
+            namespaces,
             aggregator,
         }
     }
@@ -128,6 +131,7 @@ pub(super) fn routes(token: Token, api: &KubeApi, shedder: Arc<Shedder>) -> Rout
         .route(onces, collection.delete(delete::delete_collection))
         .route(&format!("{onces}/{{name}}"), item.delete(delete::delete))
         .route_layer(from_fn(warn_about_unused_parameters));
+
     discovery::routes()
         .merge(resource)
         .route("/api/v1/namespaces/{namespace}/events", get(events::list))
@@ -148,16 +152,18 @@ async fn authenticate(
     if request.extensions().get::<ForwardedFor>().is_some() {
         return next.run(request).await;
     }
-    // This may be an API server that the voter cannot recognize yet. A 401 would prompt its user to
-    // log in, whereas after a 503 the client retries, probably at another voter.
-    let failure = api
-        .aggregator
-        .as_ref()
-        .and_then(|aggregator| aggregator.failure());
-    if let Some(reason) = failure.filter(|_| !request.headers().contains_key(AUTHORIZATION)) {
+
+    // A client without a credential may be an API server that the voter cannot recognize yet. A 401
+    // would prompt its user to log in, whereas after a 503 the client retries, probably at another
+    // voter.
+    if let Some(aggregator) = &api.aggregator
+        && let Some(reason) = aggregator.failure()
+        && !request.headers().contains_key(AUTHORIZATION)
+    {
         // No certificate was requested on this connection, so it will never be recognized.
         return ([(CONNECTION, "close")], KubeError::not_ready(&reason)).into_response();
     }
+
     match auth::check_token(request.headers(), token) {
         Ok(()) => next.run(request).await,
         Err(error) => KubeError::from(error).into_response(),
@@ -176,9 +182,11 @@ async fn show(
     headers: HeaderMap,
 ) -> Result<Response, KubeError> {
     let format = ResponseFormat::negotiate(&headers, &options)?;
+
     if let Some(client_version) = options.resource_version()? {
         api.feed.catch_up(Some(client_version)).await?;
     }
+
     let status = read_task(&api, &namespace, &name).await?;
     let status = status.ok_or_else(|| KubeError::not_found(&name))?;
     Ok(ok(&format.render_one(row(&namespace, &status))))
@@ -208,6 +216,8 @@ fn ok(value: &Value) -> Response {
 /// Adds warnings, which `kubectl` and Helm print.
 fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
     for warning in warnings.iter().take(WARNINGS_MAX) {
+        // 299 is the code of a persistent warning, and `-` stands for an unnamed agent. The text
+        // must be quoted, which formatting it as a JSON string does.
         let warning = format!("299 - {}", Value::from(warning.as_str()));
         // Skip a warning that quotes a name with characters that are invalid in a header.
         if let Ok(warning) = warning.parse() {

@@ -48,6 +48,8 @@ impl Namespaces {
         let mut cached = self.cached.lock().await;
         let CachedNames { names, unknown } = &mut *cached;
         unknown.retain(|_, since| since.elapsed() < UNKNOWN_TTL);
+
+        // A hash cannot be reversed, so a group that is not cached requires listing all namespaces.
         let is_cached = |group| names.contains_key(group) || unknown.contains_key(group);
         if !groups.iter().all(is_cached) {
             let listed = self.list().await?.into_iter();
@@ -57,6 +59,7 @@ impl Namespaces {
             let missing = groups.iter().filter(|group| !names.contains_key(group));
             unknown.extend(missing.map(|group| (*group, Instant::now())));
         }
+
         let with_name = |group: &GroupId| Some((*group, names.get(group)?.clone()));
         Ok(groups.iter().filter_map(with_name).collect())
     }

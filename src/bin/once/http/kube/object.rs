@@ -36,17 +36,24 @@ const METADATA_FIELDS: [&str; 4] = ["name", "namespace", "labels", "annotations"
 const SPEC_FIELDS: [&str; 5] = ["ttl", "policy", "retries", "backoff", "backoffMax"];
 const DURATION_FIELDS: [&str; 3] = ["ttl", "backoff", "backoffMax"];
 
+/// The maximum length of a label's value, and of its name without the prefix.
+const LABEL_BYTES_MAX: usize = 63;
+
 /// A validated object from a request body.
 pub(super) struct RequestObject {
     pub(super) resource: Resource,
+
     /// The `resourceVersion` precondition, if any.
     pub(super) resource_version: Option<Version>,
+    /// The `uid` precondition, if any.
     pub(super) uid: Option<String>,
+
     pub(super) generate_name: Option<String>,
     /// The client's spelling of each duration that is not in canonical form, by field.
     pub(super) durations: BTreeMap<String, String>,
     /// `None` if the client leaves `managedFields` to the server.
     pub(super) managers: Option<Vec<FieldManager>>,
+
     /// Whether the body sets `status.executed`, which is ignored.
     has_executed_status: bool,
     pub(super) warnings: Vec<String>,
@@ -57,18 +64,20 @@ pub(super) fn object(namespace: &str, status: &Status) -> Value {
     let resource = Resource::of(namespace, status).with_process(status.process.clone());
     let mut object = serde_json::to_value(resource).expect("a resource serializes to JSON");
     let fields = KubeFields::of(&status.metadata);
+
+    // Restore the client's spelling of each duration, unless `once apply` has changed it since.
     for (field, spelling) in fields.durations {
-        // Restore the client's spelling, unless `once apply` has changed the duration since.
-        let value = object["spec"].get_mut(field);
-        if let Some(value) =
-            value.filter(|value| Some(&**value) == canonical_duration(&spelling).as_ref())
+        if let Some(value) = object["spec"].get_mut(field)
+            && canonical_duration(&spelling).as_ref() == Some(&*value)
         {
             *value = spelling.into();
         }
     }
+
     if let Some(conditions) = object["status"]["conditions"].as_array_mut() {
         conditions.extend(health_conditions(status));
     }
+
     let created_at = object["status"]["createdAt"].clone();
     let metadata = &mut object["metadata"];
     metadata["uid"] = uid(namespace, &status.name, status.generation).into();
@@ -81,6 +90,7 @@ pub(super) fn object(namespace: &str, status: &Status) -> Value {
     if !fields.managers.is_empty() {
         metadata["managedFields"] = ownership::render(&fields.managers);
     }
+
     object
 }
 
@@ -94,10 +104,12 @@ fn health_conditions(status: &Status) -> Vec<Value> {
     let is_stalled = matches!(status.state, State::Failed | State::Abandoned);
     let is_reconciling = status.executed() && !is_stalled && status.state != State::Succeeded;
     let since = status.ended_at.or(status.executed_at);
+
     let mut conditions = status.conditions().into_iter();
     let Some(complete) = conditions.find(|condition| condition.kind == "Complete") else {
         return Vec::new();
     };
+
     let condition = |(kind, holds): (&str, bool)| {
         json!({
             "type": kind,
@@ -136,6 +148,7 @@ impl RequestObject {
         name: Option<&str>,
         validation: Validation,
     ) -> Result<Self, KubeError> {
+        // Read the fields that a `Resource` does not have, before they are removed from the body.
         let text = |field: &str| {
             let value = body["metadata"][field].as_str();
             value.filter(|text| !text.is_empty()).map(String::from)
@@ -148,6 +161,7 @@ impl RequestObject {
         })?;
         let uid = text("uid");
         let generate_name = text("generateName");
+
         let mut warnings = dropped_field_warnings(&body["metadata"]);
         let managers = parse_managers(&body["metadata"], &mut warnings);
         let durations = noncanonical_durations(&body["spec"]);
@@ -179,26 +193,32 @@ impl RequestObject {
             ));
         };
         metadata.retain(|field, _| METADATA_FIELDS.contains(&field.as_str()));
+
+        // The body may omit the namespace and the name, but must not contradict the path.
         for (field, path_value) in [("namespace", Some(namespace)), ("name", name)] {
             let Some(path_value) = path_value else {
                 continue;
             };
-            if metadata.entry(field).or_insert(path_value.into()) != path_value {
+            let body_value = metadata.entry(field).or_insert(path_value.into());
+            if body_value != path_value {
                 return Err(KubeError::bad_request(format!(
                     "the {field} of the provided object does not match the {field} sent on the \
                      request"
                 )));
             }
         }
+
         let Some(task) = metadata.get("name").and_then(Value::as_str) else {
             let message = "Required value: name is required";
             return Err(KubeError::invalid("", "metadata.name", message));
         };
         let task = task.to_owned();
+
         let resource = serde_json::from_value::<Resource>(body);
         let resource =
             resource.map_err(|error| KubeError::invalid(&task, "body", &error.to_string()))?;
         check_labels(&resource)?;
+
         Ok(Self {
             resource,
             resource_version: resource_version.map(Version::new),
@@ -215,6 +235,7 @@ impl RequestObject {
     pub(super) fn add_creation_warnings(&mut self) {
         let metadata = &self.resource.metadata;
         let name = &metadata.name;
+
         if self.has_executed_status {
             let warning = format!("status is ignored: {name} is pending, and will run again");
             self.warnings.push(warning);
@@ -242,6 +263,7 @@ fn dropped_field_warnings(metadata: &Value) -> Vec<String> {
     let mut warnings: Vec<_> = present
         .map(|field| format!("metadata.{field} is not kept"))
         .collect();
+
     if !metadata["annotations"][kube_fields::ANNOTATION].is_null() {
         let reserved = kube_fields::ANNOTATION;
         warnings.push(format!(
@@ -251,9 +273,14 @@ fn dropped_field_warnings(metadata: &Value) -> Vec<String> {
     warnings
 }
 
+/// Returns the managers that the client has sent, or `None` to keep the stored ones.
 fn parse_managers(metadata: &Value, warnings: &mut Vec<String>) -> Option<Vec<FieldManager>> {
-    let entries = metadata["managedFields"].as_array();
-    let managers = ownership::parse(entries.filter(|entries| !entries.is_empty())?);
+    let entries = metadata["managedFields"].as_array()?;
+    if entries.is_empty() {
+        return None;
+    }
+
+    let managers = ownership::parse(entries);
     if managers.is_none() {
         warnings.push("metadata.managedFields is malformed, and is not changed".into());
     }
@@ -279,6 +306,7 @@ fn take_unknown<'a>(
     let allowed = allowed.collect::<Vec<_>>();
     let prefix = path.replace('/', "");
     let dot = if prefix.is_empty() { "" } else { "." };
+
     let fields = body.pointer_mut(path).and_then(Value::as_object_mut);
     if let Some(fields) = fields {
         fields.retain(|name, value| {
@@ -297,15 +325,17 @@ fn check_labels(resource: &Resource) -> Result<(), KubeError> {
     let is_word = |text: &str| {
         let is_edge = |c: Option<char>| c.is_none_or(|c| c.is_ascii_alphanumeric());
         let mut chars = text.chars();
-        text.len() <= 63
+        text.len() <= LABEL_BYTES_MAX
             && is_edge(text.chars().next())
             && is_edge(text.chars().next_back())
             && chars.all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
+
     for (label, value) in &resource.metadata.labels {
-        let (_, last) = label.rsplit_once('/').unwrap_or(("", label));
+        // The prefix of a label such as `app.kubernetes.io/name` is not checked.
+        let (_prefix, unprefixed) = label.rsplit_once('/').unwrap_or(("", label));
         for (text, is_valid) in [
-            (label, is_word(last) && !last.is_empty()),
+            (label, is_word(unprefixed) && !unprefixed.is_empty()),
             (value, is_word(value)),
         ] {
             if !is_valid {

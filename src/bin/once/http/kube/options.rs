@@ -28,9 +28,11 @@ pub(super) enum Validation {
     Ignore,
 }
 
+/// Extractor for the query parameters of a request.
 pub(super) struct QueryOptions(BTreeMap<String, String>);
 
 impl QueryOptions {
+    /// Returns the value of a parameter. An empty value counts as absent.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let value = self.0.get(name).map(String::as_str);
         value.filter(|value| !value.is_empty())
@@ -115,6 +117,7 @@ impl QueryOptions {
         if self.flag("sendInitialEvents").is_some() {
             return forbidden("sendInitialEvents", "Forbidden: it needs watch=true");
         }
+
         match self.one_of("resourceVersionMatch", &["Exact", "NotOlderThan"])? {
             Some("Exact") if self.resource_version()?.is_some() => Ok(true),
             Some("NotOlderThan") if self.get("resourceVersion").is_some() => Ok(false),
@@ -128,13 +131,14 @@ impl QueryOptions {
 
     pub(super) fn watch_start(&self) -> Result<WatchStart, KubeError> {
         self.one_of("resourceVersionMatch", &["NotOlderThan"])?;
-        Ok(
-            match (self.flag("sendInitialEvents"), self.resource_version()?) {
-                (Some(true), _) | (None, None) => WatchStart::Existing,
-                (_, Some(version)) => WatchStart::After(version),
-                (Some(false), None) => WatchStart::Now,
-            },
-        )
+
+        let send_initial_events = self.flag("sendInitialEvents");
+        let start = match (send_initial_events, self.resource_version()?) {
+            (Some(true), _) | (None, None) => WatchStart::Existing,
+            (_, Some(version)) => WatchStart::After(version),
+            (Some(false), None) => WatchStart::Now,
+        };
+        Ok(start)
     }
 }
 
@@ -155,15 +159,19 @@ pub(super) fn unused_parameter_warnings(method: &Method, uri: &Uri) -> Vec<Strin
         "timeoutSeconds",
         "watch",
     ];
+
+    // The path of a single task has one more segment than that of a namespace's list.
     let is_single_task =
         uri.path().split('/').count() == "/apis/G/V/namespaces/N/R/N".split('/').count();
     let used: &[&[&str]] = match *method {
+        // A deletion refuses unknown parameters instead, in `delete_options.rs`.
         Method::DELETE => return Vec::new(),
         Method::PATCH => &[&WRITE, &["force"]],
         Method::POST | Method::PUT => &[&WRITE],
         _ if is_single_task => &[&READ],
         _ => &[&READ, &SELECTION_PARAMETERS, &LIST],
     };
+
     // The client enforces its `timeout` itself.
     let is_used = |name: &str| name == "timeout" || used.iter().any(|names| names.contains(&name));
     let pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
@@ -191,6 +199,7 @@ impl<S: Sync> FromRequestParts<S> for QueryOptions {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, KubeError> {
         let query = parts.uri.query().unwrap_or_default();
         let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
+
         let mut options = BTreeMap::new();
         for (name, value) in pairs {
             // Keeping either value would drop the other, which may be a selector or a dry run.

@@ -23,6 +23,7 @@ const LAST_APPLIED: &str = ".metadata.annotations.kubectl.kubernetes.io/last-app
 /// The values of an object's settable fields, by path.
 pub(super) type FieldValues = BTreeMap<String, Value>;
 
+/// Returns the settable fields that `object` has, except for the server's reserved annotation.
 pub(super) fn fields_of(object: &Value) -> FieldValues {
     let mut fields = FieldValues::new();
     for map in MAP_PREFIXES {
@@ -36,11 +37,13 @@ pub(super) fn fields_of(object: &Value) -> FieldValues {
     fields
 }
 
+/// Returns the keys that lead to a map, such as `metadata` and `labels` for `.metadata.labels.`.
 fn map_keys(map: &str) -> impl Iterator<Item = &str> {
     map.split('.').filter(|key| !key.is_empty())
 }
 
-/// Returns the keys that lead to a field. The last one may contain dots.
+/// Returns the keys that lead to a field. The last one may contain dots: the path
+/// `.metadata.labels.a.b/c` has the keys `metadata`, `labels` and `a.b/c`.
 fn keys(path: &str) -> impl Iterator<Item = &str> {
     let split = |map| Some(map_keys(map).chain([path.strip_prefix(map)?]));
     MAP_PREFIXES
@@ -52,9 +55,13 @@ fn keys(path: &str) -> impl Iterator<Item = &str> {
 
 /// Sets a field, or removes it if `value` is null.
 fn set_field(object: &mut Value, path: &str, value: Value) {
+    // Build a merge patch such as `{"spec": {"ttl": value}}`, from the inside out.
     let keys: Vec<_> = keys(path).collect();
-    let nest = |inner, key: &&str| json!({ *key: inner });
-    json_patch::merge(object, &keys.iter().rev().fold(value, nest));
+    let mut patch = value;
+    for key in keys.into_iter().rev() {
+        patch = json!({ key: patch });
+    }
+    json_patch::merge(object, &patch);
 }
 
 /// The managers of one object.
@@ -64,7 +71,10 @@ impl Ownership {
     /// Gives `manager` the fields that its update has added or changed.
     pub(super) fn update(&mut self, manager: &str, before: &FieldValues, after: &FieldValues) {
         let changed = changed_paths(before, after);
+
+        // A field that was removed or changed loses all of its owners.
         self.retain(|path| after.contains_key(path) && !changed.contains(path));
+
         if !changed.is_empty() {
             let mut owned = self.take(manager, FieldOperation::Update);
             owned.extend(changed);
@@ -84,29 +94,37 @@ impl Ownership {
         let current = fields_of(live);
         let applied = fields_of(config);
         self.retain(|path| current.contains_key(path));
+
         let changed = changed_paths(&current, &applied);
         if !force {
             self.check_conflicts(manager, &current, &changed)?;
         }
+
+        // Repeating an apply must not change the time, and with it the resource version.
         let owned: BTreeSet<_> = applied.keys().cloned().collect();
         let is_unchanged = |entry: &FieldManager| {
             entry.is(manager, FieldOperation::Apply) && entry.fields == owned
         };
-        // Repeating an apply must not change the time, and with it the resource version.
-        if !(changed.is_empty() && self.0.iter().any(is_unchanged)) {
+        let is_repeated = changed.is_empty() && self.0.iter().any(is_unchanged);
+        if !is_repeated {
             let previous = self.take(manager, FieldOperation::Apply);
             self.retain(|path| !changed.contains(path));
             self.insert(manager, FieldOperation::Apply, owned);
+
+            // A field that the manager no longer applies is removed, unless it has another owner.
             let is_unowned =
                 |path: &&String| !self.0.iter().any(|entry| entry.fields.contains(*path));
             for path in previous.iter().filter(is_unowned) {
                 set_field(live, path, Value::Null);
             }
         }
+
         for (path, value) in applied {
             set_field(live, &path, value);
         }
-        // This lets kubectl go back to client-side apply.
+
+        // Keeping the last applied configuration current lets kubectl go back to client-side apply.
+        // The recorded configuration must not contain the annotation itself.
         if manager == "kubectl" && fields_of(live).contains_key(LAST_APPLIED) {
             let mut last_applied = config.clone();
             if fields_of(&last_applied).contains_key(LAST_APPLIED) {
@@ -117,6 +135,7 @@ impl Ownership {
         Ok(())
     }
 
+    /// Fails if another manager owns one of the `changed` fields.
     fn check_conflicts(
         &self,
         manager: &str,
@@ -124,14 +143,17 @@ impl Ownership {
         changed: &BTreeSet<String>,
     ) -> Result<(), KubeError> {
         // kubectl takes over the fields of its client-side apply, unless they have changed since.
-        let last_applied = current.get(LAST_APPLIED).filter(|_| manager == "kubectl");
-        let last_applied = last_applied.and_then(|text| serde_json::from_str(text.as_str()?).ok());
+        let last_applied: Option<Value> = match current.get(LAST_APPLIED) {
+            Some(Value::String(text)) if manager == "kubectl" => serde_json::from_str(text).ok(),
+            _ => None,
+        };
         let last_applied = fields_of(&last_applied.unwrap_or_default());
         let is_from_client_side_apply = |path: &String| {
             last_applied
                 .get(path)
                 .is_some_and(|value| current.get(path) == Some(value))
         };
+
         let mut conflicts = BTreeMap::new();
         let others = self.0.iter();
         for other in others.filter(|entry| !entry.is(manager, FieldOperation::Apply)) {
@@ -148,12 +170,14 @@ impl Ownership {
                 conflicts.insert(owner, paths);
             }
         }
+
         if conflicts.is_empty() {
             return Ok(());
         }
         Err(KubeError::apply_conflicts(&conflicts))
     }
 
+    /// Keeps the fields for which `keep` is true, and drops managers that are left without any.
     fn retain(&mut self, keep: impl Fn(&String) -> bool) {
         for manager in &mut self.0 {
             manager.fields.retain(&keep);
@@ -161,11 +185,13 @@ impl Ownership {
         self.0.retain(|manager| !manager.fields.is_empty());
     }
 
+    /// Removes a manager's entry for `operation`, and returns the fields that it owned.
     fn take(&mut self, name: &str, operation: FieldOperation) -> BTreeSet<String> {
         let entries = self.0.extract_if(.., |entry| entry.is(name, operation));
         entries.flat_map(|entry| entry.fields).collect()
     }
 
+    /// Adds an entry with the current time, unless `fields` is empty, and sorts the entries.
     fn insert(&mut self, name: &str, operation: FieldOperation, fields: BTreeSet<String>) {
         if !fields.is_empty() {
             self.0.push(FieldManager {
@@ -175,12 +201,14 @@ impl Ownership {
                 fields,
             });
         }
+
         let order =
             |entry: &FieldManager| (entry.operation, entry.time.clone(), entry.name.clone());
         self.0.sort_by_key(order);
     }
 }
 
+/// Returns the paths that `after` adds or changes. Paths that it lacks are not included.
 fn changed_paths(before: &FieldValues, after: &FieldValues) -> BTreeSet<String> {
     let changed = after.iter();
     let changed = changed.filter(|(path, value)| before.get(*path) != Some(value));
@@ -200,10 +228,16 @@ fn canonical_time(text: &str) -> Option<String> {
 /// Renders `metadata.managedFields`.
 pub(super) fn render(managers: &[FieldManager]) -> Value {
     let entry = |manager: &FieldManager| {
+        // In the format FieldsV1, the path `.spec.ttl` is `{"f:spec": {"f:ttl": {}}}`.
         let mut fields = json!({});
         for path in &manager.fields {
-            *keys(path).fold(&mut fields, |set, key| &mut set[format!("f:{key}")]) = json!({});
+            let mut node = &mut fields;
+            for key in keys(path) {
+                node = &mut node[format!("f:{key}")];
+            }
+            *node = json!({});
         }
+
         json!({
             "manager": manager.name,
             "operation": manager.operation,
@@ -228,6 +262,7 @@ pub(super) fn parse(entries: &[Value]) -> Option<Vec<FieldManager>> {
             let members = members.filter_map(|key| key.strip_prefix("f:"));
             fields.extend(members.map(|key| format!("{map}{key}")));
         }
+
         Some(FieldManager {
             name: entry["manager"].as_str()?.into(),
             operation: serde_json::from_value(entry["operation"].clone()).ok()?,
@@ -235,6 +270,7 @@ pub(super) fn parse(entries: &[Value]) -> Option<Vec<FieldManager>> {
             fields,
         })
     };
+
     let entries = entries.iter().filter(|value| **value != json!({}));
     entries.map(entry).collect()
 }

@@ -15,11 +15,11 @@ const DEPTH_MAX: usize = 32;
 const OBJECT_BYTES_MAX: usize = 128 * 1024;
 
 pub(super) enum KubePatch {
-    /// RFC 7386.
+    /// A JSON merge patch (RFC 7386).
     Merge(Value),
-    /// RFC 6902.
+    /// A JSON patch (RFC 6902).
     Json(Vec<PatchOperation>),
-    /// Server-side apply.
+    /// The configuration of a server-side apply.
     Apply(Value),
 }
 
@@ -44,6 +44,7 @@ impl KubePatch {
     }
 }
 
+/// Applies a JSON patch one operation at a time, so that the limits are checked after each.
 pub(super) fn apply_operations(
     object: &mut Value,
     operations: &[PatchOperation],
@@ -57,8 +58,10 @@ pub(super) fn apply_operations(
             );
             KubeError::invalid(name, "patch", &message)
         };
+
         let patched = json_patch::patch(object, std::slice::from_ref(operation));
         patched.map_err(|error| invalid(&error.kind.to_string()))?;
+
         if estimate_size(object, DEPTH_MAX).is_none_or(|size| size > OBJECT_BYTES_MAX) {
             return Err(invalid("the result is too large"));
         }
@@ -78,6 +81,8 @@ fn estimate_size(value: &Value, depth: usize) -> Option<usize> {
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => Some(0),
     };
+
+    // Each value counts two more bytes, so that even empty ones add to the size.
     Some(inner? + 2)
 }
 

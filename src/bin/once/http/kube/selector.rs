@@ -52,6 +52,7 @@ impl Selector {
     /// Parses a field selector, which may name only `supported` fields, and a label selector.
     pub(super) fn parse(fields: &str, labels: &str, supported: &[&str]) -> Result<Self, String> {
         let mut selector = Self::default();
+
         for term in field_terms(fields) {
             let (field, rule) = field_rule(term).ok_or_else(|| unparsable(term))?;
             if !supported.contains(&field) {
@@ -59,23 +60,24 @@ impl Selector {
             }
             selector.fields.push((field.into(), rule));
         }
+
         for term in label_terms(labels) {
             let (name, rule) = label_rule(term)?;
             let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
             // An operator inside a value indicates a second requirement with a mistyped separator.
             let has_operator = |value: &String| value.contains(['(', ')', ',', '=', '!', '<', '>']);
-            if name.is_empty()
-                || !name.chars().all(is_name_char)
-                || rule.values().iter().any(has_operator)
-            {
+            let is_valid_name = !name.is_empty() && name.chars().all(is_name_char);
+            if !is_valid_name || rule.values().iter().any(has_operator) {
                 return Err(unparsable(term));
             }
             selector.labels.push((name.into(), rule));
         }
+
         // `-l "$A,$B"` with both variables unset must not select everything.
         if selector.labels.is_empty() && labels.contains(',') {
             return Err(unparsable(labels));
         }
+
         Ok(selector)
     }
 
@@ -122,17 +124,28 @@ fn field_terms(text: &str) -> impl Iterator<Item = &str> {
 /// Parses `field=value`, `field==value` or `field!=value`.
 fn field_rule(term: &str) -> Option<(&str, Rule)> {
     let (field, value) = term.split_once('=')?;
-    let (field, value, rule): (_, _, fn(_) -> _) = match field.strip_suffix('!') {
-        Some(field) => (field, value, Rule::NoneOf),
-        None => (field, value.strip_prefix('=').unwrap_or(value), Rule::OneOf),
+
+    // The split has consumed the first `=`, which leaves `!` on the field or `=` on the value.
+    let is_negated = field.ends_with('!');
+    let (field, value) = match field.strip_suffix('!') {
+        Some(field) => (field, value),
+        None => (field, value.strip_prefix('=').unwrap_or(value)),
     };
+
     // A task name may begin or end with a space, so only `field = value` is trimmed.
     let is_padded = field.ends_with(' ');
     let value = unescape(if is_padded { value.trim() } else { value })?;
-    Some((field.trim(), rule(vec![value])))
+
+    let rule = if is_negated {
+        Rule::NoneOf(vec![value])
+    } else {
+        Rule::OneOf(vec![value])
+    };
+    Some((field.trim(), rule))
 }
 
 /// Resolves the escapes that Kubernetes clients write for a backslash, a comma and an equals sign.
+/// Returns `None` for any other escape, or for an equals sign without one.
 fn unescape(value: &str) -> Option<String> {
     let mut chars = value.chars();
     let mut unescaped = String::new();
@@ -152,14 +165,21 @@ fn unescape(value: &str) -> Option<String> {
 fn label_terms(text: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0;
     let parts = text.split(move |c| {
-        depth += i32::from(c == '(') - i32::from(c == ')');
+        match c {
+            '(' => depth += 1,
+            ')' => depth -= 1,
+            _ => {}
+        }
         c == ',' && depth == 0
     });
     parts.map(str::trim).filter(|part| !part.is_empty())
 }
 
+/// Parses `name`, `!name`, `name=value`, `name==value`, `name!=value`, `name in (a, b)` or
+/// `name notin (a, b)`.
 fn label_rule(text: &str) -> Result<(&str, Rule), String> {
     let single_value = |value: &str| vec![value.trim().to_owned()];
+
     if let Some(name) = text.strip_prefix('!') {
         return Ok((name.trim(), Rule::Missing));
     }
@@ -172,19 +192,21 @@ fn label_rule(text: &str) -> Result<(&str, Rule), String> {
     let Some((name, remainder)) = text.split_once(char::is_whitespace) else {
         return Ok((text, Rule::Exists));
     };
+
     let list = |values: &str| {
         let list = values.trim().strip_prefix('(')?.strip_suffix(')')?;
-        let list = Some(list).filter(|list| !list.trim().is_empty())?;
+        if list.trim().is_empty() {
+            return None;
+        }
         Some(list.split(',').flat_map(single_value).collect())
     };
     let remainder = remainder.trim();
-    let rule = match (
-        remainder.strip_prefix("in"),
-        remainder.strip_prefix("notin"),
-    ) {
-        (Some(remainder), _) => list(remainder).map(Rule::OneOf),
-        (_, Some(remainder)) => list(remainder).map(Rule::NoneOf),
-        _ => None,
+    let rule = if let Some(values) = remainder.strip_prefix("in") {
+        list(values).map(Rule::OneOf)
+    } else if let Some(values) = remainder.strip_prefix("notin") {
+        list(values).map(Rule::NoneOf)
+    } else {
+        None
     };
     Ok((name, rule.ok_or_else(|| unparsable(text))?))
 }

@@ -41,6 +41,7 @@ impl ResponseFormat {
             Some("Object") => RowObject::Object,
             _ => RowObject::Metadata,
         };
+
         let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
         Ok(match accepted.unwrap_or_default() {
             types if types.contains("as=Table") => Self::Table(included),
@@ -51,12 +52,14 @@ impl ResponseFormat {
 
     /// Renders a single task.
     pub(super) fn render_one(self, row: TableRow) -> Value {
+        let (cells, object) = row;
         match self {
-            Self::Objects => row.1,
-            Self::Metadata => partial_object_metadata(&row.1["metadata"]),
+            Self::Objects => object,
+            Self::Metadata => partial_object_metadata(&object["metadata"]),
             Self::Table(included) => {
-                let version = &row.1["metadata"]["resourceVersion"];
-                table(json!({ "resourceVersion": version }), vec![row], included)
+                let version = &object["metadata"]["resourceVersion"];
+                let metadata = json!({ "resourceVersion": version });
+                table(metadata, vec![(cells, object)], included)
             }
         }
     }
@@ -72,6 +75,7 @@ impl ResponseFormat {
         json!({ "kind": kind, "apiVersion": version, "metadata": metadata, "items": items })
     }
 
+    /// Renders the object of a watch's bookmark, which has only `metadata`.
     pub(super) fn bookmark(self, metadata: Value) -> Value {
         match self {
             Self::Objects => {
@@ -83,7 +87,7 @@ impl ResponseFormat {
     }
 }
 
-/// The cells of a task, and its object.
+/// The table cells of a task, and its object.
 pub(super) type TableRow = (Vec<Value>, Value);
 
 fn partial_object_metadata(metadata: &Value) -> Value {
@@ -99,6 +103,7 @@ fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
         };
         json!({ "cells": cells, "object": object })
     });
+
     json!({
         "kind": "Table",
         "apiVersion": META_VERSION,
@@ -118,6 +123,7 @@ fn columns() -> Value {
         ("Age", "", 0, "The time since the task was created."),
         ("Outcome", "", 1, "How the action ended."),
     ];
+
     let columns = columns.map(|(name, format, priority, text)| {
         json!({
             "name": name,
@@ -142,6 +148,7 @@ fn cells(status: &Status) -> Vec<Value> {
     };
     let age = SystemTime::now().duration_since(status.created_at);
     let outcome = status.outcome.as_ref().map(describe_outcome);
+
     vec![
         status.name.clone().into(),
         phase.into(),
@@ -162,14 +169,21 @@ fn format_age(age: Duration) -> String {
         0 => format!("{large}{unit}"),
         _ => format!("{large}{unit}{small}{small_unit}"),
     };
-    match () {
-        () if seconds < 120 => format!("{seconds}s"),
-        () if minutes < 10 => two_units(minutes, "m", seconds % 60, "s"),
-        () if hours < 3 => format!("{minutes}m"),
-        () if hours < 8 => two_units(hours, "h", minutes % 60, "m"),
-        () if hours < 48 => format!("{hours}h"),
-        () if days < 8 => two_units(days, "d", hours % 24, "h"),
-        () => format!("{days}d"),
+
+    if seconds < 120 {
+        format!("{seconds}s")
+    } else if minutes < 10 {
+        two_units(minutes, "m", seconds % 60, "s")
+    } else if hours < 3 {
+        format!("{minutes}m")
+    } else if hours < 8 {
+        two_units(hours, "h", minutes % 60, "m")
+    } else if hours < 48 {
+        format!("{hours}h")
+    } else if days < 8 {
+        two_units(days, "d", hours % 24, "h")
+    } else {
+        format!("{days}d")
     }
 }
 

@@ -29,15 +29,18 @@ use crate::http::server::phase::WATCH_S_MAX;
 
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The state of one client's watch.
 struct KubeWatch {
     selector: Selector,
     format: ResponseFormat,
+
     /// The namespaces whose events the client gets.
     names: BTreeMap<GroupId, String>,
     /// Set if the watch covers all namespaces.
     namespaces: Option<Arc<Namespaces>>,
     /// Groups that were not Kubernetes namespaces when their events were due.
     skipped: BTreeSet<GroupId>,
+
     pending: VecDeque<CacheChange>,
     /// Once `pending` is sent, the client has seen every change up to this version.
     version: Version,
@@ -45,10 +48,13 @@ struct KubeWatch {
     /// Tasks that had expired by this time were omitted from the initial events, so they get no
     /// later events either.
     expiry_cutoff_ms: u64,
+
     /// Whether the bookmark that ends the initial events has yet to be sent.
     needs_initial_bookmark: bool,
     allows_bookmarks: bool,
     bookmark_interval: Interval,
+
+    /// The watch's permit, and the guard that keeps its namespace in the cache.
     _guards: (WatchPermit, Option<Arc<()>>),
 }
 
@@ -62,18 +68,24 @@ pub(super) async fn start(
     let selector = options.selector()?;
     let client_version = options.resource_version()?;
     let start = options.watch_start()?;
+
     // As in Kubernetes, 0 means no limit.
     let seconds = options
         .number("timeoutSeconds")?
         .filter(|seconds| *seconds > 0);
     let seconds = seconds.map_or(WATCH_S_MAX, |seconds| seconds.min(WATCH_S_MAX));
-    let namespaces = namespace.is_none().then(|| api.namespaces().cloned());
-    let namespaces = namespaces.transpose()?;
+
+    // A watch of all namespaces needs the API server to name them.
+    let namespaces = match namespace {
+        Some(_) => None,
+        None => Some(api.namespaces()?.clone()),
+    };
     let permit = api.watch_limit.acquire(&api.identity)?;
 
     api.feed.catch_up(client_version).await?;
     let scope = namespace.as_deref().map(GroupId::of_tasks);
     let subscription = api.feed.subscribe(scope, start).await?;
+
     let mut bookmark_interval = interval_at(Instant::now() + BOOKMARK_INTERVAL, BOOKMARK_INTERVAL);
     bookmark_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watch = KubeWatch {
@@ -94,29 +106,35 @@ pub(super) async fn start(
         bookmark_interval,
         _guards: (permit, subscription.cache_guard),
     };
+
     watch.resolve(subscription.groups.iter().copied()).await?;
     watch.enqueue(&subscription.initial).await?;
-    // A namespace that was deleted meanwhile has no name under which to report its tasks.
+
+    // A namespace that was deleted meanwhile has no name under which to report the removal of its
+    // tasks, so the client must list again.
     let is_emptied = |group| !subscription.groups.contains(group);
     if watch.skipped.iter().any(is_emptied) {
         return Err(KubeError::too_old());
     }
-    Ok(respond(
-        watch,
-        Instant::now() + Duration::from_secs(seconds),
-    ))
+
+    let deadline = Instant::now() + Duration::from_secs(seconds);
+    Ok(respond(watch, deadline))
 }
 
+/// Streams the events as lines of JSON until `deadline`. An error is sent as the last event.
 fn respond(initial_watch: KubeWatch, deadline: Instant) -> Response {
     let lines = unfold(Some(initial_watch), move |state| async move {
         let mut watch = state?;
-        let (event, next_state) = match timeout_at(deadline, watch.next()).await.ok()? {
-            Ok(event) => (event?, Some(watch)),
-            Err(error) => (
+        let (event, next_state) = match timeout_at(deadline, watch.next()).await {
+            Ok(Ok(Some(event))) => (event, Some(watch)),
+            Ok(Err(error)) => (
                 json!({ "type": "ERROR", "object": error.to_status() }),
                 None,
             ),
+            // The watch has ended or timed out, and the client resumes with a new one.
+            Ok(Ok(None)) | Err(_) => return None,
         };
+
         Some((Ok::<_, Infallible>(format!("{event}\n")), next_state))
     });
     let headers = [(CONTENT_TYPE, "application/json")];
@@ -132,10 +150,13 @@ impl KubeWatch {
                     return Ok(Some(event));
                 }
             }
-            if std::mem::take(&mut self.needs_initial_bookmark) {
+
+            if self.needs_initial_bookmark {
+                self.needs_initial_bookmark = false;
                 let annotations = json!({ "k8s.io/initial-events-end": "true" });
                 return Ok(Some(self.bookmark(Some(annotations))));
             }
+
             tokio::select! {
                 batch = self.batch_rx.recv() => match batch {
                     Ok(batch) => self.enqueue(&batch).await?,
@@ -143,6 +164,7 @@ impl KubeWatch {
                     Err(_) => return Ok(None),
                 },
                 _ = self.bookmark_interval.tick() => {
+                    // A skipped group may have become a namespace, which ends the watch.
                     self.resolve(self.skipped.clone()).await?;
                     if self.allows_bookmarks {
                         return Ok(Some(self.bookmark(None)));
@@ -152,9 +174,11 @@ impl KubeWatch {
         }
     }
 
+    /// Queues the changes of `batch` that belong to the watched namespaces.
     async fn enqueue(&mut self, batch: &ChangeBatch) -> Result<(), KubeError> {
         self.resolve(batch.changes.iter().map(|change| change.group))
             .await?;
+
         let changes = batch.changes.iter();
         let in_scope = changes.filter(|change| self.names.contains_key(&change.group));
         self.pending.extend(in_scope.cloned());
@@ -175,17 +199,21 @@ impl KubeWatch {
         if unnamed.is_empty() {
             return Ok(());
         }
+
         let names = namespaces.resolve(&unnamed).await?;
         // The namespace was created after its tasks, whose events the client has missed.
         if names.keys().any(|group| self.skipped.contains(group)) {
             return Err(KubeError::expired("a namespace with tasks was created"));
         }
+
         unnamed.retain(|group| !names.contains_key(group));
         self.skipped.extend(unnamed);
         self.names.extend(names);
         Ok(())
     }
 
+    /// Returns the event that a change means to this client, if any. A task that starts to match
+    /// the selector is added, and one that stops matching is deleted.
     fn event(&self, change: &CacheChange) -> Option<Value> {
         let namespace = self.names.get(&change.group)?;
         let is_selected = |status: &&Status| {
@@ -194,6 +222,7 @@ impl KubeWatch {
         };
         let before = change.before.as_deref().filter(is_selected);
         let after = change.after.as_deref();
+
         let (kind, selected) = match (before, after.filter(is_selected)) {
             (None, Some(status)) => ("ADDED", status),
             (Some(_), Some(status)) => ("MODIFIED", status),

@@ -12,6 +12,7 @@ const WATCHES_MAX: usize = 2_048;
 pub(super) struct WatchLimit {
     total_max: usize,
     user_max: usize,
+    /// The number of open watches of each user.
     by_user: Mutex<BTreeMap<String, usize>>,
 }
 
@@ -38,10 +39,12 @@ impl WatchLimit {
         if by_user.values().sum::<usize>() >= self.total_max {
             return Err(KubeError::too_many_watches(self.total_max, "in all"));
         }
+
         let count = by_user.entry(user.into()).or_default();
         if *count >= self.user_max {
             return Err(KubeError::too_many_watches(self.user_max, "per user"));
         }
+
         *count += 1;
         Ok(WatchPermit {
             limit: self.clone(),
@@ -55,7 +58,9 @@ impl Drop for WatchPermit {
         let mut by_user = lock(&self.limit.by_user);
         match by_user.get_mut(&self.user) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(by_user.remove(&self.user)),
+            _ => {
+                by_user.remove(&self.user);
+            }
         }
     }
 }

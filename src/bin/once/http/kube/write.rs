@@ -52,16 +52,20 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, KubeError> {
         let query = QueryOptions::from_request_parts(parts, state).await?;
+
         let manager = query.get("fieldManager");
-        if manager
-            .is_some_and(|name| name.len() > MANAGER_BYTES_MAX || name.contains(char::is_control))
+        if let Some(name) = manager
+            && (name.len() > MANAGER_BYTES_MAX || name.contains(char::is_control))
         {
             let message = "Invalid value: must be at most 128 bytes, without control characters";
             return Err(KubeError::invalid("", "fieldManager", message));
         }
+
+        // Only the product name is used, such as `kubectl` in `kubectl/v1.32.0`.
         let agent = parts.headers.get(USER_AGENT);
         let agent = agent.and_then(|value| value.to_str().ok()?.split('/').next());
         let agent = agent.filter(|name| !name.is_empty()).unwrap_or("unknown");
+
         Ok(Self {
             manager: manager.map(Into::into),
             user_agent: agent.chars().take(MANAGER_BYTES_MAX).collect(),
@@ -82,12 +86,23 @@ pub(super) async fn create(
 ) -> KubeResult {
     let mut body = parse_object(&headers, &body)?;
     let write = TaskWrite::new(&api, &namespace, options);
+
+    // `generateName` applies only to an object without a name.
     let metadata = &body["metadata"];
     let is_unnamed = metadata["name"].as_str().is_none_or(str::is_empty);
-    let prefix = metadata["generateName"].as_str().filter(|_| is_unnamed);
-    let prefix = prefix.filter(|prefix| !prefix.is_empty()).map(String::from);
+    let prefix = match metadata["generateName"].as_str() {
+        Some(prefix) if is_unnamed && !prefix.is_empty() => Some(prefix.to_owned()),
+        _ => None,
+    };
+
+    // If a generated name is taken, another is drawn. The client's own name gets one attempt.
+    let attempts = if prefix.is_some() {
+        WRITE_ATTEMPTS_MAX
+    } else {
+        1
+    };
     let mut name = String::new();
-    for _ in 0..prefix.as_ref().map_or(1, |_| WRITE_ATTEMPTS_MAX) {
+    for _ in 0..attempts {
         if let Some(prefix) = &prefix {
             body["metadata"]["name"] = generate_name(prefix).into();
         }
@@ -98,6 +113,7 @@ pub(super) async fn create(
             return Ok(response);
         }
     }
+
     Err(KubeError::already_exists(&name))
 }
 
@@ -135,8 +151,10 @@ pub(super) async fn patch(
             write.edit(&name, merge).await
         }
         KubePatch::Json(operations) => {
-            let apply_patch =
-                |mut live| apply_operations(&mut live, &operations, &name).map(|()| live);
+            let apply_patch = |mut live| {
+                apply_operations(&mut live, &operations, &name)?;
+                Ok(live)
+            };
             write.edit(&name, apply_patch).await
         }
     }
@@ -151,6 +169,7 @@ fn generate_name(prefix: &str) -> String {
         .collect()
 }
 
+/// One request's write to a task.
 struct TaskWrite<'a> {
     api: &'a KubeApi,
     namespace: &'a str,
@@ -175,7 +194,9 @@ impl<'a> TaskWrite<'a> {
         for _ in 0..WRITE_ATTEMPTS_MAX {
             let current = read_task(self.api, self.namespace, name).await?;
             let current = current.ok_or_else(|| KubeError::not_found(name))?;
-            let request = self.parse_request(change(object(self.namespace, &current))?, name)?;
+            let edited = change(object(self.namespace, &current))?;
+            let request = self.parse_request(edited, name)?;
+
             if let Some(response) = self.update(current, request, None).await? {
                 return Ok(response);
             }
@@ -192,28 +213,29 @@ impl<'a> TaskWrite<'a> {
         if !config["metadata"]["managedFields"].is_null() {
             return Err(KubeError::bad_request("metadata.managedFields must be nil"));
         }
+
         let force = self.options.force.unwrap_or_default();
         for _ in 0..WRITE_ATTEMPTS_MAX {
             let current = read_task(self.api, self.namespace, name).await?;
-            let live = current
-                .as_ref()
-                .map(|status| object(self.namespace, status));
-            let managers = current
-                .as_ref()
-                .map(|status| KubeFields::of(&status.metadata));
-            let mut ownership = Ownership(managers.unwrap_or_default().managers);
+
+            // Start from the task's settable fields and their owners, or from an empty object.
+            let mut ownership = Ownership(Vec::new());
             let mut merged = json!({ "metadata": {} });
-            if let Some(live) = live {
+            if let Some(status) = &current {
+                ownership = Ownership(KubeFields::of(&status.metadata).managers);
+                let live = object(self.namespace, status);
                 merged["spec"] = live["spec"].clone();
                 for field in ["labels", "annotations", "generateName"] {
                     merged["metadata"][field] = live["metadata"][field].clone();
                 }
             }
             ownership.apply(manager, &mut merged, config, force)?;
+
             // The rest of the configuration is validated like that of any other write.
             let mut desired = config.clone();
             overlay(&mut desired, merged);
             let request = self.parse_request(desired, name)?;
+
             let written = match current {
                 Some(current) => self.update(current, request, Some(ownership)).await?,
                 // The UID refers to an object that has been deleted.
@@ -224,6 +246,7 @@ impl<'a> TaskWrite<'a> {
                 return Ok(response);
             }
         }
+
         Err(KubeError::conflict(name))
     }
 
@@ -242,19 +265,24 @@ impl<'a> TaskWrite<'a> {
             let namespaces = self.api.namespaces()?;
             namespaces.check_creation(self.namespace, &name).await?;
         }
+
         let task = TaskClient::new(
             tasks(self.api, self.namespace),
             name.clone(),
             request.spec()?,
         );
+
         let mut draft = task.draft();
         draft.created_at = SystemTime::now();
         let desired = self.desired_status(draft, &FieldValues::new(), &mut request, ownership)?;
         request.add_creation_warnings();
+
         let created = if self.options.is_dry_run {
             if read_task(self.api, self.namespace, &name).await?.is_some() {
                 return Ok(None);
             }
+
+            // A dry run stores nothing, so its result has no version.
             let mut object = object(self.namespace, &desired);
             json_patch::merge(&mut object["metadata"], &json!({ "resourceVersion": null }));
             object
@@ -265,6 +293,7 @@ impl<'a> TaskWrite<'a> {
                 Err(error) => return Err(KubeError::from_task_error(error, &name)),
             }
         };
+
         let response = response::json(StatusCode::CREATED, &created);
         Ok(Some(with_warnings(response, &request.warnings)))
     }
@@ -279,13 +308,16 @@ impl<'a> TaskWrite<'a> {
         let name = &current.name;
         let to_kube_error = |error| KubeError::from_task_error(error, name);
         self.check_preconditions(&current, &request)?;
+
         if request.spec()?.policy != current.policy {
             let message = "Forbidden: field is immutable, except for ttl; deleting the task would \
                        let it run again, so keep its policy, retries and backoff in the manifest";
             return Err(KubeError::invalid(name, "spec", message));
         }
+
         let before = fields_of(&object(self.namespace, &current));
         let mut desired = self.desired_status(current.clone(), &before, &mut request, ownership)?;
+
         if desired.ttl != current.ttl {
             let can_change_ttl = task_steps::can_change_ttl(&self.api.network).await;
             if !can_change_ttl.map_err(to_kube_error)? {
@@ -295,6 +327,7 @@ impl<'a> TaskWrite<'a> {
             let warning = task_steps::expiry_warning(&desired, SystemTime::now());
             request.warnings.extend(warning);
         }
+
         if desired != current && !self.options.is_dry_run {
             let tasks = tasks(self.api, self.namespace);
             let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
@@ -304,6 +337,7 @@ impl<'a> TaskWrite<'a> {
                 Err(error) => return Err(to_kube_error(error)),
             }
         }
+
         let response = super::ok(&object(self.namespace, &desired));
         Ok(Some(with_warnings(response, &request.warnings)))
     }
@@ -314,13 +348,15 @@ impl<'a> TaskWrite<'a> {
         request: &RequestObject,
     ) -> Result<(), KubeError> {
         let uid = uid(self.namespace, &current.name, current.generation);
-        // A watch reports abandonment under a later version than the task's own.
+        let has_expected_uid = request.uid.as_ref().is_none_or(|expected| *expected == uid);
+
+        // A watch reports abandonment under a later version than the task's own, so a client may
+        // know a claimed task by such a version.
         let is_claimed = matches!(current.state, State::Running | State::Abandoned);
         let is_current =
             |version| version == current.version || (is_claimed && version > current.version);
-        if request.uid.as_ref().is_none_or(|expected| *expected == uid)
-            && request.resource_version.is_none_or(is_current)
-        {
+
+        if has_expected_uid && request.resource_version.is_none_or(is_current) {
             return Ok(());
         }
         Err(KubeError::conflict(&current.name))
@@ -338,31 +374,47 @@ impl<'a> TaskWrite<'a> {
     ) -> Result<Status, KubeError> {
         let stored = KubeFields::of(&current.metadata);
         let ttl = task_steps::ttl_of(request.spec()?);
+
+        // The TTL is the only field of the spec that can change.
+        let mut spec_changes = stored.spec_changes;
+        if ttl != current.ttl {
+            spec_changes = spec_changes.saturating_add(1);
+        }
         let mut fields = KubeFields {
-            spec_changes: stored
-                .spec_changes
-                .saturating_add((ttl != current.ttl).into()),
+            spec_changes,
             generate_name: request.generate_name.clone(),
             durations: request.durations.clone(),
             managers: Vec::new(),
         };
+
         let mut desired = current;
         desired.ttl = ttl;
         desired.metadata = request.resource.metadata.to_task_metadata();
         let invalid =
             |message| KubeError::invalid(&request.resource.metadata.name, "metadata", message);
         desired.metadata.check().map_err(invalid)?;
+
         let is_apply = applied_ownership.is_some();
-        let ownership = applied_ownership.unwrap_or_else(|| {
-            fields.store(&mut desired.metadata);
-            let after = fields_of(&object(self.namespace, &desired));
-            let mut updated = Ownership(request.managers.clone().unwrap_or(stored.managers));
-            let manager = self.options.manager.as_ref();
-            updated.update(manager.unwrap_or(&self.options.user_agent), before, &after);
-            updated
-        });
+        let ownership = match applied_ownership {
+            Some(applied) => applied,
+            None => {
+                // Store the other fields first, so that `after` spells the durations as the client
+                // did, like `before`.
+                fields.store(&mut desired.metadata);
+                let after = fields_of(&object(self.namespace, &desired));
+
+                let mut updated = Ownership(request.managers.clone().unwrap_or(stored.managers));
+                let manager = self.options.manager.as_ref();
+                updated.update(manager.unwrap_or(&self.options.user_agent), before, &after);
+                updated
+            }
+        };
         fields.managers = ownership.0;
-        if !fields.store(&mut desired.metadata) {
+
+        // If the fields do not fit, a server-side apply fails, because it depends on the recorded
+        // owners. Any other write proceeds without them.
+        let is_stored = fields.store(&mut desired.metadata);
+        if !is_stored {
             let message = "the labels, annotations and managedFields of a task exceed 8,192 bytes";
             if is_apply {
                 return Err(invalid(message));
@@ -371,6 +423,7 @@ impl<'a> TaskWrite<'a> {
                 .warnings
                 .push(format!("managedFields is dropped: {message}"));
         }
+
         Ok(desired)
     }
 }
@@ -380,10 +433,11 @@ impl<'a> TaskWrite<'a> {
 fn overlay(config: &mut Value, mut merged: Value) {
     let replace = |target: &mut Value, key: &str, value: Value| {
         let has_wrong_type = !(target[key].is_null() || target[key].is_object());
-        if let (Some(fields), false) = (target.as_object_mut(), has_wrong_type) {
+        if !has_wrong_type && let Some(fields) = target.as_object_mut() {
             fields.insert(key.into(), value);
         }
     };
+
     replace(config, "spec", merged["spec"].take());
     if let Some(metadata) = config.get_mut("metadata") {
         for key in ["labels", "annotations", "generateName"] {

@@ -79,11 +79,13 @@ impl ApiServer {
         };
         let host = variable(HOST_ENV)?;
         let port = variable(PORT_ENV)?;
+        // An IPv6 address needs brackets in a URL.
         let host = if host.contains(':') {
             format!("[{host}]")
         } else {
             host
         };
+
         let ca_path = service_account_dir.join(CA_FILE);
         let ca_error = |reason: String| CliError::usage(format!("{}: {reason}", ca_path.display()));
         let pem = std::fs::read(&ca_path).map_err(|error| ca_error(error.to_string()))?;
@@ -92,6 +94,7 @@ impl ApiServer {
             let added = roots.add(certificate);
             added.map_err(|error| ca_error(error.to_string()))?;
         }
+
         let tls = ClientConfig::builder_with_provider(crypto::provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| ca_error(error.to_string()))?
@@ -104,6 +107,7 @@ impl ApiServer {
             .no_proxy()
             .timeout(REQUEST_TIMEOUT)
             .build();
+
         Ok(Self {
             client: client.map_err(|error| ca_error(error.to_string()))?,
             url: format!("https://{host}:{port}"),
@@ -111,13 +115,16 @@ impl ApiServer {
         })
     }
 
+    /// Sends a GET request as the service account, and returns the JSON object of the response.
     async fn get(&self, path: &str, accept: &str) -> Result<Value, ApiServerError> {
         let file = self.service_account_dir.join(TOKEN_FILE);
         let token = std::fs::read_to_string(&file);
         let token = token.map_err(|error| ApiServerError::Token(file, error))?;
+
         let request = self.client.get(format!("{}{path}", self.url));
         let request = request.header(ACCEPT, accept).bearer_auth(token.trim());
         let mut response = request.send().await?;
+
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
@@ -125,6 +132,7 @@ impl ApiServer {
                 return Err(ApiServerError::TooLong);
             }
         }
+
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let message = body["message"].as_str().unwrap_or_default().to_owned();
         match response.status() {
@@ -141,9 +149,11 @@ impl ApiServer {
         Ok(config_map["data"].clone())
     }
 
+    /// Fails unless the service account may list namespaces.
     pub(crate) async fn check_namespace_access(&self) -> Result<(), ApiServerError> {
         let path = format!("{NAMESPACES}?limit=1");
-        self.get(&path, METADATA_LIST).await.map(drop)
+        self.get(&path, METADATA_LIST).await?;
+        Ok(())
     }
 
     /// Returns the names of all namespaces, sorted.
@@ -161,6 +171,7 @@ impl ApiServer {
         if name.contains(['\\', ',', '=', '!']) {
             return Ok(None);
         }
+
         let selector = format!("metadata.name={name}");
         Ok(self.list_namespaces(&selector).await?.remove(name))
     }
@@ -171,6 +182,7 @@ impl ApiServer {
     ) -> Result<BTreeMap<String, NamespacePhase>, ApiServerError> {
         let mut namespaces = BTreeMap::new();
         let mut continue_token = String::new();
+
         loop {
             let query = form_urlencoded::Serializer::new(String::new())
                 .append_pair("limit", &PAGE_SIZE.to_string())
@@ -180,14 +192,17 @@ impl ApiServer {
             let page = self
                 .get(&format!("{NAMESPACES}?{query}"), METADATA_LIST)
                 .await?;
+
             for item in page["items"].as_array().into_iter().flatten() {
                 let phase = match item["metadata"]["deletionTimestamp"] {
                     Value::Null => NamespacePhase::Active,
                     _ => NamespacePhase::Terminating,
                 };
-                let name = item["metadata"]["name"].as_str();
-                namespaces.extend(name.map(|name| (name.to_owned(), phase)));
+                if let Some(name) = item["metadata"]["name"].as_str() {
+                    namespaces.insert(name.to_owned(), phase);
+                }
             }
+
             continue_token = page["metadata"]["continue"].as_str().unwrap_or("").into();
             if continue_token.is_empty() {
                 return Ok(namespaces);

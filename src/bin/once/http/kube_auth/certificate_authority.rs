@@ -37,11 +37,13 @@ impl Authority {
         let key = [&PKCS8_PREFIX[..], &secret.api_authority_seed(cluster)].concat();
         let key = PrivatePkcs8KeyDer::from(key);
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519)?;
+
         let mut params = CertificateParams::new(Vec::new())?;
         let name = format!("API of the cluster {cluster}");
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+
         Ok(Self {
             pem: params.self_signed(&key)?.pem(),
             issuer: Issuer::new(params, key),
@@ -60,8 +62,10 @@ impl Authority {
         if !service.ends_with(SERVICE_SUFFIX) {
             return None;
         }
+
         let params = CertificateParams::new([service.to_owned()]).ok()?;
         let certificate = params.signed_by(&self.key, &self.issuer).ok()?;
+
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self.key.serialize_der()));
         let chain = vec![certificate.der().clone()];
         let certified = CertifiedKey::from_der(chain, key, &crypto::provider());

@@ -30,14 +30,17 @@ pub(crate) struct CertificateRefusals {
 }
 
 impl CertificateRefusals {
+    /// Records that `certificate` was refused, replacing any refusal that has not been logged yet.
     pub(crate) fn report(&self, certificate: &CertificateDer<'_>, cause: &str) {
         let mut subject =
             parse(certificate).map_or("?".into(), |parsed| parsed.subject().to_string());
         subject.truncate(subject.floor_char_boundary(SUBJECT_BYTES_MAX));
+
         *lock(&self.latest) = Some(format!("{}: {cause}", subject.escape_debug()));
         self.reported.notify_one();
     }
 
+    /// Waits until a refusal is reported.
     pub(crate) async fn wait(&self) {
         self.reported.notified().await;
     }
@@ -67,8 +70,10 @@ impl ProxyVerifier {
             let added = roots.add(authority.clone());
             added.map_err(|error| format!("requestheader-client-ca-file: {error}"))?;
         }
+
         let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), crypto::provider());
         let webpki = builder.allow_unauthenticated().build();
+
         Ok(Self {
             webpki: webpki.map_err(|error| error.to_string())?,
             authorities: authorities.into(),
@@ -77,6 +82,8 @@ impl ProxyVerifier {
         })
     }
 
+    /// Checks that a version 1 certificate is valid at `now`, and is signed directly by one of the
+    /// authorities.
     fn verify_version_1(
         &self,
         certificate: &X509Certificate<'_>,
@@ -90,6 +97,7 @@ impl ProxyVerifier {
         if now > validity.not_after.timestamp() {
             return Err(CertificateError::Expired.into());
         }
+
         let signed_bytes = certificate.tbs_certificate.as_ref();
         let signature = &certificate.signature_value.data;
         let is_issuer = |authority: X509Certificate<'_>| {
@@ -102,6 +110,7 @@ impl ProxyVerifier {
                         .is_ok()
                 })
         };
+
         if self.authorities.iter().filter_map(parse).any(is_issuer) {
             Ok(ClientCertVerified::assertion())
         } else {
@@ -170,7 +179,8 @@ impl ClientCertVerifier for ProxyVerifier {
 }
 
 pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    Some(X509Certificate::from_der(certificate).ok()?.1)
+    let (_trailer, parsed) = X509Certificate::from_der(certificate).ok()?;
+    Some(parsed)
 }
 
 fn parse_version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {

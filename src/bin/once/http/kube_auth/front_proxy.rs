@@ -36,6 +36,7 @@ impl FrontProxy {
             let list = serde_json::from_str::<Vec<String>>(text);
             list.map_err(|error| format!("{name} is not a list of names: {error}"))
         };
+
         let ca_pem = data["requestheader-client-ca-file"].as_str().unwrap_or("");
         let authorities = crate::http::pem::certificates(ca_pem.as_bytes());
         let authorities =
@@ -43,19 +44,23 @@ impl FrontProxy {
         if authorities.is_empty() {
             return Err("requestheader-client-ca-file is missing".into());
         }
+
         let names = match name_overrides {
             [] => list("requestheader-allowed-names")?,
             names => names.into(),
         };
         if names.is_empty() {
-            // To Kubernetes, an empty list allows every certificate from this CA.
+            // To Kubernetes, an empty list allows every certificate from this CA. The voter
+            // requires a name instead, because the front proxy may act as any user.
             let message = "requestheader-allowed-names is empty: give the common name of the API \
                        server's client certificate in --front-proxy-names";
             return Err(message.into());
         }
+
         let headers = list("requestheader-username-headers")?;
         let headers = headers.iter().map(|name| name.parse());
         let user_headers = headers.collect::<Result<_, _>>();
+
         Ok(Self {
             authorities,
             allowed_names: names,
@@ -88,6 +93,7 @@ impl FrontProxy {
             .iter()
             .filter_map(|name| headers.get(name));
         let user = candidates.find(|user| !user.is_empty())?;
+
         // Sanitize the name: it is printed on terminals, and committed names must satisfy these
         // limits.
         let mut user = String::from_utf8_lossy(user.as_bytes()).into_owned();

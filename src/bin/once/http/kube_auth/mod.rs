@@ -1,5 +1,5 @@
-//! Mutual authentication between a voter and the Kubernetes API server. It is apart from `kube/`,
-//! because the TLS handshake needs it before any route is known.
+//! Mutual authentication between a voter and the Kubernetes API server. It is separate from
+//! `kube/`, because the TLS handshake needs it before any route is known.
 
 pub(super) mod api_server;
 pub(super) mod certificate_authority;
