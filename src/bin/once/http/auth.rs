@@ -32,6 +32,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) async fn require_single_host(request: Request, next: Next) -> Response {
     let hosts = request.headers().get_all(HOST).iter().count();
     let is_host_optional = request.version() < Version::HTTP_11;
+
     if hosts == 1 || (is_host_optional && hosts == 0) {
         next.run(request).await
     } else {
@@ -52,13 +53,16 @@ pub(super) async fn authenticate(
             request.extensions_mut().insert(Permissions::ALL);
             return next.run(request).await;
         }
+        // A cross-site request is refused whatever its credential.
         Err(error) if error.status != StatusCode::UNAUTHORIZED => return error.into_response(),
+        // The credential is not the API token, but it may be a ticket.
         Err(error) => match bearer(request.headers()).map(str::parse::<Ticket>) {
             Some(Ok(ticket)) => ticket,
             Some(Err(_)) => return ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response(),
             None => return ([(WWW_AUTHENTICATE, CHALLENGE)], error).into_response(),
         },
     };
+
     match run_with_ticket(&api.network, &ticket, request, next).await {
         Ok(response) if response.status() == StatusCode::FORBIDDEN => {
             ([(WWW_AUTHENTICATE, INSUFFICIENT_SCOPE)], response).into_response()
@@ -90,12 +94,14 @@ async fn run_with_ticket(
     request
         .extensions_mut()
         .insert(Permissions::from_ticket(ticket));
+
     let is_read = request.method().is_safe();
     let recheck = || match network.check_ticket(ticket) {
         // This only means that the voter is shutting down, not that the ticket is invalid.
         Err(TicketRefused::NotAVoter) => Ok(()),
         result => result,
     };
+
     let mut handling = std::pin::pin!(next.run(request));
     loop {
         tokio::select! {
@@ -115,26 +121,11 @@ async fn run_with_ticket(
 
 /// Rejects cross-site requests and requests without the API token.
 pub(super) fn check_token(headers: &HeaderMap, token: Token) -> Result<(), ApiError> {
-    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let is_same_origin = match text(SEC_FETCH_SITE) {
-        // Prefer this header: a page cannot forge it, and behind a proxy `Host` often differs from
-        // the browser's.
-        Some(site) => ["same-origin", "none"].contains(&site),
-        // Browsers omit it without TLS, and some did before 2023.
-        None => headers.get(ORIGIN).is_none_or(|origin| {
-            let origin = origin.to_str().ok();
-            let origin_uri = origin.and_then(|origin| origin.parse::<Uri>().ok());
-            let authority = origin_uri.as_ref().and_then(Uri::authority);
-            let host = text(HOST);
-            authority.is_some_and(|authority| {
-                authority.as_str().eq_ignore_ascii_case(host.unwrap_or(""))
-            })
-        }),
-    };
-    if !is_same_origin {
+    if !is_same_origin(headers) {
         let message = "this API refuses requests from other websites";
         return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
+
     if bearer(headers).is_some_and(|credential| Token::new(credential) == token) {
         Ok(())
     } else {
@@ -146,6 +137,29 @@ pub(super) fn check_token(headers: &HeaderMap, token: Token) -> Result<(), ApiEr
     }
 }
 
+/// Returns `false` if a browser has sent the request on behalf of another website.
+fn is_same_origin(headers: &HeaderMap) -> bool {
+    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+
+    // Prefer this header: a page cannot forge it, and behind a proxy `Host` often differs from the
+    // browser's.
+    if let Some(site) = text(SEC_FETCH_SITE) {
+        return ["same-origin", "none"].contains(&site);
+    }
+
+    // Browsers omit `Sec-Fetch-Site` without TLS, and some did before 2023, so compare `Origin`
+    // with `Host` instead.
+    let Some(origin) = headers.get(ORIGIN) else {
+        return true;
+    };
+    let origin = origin.to_str().ok();
+    let origin_uri = origin.and_then(|origin| origin.parse::<Uri>().ok());
+    let authority = origin_uri.as_ref().and_then(Uri::authority);
+    let host = text(HOST).unwrap_or("");
+    authority.is_some_and(|authority| authority.as_str().eq_ignore_ascii_case(host))
+}
+
+/// Returns the credential in the header `Authorization: Bearer CREDENTIAL`.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let credential = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, credential) = credential.split_once(' ')?;

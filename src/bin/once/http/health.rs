@@ -1,6 +1,6 @@
-//! Liveness and readiness probes, node status, and Prometheus metrics.
+//! The health checks, the node's status, and Prometheus metrics.
 //!
-//! They have their own thread and connections, so that the API's clients cannot delay a probe.
+//! They have their own thread and connections, so that the API's clients cannot delay a check.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::output::node_status::StatusView;
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_millis(500),
     request: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
-    // Probes are seconds apart, and hand-written ones read until the connection closes.
+    // Checks are seconds apart, and hand-written clients read until the connection closes.
     idle: Duration::ZERO,
     grace: Duration::from_millis(50),
 };
@@ -57,6 +57,7 @@ impl Exporter {
         // The other histograms were released as summaries and must remain so.
         let latencies = Matcher::Suffix("_seconds".into());
         let builder = PrometheusBuilder::new().set_buckets_for_metric(latencies, &LATENCY_BUCKETS);
+
         // This fails only if a recorder is already installed, and nothing else installs one.
         let handle = builder.ok()?.install_recorder().ok()?;
         Some(Self {
@@ -78,23 +79,30 @@ pub(crate) async fn start_health_checks(
     metrics: Option<Exporter>,
     aggregator: Option<Arc<Aggregator>>,
 ) -> io::Result<()> {
-    let (network, (started_tx, started)) = (network.clone(), oneshot::channel());
+    let network = network.clone();
+    let (started_tx, started) = oneshot::channel();
+
     let run = move || {
         let setup = Builder::new_current_thread()
             .enable_all()
             .build()
             .and_then(|runtime| {
+                // The listener is still registered with the caller's runtime, which may be busy.
                 let own_port = runtime.block_on(async { port.reregister() })?;
                 Ok((runtime, own_port))
             });
+
         match setup {
             Ok((runtime, own_port)) => {
                 let _ = started_tx.send(Ok(()));
                 runtime.block_on(serve(&own_port, &network, &metrics, aggregator));
             }
-            Err(error) => drop(started_tx.send(Err(error))),
+            Err(error) => {
+                let _ = started_tx.send(Err(error));
+            }
         }
     };
+
     thread::Builder::new().name("health".into()).spawn(run)?;
     started.await.map_err(io::Error::other)?
 }
@@ -110,17 +118,18 @@ async fn serve(
         let rendered = exporter.as_ref().map(Exporter::render);
         std::future::ready(text(StatusCode::OK, rendered.unwrap_or_default()))
     };
+
     let ready = move |state| {
-        readiness(
-            state,
-            aggregator
-                .as_ref()
-                .and_then(|aggregator| aggregator.failure()),
-        )
+        let kubernetes_failure = aggregator
+            .as_ref()
+            .and_then(|aggregator| aggregator.failure());
+        readiness(state, kubernetes_failure)
     };
+
     let watchdog = Arc::<Watchdog>::default();
     let watched = watchdog.clone();
     let live = move |state| liveness(state, watched.failure());
+
     let routes = Router::new()
         .route("/livez", get(live.clone()))
         .route("/healthz", get(live))
@@ -130,6 +139,7 @@ async fn serve(
         .fallback(not_found)
         .layer(from_fn(auth::require_single_host))
         .with_state(network.clone());
+
     let upkeep = async {
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
@@ -138,6 +148,7 @@ async fn serve(
             }
         }
     };
+
     tokio::select! {
         never = port.serve(TIMEOUTS, routes, HttpMetrics::disabled()) => match never {},
         never = watchdog.run(network) => match never {},
@@ -145,8 +156,10 @@ async fn serve(
     }
 }
 
+/// Handles `/livez`. `stuck` is the watchdog's report, if the node's thread is stuck.
 async fn liveness(State(network): State<Network>, stuck: Option<String>) -> Response {
-    // A stuck thread may hold a lock that the status needs.
+    // The status is read only if the thread is not stuck, because it may hold a lock that the
+    // status needs.
     match stuck.or_else(|| network.status().failure) {
         None => text(StatusCode::OK, "ok"),
         Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),

@@ -19,9 +19,11 @@ const CONNECTIONS_MAX: &str = "raft_once_http_connections_max";
 const DROPPED_LINES: &str = "raft_once_log_lines_dropped_total";
 const CERTIFICATE_EXPIRY: &str = "raft_once_http_certificate_expiry_timestamp_seconds";
 
-/// The label of requests that match no route. Paths must not become labels, which have no bound.
+/// The label of requests that match no route. Paths must not become labels, because their number
+/// has no bound.
 const UNKNOWN_ROUTE: &str = "other";
 
+/// The minimum time between two warnings for the same kind of refusal.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why a request or a connection was not served.
@@ -35,7 +37,7 @@ pub(super) enum Refusal {
     Timeout,
 }
 
-/// The label of each `Refusal`, and its warning if it calls for action.
+/// The label of each `Refusal`, in the order of its variants, and its warning if it needs action.
 const REASONS: [(&str, Option<&str>); 6] = [
     (
         "overload",
@@ -68,8 +70,8 @@ fn node_labels(cluster: &str, voter: &str) -> Vec<Label> {
     ]
 }
 
-/// The counter of dropped log lines. It is updated for each scrape, because the log is older than
-/// the recorder.
+/// The counter of dropped log lines. It is updated for each scrape, because logging starts before
+/// the recorder is installed.
 #[derive(Clone)]
 pub(super) struct DroppedLines(Counter);
 
@@ -90,7 +92,7 @@ impl DroppedLines {
 pub(crate) struct HttpMetrics {
     labels: Vec<Label>,
     pub(super) connections: Gauge,
-    /// By `Refusal`, with the time of the last warning. Empty if the metrics are disabled.
+    /// Indexed by `Refusal`, with the time of the last warning. Empty if the metrics are disabled.
     refusals: Vec<(Counter, Mutex<Option<Instant>>)>,
     /// By route and status.
     requests: Mutex<BTreeMap<String, BTreeMap<u16, Counter>>>,
@@ -106,12 +108,14 @@ impl HttpMetrics {
         );
         describe_gauge!(CONNECTIONS, "Open connections of the API port.");
         describe_gauge!(CONNECTIONS_MAX, "The limit on connections of the API port.");
+
         let labels = node_labels(cluster, voter);
         gauge!(CONNECTIONS_MAX, labels.clone()).set(connections_max as f64);
         let refusals = REASONS.map(|(reason, _)| {
             let series = [&labels[..], &[Label::new("reason", reason)]].concat();
             (counter!(REFUSALS, series), Mutex::default())
         });
+
         Arc::new(Self {
             connections: gauge!(CONNECTIONS, labels.clone()),
             refusals: refusals.into(),
@@ -144,6 +148,7 @@ impl HttpMetrics {
             return;
         };
         counter.increment(1);
+
         let mut warned_at = lock(warned_at);
         if let (_, Some(warning)) = REASONS[refusal as usize]
             && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
@@ -155,9 +160,14 @@ impl HttpMetrics {
 
     fn record_response(&self, route: &str, status: u16) {
         let mut requests = lock(&self.requests);
-        if let Some(counter) = requests.get(route).and_then(|it| it.get(&status)) {
-            return counter.increment(1);
+        if let Some(by_status) = requests.get(route)
+            && let Some(counter) = by_status.get(&status)
+        {
+            counter.increment(1);
+            return;
         }
+
+        // This is the first response with this route and status, so register its counter.
         let own_labels = [
             Label::new("route", route.to_owned()),
             Label::new("status", status.to_string()),
@@ -177,6 +187,7 @@ pub(super) async fn count_responses(
 ) -> Response {
     let route = request.extensions().get::<MatchedPath>().cloned();
     let response = next.run(request).await;
+
     let route = route.as_ref().map_or(UNKNOWN_ROUTE, MatchedPath::as_str);
     metrics.record_response(route, response.status().as_u16());
     response

@@ -30,7 +30,7 @@ pub(super) fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
     for block in blocks(file)? {
         match &*block.label {
             "CERTIFICATE" | "X509 CERTIFICATE" => certificates.push(block.decode()?.into()),
-            // OpenSSL appends its trust settings to the certificate.
+            // OpenSSL appends its trust settings to the certificate, so they must be cut off.
             "TRUSTED CERTIFICATE" => {
                 let der = block.decode()?;
                 let parsed = x509_parser::parse_x509_certificate(&der);
@@ -52,10 +52,12 @@ pub(super) fn private_key(file: &[u8]) -> Result<Option<PrivateKeyDer<'static>>,
     let Some(block) = blocks.find(|block| block.label.ends_with("PRIVATE KEY")) else {
         return Ok(None);
     };
+
     // The older formats mark encryption with a header.
     if block.label.starts_with("ENCRYPTED") || block.base64.starts_with("Proc-Type:") {
         return Err("the key is encrypted: decrypt it with `openssl pkey -in KEY -out NEW`".into());
     }
+
     Ok(Some(match &*block.label {
         "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(block.decode()?.into()),
         "EC PRIVATE KEY" => PrivateKeyDer::Sec1(block.decode()?.into()),
@@ -70,6 +72,7 @@ fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
     let text = lines.collect::<Vec<_>>().join("\n");
+
     let blocks = text.split(BEGIN).skip(1).map(|block| {
         let (label, rest) = block.split_once("-----")?;
         let (body, _) = rest.split_once(&format!("{END}{label}-----"))?;
@@ -78,7 +81,11 @@ fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
             base64: body.split_whitespace().collect(),
         })
     });
-    let blocks = blocks.collect::<Option<Vec<_>>>();
-    let blocks = blocks.filter(|all| all.len() == text.matches(END).count());
-    blocks.ok_or_else(|| "a PEM block lacks its BEGIN or END line: copy the file again".into())
+
+    // A block without its END line is `None`. One without its BEGIN line is not found at all, and
+    // shows only as a surplus END line.
+    match blocks.collect::<Option<Vec<_>>>() {
+        Some(blocks) if blocks.len() == text.matches(END).count() => Ok(blocks),
+        _ => Err("a PEM block lacks its BEGIN or END line: copy the file again".into()),
+    }
 }

@@ -97,7 +97,8 @@ impl ApiError {
         )
     }
 
-    /// Returns the error of a voter that cannot serve although the cluster may, if `network` is one.
+    /// Returns a 503 if this voter cannot serve although the rest of the cluster may: it is
+    /// refused, has failed, is stopping, or has not joined yet.
     pub(super) fn of_state(network: &Network) -> Option<Self> {
         if let Some(cause) = network.permanent_fault() {
             return Some(Self::offline(format!(
@@ -132,12 +133,12 @@ impl IntoResponse for ApiError {
             message: self.message,
         };
         let mut response = json(self.status, &ErrorView { error });
-        if [
-            StatusCode::TOO_MANY_REQUESTS,
-            StatusCode::SERVICE_UNAVAILABLE,
-        ]
-        .contains(&self.status)
-        {
+
+        let is_retryable = matches!(
+            self.status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        );
+        if is_retryable {
             // An election takes about this long.
             let seconds = HeaderValue::from_static("1");
             response.headers_mut().insert(RETRY_AFTER, seconds);

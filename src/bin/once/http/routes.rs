@@ -22,8 +22,8 @@ use super::{Api, Port, Token, api, auth, kube};
 const TIMEOUTS: Timeouts = Timeouts {
     head: Duration::from_secs(5),
     request: Duration::from_secs(60),
-    // A pool must close a connection before the server does, or a request can meet the close. nginx
-    // and AWS's load balancers do after 60 s, and Go after 90 s.
+    // A client's pool must close an idle connection before the server does, or a request can race
+    // with the close. nginx and AWS's load balancers close it after 60 s, and Go after 90 s.
     idle: Duration::from_secs(120),
     grace: Duration::from_secs(1),
 };
@@ -43,6 +43,8 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<
     let shedder = Shedder::new(&api.network, classes, port.connections_max, metrics.clone());
     let api = Arc::new(api);
     let kube = kube::KubeApi::new(&api, port.connections_max);
+
+    // The last layer runs first, so a request is authenticated before it can take a permit.
     let authenticated = router
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
@@ -50,11 +52,13 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<
         .layer(from_fn_with_state((token, api.clone()), auth::authenticate))
         .layer(map_response(disable_caching))
         .with_state(api);
+
     let routes = dashboard_routes()
         .merge(authenticated)
         .merge(kube::routes(token, &kube, shedder))
         .layer(from_fn(auth::require_single_host))
         .layer(from_fn_with_state(metrics.clone(), count_responses));
+
     let server = port.serve(TIMEOUTS, routes, metrics);
     tokio::select! {
         never = server => match never {},
@@ -69,14 +73,15 @@ async fn disable_caching(response: Response) -> Response {
 }
 
 async fn not_found(uri: Uri) -> ApiError {
-    if NAMED_PATHS
+    let is_named_path = NAMED_PATHS
         .iter()
-        .any(|prefix| uri.path().starts_with(prefix))
-    {
+        .any(|prefix| uri.path().starts_with(prefix));
+    if is_named_path {
         let message = "the path has too many or too few segments: write a slash in a name as %2F, \
                        and make sure that no proxy decodes it";
         return ApiError::bad_request("name", message);
     }
+
     let message = "no such endpoint; /api/openapi.json lists them";
     ApiError::new(StatusCode::NOT_FOUND, message)
 }
@@ -131,6 +136,7 @@ fn dashboard_routes() -> Router {
             "/api/openapi.json",
             get(|| static_file("application/json", &OPENAPI_JSON)),
         );
+
     let scripts = SCRIPTS.map(|(path, text)| (path, "text/javascript; charset=utf-8", text));
     let icons = ICONS.map(|(path, text)| (path, "image/svg+xml", text));
     let assets = scripts.into_iter().chain(icons);
@@ -139,16 +145,14 @@ fn dashboard_routes() -> Router {
     })
 }
 
-/// The text is not copied, because unauthenticated clients must not take the voter's memory.
+/// Responds with an embedded file. The text is not copied, because unauthenticated clients must not
+/// be able to consume the voter's memory.
 async fn static_file(content_type: &'static str, text: &'static str) -> Response {
     let headers = [
         (CONTENT_SECURITY_POLICY, DASHBOARD_CSP),
         // Revalidate, so that a browser never mixes files from different builds.
         (CACHE_CONTROL, "no-cache"),
     ];
-    (
-        headers,
-        with_content_type(StatusCode::OK, content_type, text),
-    )
-        .into_response()
+    let response = with_content_type(StatusCode::OK, content_type, text);
+    (headers, response).into_response()
 }

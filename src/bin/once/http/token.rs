@@ -24,15 +24,18 @@ impl Token {
 
     fn parse(text: &str, path: &Path) -> Result<Self, CliError> {
         let token = text.trim();
+
         // The token grants full access, so it must be as strong as a cluster secret.
         let is_strong = Secret::try_from(token.as_bytes()).is_ok();
-        if !is_strong || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let is_printable = token.bytes().all(|byte| byte.is_ascii_graphic());
+        if !is_strong || !is_printable {
             return Err(CliError::usage(format!(
                 "the token in {} is easy to guess: it must be at least 16 bytes of printable \
                  ASCII, without spaces or repetition; generate one with `once secret`",
                 path.display()
             )));
         }
+
         Ok(Self::new(token))
     }
 

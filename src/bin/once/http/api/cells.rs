@@ -31,7 +31,8 @@ const VERSION: HeaderName = HeaderName::from_static("once-version");
 pub(super) fn routes() -> Routes<Arc<Api>> {
     const CELL: &str = "/api/cells/{name}";
     const KEY: &str = "/api/maps/{name}/{key}";
-    // A write with an ID may end a reservation.
+
+    // A write with an ID starts as a renewal, because it may end a reservation.
     Routes::new()
         .on(Method::GET, CELL, read_cell, Class::LocalRead)
         .on(Method::PUT, CELL, write_cell, Class::Write)
@@ -60,6 +61,7 @@ pub(super) fn open_key(
     Ok(RawSlot::map_key(&api.network, store_id, MAP_TYPE, key))
 }
 
+/// Responds with the value of a cell or of a permanent map's key.
 async fn read(
     slot: &RawSlot,
     permissions: &Permissions,
@@ -68,11 +70,15 @@ async fn read(
 ) -> ApiResult {
     permissions.check_slot(Permission::Read, slot)?;
     let wait = Parameters::parse(uri, &["wait"])?.wait()?;
+
+    // A value never changes, so this voter's copy suffices if it has one. Only an empty slot needs
+    // a quorum, and with it a permit of another class.
     let mut value = slot.read_stale().await?;
     if value.is_none() {
         permit.requeue(Class::Read).await?;
         value = read_or_wait(slot, permit, wait).await?;
     }
+
     let message =
         "the value has not been written yet: write it with PUT, or wait for it with ?wait=30s";
     let value = value.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
@@ -118,28 +124,33 @@ pub(super) async fn claim(
     body: Body,
 ) -> ApiResult {
     let encoded = read_encoded_value(body).await?;
+
+    // A write with an ID has entered as a renewal. Only a reservation's holder keeps that priority
+    // over new work, because its finished work would be repeated if the write were shed.
     let reservation = id.map(|id| RemoteReservation::new(slot, id));
-    // Only a holder's write stays ahead of new work, because its own work would be repeated if it
-    // were shed.
     if let Some(reservation) = &reservation
         && !reservation.seems_held().await
     {
         permit.requeue(Class::Write).await?;
     }
+
     check_supported(slot).await?;
     let winner = slot.claim(&encoded, id).await?;
     if let Some(reservation) = reservation {
         reservation.finish(winner.version());
     }
+
     let is_won = match id {
         Some(id) => winner.is_claimed_by(id),
         None => winner.encoded() == encoded,
     };
+
     let headers = [(WON, if is_won { "true" } else { "false" })];
     Ok((headers, value_response(&winner)).into_response())
 }
 
-/// Fails if the cluster's feature level is too low. The status is not 5xx, which clients retry.
+/// Fails if the cluster's feature level is too low. The status is 409, because clients would retry
+/// a 5xx.
 pub(super) async fn check_supported(slot: &RawSlot) -> Result<(), ApiError> {
     if slot.is_supported().await? {
         return Ok(());
@@ -156,6 +167,7 @@ pub(super) fn parse_key_path(
     let Path((name, key)) = path?;
     check_name("name", &name)?;
     check_key(&key)?;
+
     let mut encoded = Vec::new();
     key.encode(&mut encoded);
     Ok((StoreId::from(name), encoded))
@@ -197,6 +209,7 @@ pub(super) fn value_response(decided: &RawValue) -> Response {
         Ok(_) => "text/plain; charset=utf-8",
         Err(_) => "application/octet-stream",
     };
+
     let version = decided.version().to_string();
     let headers = [
         (CONTENT_TYPE, content_type),

@@ -25,7 +25,8 @@ use crate::http::shedding::permits::RequestPermit;
 
 pub(super) fn routes() -> Routes<Arc<Api>> {
     const ENTRY: &str = "/api/expiring-maps/{name}/{key}";
-    // A write with an ID may end a reservation.
+
+    // A write with an ID starts as a renewal, because it may end a reservation.
     Routes::new()
         .on(Method::GET, ENTRY, read_entry, Class::Read)
         .on(Method::PUT, ENTRY, write_entry, Class::Write)
@@ -76,6 +77,7 @@ pub(super) async fn read_entry(
     let entry = open_entry(&api, path)?;
     permissions.check_slot(Permission::Read, &entry)?;
     let wait = Parameters::parse_unique(&uri, &["wait"])?.wait()?;
+
     cells::check_supported(&entry).await?;
     let value = cells::read_or_wait(&entry, &permit, wait).await?;
     let message = "the value has not been written yet, or has expired: write it with PUT, or wait \
@@ -118,9 +120,11 @@ pub(super) async fn write_entry(
 ) -> ApiResult {
     let entry = open_entry(&api, path)?;
     permissions.check_slot(Permission::Run, &entry)?;
+
     let params = Parameters::parse_unique(&uri, &["ttl", "id"])?;
     let message = "ttl is required: pass how long the value lasts, as in ?ttl=24h";
     let ttl = params.duration("ttl")?;
     let ttl = ttl.ok_or_else(|| ApiError::bad_request("ttl", message))?;
+
     cells::claim(&entry.ttl(ttl), &permit, params.name("id")?, body).await
 }

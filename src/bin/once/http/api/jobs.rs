@@ -124,6 +124,7 @@ pub(super) async fn list(
     let query = Query::for_list(&uri, "from")?;
     let from = query.numeric_cursor("from")?.unwrap_or_default();
     let jobs = open_jobs(&api, &permissions, &query.namespace)?;
+
     let (page, next) = jobs
         .page(JobId::from_version(Version::new(from)), query.limit)
         .await?;
@@ -165,24 +166,21 @@ pub(super) async fn create(
     let query = Query::for_item(&uri)?;
     let jobs = open_jobs(&api, &permissions, &query.namespace)?;
     let document = read_document(&headers, body).await?;
-    let created = match (
-        headers.contains_key(IDEMPOTENCY_KEY),
-        header_text(&headers, IDEMPOTENCY_KEY),
-    ) {
-        (false, _) => jobs.create(&document).await?,
-        (true, Some(key)) => jobs.create_once(key, &document).await?,
-        (true, None) => {
-            return Err(ApiError::bad_request(
-                IDEMPOTENCY_KEY,
-                "the key must be printable ASCII",
-            ));
-        }
+
+    let created = if headers.contains_key(IDEMPOTENCY_KEY) {
+        let Some(key) = header_text(&headers, IDEMPOTENCY_KEY) else {
+            let message = "the key must be printable ASCII";
+            return Err(ApiError::bad_request(IDEMPOTENCY_KEY, message));
+        };
+        jobs.create_once(key, &document).await?
+    } else {
+        jobs.create(&document).await?
     };
     Ok(created_response(&created, &uri))
 }
 
 fn created_response(job: &Status, uri: &Uri) -> axum::response::Response {
-    // The only parameter is the namespace.
+    // The location keeps the request's query, whose only parameter is the namespace.
     let query = uri.query().map(|query| format!("?{query}"));
     let location = format!("/api/jobs/{}{}", job.id(), query.unwrap_or_default());
     let response = response::json(StatusCode::CREATED, &explained_view(job));
@@ -199,12 +197,13 @@ async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiErr
     // preflight.
     let content_type = header_text(headers, CONTENT_TYPE.as_str())
         .and_then(|content_type| content_type.split(';').next());
-    if !content_type
-        .is_some_and(|content_type| content_type.trim().eq_ignore_ascii_case("application/json"))
-    {
+    let is_json = content_type
+        .is_some_and(|content_type| content_type.trim().eq_ignore_ascii_case("application/json"));
+    if !is_json {
         let message = "send the job with the header Content-Type: application/json";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
+
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
     let bytes = body::read(body, DOCUMENT_BYTES_MAX).await;
     let bytes = bytes.ok_or_else(too_large)?;
@@ -235,6 +234,7 @@ impl NamedJob {
         let name = Path::<String>::from_request_parts(parts, api).await;
         let Path(name) =
             name.map_err(|_| ApiError::bad_request("id", "the name is not valid UTF-8"))?;
+
         let permissions = parts
             .extensions
             .get()
@@ -247,6 +247,7 @@ impl NamedJob {
         self.jobs.find(&self.name).await?.ok_or(JobsError::Missing)
     }
 
+    /// Returns the job's ID, reading the job only if the path has its name instead.
     async fn id(&self) -> Result<JobId, JobsError> {
         match self.name.parse() {
             Ok(id) => Ok(id),
@@ -291,18 +292,19 @@ pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Bod
     struct DocumentName {
         name: Option<String>,
     }
+
     let document = read_document(&headers, body).await?;
-    let named = serde_json::from_str::<DocumentName>(&document).ok();
-    if named
-        .and_then(|named| named.name)
-        .is_some_and(|name| name != job.name)
-    {
+
+    let parsed = serde_json::from_str::<DocumentName>(&document).ok();
+    let document_name = parsed.and_then(|parsed| parsed.name);
+    if document_name.is_some_and(|name| name != job.name) {
         let message = format!(
             "the path already names the job {:?}: omit this field",
             job.name
         );
         return Err(ApiError::bad_request("name", message));
     }
+
     let (status, applied) = job.jobs.apply(&job.name, &document).await?;
     match applied {
         Applied::Created => Ok(created_response(&status, &uri)),
@@ -358,6 +360,8 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
     let query = Query::for_list(&parts.uri, "before")?;
     let before = query.numeric_cursor("before")?.map(Version::new);
     let job = NamedJob::extract(&mut parts, &api, &query.namespace).await?;
+
+    // Only the first page shows the upcoming runs, so later pages do not need the job's status.
     let status = match before {
         None => Some(job.get().await?),
         Some(_) => None,
@@ -367,15 +371,20 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
         None => job.id().await?,
     };
     let executions = job.jobs.executions(id, before, query.limit).await?;
-    let last = executions
-        .last()
-        .filter(|_| executions.len() == query.limit);
+
+    // A page that is not full is the last one.
+    let next = if executions.len() == query.limit {
+        executions.last().map(|last| last.version.as_u64())
+    } else {
+        None
+    };
+
     let upcoming = status
         .iter()
         .flat_map(|status| status.next_runs(UPCOMING_RUNS_SHOWN));
     ok(&PastView {
         upcoming: upcoming.map(|run| format_time(run.at)).collect(),
-        next: last.map(|last| last.version.as_u64()),
+        next,
         explained: status.map_or_else(Vec::new, |status| explain(&status)),
         executions: executions.iter().map(Execution::view).collect(),
     })

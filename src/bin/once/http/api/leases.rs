@@ -104,9 +104,11 @@ impl NamedLease {
     ) -> Result<Self, ApiError> {
         let Path(name) = path?;
         check_lease_name(&name).map_err(|message| ApiError::bad_request("name", message))?;
+
         let namespace = params.namespace()?.unwrap_or(&api.namespace);
         let leases = Leases::new(&api.network, namespace);
         permissions.check(required, leases.group_id())?;
+
         Ok(Self {
             name,
             params,
@@ -124,6 +126,7 @@ impl NamedLease {
         let Some(text) = self.params.get("token") else {
             return Ok(None);
         };
+
         // OpenAPI describes it as an int64.
         let token = text
             .parse::<i64>()
@@ -163,13 +166,17 @@ pub(super) async fn show(
 ) -> ApiResult {
     let params = Parameters::parse(&uri, &["namespace", "wait", "token"])?;
     let lease = NamedLease::new(&api, &permissions, Permission::Read, path, params)?;
+
+    // Clients see a free lease as the token 0, whereas `next_holder` expects `None`.
     let current_token = lease.token()?.filter(|token| *token != Version::ZERO);
-    let mut holder = None;
+    let mut change = None;
     if let Some(wait) = lease.params.wait()? {
         let next_holder = lease.leases.next_holder(&lease.name, current_token);
-        holder = permit.long_poll(wait, next_holder).await?.transpose()?;
+        change = permit.long_poll(wait, next_holder).await?.transpose()?;
     }
-    let holder = match holder {
+
+    // There is no change if the client did not wait, or if its wait has timed out.
+    let holder = match change {
         Some(holder) => holder,
         None => lease.leases.holder(&lease.name).await?,
     };
@@ -216,6 +223,7 @@ pub(super) async fn hold(
     let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
     let id = lease.id()?;
     let is_strict = lease.params.flag("strict")?;
+
     let body = body::read(body, BODY_BYTES_MAX).await;
     let holder = body.and_then(|body| String::from_utf8(body).ok());
     let holder = holder.filter(|holder| !holder.is_empty() && check_holder(holder).is_ok());
@@ -225,9 +233,13 @@ pub(super) async fn hold(
              without control characters";
         ApiError::bad_request("", message)
     })?;
+
     let ttl = lease.params.duration("ttl")?.unwrap_or(DEFAULT_TTL);
     let leases = lease.leases.identity(holder).ttl(ttl);
     let client = RemoteHolder::new(&leases, id);
+
+    // The request has entered as a renewal, which commits nothing. If the client does not hold the
+    // lease, it needs an acquisition, and must queue with the other writes.
     let state = match client.renew_if_held(&lease.name).await? {
         Some(renewed) => renewed,
         None => {
@@ -235,6 +247,7 @@ pub(super) async fn hold(
             client.hold(&lease.name).await?
         }
     };
+
     if is_strict && !state.is_mine {
         let other = LeaseHolderView::new(lease.name, state.holder, Some(false));
         return Ok(response::json(StatusCode::CONFLICT, &other));
@@ -270,6 +283,7 @@ pub(super) async fn release(
 ) -> ApiResult {
     let params = Parameters::parse(&uri, &["namespace", "id", "token"])?;
     let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
+
     let holder = RemoteHolder::new(&lease.leases, lease.id()?);
     let released = match lease.token()? {
         Some(token) => holder.release_token(&lease.name, token).await?,

@@ -142,6 +142,7 @@ pub(super) async fn tasks(
     let namespace = api.namespace(&query.namespace);
     let tasks = Tasks::new(&api.network, namespace);
     permissions.check(Permission::Read, tasks.group_id())?;
+
     let page = tasks.page(&query.cursor, query.limit).await;
     let (page, next) = page.map_err(ApiError::offline)?;
     ok(&TasksView {
@@ -187,6 +188,7 @@ pub(super) async fn leases(
     let namespace = api.namespace(&query.namespace);
     let leases = Leases::new(&api.network, namespace);
     permissions.check(Permission::Read, leases.group_id())?;
+
     let holders = leases.holders().await.map_err(ApiError::offline)?;
     let views = holders
         .iter()

@@ -60,6 +60,7 @@ impl Modify for TokenScheme {
             .scheme(HttpAuthScheme::Bearer)
             .description(Some(text));
         let scheme = SecurityScheme::Http(scheme.build());
+
         let components = api.components.get_or_insert_default();
         components.add_security_scheme("token", scheme);
     }

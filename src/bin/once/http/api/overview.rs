@@ -98,6 +98,7 @@ pub(super) async fn overview(
     let namespace = api.namespace(&query.namespace);
     let job_client = Jobs::new(&api.network, namespace);
     permissions.check(Permission::Admin, job_client.group_id())?;
+
     let statuses = job_client.list().await?;
     let mut jobs = Vec::with_capacity(statuses.len());
     for job in statuses {
@@ -106,9 +107,11 @@ pub(super) async fn overview(
             tokio::task::yield_now().await;
         }
     }
+
     let tasks = Tasks::new(&api.network, namespace);
     let tasks = tasks.page("", usize::MAX).await;
     let (tasks, _) = tasks.map_err(ApiError::offline)?;
+
     ok(&OverviewView {
         jobs: summarize_jobs(jobs, &query.cursor, query.limit),
         tasks: summarize_tasks(namespace, tasks, query.limit),
@@ -118,8 +121,11 @@ pub(super) async fn overview(
 /// A job's status with its expensive properties precomputed.
 struct JobSummary {
     status: job::Status,
+    /// The time of the next run.
     next: Option<SystemTime>,
+    /// Why the job cannot run, if it is stuck.
     note: Option<String>,
+    /// The state of the last run, if it did not succeed.
     failure: Option<job::State>,
 }
 
@@ -149,13 +155,16 @@ impl JobSummary {
 
 fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOverview {
     let view = |job: &JobSummary| job.status.view();
-    let (mut unhealthy_counts, mut notes) =
-        (BTreeMap::new(), BTreeMap::<&str, Vec<&JobSummary>>::new());
     jobs.sort_by_cached_key(JobSummary::sort_key);
+
+    let mut unhealthy_counts = BTreeMap::new();
+    let mut notes = BTreeMap::<&str, Vec<&JobSummary>>::new();
     for job in &jobs {
         if let Some(note) = &job.note {
             notes.entry(note).or_default().push(job);
         }
+
+        // A job can be unhealthy in several ways, and counts once for each.
         let stuck = job.note.as_ref().map(|_| "STUCK");
         let unreported = job.status.notification_error().map(|_| "UNREPORTED");
         let last_run = job.failure.map(job::State::as_str);
@@ -163,6 +172,7 @@ fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOv
             *unhealthy_counts.entry(kind).or_default() += 1;
         }
     }
+
     let mut stuck: Vec<_> = notes.into_iter().collect();
     stuck.sort_by_key(|(_, group)| Reverse(group.len()));
     let stuck = stuck
@@ -173,6 +183,7 @@ fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOv
             count: group.len(),
             job: view(group[0]),
         });
+
     let mut failing: Vec<_> = jobs.iter().filter(|job| job.failure.is_some()).collect();
     failing.sort_by_key(|job| Reverse(job.status.version()));
 
@@ -180,9 +191,11 @@ fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOv
     let words: Vec<&str> = words.split_whitespace().collect();
     let is_match = |job: &&JobSummary| words.is_empty() || has_words(&view(job), &words);
     let matching: Vec<_> = jobs.iter().filter(is_match).collect();
+
     let will_run =
         |job: &&JobSummary| job.next.is_some() && job.note.is_none() && !job.status.is_busy();
     let is_unreported = |job: &&JobSummary| job.status.notification_error().is_some();
+
     JobsOverview {
         unreported: jobs
             .iter()
@@ -201,6 +214,7 @@ fn summarize_jobs(mut jobs: Vec<JobSummary>, find: &str, limit: usize) -> JobsOv
 }
 
 fn summarize_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) -> TasksOverview {
+    // Running tasks come first, because `false` sorts before `true`.
     tasks.sort_by_cached_key(|task| {
         let changed_at = task
             .ended_at
@@ -208,6 +222,7 @@ fn summarize_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) 
             .unwrap_or(task.created_at);
         (task.state != task::State::Running, Reverse(changed_at))
     });
+
     let mut unhealthy_counts = BTreeMap::new();
     let mut failed = Vec::new();
     for task in &tasks {
@@ -219,6 +234,7 @@ fn summarize_tasks(namespace: &str, mut tasks: Vec<task::Status>, limit: usize) 
         *unhealthy_counts.entry(kind).or_default() += 1;
         failed.push(task);
     }
+
     let view = |task: &task::Status| resource(namespace, task);
     TasksOverview {
         total: tasks.len(),

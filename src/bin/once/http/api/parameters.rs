@@ -46,8 +46,8 @@ impl Parameters {
         Ok(Self(params))
     }
 
-    /// Works like [`parse`](Self::parse), but rejects a repeated parameter instead of taking its
-    /// last value, as the endpoints of earlier releases must continue to do.
+    /// Works like [`parse`](Self::parse), but rejects a repeated parameter. The endpoints of
+    /// earlier releases cannot use this, because they must continue to take the last value.
     pub(super) fn parse_unique(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
         let params = Self::parse(uri, allowed)?;
         match allowed.iter().find(|name| params.values(name).count() > 1) {
@@ -64,27 +64,35 @@ impl Parameters {
         named.map(|(_, value)| value.as_str())
     }
 
+    /// Returns the last value of a parameter.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.values(name).last()
     }
 
     pub(super) fn namespace(&self) -> Result<Option<&str>, ApiError> {
         let namespace = self.get("namespace");
-        namespace.map_or(Ok(()), check_namespace)?;
+        if let Some(namespace) = namespace {
+            check_namespace(namespace)?;
+        }
         Ok(namespace)
     }
 
+    /// Returns a boolean parameter, which is `false` if it is absent.
     pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
-        let invalid = |_| ApiError::bad_request(name, format!("{name} must be true or false"));
-        self.get(name)
-            .map_or(Ok(false), str::parse)
-            .map_err(invalid)
+        let Some(value) = self.get(name) else {
+            return Ok(false);
+        };
+        value
+            .parse::<bool>()
+            .map_err(|_| ApiError::bad_request(name, format!("{name} must be true or false")))
     }
 
     /// Returns a parameter whose value must be a valid name or client ID.
     pub(super) fn name(&self, name: &str) -> Result<Option<&str>, ApiError> {
         let value = self.get(name);
-        value.map_or(Ok(()), |value| check_name(name, value))?;
+        if let Some(value) = value {
+            check_name(name, value)?;
+        }
         Ok(value)
     }
 
@@ -124,8 +132,8 @@ pub(super) fn check_key(key: &str) -> Result<(), ApiError> {
 }
 
 fn check_text(field: &str, text: &str, length_max: usize) -> Result<(), ApiError> {
-    let is_short = (1..=length_max).contains(&text.chars().count());
-    if is_short && !text.chars().any(char::is_control) {
+    let has_valid_length = (1..=length_max).contains(&text.chars().count());
+    if has_valid_length && !text.chars().any(char::is_control) {
         Ok(())
     } else {
         let message =

@@ -35,6 +35,8 @@ impl Permissions {
         self.check_group(required, slot.group_id(), remedy)
     }
 
+    /// Checks the permission on `group`. `remedy` is the advice for a client whose ticket is
+    /// limited to another namespace.
     fn check_group(
         &self,
         required: Permission,
@@ -42,6 +44,7 @@ impl Permissions {
         remedy: &str,
     ) -> Result<(), ApiError> {
         let Some(scope) = &self.0 else { return Ok(()) };
+
         match (scope.allows(required, group), scope.only_namespace()) {
             (Err(Denied::Namespace), Some(ticket_namespace)) => {
                 let message =

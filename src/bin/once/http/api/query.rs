@@ -46,17 +46,25 @@ impl Query {
     fn parse(uri: &Uri, allowed: &[&str], cursor_param: &str) -> Result<Self, ApiError> {
         let params = Parameters::parse_checked(uri, allowed, |name, value| match name {
             "namespace" => check_namespace(value),
-            "limit" => parse_limit(value).map(drop),
+            "limit" => {
+                parse_limit(value)?;
+                Ok(())
+            }
             _ if value.chars().count() <= CURSOR_LENGTH_MAX => Ok(()),
             _ => Err(ApiError::bad_request(
                 name,
                 "the value exceeds 200 characters",
             )),
         })?;
+
+        let limit = match params.get("limit") {
+            Some(text) => parse_limit(text)?,
+            None => DEFAULT_LIMIT,
+        };
         Ok(Self {
             namespace: params.get("namespace").map(Into::into),
             cursor: params.get(cursor_param).unwrap_or_default().into(),
-            limit: params.get("limit").map_or(Ok(DEFAULT_LIMIT), parse_limit)?,
+            limit,
         })
     }
 
@@ -65,12 +73,15 @@ impl Query {
         if self.cursor.is_empty() {
             return Ok(None);
         }
-        let number = self.cursor.parse().ok();
-        let number = number.filter(|number| i64::try_from(*number).is_ok());
-        let message = format!("{cursor_param} must be an integer: `next` of the previous page");
-        number
-            .map(Some)
-            .ok_or_else(|| ApiError::bad_request(cursor_param, message))
+
+        match self.cursor.parse::<u64>() {
+            Ok(number) if i64::try_from(number).is_ok() => Ok(Some(number)),
+            _ => {
+                let message =
+                    format!("{cursor_param} must be an integer: `next` of the previous page");
+                Err(ApiError::bad_request(cursor_param, message))
+            }
+        }
     }
 }
 

@@ -35,6 +35,7 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
     const RELEASE_CELL: &str = "/api/cells/{name}/release";
     const RELEASE_KEY: &str = "/api/maps/{name}/{key}/release";
     const RELEASE_ENTRY: &str = "/api/expiring-maps/{name}/{key}/release";
+
     Routes::new()
         .on(Method::POST, RESERVE_CELL, reserve_cell, Class::LocalRead)
         .on(Method::POST, RESERVE_KEY, reserve_key, Class::LocalRead)
@@ -52,6 +53,7 @@ async fn reserve(
     uri: &Uri,
 ) -> ApiResult {
     permissions.check_slot(Permission::Run, slot)?;
+
     let params = Parameters::parse_unique(uri, &["id", "wait", "hold"])?;
     let reservation = open(slot, &params)?;
     let deadline = Instant::now() + params.wait()?.unwrap_or_default();
@@ -59,22 +61,28 @@ async fn reserve(
     if !RemoteReservation::HOLDS.contains(&hold) {
         return Err(ApiError::bad_request("hold", "hold must be from 1s to 1h"));
     }
+
+    // If this voter already has the value, the request needs neither a quorum nor a reservation.
     if let Some(value) = slot.read_stale().await.map_err(LeaseError::from)? {
         return Ok(value_response(&value));
     }
+
     let is_renewal = reservation.seems_held().await;
     let class = if is_renewal {
         Class::Renewal
     } else {
         Class::Write
     };
-    // Nothing above may wait for a quorum, because local reads share their permits.
+    // Nothing above may wait for a quorum, because the request has held the permit of a local read
+    // until here, and would block other local reads.
     permit.requeue(class).await?;
     check_supported(slot).await?;
+
     loop {
         // This is outside the long poll, whose timeout could otherwise interrupt an acquisition and
         // report a conflict to the client that holds the key.
-        let token = match reservation.try_reserve(hold).await.map_err(to_error)? {
+        let attempt = reservation.try_reserve(hold).await;
+        let token = match attempt.map_err(to_reserve_error)? {
             RemoteReserve::Decided(value) => return Ok(value_response(&value)),
             RemoteReserve::Granted(granted) => {
                 let token = granted.as_u64();
@@ -83,12 +91,16 @@ async fn reserve(
             }
             RemoteReserve::Held(token) => token,
         };
+
         let remaining = deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
             let message = "another caller holds the key: retry later, or wait for its result with \
                            ?wait=30s";
             return Err(ApiError::new(StatusCode::CONFLICT, message));
         }
+
+        // If the wait ends without a value, try again. After the deadline, that last attempt either
+        // takes over or reports the conflict.
         let waiting = permit.long_poll(remaining, reservation.wait(token));
         if let Some(value) = waiting.await?.flatten() {
             return Ok(value_response(&value));
@@ -104,6 +116,7 @@ async fn release(slot: &RawSlot, permissions: &Permissions, uri: &Uri) -> ApiRes
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
+/// Opens the reservation of the client that the parameter `id` names.
 fn open<'a>(slot: &'a RawSlot, params: &'a Parameters) -> Result<RemoteReservation<'a>, ApiError> {
     let message = "id is required: pass ?id= with a new random value for each attempt";
     let id = params.name("id")?;
@@ -111,7 +124,8 @@ fn open<'a>(slot: &'a RawSlot, params: &'a Parameters) -> Result<RemoteReservati
     Ok(RemoteReservation::new(slot, id))
 }
 
-fn to_error(error: LeaseError) -> ApiError {
+/// Converts the error of the underlying lease, naming reservations if their limit is reached.
+fn to_reserve_error(error: LeaseError) -> ApiError {
     if error != LeaseError::Full {
         return error.into();
     }
