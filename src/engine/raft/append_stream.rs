@@ -28,8 +28,10 @@ pub(super) struct AppendStream<S> {
     input: S,
     /// Whether `input` is exhausted.
     is_input_exhausted: bool,
+
     /// Requests that await a response, oldest first.
     in_flight: VecDeque<SentAppend>,
+    /// The commit notice that is being delayed, if any.
     notice: Option<CommitNotice>,
     idle: IdleStream,
     gate: ReplicationGate,
@@ -79,15 +81,19 @@ where
             let stream = self.stream.as_mut()?;
             let has_capacity = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
             let due = self.notice.as_ref().map(|notice| notice.due);
+
+            // Everything is sent and acknowledged, so keep the stream for the next entries.
             if self.is_input_exhausted && self.in_flight.is_empty() && due.is_none() {
                 let mut idle = lock(&self.idle);
                 *idle = self.stream.take();
                 return None;
             }
+
             // Allow for the transfer of every request in flight: `send` returns as soon as QUIC has
             // buffered the bytes.
             let response_timeout =
                 RPC_TIMEOUT + transfer_time(self.in_flight.iter().map(|sent| sent.bytes).sum());
+
             tokio::select! {
                 biased;
                 frame = timeout(response_timeout, stream.recv()), if !self.in_flight.is_empty() => {
@@ -110,16 +116,21 @@ where
                         }
                         continue;
                     };
+
                     if self.gate.is_paused() {
                         return Some(self.fail("replication is paused because this leader lost its quorum"));
                     }
+
                     let prev = request.prev_log_id;
                     let needs_snapshot = prev.map_or(0, |prev| prev.index()) < self.gate.min_index();
                     // Heartbeats carry no entries and are always sent.
                     if needs_snapshot && !request.entries.is_empty() {
                         return Some(self.fail("the follower is too far behind and needs a snapshot"));
                     }
+
                     let message = to_wire(&request).encode();
+                    // This request supersedes a pending notice. If it is a notice itself, it keeps
+                    // the earlier due time, so that a series of notices cannot postpone the send.
                     let pending_notice = self.notice.take();
                     let append = SentAppend { prev, bytes: message.len() };
                     if request.entries.is_empty() {
@@ -133,6 +144,7 @@ where
                         });
                         continue;
                     }
+
                     self.in_flight.push_back(append);
                     if stream.send(message).await.is_err() {
                         return Some(self.fail("the connection to the follower was lost"));
@@ -161,6 +173,7 @@ where
             },
             Appended::HigherVote(vote) => AppendError::HigherVote(to_raft_vote(vote)),
         };
+
         // The follower ends the stream after a rejection.
         self.stream = None;
         Some(Err(rejection))

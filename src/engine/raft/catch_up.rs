@@ -96,15 +96,22 @@ pub(super) async fn send_snapshot(
     else {
         return Err(to_error(&"there is no snapshot to send"));
     };
-    // openraft retries twice a second. Wait for a dead voter here instead, without the reader,
-    // which would keep redb from reusing space.
+
+    // Wait here for a follower that is down, because after an error openraft retries twice a
+    // second. Drop the reader first, because it would keep redb from reusing space.
     if !links.is_linked(to) {
         drop(rows);
         let mut changes = links.changes();
-        while !links.is_linked(to) && changes.changed().await.is_ok() {}
+        while !links.is_linked(to) {
+            if changes.changed().await.is_err() {
+                break;
+            }
+        }
         return Err(to_error(&"the follower was not connected"));
     }
-    // A new learner must find itself in the snapshot. openraft retries with the flushed rows.
+
+    // A new learner must find itself in the snapshot's membership. If the stored rows predate the
+    // latest membership, flush the state and fail, so that openraft retries with the flushed rows.
     let latest = state.applied().map_err(|error| to_error(&error))?;
     if latest.membership != rows.applied().membership {
         drop(rows);
@@ -113,20 +120,24 @@ pub(super) async fn send_snapshot(
         let _ = blocking.run_on_writer(move || flushing.flush()).await;
         return Err(to_error(&"the snapshot had an earlier membership"));
     }
-    // Fail without retrying: no pages have been sent yet, so no progress is lost.
+
+    // Query what the follower lacks. A failure needs no retry here, because no pages have been sent
+    // yet and so no progress is lost.
     let Some(page_request) = exchange_page_request(links.clone(), to, RaftRequest::NextPage).await
     else {
         return Err(to_error(&TransferError::Unresponsive));
     };
+
     state.retain_changes_since(position(&at));
     tracing::info!(%to, "sending a snapshot to a lagging voter");
-    let send = |send| exchange_page_request(links.clone(), to, send);
+    let send = |request| exchange_page_request(links.clone(), to, request);
     let on_progress = || state.retain_changes_since(position(&at));
     let started_at = Instant::now();
     let sent = match SpooledPages::start(state, blocking, rows, page_request) {
         Ok(pages) => send_pages(pages, send, on_progress).await,
         Err(error) => Err(error.into()),
     };
+
     if let Err(error) = sent {
         if let TransferError::Spool(SpoolError::Full { free_mib }) = error {
             tracing::error!(%to, %error, "cannot send a snapshot to a lagging voter");
@@ -134,23 +145,27 @@ pub(super) async fn send_snapshot(
         }
         return Err(to_error(&error));
     }
+
     tracing::info!(%to, took = ?started_at.elapsed(), "the voter is installing the snapshot");
     let install = RaftRequest::Install {
         vote: from_raft_vote(&vote),
         at: position(&at),
         membership: Members::from(&snapshot.meta.last_membership).encode(),
     };
-    // The follower first compares and merges all pages, which takes minutes for a large state.
+
+    // The follower first compares and merges all pages, which takes minutes for a large state. It
+    // needs the entries after the snapshot however long that takes, so keep renewing their
+    // retention while waiting.
     let install_timeout = RESPONSE_TIMEOUT + 10 * started_at.elapsed();
     let mut installing = pin!(send_request(links, to, &install, install_timeout));
     let response = loop {
         let waited = timeout(RESPONSE_TIMEOUT, &mut installing).await;
-        // It needs the entries after the snapshot however long this takes.
         on_progress();
         if let Ok(response) = waited {
             break response;
         }
     };
+
     match response.map_err(|error| to_error(&error))? {
         RaftResponse::Installed {
             vote: follower_vote,
@@ -180,7 +195,7 @@ pub(super) struct IncomingPages {
     transfer_lock: Arc<Mutex<()>>,
     /// Wakes the pages that wait for earlier ones.
     stored: Notify,
-    /// Set if the last comparison was inconclusive.
+    /// Set if the last comparison was inconclusive, so that the next transfer includes all rows.
     needs_all_rows: AtomicBool,
 }
 
@@ -195,6 +210,7 @@ async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
         // missed.
         let stored = incoming.stored.notified();
         let guard = incoming.transfer_lock.clone().lock_owned().await;
+
         let state = raft.state.clone();
         let incoming_page = page.clone();
         let store = move || {
@@ -205,10 +221,14 @@ async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
             }
         };
         let page_request = raft.blocking.run_on_writer(store).await.ok()?.ok()?;
+
         if !page.is_ahead_of(&page_request) {
             incoming.stored.notify_waiters();
             return Some(page_request);
         }
+
+        // The page has overtaken others. Try again when one of them is stored, or give up at the
+        // deadline, after which the leader resends from the page that is missing.
         if timeout_at(deadline, stored).await.is_err() {
             return Some(page_request);
         }
@@ -242,10 +262,12 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
             let Ok(members) = Members::decode(&membership) else {
                 return RaftResponse::Unavailable;
             };
+
             let guard = transfer_lock.lock_owned().await;
             if !may_install(raft, vote, at).await {
                 return RaftResponse::Unavailable;
             }
+
             let snapshot = Snapshot {
                 meta: SnapshotMeta {
                     last_log_id: Some(log_id(at)),
@@ -253,6 +275,9 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                 },
                 snapshot: SnapshotData::OnDisk,
             };
+
+            // Install in a task of its own, which keeps the transfer lock even if this request is
+            // canceled.
             let core = raft.core.clone();
             let install = async move {
                 let _guard = guard;
@@ -260,8 +285,10 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                     .await
             };
             let installed = raft.runtime.spawn(raft.log_filter.run(install)).await;
+
             // A follower that has already committed that far installs nothing, and the leader then
-            // relies on its entries. openraft waits for their fsync too, as of 0.10.2.
+            // relies on its log entries, which must therefore be durable. As of 0.10.2, openraft
+            // waits for their fsync too.
             return match installed {
                 Ok(Ok(response)) if flush_log(&raft.log).await => RaftResponse::Installed {
                     vote: from_raft_vote(&response.vote),
@@ -271,6 +298,7 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
         }
         _ => return RaftResponse::Unavailable,
     };
+
     page_request.map_or(RaftResponse::Unavailable, RaftResponse::NextPage)
 }
 
@@ -279,17 +307,23 @@ pub(super) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
 async fn may_install(raft: &Raft, leader: Vote, at: LogPosition) -> bool {
     let state = raft.state.clone();
     let compare = move || {
-        // openraft stops this voter if an installation fails.
+        // Check this first, because openraft stops this voter if an installation fails.
         let is_complete = state.next_page_request().ok()?.is_complete_for(at);
-        is_complete.then(|| state.compare_staged().ok())?
+        if !is_complete {
+            return None;
+        }
+        state.compare_staged().ok()
     };
     let Ok(Some(comparison)) = raft.blocking.run_on_writer(compare).await else {
         return false;
     };
-    // openraft installs nothing from an earlier leader, and responds with its own vote.
+
+    // Pass the snapshot of an earlier leader on unchecked. openraft installs nothing from it, and
+    // responds with its own vote.
     if !history::is_current(raft, leader) {
         return true;
     }
+
     let needs_all_rows = &raft.incoming_pages.needs_all_rows;
     needs_all_rows.store(comparison == Comparison::NeedsAllRows, Ordering::Relaxed);
     history::check_snapshot(raft, leader, at, comparison)

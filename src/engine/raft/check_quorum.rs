@@ -26,27 +26,35 @@ pub(super) async fn run_check_quorum(raft: Weak<Raft>, gate: ReplicationGate, ti
     loop {
         sleep(timing.lease() / 2).await;
         let Some(voter) = raft.upgrade() else { return };
+
         if !voter.is_leader() {
             acknowledged_at = Instant::now();
             continue;
         }
-        acknowledged_at = acknowledged_at.max(voter.last_quorum_ack().unwrap_or(acknowledged_at));
+        if let Some(last_ack) = voter.last_quorum_ack() {
+            acknowledged_at = acknowledged_at.max(last_ack);
+        }
         drop(voter);
+
         if acknowledged_at.elapsed() < QUORUM_TIMEOUT_LEASES * timing.lease() {
             continue;
         }
+
         // A follower's acknowledgment can wait for an fsync, but its response to a ping cannot. If
         // disks are the cause, another leader would wait for the same disks.
         if quorum_responds(&raft).await {
             continue;
         }
+
         tracing::info!("this leader has lost its quorum and lets the others elect a new one");
         gate.set_paused(true);
-        // Pause for the longest lease, plus the election timeout and time for the pre-vote.
+        // Pause for the longest lease, plus the election timeout and time for the pre-vote. Resume
+        // earlier if a quorum responds again.
         let resume_at = Instant::now() + timing.lease_max() + 2 * timing.lease();
         while Instant::now() < resume_at && !quorum_responds(&raft).await {
             sleep(timing.lease() / 2).await;
         }
+
         gate.set_paused(false);
         acknowledged_at = Instant::now();
     }
@@ -57,10 +65,12 @@ async fn quorum_responds(raft: &Weak<Raft>) -> bool {
     let Some(voter) = raft.upgrade() else {
         return false;
     };
+
     let local_id = voter.local_id;
     let links = voter.links.clone();
     let members = voter.status.borrow().members.clone();
     drop(voter);
+
     let ping = async |id: &NodeId| is_responsive(&links, *id).await.then_some(*id);
     let responded = join_all(members.nodes.keys().map(ping)).await;
     members.is_quorum(|id| *id == local_id || responded.contains(&Some(*id)))

@@ -8,12 +8,12 @@ use openraft::{Config, SnapshotPolicy};
 /// catches up from the log. About as many new entries trigger a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 50_000;
 
-/// The most entries after the last snapshot, while a large state rests. It bounds the replay at
-/// the next start.
+/// The most entries after the last snapshot, which applies while a large state is in the cooldown
+/// between two flushes. It bounds the replay at the next start.
 const LOG_ENTRIES_MAX: u64 = 5 * LOG_ENTRIES_KEPT;
 
-/// The most entries before the last snapshot, while a follower catches up. Each takes 32 bytes of
-/// memory.
+/// The most entries that are retained before the last snapshot while a follower catches up. Each
+/// takes 32 bytes of memory.
 const CATCH_UP_ENTRIES_MAX: u64 = 2_000_000;
 
 /// The log size that triggers a snapshot and compaction, regardless of the number of entries.
@@ -43,8 +43,8 @@ const QUEUED_APPLIES_MAX: u64 = 65_536;
 /// arrive meanwhile are batched into the next request.
 pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 3;
 
-/// The longest that a proposal waits for an earlier, small batch to commit. On slower links and disks,
-/// batches follow each other at this interval and are pipelined.
+/// The longest that a proposal waits for an earlier, small batch to commit. On slower links and
+/// disks, batches follow each other at this interval and are pipelined.
 pub(super) const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// How long a commit notification is delayed so that it can piggyback on the next entries. Without
@@ -63,6 +63,13 @@ pub(super) const PAGE_TIMEOUT_MS: u64 = 60_000;
 
 /// The round trip that the timers are scaled to unless the user gives a hint.
 const ROUND_TRIP_MS: u64 = 25;
+
+/// A hint below this is raised to it.
+const ROUND_TRIP_MS_MIN: u64 = 15;
+
+/// The heartbeat interval and the lease, as multiples of the round trip.
+const HEARTBEAT_ROUND_TRIPS: u64 = 4;
+const LEASE_ROUND_TRIPS: u64 = 10;
 
 /// The limit to which a follower extends its leader's lease after the leader has paused. It bounds
 /// the time to detect a failure.
@@ -92,10 +99,10 @@ impl Timing {
     /// part of the protocol: they expect a heartbeat every 4 round trips, and those of 0.1.0 refuse
     /// candidates for 12.
     pub(crate) fn for_round_trip_ms(round_trip_ms: u64) -> Self {
-        let round_trip_ms = round_trip_ms.max(15);
+        let round_trip_ms = round_trip_ms.max(ROUND_TRIP_MS_MIN);
         Self {
-            heartbeat_ms: round_trip_ms.saturating_mul(4),
-            lease_ms: round_trip_ms.saturating_mul(10),
+            heartbeat_ms: round_trip_ms.saturating_mul(HEARTBEAT_ROUND_TRIPS),
+            lease_ms: round_trip_ms.saturating_mul(LEASE_ROUND_TRIPS),
         }
     }
 
@@ -122,8 +129,10 @@ impl Timing {
     }
 
     pub(super) fn to_openraft_config(self) -> Config {
-        // openraft's election timeout also limits votes, reads and the age of the leader's quorum.
+        // openraft's election timeout also limits votes, reads and the age of the leader's quorum,
+        // so it is as long as an RPC may take. `election.rs` detects a failed leader sooner.
         let timeout_ms = self.rpc_timeout().as_millis() as u64;
+
         Config {
             cluster_name: "raft-once".into(),
             heartbeat_interval: self.heartbeat_ms,
@@ -134,6 +143,8 @@ impl Timing {
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
             max_payload_entries: MESSAGE_ENTRIES_MAX,
+            // These two are only upper bounds: `snapshots.rs` usually triggers a snapshot and
+            // purges the log earlier.
             snapshot_policy: SnapshotPolicy::LogsSinceLast(LOG_ENTRIES_MAX),
             max_in_snapshot_log_to_keep: CATCH_UP_ENTRIES_MAX,
             state_machine_channel_size: Some(QUEUED_APPLIES_MAX),

@@ -57,16 +57,20 @@ struct TimerState {
     deadline: Instant,
     /// The random part of the election timeout. Drawn per round, not per heartbeat.
     jitter: Duration,
+
     /// The highest term seen.
     term: u64,
     /// The last message from the leader of `term`.
     contact: Option<Heartbeat>,
-    /// Terms that have begun since this voter last knew a leader.
+    /// How many terms have begun since this voter last knew a leader.
     leaderless_terms: u32,
+
+    /// Whether this voter may send pre-votes and count their responses.
     is_campaigning: bool,
     /// A voter yields once per term. Otherwise a rival that cannot reach a quorum could hold back
     /// the only voter that can.
     has_yielded: bool,
+
     /// The lease as extended after the leader's pauses, and when it was extended. It decays from
     /// then on: see `LEASE_HALF_LIFE`.
     extended_lease: Option<(Duration, Instant)>,
@@ -105,10 +109,14 @@ impl ElectionTimer {
         if vote.term < state.term {
             return;
         }
+
         let at = Instant::now();
-        if let Some(previous) = state.contact.filter(|_| vote.term == state.term) {
+        if vote.term == state.term
+            && let Some(previous) = state.contact
+        {
             self.learn_pause(&mut state, at - previous.at);
         }
+
         state.term = vote.term;
         state.contact = Some(Heartbeat {
             leader: vote.node,
@@ -123,14 +131,18 @@ impl ElectionTimer {
     pub(super) fn on_vote(&self, vote: Vote) {
         let mut state = lock(&self.state);
         if vote.term > state.term {
-            (state.term, state.contact) = (vote.term, None);
+            state.term = vote.term;
+            state.contact = None;
             state.leaderless_terms = state.leaderless_terms.saturating_add(1);
             state.has_yielded = false;
         }
-        // The winner's first heartbeat can overtake the fsync.
+
+        // The winner's first heartbeat can arrive before the fsync has finished. It has already
+        // reset the timer, which the second call for this vote must not change again.
         if vote.term < state.term || state.contact.is_some() {
             return;
         }
+
         if vote.committed {
             self.reset_as_follower(&mut state);
         } else {
@@ -199,12 +211,16 @@ impl ElectionTimer {
     fn reset_as_follower(&self, state: &mut TimerState) {
         state.deadline = Instant::now() + self.lease(state) + state.jitter;
         state.leaderless_terms = 0;
-        (state.is_campaigning, state.has_yielded) = (false, false);
+        state.is_campaigning = false;
+        state.has_yielded = false;
     }
 
+    /// Stops campaigning, and postpones the next round so that a running election can finish. The
+    /// wait doubles with each term that has ended without a leader.
     fn back_off_for_election(&self, state: &mut TimerState) {
         let failed_terms = state.leaderless_terms.saturating_sub(1);
-        let wait = self.timing.election_duration() * (1 << failed_terms.min(BACKOFF_STEPS_MAX));
+        let doublings = failed_terms.min(BACKOFF_STEPS_MAX);
+        let wait = self.timing.election_duration() * (1 << doublings);
         state.deadline = Instant::now() + random_up_to_twice(wait);
         state.is_campaigning = false;
     }
@@ -221,8 +237,8 @@ impl ElectionTimer {
         lock(&self.state).deadline <= Instant::now()
     }
 
-    /// Returns the leader's last heartbeat and marks it as probed, or returns `None` if it already
-    /// is.
+    /// Returns the leader's last heartbeat and marks it as probed. Returns `None` if there is none,
+    /// or if it is already marked.
     fn take_unprobed(&self) -> Option<Heartbeat> {
         let mut state = lock(&self.state);
         let last = state.contact.as_mut().filter(|last| !last.is_probed)?;
@@ -252,21 +268,25 @@ pub(super) async fn run_election_timer(raft: Weak<Raft>, timer: Arc<ElectionTime
     loop {
         sleep_until(timer.next_check()).await;
         let Some(raft) = raft.upgrade() else { return };
+
         if raft.is_leader() {
             timer.reset_as_follower(&mut lock(&timer.state));
         }
         if !timer.is_due() {
             continue;
         }
+
         // Wait for the core, which handles nothing while it fsyncs a vote. Rounds that queued up
         // behind the fsync would disrupt the very election that the vote belongs to.
         let wait_for_core = |core: OpenRaft| async move { core.with_raft_state(|_| ()).await };
         let Some(Ok(())) = raft.call(wait_for_core).await else {
             return;
         };
+        // A heartbeat or a vote may have moved the deadline during that wait.
         if !timer.is_due() {
             continue;
         }
+
         timer.begin_round();
         suspect_leader(&raft).await;
         let pre_vote = |core: OpenRaft| async move { core.trigger().elect(true).await };
@@ -286,6 +306,7 @@ fn probe_leader(raft: &Raft) {
     let Some(last) = raft.election.take_unprobed() else {
         return;
     };
+
     let links = raft.links.clone();
     let timer = raft.election.clone();
     raft.links.context.spawn(async move {

@@ -56,8 +56,10 @@ impl VoterLogEnds {
     ) -> Option<AppendError<Types>> {
         let end = log_id(self.take(from_raft_vote(&request.vote).term, voter)?);
         let prev = request.prev_log_id.filter(|prev| *prev > end)?;
-        // openraft searches by the index alone. The term puts the conflict outside of every
-        // request, or openraft would count it as the follower's acknowledgment of this leader.
+
+        // openraft searches by the index alone, so the term can be anything. The maximum puts the
+        // conflict outside of every request. Otherwise openraft would count it as the follower's
+        // acknowledgment of this leader.
         let conflict = LogPosition {
             term: u64::MAX,
             ..position(&prev)
@@ -68,8 +70,10 @@ impl VoterLogEnds {
         })
     }
 
+    /// Returns the log end in the vote of `voter`, and marks that replication to it has started.
     fn take(&self, term: u64, voter: NodeId) -> Option<LogPosition> {
-        lock(&self.0).of_term(term)?.insert(voter, None)?
+        let mut log_ends = lock(&self.0);
+        log_ends.of_term(term)?.insert(voter, None).flatten()
     }
 }
 

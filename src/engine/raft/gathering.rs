@@ -21,23 +21,27 @@ const RETURN_DELAY: Duration = Duration::from_millis(2);
 /// long for each of its proposals.
 const TIME_PER_PROPOSAL: Duration = Duration::from_micros(20);
 
-/// Fewer writers than this never wait, and a round of more gains too little from growing.
+/// A batch does not wait if it expects fewer proposals than this.
 const EXPECTED_MIN: usize = 4;
+
+/// A batch waits for at most this many proposals, because a larger one gains little by growing.
 const EXPECTED_MAX: usize = 160;
 
-/// The rounds that do not wait after a batch has failed to fill.
+/// How many rounds do not wait after a batch has failed to fill.
 const BACKOFF_ROUNDS: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Gathering {
     /// The size that the next batch waits for, and until when.
     target: Option<(usize, Instant)>,
+    /// The rounds that remain before batches wait again.
     backoff_rounds: u32,
 }
 
 /// Returns how long a round of this size may take before the next one starts anyway.
 pub(super) fn round_timeout(size: usize) -> Duration {
-    // In whole milliseconds, because a timer would round a lone proposal's time up to one.
+    // Round down to whole milliseconds. A timer rounds up, which would add a full millisecond for a
+    // lone proposal.
     let extra_ms = (2 * processing_time(size)).as_millis();
     BATCH_DELAY_MAX + Duration::from_millis(extra_ms as u64)
 }
@@ -50,11 +54,15 @@ impl Gathering {
     /// Records that a round of `completed` proposals was applied, while `queued` more had arrived.
     pub(super) fn on_applied(&mut self, completed: usize, queued: usize, now: Instant) {
         self.backoff_rounds = self.backoff_rounds.saturating_sub(1);
-        // A tenth may stay away, so that the target shrinks when writers leave.
+
+        // Expect only nine tenths of the writers, so that the target shrinks when some leave.
         let expected = ((completed + queued) * 9 / 10).min(EXPECTED_MAX);
         let should_wait = expected >= EXPECTED_MIN && self.backoff_rounds == 0;
-        self.target =
-            should_wait.then(|| (expected, now + RETURN_DELAY + processing_time(completed)));
+        self.target = if should_wait {
+            Some((expected, now + RETURN_DELAY + processing_time(completed)))
+        } else {
+            None
+        };
     }
 
     /// Returns the size that the next batch should wait for, and until when.
@@ -62,7 +70,7 @@ impl Gathering {
         self.target.take().filter(|(_, until)| now < *until)
     }
 
-    /// Records that a batch has waited in vain.
+    /// Records that a batch did not fill in time.
     pub(super) fn on_missed(&mut self) {
         self.backoff_rounds = BACKOFF_ROUNDS;
     }

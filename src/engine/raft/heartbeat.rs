@@ -24,6 +24,7 @@ pub(super) async fn retransmit<F: Future>(interval: Duration, send: impl Fn() ->
             }
         }
     };
+
     tokio::select! {
         biased;
         response = send() => response,

@@ -55,6 +55,7 @@ impl Mute for RoutineReports {
     }
 
     fn is_muted(&self, metadata: &Metadata<'_>) -> bool {
+        // In tracing, a more verbose level is greater, so this mutes everything but errors.
         *metadata.level() >= Level::WARN || self.is_stopping.load(Ordering::Relaxed)
     }
 }

@@ -73,6 +73,7 @@ fn log_continues_from(log: &Log, applied: LogPosition) -> Result<bool, StorageEr
     if log.purged() >= Some(applied) {
         return Ok(true);
     }
+
     let logged = log.read(applied.index, applied.index + 1, 0)?;
     Ok(logged.first().map(|entry| entry.at) == Some(applied))
 }
@@ -89,6 +90,7 @@ pub(super) fn for_each_unapplied_batch(
     {
         return Ok(());
     }
+
     let mut next = applied.map_or(0, |at| at.index + 1);
     loop {
         let entries = log.read(next, u64::MAX, APPLY_BATCH_BYTES);
@@ -135,26 +137,30 @@ impl RaftLogReader<Types> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let log = self.clone();
+
         // Read in batches to bound memory.
         let batches = stream::try_unfold(bounds(&range), move |(from, to)| {
-            let batch = log.read_apply_batch(from, to);
-            std::future::ready(batch.map(|batch| {
-                let next = from + batch.len() as u64;
-                (!batch.is_empty()).then(|| (stream::iter(batch.into_iter().map(Ok)), (next, to)))
-            }))
+            let step = log.read_apply_batch(from, to).map(|batch| {
+                if batch.is_empty() {
+                    return None;
+                }
+                let unread = (from + batch.len() as u64, to);
+                Some((stream::iter(batch.into_iter().map(Ok)), unread))
+            });
+            std::future::ready(step)
         });
         batches.try_flatten()
     }
 
-    /// Reads entries for replication. Returns none if the first one is purged, which would leave a
-    /// gap in the follower's log. That is not an error, which would stop this voter: a replication
-    /// task that a new leader has ended may still request purged entries.
+    /// Reads entries for replication. Returns none if the first one is purged, because the others
+    /// would leave a gap in the follower's log.
+    ///
+    /// That case must not be an error, because openraft would stop this voter. It occurs when a
+    /// replication task that a new leader has ended still requests entries.
     async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<RaftEntry>> {
         let mut entries = self.read(from, to, MESSAGE_BYTES_MAX)?;
-        if entries
-            .first()
-            .is_some_and(|entry| entry.log_id.index() != from)
-        {
+        let first_index = entries.first().map(|entry| entry.log_id.index());
+        if first_index.is_some_and(|index| index != from) {
             entries.clear();
         }
         Ok(entries)
@@ -183,11 +189,14 @@ impl RaftLogStorage<Types> for LogStore {
         let (tx, rx) = oneshot::channel();
         // The receiver is gone only if openraft canceled the call.
         let on_durable = move |result: Result<(), StorageError>| drop(tx.send(result));
+
+        // The election timer is notified both before and after the fsync: see `on_vote`.
         let vote = from_raft_vote(vote);
         self.election.on_vote(vote);
         self.log.save_vote(vote, on_durable);
         let result = rx.await.unwrap_or(Err(StorageError::Closed));
         self.election.on_vote(vote);
+
         result.map_err(io::Error::other)
     }
 

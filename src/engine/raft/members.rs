@@ -114,6 +114,7 @@ pub(super) async fn set_voters(
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     let (_guard, members) = begin_change(raft, deadline).await?;
+
     let lookups = requested
         .iter()
         .map(|(name, addr)| resolve_voter(raft, &members, name, addr));
@@ -131,10 +132,13 @@ pub(super) async fn set_voters(
         }
         .into());
     }
-    // Keep a learner that is catching up to replace a voter that stays.
+
+    // Remove the learners of earlier changes, except one that is catching up to replace a voter
+    // that stays.
     let stays = |name: &str| {
-        let mut voters = voters.iter();
-        voters.any(|voter| voter.name == name && members.is_voter(voter.id))
+        voters
+            .iter()
+            .any(|voter| voter.name == name && members.is_voter(voter.id))
     };
     let is_abandoned = |learner: &Member| !stays(&learner.name);
     change_voters(raft, &members, &voters, is_abandoned, deadline).await
@@ -147,6 +151,7 @@ pub(super) async fn replace_voter(
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     let (_guard, members) = begin_change(raft, deadline).await?;
+
     let mut voters: Vec<Member> = members.target_voters().cloned().collect();
     let Some(old) = voters.iter_mut().find(|voter| voter.name == name) else {
         let names = voters.iter().map(|voter| voter.name.clone());
@@ -156,17 +161,18 @@ pub(super) async fn replace_voter(
         }
         .into());
     };
+
+    let replacement = joining_voter(raft, &members, &old.name);
+    let is_old_responsive = is_member_responsive(raft, old.id).await;
     let owned_name = || name.to_owned();
-    match (
-        joining_voter(raft, &members, &old.name),
-        is_member_responsive(raft, old.id).await,
-    ) {
+    match (replacement, is_old_responsive) {
         (Some(_), true) => return Err(MembersRefused::OldDiskRuns { name: owned_name() }.into()),
         (None, false) => return Err(MembersRefused::NoNewDisk { name: owned_name() }.into()),
         (Some(new), false) => *old = new,
         // An earlier request already replaced it, but the response was lost.
         (None, true) => {}
     }
+
     let is_abandoned = |learner: &Member| learner.name == name;
     change_voters(raft, &members, &voters, is_abandoned, deadline).await
 }
@@ -182,12 +188,15 @@ async fn begin_change(
     if !raft.is_leader() {
         return Err(WriteError::NotLeader.into());
     }
+
     let mut status = raft.status.clone();
     let current = status.borrow().members.clone();
     // Two voter sets mean a joint configuration.
     if let [_, _] = current.voters.as_slice() {
         leave_joint_config(raft, &current, deadline).await?;
     }
+
+    // The published status follows the core asynchronously, so it may still be the joint one.
     let is_uniform = status.wait_for(|status| status.members.voters.len() == 1);
     let uniform = timeout_at(deadline, is_uniform).await;
     let uniform = uniform.map_err(|_| MembersRefused::Busy)?;
@@ -195,6 +204,7 @@ async fn begin_change(
         .map_err(|_| WriteError::Indeterminate)?
         .members
         .clone();
+
     Ok((guard, members))
 }
 
@@ -219,9 +229,11 @@ pub(super) async fn change_membership(
         // `false`: removed voters are not retained as learners.
         core.change_membership(change, false).await
     });
+
     let result = timeout_at(deadline, write).await;
     let result = result.map_err(|_| WriteError::Indeterminate)?;
-    change_result(result).map(drop)
+    change_result(result)?;
+    Ok(())
 }
 
 /// Returns whether a node responds to a ping. The connection state is not enough, because a killed
@@ -241,11 +253,15 @@ async fn resolve_voter(
     if let Some(voter) = members.target_voters().find(|voter| voter.name == name) {
         return Ok(voter.clone());
     }
+
     if let Some(new) = joining_voter(raft, members, name)
         && is_member_responsive(raft, new.id).await
     {
         return Ok(new);
     }
+
+    // Dial the given address. If the dial succeeds and the voter still does not count as joining,
+    // it already has data.
     let dial_result = link_voter(&raft.links, name, addr).await;
     let reason = || match dial_result {
         Ok(()) => "its data directory is not empty".into(),
@@ -258,10 +274,10 @@ async fn resolve_voter(
 /// yet.
 pub(super) fn joining_voter(raft: &Raft, members: &Members, name: &str) -> Option<Member> {
     let peers = raft.links.peers().into_iter();
-    // A learner that was invited earlier already belongs to the cluster.
     let mut candidates = peers.filter(|peer| {
-        !members.is_voter(peer.id)
-            && (peer.network.is_none() || members.nodes.contains_key(&peer.id))
+        // A learner that was invited earlier already belongs to the cluster.
+        let is_new_or_member = peer.network.is_none() || members.nodes.contains_key(&peer.id);
+        is_new_or_member && !members.is_voter(peer.id)
     });
     candidates.find_map(|peer| peer.voter.clone().filter(|voter| voter.name == name))
 }
@@ -277,18 +293,26 @@ async fn change_voters(
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     check_availability(raft, members, voters).await?;
+
     let ids: BTreeSet<u64> = voters.iter().map(|voter| voter.id.as_u64()).collect();
     let stays = |voter: NodeId| ids.contains(&voter.as_u64());
+
     // This leader is about to be removed. Transfer leadership first and let the next leader make
     // the change, which avoids waiting for an election.
     if !stays(raft.local_id) {
         if raft.transfer_leadership_among(stays).await {
             return Err(WriteError::NotLeader.into());
         }
+
+        // If a voter stays but cannot take over yet, the client retries. This leader makes the
+        // change itself only if every voter is replaced.
         if members.target_voters().any(|voter| stays(voter.id)) {
             return Err(MembersRefused::NotCaughtUp.into());
         }
     }
+
+    // Add the new voters as learners. Each addition is a membership entry, and `expected_at`
+    // follows the latest of them.
     let new_voters = voters.iter().filter(|voter| !members.is_voter(voter.id));
     let new_voters: Vec<_> = new_voters.cloned().collect();
     let mut expected_at = members.at;
@@ -302,22 +326,29 @@ async fn change_voters(
             expected_at = Some(position(&added.log_id));
         }
     }
+
     wait_until_caught_up(raft, &new_voters, deadline).await?;
+
     let learners = members
         .nodes
         .values()
         .filter(|member| !members.is_voter(member.id));
     let abandoned = learners.filter(|learner| !stays(learner.id) && is_abandoned(learner));
     let abandoned: BTreeSet<u64> = abandoned.map(|learner| learner.id.as_u64()).collect();
-    if new_voters.is_empty() && abandoned.is_empty() && members.target_voters().count() == ids.len()
-    {
+
+    let is_unchanged = new_voters.is_empty()
+        && abandoned.is_empty()
+        && members.target_voters().count() == ids.len();
+    if is_unchanged {
         // An earlier request may have made the change. Writing it again would restart the wait.
         return wait_until_committed(raft, members, deadline).await;
     }
+
     let change = ChangeMembers::Batch(vec![
         ChangeMembers::RemoveNodes(abandoned),
         ChangeMembers::ReplaceAllVoters(ids.clone()),
     ]);
+
     // Another leader may have changed the membership while the learners caught up. Two changes from
     // the same old configuration could produce disjoint quorums, so make the client start over.
     let metrics = raft.core.metrics().borrow_watched().clone();
@@ -336,6 +367,7 @@ async fn wait_until_committed(
     let applied = raft.wait_until_applied(members.at.map_or(0, |at| at.index));
     let applied = timeout_at(deadline, applied).await;
     applied.ok().flatten().ok_or(WriteError::Indeterminate)?;
+
     let metrics = raft.core.metrics().borrow_watched().clone();
     if metrics.membership_config.log_id().as_ref().map(position) == members.at {
         Ok(())
@@ -351,25 +383,29 @@ async fn check_availability(
     members: &Members,
     voters: &[Member],
 ) -> Result<(), MembersRefused> {
-    // Refuse to add voters while the leader's configured voter list names only itself.
-    if let ([name], 2..) = (raft.links.configured_names().as_slice(), voters.len()) {
+    // Refuse to add voters while the leader's configured voter list names only itself: see
+    // `MembersRefused::SingleVoter`.
+    if let [name] = raft.links.configured_names().as_slice()
+        && voters.len() > 1
+    {
         return Err(MembersRefused::SingleVoter { name: name.clone() });
     }
+
     let remaining = voters.iter().map(|voter| voter.id);
     let remaining = remaining.filter(|voter| members.is_voter(*voter));
     let remaining: Vec<NodeId> = remaining.collect();
-    let are_up = join_all(
-        remaining
-            .iter()
-            .map(|voter| is_member_responsive(raft, *voter)),
-    )
-    .await;
+    let pings = remaining
+        .iter()
+        .map(|voter| is_member_responsive(raft, *voter));
+    let are_up = join_all(pings).await;
     let up = remaining.iter().zip(are_up).filter(|(_, is_up)| *is_up);
     let up: BTreeSet<NodeId> = up.map(|(voter, _)| *voter).collect();
+
     let ids: BTreeSet<NodeId> = voters.iter().map(|voter| voter.id).collect();
     let has_new_quorum = ids.intersection(&up).count() > ids.len() / 2;
     let has_joint_quorum = has_new_quorum && members.is_quorum(|id| up.contains(id));
-    if up.len() == remaining.len() || has_joint_quorum {
+    let are_all_up = up.len() == remaining.len();
+    if are_all_up || has_joint_quorum {
         Ok(())
     } else {
         Err(MembersRefused::NoMajority)
@@ -386,6 +422,8 @@ pub(super) fn lagging_members(core: &OpenRaft) -> BTreeMap<NodeId, Option<u64>> 
         let lag = matched.map(|matched| last.saturating_sub(matched.index()));
         (NodeId::from_u64(id), lag)
     });
+
+    // A member without a match index is assumed to lack the whole log.
     lags.filter(|(_, lag)| lag.unwrap_or(last) >= LAG_MAX)
         .collect()
 }
@@ -402,6 +440,7 @@ async fn wait_until_caught_up(
         let Some(replication) = metrics.replication else {
             return Err(WriteError::NotLeader.into());
         };
+
         let added_at = metrics.membership_config.log_id().as_ref();
         let added_at = added_at.map_or(0, |log_id| log_id.index());
         let last = metrics.last_log_index.unwrap_or(0);
@@ -410,6 +449,7 @@ async fn wait_until_caught_up(
             let matched = matched.map_or(0, |matched| matched.index());
             matched >= added_at && last.saturating_sub(matched) < LAG_MAX
         };
+
         if learners.iter().all(has_caught_up) {
             return Ok(());
         }

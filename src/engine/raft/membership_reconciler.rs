@@ -26,6 +26,7 @@ pub(super) async fn run_membership_reconciler(raft: Weak<Raft>) {
         sleep(RECONCILE_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
         let members = raft.status.borrow().members.clone();
+
         // An uncommitted membership may still be rolled back.
         let is_committed = members
             .at
@@ -42,8 +43,10 @@ pub(super) async fn run_membership_reconciler(raft: Weak<Raft>) {
 async fn invite_unjoined(raft: &Raft, members: &Members) {
     let all_members: Vec<_> = members.nodes.values().cloned().collect();
     let peers = raft.links.peers().into_iter();
-    for peer in peers.filter(|peer| peer.network.is_none() && members.nodes.contains_key(&peer.id))
-    {
+    let unjoined =
+        peers.filter(|peer| peer.network.is_none() && members.nodes.contains_key(&peer.id));
+
+    for peer in unjoined {
         let invitation = bootstrap::invite(&raft.links, peer.id, all_members.clone());
         // A failed invitation is retried in the next pass.
         if let Ok(Err(error)) = timeout(RPC_TIMEOUT, invitation).await {
@@ -64,12 +67,14 @@ async fn notify_removed(raft: &Raft, members: &Members) {
     if removed.is_empty() {
         return;
     }
+
     // Confirm leadership with a ReadIndex first: a newer leader may have added these voters.
     let confirmed = async { raft.wait_until_applied(raft.read_index().await?).await };
     let is_confirmed = matches!(timeout(RPC_TIMEOUT, confirmed).await, Ok(Some(())));
     if !is_confirmed || raft.status.borrow().members.at != members.at {
         return;
     }
+
     for peer in removed {
         let position = MembershipPosition {
             term: at.term,
@@ -85,16 +90,19 @@ async fn notify_removed(raft: &Raft, members: &Members) {
 /// Completes a joint configuration, whose initiator may be gone. Otherwise commits any addresses
 /// and keys that have changed.
 async fn reconcile(raft: &Raft, members: &Members) {
-    // An operator's change is in progress.
+    // If the lock is taken, an operator's change is in progress.
     let Ok(_guard) = raft.membership_lock.try_lock() else {
         return;
     };
+
     // If a change finished in the meantime, `members` is stale and would undo it.
     if raft.status.borrow().members.at != members.at {
         return;
     }
+
     let deadline = Instant::now() + CHANGE_TIMEOUT;
-    let result = if members.voters.len() > 1 {
+    let is_joint_config = members.voters.len() > 1;
+    let result = if is_joint_config {
         leave_joint_config(raft, members, deadline).await
     } else {
         let updates = changed_members(raft, members);
@@ -103,6 +111,7 @@ async fn reconcile(raft: &Raft, members: &Members) {
         }
         change_membership(raft, ChangeMembers::SetNodes(updates), deadline).await
     };
+
     if let Err(error) = result {
         tracing::warn!(%error, "membership change has not completed yet");
     }
@@ -113,10 +122,12 @@ fn changed_members(raft: &Raft, members: &Members) -> BTreeMap<u64, Member> {
     let peers = raft.links.peers().into_iter();
     let advertised = peers.filter_map(|peer| peer.voter.clone());
     let advertised = advertised.chain(raft.links.local.member());
+
     let has_changed = |member: &Member| {
         let recorded = members.nodes.get(&member.id);
         recorded.is_some_and(|recorded| recorded != member)
     };
+
     let changed = advertised.filter(has_changed);
     changed.map(|member| (member.id.as_u64(), member)).collect()
 }

@@ -64,6 +64,7 @@ pub(crate) enum RaftResponse {
     Tail(LogTail),
 }
 
+/// The most entries that one `LogTail` describes.
 pub(super) const TAIL_ENTRIES_MAX: usize = 256;
 
 /// A part of a voter's log, for comparison with another's.

@@ -84,7 +84,7 @@ use election::ElectionTimer;
 use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
-use proposals::Proposal;
+use proposals::QueuedProposal;
 use replication_gate::ReplicationGate;
 use state_store::StateStore;
 
@@ -100,20 +100,29 @@ pub(crate) struct Raft {
     state: VoterState,
     /// Other layers may read its statistics, but only Raft writes to it.
     pub(crate) log: Log,
+
     election: Arc<ElectionTimer>,
     links: Arc<Links>,
-    proposals: mpsc::Sender<Proposal>,
+
+    /// The queue in front of openraft: see `proposals.rs`.
+    proposals: mpsc::Sender<QueuedProposal>,
+    /// The index of the last applied entry.
     applied: watch::Receiver<u64>,
     status: watch::Receiver<RaftStatus>,
+
     blocking: BlockingPool,
     /// The runtime on which Raft's tasks run.
     runtime: Handle,
+
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
+
     incoming_pages: Arc<catch_up::IncomingPages>,
     blocked_transfers: catch_up::BlockedTransfers,
+
     history: history::HistoryCheck,
     last_verification: Mutex<Option<scrubber::Verification>>,
+
     /// Canceled when the core has stopped.
     core_stopped: CancellationToken,
     /// Wraps every call into openraft.
@@ -161,20 +170,25 @@ impl Raft {
             blocking,
         } = parts;
         let to_error = |error: &dyn std::fmt::Display| RaftStopped(error.to_string());
+
         let config = timing
             .to_openraft_config()
             .validate()
             .map_err(|error| to_error(&error))?;
+
         let term = log.vote().map_or(0, |vote| vote.term);
         let election = Arc::new(ElectionTimer::new(timing, term));
         let log_store = LogStore {
             log: log.clone(),
             election: election.clone(),
         };
+
         let stored = state.applied().map_err(|error| to_error(&error))?;
-        let reconciled = log_store.reconcile_with_state(stored.at);
-        reconciled.map_err(|error| to_error(&error))?;
+        log_store
+            .reconcile_with_state(stored.at)
+            .map_err(|error| to_error(&error))?;
         let (state_store, applied) = StateStore::new(state.clone(), listener, blocking.clone());
+
         let gate = ReplicationGate::default();
         let blocked_transfers = catch_up::BlockedTransfers::default();
         let peers = peers::RaftPeerFactory {
@@ -187,6 +201,7 @@ impl Raft {
             blocked: blocked_transfers.clone(),
             gate: gate.clone(),
         };
+
         let log_filter = LogFilter::new();
         let core = OpenRaft::new(
             local_id.as_u64(),
@@ -199,9 +214,11 @@ impl Raft {
             .run(core.boxed())
             .await
             .map_err(|error| to_error(&error))?;
+
         let (status, publish_status) = status::watch(core.clone());
         spawn(publish_status);
         let (proposals, queued_proposals) = proposals::queue();
+
         let this = Arc::new(Self {
             local_id,
             core,
@@ -222,6 +239,7 @@ impl Raft {
             core_stopped: CancellationToken::new(),
             log_filter,
         });
+
         this.spawn_background_tasks(election, gate, timing, queued_proposals);
         Ok(this)
     }
@@ -233,7 +251,7 @@ impl Raft {
         election: Arc<ElectionTimer>,
         gate: ReplicationGate,
         timing: Timing,
-        queued_proposals: mpsc::Receiver<Proposal>,
+        queued_proposals: mpsc::Receiver<QueuedProposal>,
     ) {
         let weak = || Arc::downgrade(self);
         spawn(self.log_filter.run(status::run_core_monitor(weak())));
@@ -261,10 +279,11 @@ impl Raft {
     /// Writes the cluster's initial membership. Only one voter calls this, after all voters have
     /// agreed to bootstrap.
     pub(crate) async fn initialize(&self, members: Vec<Member>) -> Result<(), RaftStopped> {
-        let members = members
+        let members: BTreeMap<_, _> = members
             .into_iter()
-            .map(|member| (member.id.as_u64(), member));
-        let members: std::collections::BTreeMap<_, _> = members.collect();
+            .map(|member| (member.id.as_u64(), member))
+            .collect();
+
         let initialize = |core: OpenRaft| async move { core.initialize(members).await };
         match self.call(initialize).await {
             // `NotAllowed` means that this voter was already initialized before a restart.
@@ -304,7 +323,8 @@ impl Raft {
     pub(crate) async fn write(&self, command: Payload) -> Result<Reply, WriteError> {
         let started_at = Instant::now();
         let (responder, completion) = ProgressResponder::complete_only();
-        let proposal = Proposal::Awaited(command, responder);
+        let proposal = QueuedProposal::Awaited(command, responder);
+
         let commit = async {
             self.proposals.send(proposal).await.ok()?;
             completion.await.ok()
@@ -314,6 +334,7 @@ impl Raft {
             result = commit => result,
             () = self.core_stopped.cancelled() => None,
         };
+
         let outcome = outcome.map(|result| result.map_err(RaftError::APIError));
         let reply = write_result(outcome)?.data;
         self.log.metrics().commit_us.record(started_at.elapsed());
@@ -322,8 +343,9 @@ impl Raft {
 
     /// Appends a command if this voter is the leader in `term`, without waiting for it to commit.
     pub(crate) async fn append_in_term(&self, term: u64, command: Payload) {
+        let proposal = QueuedProposal::InTerm(command, term);
         // An error means that this voter has stopped.
-        let _ = self.proposals.send(Proposal::InTerm(command, term)).await;
+        let _ = self.proposals.send(proposal).await;
     }
 
     /// Runs the ReadIndex protocol: returns the index that a voter must apply before it serves a
@@ -333,6 +355,7 @@ impl Raft {
             let confirmed = core.get_read_linearizer(ReadPolicy::ReadIndex).await;
             confirmed.ok().map(|read| read.read_log_id().index())
         };
+
         // Restart the read whenever the membership changes. Otherwise openraft waits for removed
         // voters until its timeout, and all later reads queue behind this one.
         let mut status = self.status.clone();
@@ -351,8 +374,8 @@ impl Raft {
     /// Waits until this voter has applied the log up to `index`. Returns `None` if it stops first.
     pub(crate) async fn wait_until_applied(&self, index: u64) -> Option<()> {
         let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|applied| *applied >= index).await;
-        reached.ok().map(drop)
+        applied.wait_for(|applied| *applied >= index).await.ok()?;
+        Some(())
     }
 
     /// Opens a consistent view of the stored state, for snapshot transfers and backups.
@@ -369,8 +392,9 @@ impl Raft {
         *lock(&self.last_verification)
     }
 
-    /// Fails if reading all rows would stop this voter. Other corruption is no reason to refuse a
-    /// backup: the running voter may have the last readable copy.
+    /// Verifies the rows before a backup, and fails if reading all of them would stop this voter.
+    /// Corruption elsewhere in the file is no reason to refuse a backup, because the running voter
+    /// may have the last readable copy of the data.
     pub(crate) async fn verify_rows(&self) -> Result<(), StorageError> {
         scrubber::verify_rows(self).await
     }
@@ -383,7 +407,7 @@ impl Raft {
         SpooledFrames::start(&self.state, &self.blocking, next)
     }
 
-    /// Returns how much room this voter's memtable has.
+    /// Returns how full this voter's memtable is.
     pub(crate) fn pressure(&self) -> Pressure {
         self.state.pressure()
     }
@@ -393,9 +417,11 @@ impl Raft {
         &self.state
     }
 
-    /// Returns whether the log exceeds `bytes`, besides what may be kept for a catch-up.
+    /// Returns whether the log is larger than `bytes` plus what may be kept for a follower's
+    /// catch-up.
     pub(crate) fn log_exceeds(&self, bytes: u64) -> bool {
-        // Every write gets here, and the second test costs a system call.
+        // Every write calls this, and `catch_up_log_bytes` costs a system call, so it is evaluated
+        // only if there is an excess.
         let excess = self.log_bytes().saturating_sub(bytes);
         excess > 0 && excess > snapshots::catch_up_log_bytes(&self.state)
     }
@@ -422,6 +448,7 @@ impl Raft {
         if members.voters.iter().all(|voters| voters.len() == 1) {
             return Some(Instant::now());
         }
+
         let acked_at = self
             .core
             .data_metrics()
@@ -440,6 +467,7 @@ impl Raft {
             }
             Err(_) => None,
         };
+
         let response = response.unwrap_or(RaftResponse::Unavailable);
         response.encode()
     }
@@ -456,8 +484,8 @@ impl Raft {
         members::lagging_members(&self.core)
     }
 
-    /// Returns the free MiB of this leader's disk, if they do not suffice to send `member` the
-    /// snapshot that it needs.
+    /// If this leader lacks the disk space to send `member` the snapshot that it needs, returns how
+    /// many MiB are free.
     pub(crate) fn lacks_space_for(&self, member: NodeId) -> Option<u64> {
         self.blocked_transfers.free_mib(member)
     }
@@ -490,6 +518,7 @@ impl Raft {
         let metrics = self.core.metrics().borrow_watched().clone();
         let members = self.status.borrow().members.clone();
         let lags = self.lagging_members();
+
         let followers = metrics.replication.into_iter().flatten();
         let successor = followers
             .filter(|(id, _)| {
@@ -503,6 +532,7 @@ impl Raft {
         let Some((successor, _)) = successor else {
             return false;
         };
+
         let transfer =
             |core: OpenRaft| async move { core.trigger().transfer_leader(successor).await };
         if let Some(Ok(())) = self.call(transfer).await {
@@ -510,7 +540,8 @@ impl Raft {
             let leader_changed = status
                 .wait_for(|status| status.leader.is_some_and(|leader| leader != self.local_id));
 
-            // The successor leaves too if all voters are stopping.
+            // Do not wait for a successor that has disconnected, which happens if all voters are
+            // stopping together.
             let mut link_changes = self.links.changes();
             let successor_left = async {
                 while self.links.is_linked(NodeId::from_u64(successor)) {
@@ -526,6 +557,7 @@ impl Raft {
                 () = tokio::time::sleep(LEADER_TRANSFER_TIMEOUT) => {}
             }
         }
+
         true
     }
 
@@ -534,6 +566,7 @@ impl Raft {
         if self.is_leader() {
             self.transfer_leadership().await;
         }
+
         self.log_filter.mark_stopping();
         if let Err(error) = self.log_filter.run(self.core.try_shutdown().boxed()).await {
             tracing::error!(%error, "the Raft core of this voter panicked");
@@ -541,7 +574,7 @@ impl Raft {
     }
 }
 
-/// Spawns a task without its type, because tokio compiles its task code once for each.
+/// Spawns a task as a boxed future, because tokio compiles its task code once for each future type.
 fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(task.boxed());
 }
@@ -584,6 +617,7 @@ impl Drop for Raft {
         if self.core_stopped.is_cancelled() {
             return;
         }
+
         self.log_filter.mark_stopping();
         let core = self.core.clone();
         let shutdown = async move {

@@ -24,15 +24,18 @@ pub(crate) fn replay_entire_log(log: &Log, state: &VoterState) -> io::Result<()>
     let at = state.applied().map_err(io::Error::other)?.at;
     let listener = Weak::<NoopListener>::new() as Weak<dyn ApplyListener>;
     let (applied, _applied_rx) = watch::channel(0);
+
     for_each_unapplied_batch(log, at, |entries| {
         let batch = entries.into_iter().map(|entry| {
             let entry = decode_entry(entry);
             let entry = entry.map_err(|error| io::Error::other(error.to_string()))?;
             Ok((entry, None))
         });
+
         if state.pressure().is_full() {
             state.flush().map_err(io::Error::other)?;
         }
+
         let batch = batch.collect::<io::Result<_>>()?;
         apply(state, &listener, &applied, batch, None)?;
         Ok(())

@@ -75,6 +75,7 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
     }
 }
 
+/// openraft's client for one other voter.
 pub(super) struct RaftPeer {
     to: NodeId,
     links: Arc<Links>,
@@ -86,6 +87,7 @@ pub(super) struct RaftPeer {
     blocked: BlockedTransfers,
     gate: ReplicationGate,
     idle: IdleStream,
+    /// Whether openraft uses this client only for heartbeats, which are retransmitted.
     is_for_heartbeats: bool,
 }
 
@@ -96,6 +98,7 @@ impl RaftPeer {
         if let Some(stream) = idle {
             return Ok(stream);
         }
+
         let open = async {
             let mut stream = self.links.open(self.to).await?;
             stream.send(StreamKind::Appends.encode()).await?;
@@ -118,6 +121,7 @@ impl RaftPeer {
         Ok(stream::unfold(appends, AppendStream::next))
     }
 
+    /// Sends a heartbeat, and repeats it until a copy gets a response: see `heartbeat.rs`.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
@@ -164,10 +168,15 @@ impl RaftPeer {
                 granted,
                 last,
             } => {
-                // Granting a vote fsyncs it, and with it the whole log before it.
-                if let Some(last) = last.filter(|_| granted && !pre_vote) {
+                // Granting a vote fsyncs it, and with it the whole log before it, so the log end
+                // in the response is durable. A pre-vote writes nothing.
+                if granted
+                    && !pre_vote
+                    && let Some(last) = last
+                {
                     self.log_ends.on_vote_granted(vote.term, self.to, last);
                 }
+
                 let last = last.map(log_id);
                 Ok(VoteResponse::new(to_raft_vote(vote), last, granted))
             }
@@ -222,9 +231,12 @@ impl RaftNetworkV2<Types> for RaftPeer {
         // call, and an election without a quorum stays undecided, so it needs its own deadline.
         let term = from_raft_vote(&request.vote).term;
         let deadline = Instant::now() + self.timing.rpc_timeout();
+
         loop {
             let response = self.request_vote(request.clone(), false).await;
-            if response.is_ok() || !self.election.is_undecided(term) || Instant::now() >= deadline {
+            let should_retry =
+                response.is_err() && self.election.is_undecided(term) && Instant::now() < deadline;
+            if !should_retry {
                 return response;
             }
             sleep(self.timing.heartbeat_interval() / 2).await;
@@ -238,6 +250,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
     ) -> RpcResult<VoteResponse<Types>> {
         self.check_campaigning()?;
         let response = self.request_vote(request, true).await?;
+        // Discard the response if this voter has yielded to a rival meanwhile.
         self.check_campaigning()?;
         Ok(response)
     }

@@ -1,5 +1,5 @@
-//! Hands proposals to openraft in batches, by the rule of Nagle's algorithm: while an earlier batch
-//! is uncommitted, new proposals wait for it, but only briefly.
+//! Hands proposals to openraft in batches, following Nagle's algorithm: while an earlier batch is
+//! uncommitted, new proposals wait for it, but only briefly.
 //!
 //! A round of replication costs every voter an fsync, two packets and several thread wake-ups,
 //! which is as much CPU as twenty small commands take. openraft starts a round for whatever has
@@ -24,7 +24,7 @@ use super::gathering::{Gathering, round_timeout};
 use super::types::{Payload, Responder};
 use super::{OpenRaft, Raft};
 
-/// The capacity of the queue, and so the largest batch. Further proposers wait for room.
+/// The capacity of the queue, which is also the largest batch. Further proposers wait for a slot.
 const QUEUED_MAX: usize = 4_096;
 
 /// No batch is submitted while the log has this many entries that are not applied. It is enough for
@@ -34,60 +34,77 @@ const UNAPPLIED_MAX: u64 = 16_384;
 /// How often a leader that is not applying checks whether it was deposed.
 const DEPOSED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) enum Proposal {
+/// A command that waits to be submitted to openraft.
+pub(super) enum QueuedProposal {
     /// The responder receives the outcome. If it is dropped instead, the outcome is unknown.
     Awaited(Payload, Responder),
-    /// Is appended only if this voter leads in the given term.
+    /// The command is appended only if this voter leads in the given term.
     InTerm(Payload, u64),
 }
 
-pub(super) fn queue() -> (mpsc::Sender<Proposal>, mpsc::Receiver<Proposal>) {
+pub(super) fn queue() -> (mpsc::Sender<QueuedProposal>, mpsc::Receiver<QueuedProposal>) {
     mpsc::channel(QUEUED_MAX)
 }
 
 /// Submits the queued proposals in order, until the voter is dropped.
-pub(super) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<Proposal>) {
+pub(super) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<QueuedProposal>) {
     let Some(mut applied) = raft.upgrade().map(|voter| voter.applied.clone()) else {
         return;
     };
+
     let mut gathering = Gathering::default();
     loop {
         let mut batch = Vec::new();
         queue.recv_many(&mut batch, QUEUED_MAX).await;
-        if let Some((size, until)) = gathering.take_target(Instant::now())
-            && timeout_at(until, fill(&mut batch, &mut queue, size))
-                .await
-                .is_err()
-        {
-            gathering.on_missed();
+
+        // Give the writers of the last round time to join this batch.
+        if let Some((target_size, until)) = gathering.take_target(Instant::now()) {
+            let filled = timeout_at(until, fill(&mut batch, &mut queue, target_size)).await;
+            if filled.is_err() {
+                gathering.on_missed();
+            }
         }
         let size = batch.len();
+
+        // Hold the batch back until apply has caught up with the log.
         while has_backlog(&raft, &mut applied) {
             if let Ok(Err(_)) = timeout(DEPOSED_POLL_INTERVAL, applied.changed()).await {
                 return;
             }
         }
+
         let Some(voter) = raft.upgrade() else { return };
         // tokio's cooperative budget would let the core run in the middle of a batch, and split it.
         let submit_all = |core| unconstrained(submit(core, batch));
         voter.call(submit_all).await;
         drop(voter);
-        // On a slower link or disk, rounds overlap instead, and waiting would cost throughput.
-        if timeout(round_timeout(size), applied.changed())
-            .await
-            .is_ok()
-        {
+
+        // Wait for this round, so that the proposals which arrive meanwhile form one batch. The
+        // wait is short because on a slower link or disk it would cost throughput. There, the
+        // rounds overlap instead.
+        let round = timeout(round_timeout(size), applied.changed()).await;
+        if round.is_ok() {
             gathering.on_applied(size, queue.len(), Instant::now());
         }
     }
 }
 
 /// Receives until `batch` has at least `size` proposals, or the voter is dropped. Cancel safe.
-async fn fill(batch: &mut Vec<Proposal>, queue: &mut mpsc::Receiver<Proposal>, size: usize) {
-    while batch.len() < size && queue.recv_many(batch, QUEUED_MAX - batch.len()).await > 0 {}
+async fn fill(
+    batch: &mut Vec<QueuedProposal>,
+    queue: &mut mpsc::Receiver<QueuedProposal>,
+    size: usize,
+) {
+    while batch.len() < size {
+        let capacity = QUEUED_MAX - batch.len();
+        if queue.recv_many(batch, capacity).await == 0 {
+            return;
+        }
+    }
 }
 
-/// A voter that is not the leader has none, because it rejects proposals immediately.
+/// Returns whether too many entries are waiting to be applied. A voter that is not the leader never
+/// has a backlog, because it rejects proposals immediately.
 fn has_backlog(raft: &Weak<Raft>, applied: &mut watch::Receiver<u64>) -> bool {
     let applied = *applied.borrow_and_update();
     raft.upgrade().is_some_and(|voter| {
@@ -96,13 +113,13 @@ fn has_backlog(raft: &Weak<Raft>, applied: &mut watch::Receiver<u64>) -> bool {
     })
 }
 
-async fn submit(core: OpenRaft, batch: Vec<Proposal>) {
+async fn submit(core: OpenRaft, batch: Vec<QueuedProposal>) {
     for proposal in batch {
         let sent = match proposal {
-            Proposal::Awaited(command, responder) => {
+            QueuedProposal::Awaited(command, responder) => {
                 core.client_write_ff(command, Some(responder)).await
             }
-            Proposal::InTerm(command, term) => core.write(command).with_leader(term).await,
+            QueuedProposal::InTerm(command, term) => core.write(command).with_leader(term).await,
         };
         if sent.is_err() {
             // The core has stopped.
@@ -117,8 +134,8 @@ mod tests {
 
     use super::*;
 
-    fn proposal() -> Proposal {
-        Proposal::InTerm(Payload([1].into()), 1)
+    fn proposal() -> QueuedProposal {
+        QueuedProposal::InTerm(Payload([1].into()), 1)
     }
 
     #[tokio::test]

@@ -16,16 +16,22 @@ const START_DELAY: Duration = Duration::from_secs(10);
 /// The rate at which a background pass reads.
 const BYTES_PER_SECOND: usize = 4 * 1024 * 1024;
 
-/// The pause after a step or a pass is this multiple of its duration. The bounds are for a pass.
+/// The pause after a step or a pass is this multiple of its duration. The minimum and the maximum
+/// apply only to the pause after a pass.
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The fill of the memtable at which the verification before a backup yields after every step.
+/// From this fill of the memtable on, the verification before a backup gives up the writer thread
+/// after every step.
 const TURN_FILL_PERCENT_MAX: u64 = 90;
 
-/// Bounds a turn, because two concurrent backups also wait for each other's.
+/// The longest turn on the writer thread. A turn lasts as long as it has waited, so without a bound
+/// two concurrent backups would keep lengthening each other's turns.
 const TURN_MAX: Duration = Duration::from_secs(10);
+
+/// A step reads at least the file's size divided by this. See [`step_bytes`].
+const STEP_FILE_DIVISOR: u64 = 256;
 
 /// The result of the latest pass that reached its end or found corruption.
 #[derive(Debug, Clone, Copy)]
@@ -42,6 +48,7 @@ pub(super) async fn run_scrubber(raft: Weak<Raft>) {
     loop {
         sleep(delay).await;
         let Some(raft) = raft.upgrade() else { return };
+
         let started_at = *pass_started_at.get_or_insert_with(Instant::now);
         let step_started_at = Instant::now();
         match step(&raft, cursor).await {
@@ -60,18 +67,23 @@ pub(super) async fn run_scrubber(raft: Weak<Raft>) {
             Err(StorageError::Closed) => return,
             Err(error) => tracing::warn!(%error, "cannot verify this voter's state"),
         }
+
+        // The pass has ended or failed, so start over after a long pause.
         cursor = ScrubCursor::START;
         pass_started_at = None;
         delay = (PAUSE_FACTOR * started_at.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX);
     }
 }
 
-/// See [`Raft::verify_rows`].
+/// Implements [`Raft::verify_rows`].
 pub(super) async fn verify_rows(raft: &Raft) -> Result<(), StorageError> {
     let mut cursor = ScrubCursor::FIRST_ROW;
     loop {
-        let (state, bytes_max, queued_at) = (raft.state.clone(), step_bytes(raft), Instant::now());
+        let state = raft.state.clone();
+        let bytes_max = step_bytes(raft);
+        let queued_at = Instant::now();
         let turn = move || take_turn(&state, cursor, bytes_max, queued_at.elapsed());
+
         let result = raft.blocking.run_on_writer(turn).await;
         match result.unwrap_or(Err(StorageError::Closed)) {
             Ok(Some(next)) => cursor = next,
@@ -97,6 +109,7 @@ fn take_turn(
     let ends_at = Instant::now() + waited.min(TURN_MAX);
     let may_continue =
         || Instant::now() < ends_at && state.pressure().percent() < TURN_FILL_PERCENT_MAX;
+
     loop {
         match state.scrub(&cursor, bytes_max)? {
             Some(next) if may_continue() => cursor = next,
@@ -105,26 +118,33 @@ fn take_turn(
     }
 }
 
-/// Each step also reads all checksums, a thousandth of the file, so steps grow with the file.
+/// Returns how many bytes one step verifies. Each step also reads all checksums, which are a
+/// thousandth of the file, so steps grow with the file.
 fn step_bytes(raft: &Raft) -> usize {
-    BYTES_PER_SECOND.max((raft.state.file_bytes() / 256) as usize)
+    BYTES_PER_SECOND.max((raft.state.file_bytes() / STEP_FILE_DIVISOR) as usize)
 }
 
 async fn step(raft: &Raft, cursor: ScrubCursor) -> Result<Option<ScrubCursor>, StorageError> {
-    let (state, bytes_max) = (raft.state.clone(), step_bytes(raft));
+    let state = raft.state.clone();
+    let bytes_max = step_bytes(raft);
     let scrub = move || state.scrub(&cursor, bytes_max);
     let result = raft.blocking.run_on_writer(scrub).await;
     result.unwrap_or(Err(StorageError::Closed))
 }
 
+/// Publishes the result of a pass.
 fn record(raft: &Raft, corruption: Option<&StorageError>) {
     let is_corrupt = corruption.is_some();
     let at = Instant::now();
     let previous = lock(&raft.last_verification).replace(Verification { at, is_corrupt });
+
     let metrics = raft.log.metrics();
     metrics.state_verifications.increment();
     metrics.state_corrupt.set(is_corrupt.into());
-    if let Some(error) = corruption.filter(|_| previous.is_none_or(|last| !last.is_corrupt)) {
+
+    // Log corruption when it is first found, and not again after every pass.
+    let was_corrupt = previous.is_some_and(|last| last.is_corrupt);
+    if !was_corrupt && let Some(error) = corruption {
         tracing::error!(%error, "the verification of this voter's state has failed");
     }
 }

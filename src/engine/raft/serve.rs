@@ -28,38 +28,47 @@ pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> Ra
             transfer,
             pre_vote,
         } => {
-            // The leader itself requested a leadership transfer, so its lease does not apply.
+            // Refuse candidates while the leader's lease is running. The lease does not apply to a
+            // leadership transfer, which the leader itself has requested.
             if !transfer {
                 if raft.election.has_leader() {
                     return RaftResponse::Unavailable;
                 }
                 election::suspect_leader(raft).await;
             }
+
             if !pre_vote && history::is_current(raft, vote) {
                 history::prepare_for(raft, vote);
             }
+
             // The wire format does not name the leader that requested the transfer. openraft waives
             // its lease only for the leader that this voter follows, so name that one.
-            let transfer_from = raft.log.vote().filter(|_| transfer).map(to_raft_vote);
+            let transfer_from = if transfer {
+                raft.log.vote().map(to_raft_vote)
+            } else {
+                None
+            };
             let vote_request = VoteRequest {
                 vote: to_raft_vote(vote),
                 last_log_id: last.map(log_id),
                 leadership_transfer_from: transfer_from,
             };
+
             let response = if pre_vote {
                 raft.core.pre_vote(vote_request).await
             } else {
                 raft.core.vote(vote_request).await
             };
-            if pre_vote
-                && response
-                    .as_ref()
-                    .is_ok_and(|response| response.vote_granted)
-            {
+
+            let is_granted = response
+                .as_ref()
+                .is_ok_and(|response| response.vote_granted);
+            if pre_vote && is_granted {
                 let own_rank = (raft.log.last(), raft.local_id);
                 raft.election
                     .on_pre_vote_granted(own_rank, (last, vote.node));
             }
+
             response.map_or(RaftResponse::Unavailable, |response| RaftResponse::Vote {
                 vote: from_raft_vote(&response.vote),
                 granted: response.vote_granted,
@@ -83,8 +92,9 @@ pub(super) async fn handle_request(raft: &Arc<Raft>, request: RaftRequest) -> Ra
 /// Serves a leader's AppendEntries stream until it ends.
 pub(super) async fn serve_appends(raft: &Arc<Raft>, stream: FrameStream) {
     let (mut tx, mut rx) = stream.split();
+
     if let Some(Ok(first)) = rx.next().await.map(|frame| Append::decode(&frame)) {
-        if let Some(vote) = history::outbid_rival(raft, first.vote) {
+        if let Some(vote) = history::deposing_vote(raft, first.vote) {
             let _ = tx.send(Appended::HigherVote(vote).encode()).await;
         } else {
             raft.election.on_append(first.vote);
@@ -93,6 +103,7 @@ pub(super) async fn serve_appends(raft: &Arc<Raft>, stream: FrameStream) {
             }
         }
     }
+
     // Finish the stream so that the last response is delivered. It may be a conflict, without which
     // the leader would resend the same entries.
     tx.finish();
@@ -100,13 +111,18 @@ pub(super) async fn serve_appends(raft: &Arc<Raft>, stream: FrameStream) {
 
 /// Passes a stream's requests to openraft and sends its responses.
 async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut FrameSender) {
-    let (leader, election) = (first.vote, raft.election.clone());
+    let leader = first.vote;
+    let election = raft.election.clone();
     let rest = rest.map(move |frame| {
-        // The checks of the first request hold only for its leader.
-        let append = Append::decode(&frame).ok().filter(|it| it.vote == leader)?;
+        let append = Append::decode(&frame).ok()?;
+        // The checks of the first request hold only for the leader that sent it.
+        if append.vote != leader {
+            return None;
+        }
         election.on_append(leader);
         Some(append)
     });
+
     // openraft's task owns the stream, and must not keep this voter alive.
     let voter = Arc::downgrade(raft);
     let requests = stream::iter([Some(first)]).chain(rest).then(move |append| {
@@ -114,14 +130,20 @@ async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut F
         async move {
             let append = append?;
             wait_for_apply(&voter, &append).await;
+
             let positions = append.entries.iter().map(|(at, _)| *at).chain(append.prev);
             let fits = history::check_positions(&*voter.upgrade()?, leader, positions);
-            decode_append(append).filter(|_| fits)
+            if !fits {
+                return None;
+            }
+            decode_append(append)
         }
     });
+
     // A malformed or refused message ends the stream.
     let requests = requests.take_while(|request| ready(request.is_some()));
     let mut results = std::pin::pin!(raft.core.stream_append(requests.filter_map(ready)));
+
     while let Some(Ok(result)) = results.next().await {
         let response = match result {
             Ok(matched) => Appended::UpTo(matched.as_ref().map(position)),
@@ -137,13 +159,16 @@ async fn append(raft: &Arc<Raft>, first: Append, rest: FrameReceiver, tx: &mut F
 /// Slows down a catch-up from the log that outruns apply.
 ///
 /// Raft compares only logs, so this voter could otherwise be promoted or elected with minutes of
-/// entries still to apply. Only entries that are already committed wait, and only while the other
-/// voters form a quorum: new entries queue behind them.
+/// entries still to apply. Only entries that are already committed wait. They wait only while the
+/// other voters form a quorum, because new entries queue behind them and would not commit
+/// otherwise.
 async fn wait_for_apply(voter: &Weak<Raft>, append: &Append) {
     let last = append.entries.last();
-    if last.is_none_or(|(at, _)| append.committed < Some(*at)) {
+    let is_catch_up = last.is_some_and(|(at, _)| Some(*at) <= append.committed);
+    if !is_catch_up {
         return;
     }
+
     let has_backlog = |raft: &Raft| {
         let applied = *raft.applied.borrow();
         raft.log.bytes_after(applied) > LOG_BYTES_KEPT
@@ -153,6 +178,7 @@ async fn wait_for_apply(voter: &Weak<Raft>, append: &Append) {
         members.is_quorum(|id| *id != raft.local_id && raft.links.is_linked(*id))
     };
     let must_wait = |raft: Arc<Raft>| has_backlog(&raft) && has_quorum_of_others(&raft);
+
     let deadline = Instant::now() + APPLY_WAIT_MAX;
     while Instant::now() < deadline && voter.upgrade().is_some_and(must_wait) {
         sleep(APPLY_POLL_INTERVAL).await;

@@ -13,6 +13,7 @@ use crate::engine::storage::{SpoolError, SpoolReader, VoterState};
 /// each of them grow the file.
 const WRITER_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// Frames that a background task writes to a spool file, and that are read back by number.
 pub(crate) struct SpooledFrames {
     /// `None` only during the drop.
     reader: Option<SpoolReader>,
@@ -29,6 +30,7 @@ impl SpooledFrames {
         let (writer, reader) = state.spool()?;
         let pool = blocking.clone();
         let blocking = blocking.clone();
+
         super::spawn(async move {
             // Prefer the state's writer thread, because this refills redb's cache. Write one frame
             // per call, because the voter may be waiting for that thread.
@@ -43,10 +45,12 @@ impl SpooledFrames {
                     pool.run_on_writer(write_frame).await
                 };
                 is_writer_busy |= queued_at.elapsed() > WRITER_WAIT_MAX;
+
                 // A panic ends the loop, and the reader reports the failure.
                 remaining = written.ok().flatten();
             }
         });
+
         let reader = Some(reader);
         Ok(Self { reader, blocking })
     }
@@ -57,14 +61,16 @@ impl SpooledFrames {
         let Some(frame) = reader.frame(n).await? else {
             return Ok(None);
         };
+
         let read = self.blocking.run(move || frame.read()).await;
         let read = read.map_err(|error| SpoolError::Failed(error.to_string()))?;
         read.map(Some)
     }
 }
 
-/// Closing the unlinked file frees its blocks, which takes seconds for gigabytes. On the Raft
-/// thread that would cause an election, and the transfer would start over just before its end.
+/// Closes the file on a blocking thread. It is unlinked, so closing it frees its blocks, which
+/// takes seconds for gigabytes. On the Raft thread that would cause an election, and the transfer
+/// would start over just before its end.
 impl Drop for SpooledFrames {
     fn drop(&mut self) {
         let reader = self.reader.take();

@@ -77,7 +77,7 @@ impl StateStore {
     /// Waits until the memtable may take another batch. It returns immediately unless the writes
     /// outrun the disk: see
     /// [`Pressure::apply_delay`](crate::engine::storage::Pressure::apply_delay).
-    async fn wait_for_room(&self) -> io::Result<()> {
+    async fn wait_for_memtable(&self) -> io::Result<()> {
         let mut pressure = self.state.pressure();
         while !pressure.apply_delay().is_zero() {
             sleep(pressure.apply_delay().min(FLUSH_POLL_INTERVAL)).await;
@@ -86,11 +86,21 @@ impl StateStore {
         if !pressure.is_full() {
             return Ok(());
         }
+
+        // The memtable is full, so flush it. The writer thread checks again, because a snapshot
+        // that is ahead in its queue may have flushed it by then.
         let state = self.state.clone();
-        // A snapshot that is ahead of this in the writer's queue makes room too.
-        let flush = move || state.pressure().is_full().then(|| state.flush());
-        // Either makes room when it begins, and may take a minute to end. If it fails later, the
-        // state is poisoned, which stops the voter.
+        let flush = move || {
+            if state.pressure().is_full() {
+                state.flush()
+            } else {
+                Ok(())
+            }
+        };
+
+        // A flush may take a minute, but its rows stop counting toward the limit as soon as it
+        // begins, so wait only for that. If it fails later, the state is poisoned, which stops the
+        // voter.
         let has_begun = async {
             while self.state.pressure().is_full() {
                 sleep(FLUSH_POLL_INTERVAL).await;
@@ -98,9 +108,7 @@ impl StateStore {
         };
         tokio::select! {
             biased;
-            flushed = self.blocking.run_on_writer(flush) => {
-                flushed?.unwrap_or(Ok(())).map_err(io::Error::other)
-            }
+            flushed = self.blocking.run_on_writer(flush) => flushed?.map_err(io::Error::other),
             () = has_begun => Ok(()),
         }
     }
@@ -108,7 +116,8 @@ impl StateStore {
     /// Applies a batch inline, and moves to a blocking thread only if it is slow. Most batches
     /// touch only memory and take less time than waking a thread.
     async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
-        self.wait_for_room().await?;
+        self.wait_for_memtable().await?;
+
         let time_limit = Some(INLINE_APPLY_TIMEOUT);
         let remaining = apply(
             &self.state,
@@ -120,11 +129,13 @@ impl StateStore {
         if remaining.is_empty() {
             return Ok(());
         }
+
         let state = self.state.clone();
         let listener = self.listener.clone();
         let applied = self.applied.clone();
         let work = move || apply(&state, &listener, &applied, remaining, None);
-        self.blocking.run(work).await?.map(drop)
+        self.blocking.run(work).await??;
+        Ok(())
     }
 }
 
@@ -137,15 +148,17 @@ pub(super) fn apply(
     batch: Vec<EntryResponder<Types>>,
     time_limit: Option<Duration>,
 ) -> io::Result<Vec<EntryResponder<Types>>> {
-    let mut last = None;
     let started_at = Instant::now();
     let mut batch = VecDeque::from(batch);
+    let mut last = None;
     let mut membership = None;
+
     let mut rows = state.write().map_err(io::Error::other)?;
     let mut changes = Vec::with_capacity(batch.len());
     let mut replies = Vec::new();
     // Interns records by the version at which they were decided.
     let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();
+
     while let Some((entry, responder)) = batch.pop_front() {
         let at = position(&entry.log_id);
         let version = Version::new(at.index);
@@ -165,6 +178,8 @@ pub(super) fn apply(
                          ({error}); run the same raft-once version as the other voters"
                     ))
                 })?;
+
+                // A slow command cannot be interrupted, so leave it to the call without a limit.
                 if time_limit.is_some()
                     && let Op::Lease(step) = &command.op
                     && lease::is_slow(&rows, command.group, step).map_err(io::Error::other)?
@@ -172,6 +187,7 @@ pub(super) fn apply(
                     batch.push_front((entry, responder));
                     break;
                 }
+
                 let names = match &command.op {
                     Op::Lease(step) => lease::affected_by(&rows, command.group, step),
                     Op::Task(step) => Ok(vec![step.task.clone()]),
@@ -180,27 +196,37 @@ pub(super) fn apply(
                 let names = names.map_err(io::Error::other)?;
                 let mut reply =
                     state_machine::apply(&mut rows, version, &command).map_err(io::Error::other)?;
+
                 // Thousands of replies may carry the same large value, so they share one copy.
                 if let (Some(record), Some(_)) = (&mut reply.record, &responder) {
                     let interned = records.entry(record.version);
                     *record = interned.or_insert_with(|| record.clone()).clone();
                 }
+
                 tracing::debug!(group = ?command.group, %version, %command, "applied");
                 changes.push(applied_change(version, command, &reply, names));
                 reply
             }
         };
+
         last = Some(at);
-        replies.extend(responder.map(|responder| (responder, reply)));
+        if let Some(responder) = responder {
+            replies.push((responder, reply));
+        }
         if time_limit.is_some_and(|limit| started_at.elapsed() > limit) {
             break;
         }
     }
+
+    // There is nothing to commit if the batch was empty or began with a slow command.
     let Some(last) = last else {
         return Ok(batch.into());
     };
+
     rows.commit(last, membership.as_deref())
         .map_err(io::Error::other)?;
+
+    // The replies go last, as the module's invariant requires.
     if let Some(listener) = listener.upgrade() {
         listener.on_applied(&changes);
     }
@@ -211,6 +237,7 @@ pub(super) fn apply(
     Ok(batch.into())
 }
 
+/// Describes what an applied command has changed.
 fn applied_change(
     version: Version,
     command: Command,
@@ -218,6 +245,7 @@ fn applied_change(
     names: Vec<String>,
 ) -> AppliedChange {
     let record = reply.record.as_ref();
+    // A command has decided its slot if the record carries the command's own version.
     let has_won = record.is_some_and(|record| record.version == version);
     AppliedChange {
         group: command.group,
@@ -259,6 +287,7 @@ impl RaftStateMachine<Types> for StateStore {
                 bytes = 0;
             }
         }
+
         self.apply_batch(batch).await
     }
 
@@ -276,11 +305,13 @@ impl RaftStateMachine<Types> for StateStore {
             // applied state. It never is, because they are the same rows.
             return Ok(());
         }
+
         // Do not fsync the log here. openraft may have truncated entries that this voter
         // acknowledged, and they must survive a crash until the snapshot replaces them.
         let Some(at) = meta.last_log_id.as_ref().map(position) else {
             return Ok(());
         };
+
         let state = self.state.clone();
         let members = Members::from(&meta.last_membership);
         state.before_sync().await;
@@ -289,6 +320,7 @@ impl RaftStateMachine<Types> for StateStore {
             .run_on_writer(install)
             .await?
             .map_err(io::Error::other)?;
+
         self.applied.send_replace(at.index);
         if let Some(listener) = self.listener.upgrade() {
             listener.on_snapshot_installed();
@@ -296,12 +328,16 @@ impl RaftStateMachine<Types> for StateStore {
         Ok(())
     }
 
-    /// Returns the rows that are flushed, which cover every purged entry. Apply and startup wait
-    /// for this call, so it must not flush the others, which can take a minute.
+    /// Returns the rows that are already flushed, which cover every purged entry. This must not
+    /// flush the memtable, which can take a minute, because apply and startup wait for this call.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let reader = self.state.read_flushed().map_err(io::Error::other)?;
         let meta = snapshot_meta(&reader.applied())?;
-        Ok(meta.last_log_id.is_some().then(|| Snapshot {
+        if meta.last_log_id.is_none() {
+            return Ok(None);
+        }
+
+        Ok(Some(Snapshot {
             meta,
             snapshot: SnapshotData::Rows(Arc::new(reader)),
         }))

@@ -28,12 +28,18 @@ pub(super) fn watch(
 
 /// Cancels `core_stopped` once the core has stopped and its task has been joined.
 pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
-    let handles = |voter: Arc<Raft>| (voter.core.metrics(), voter.core_stopped.clone());
-    let Some((mut metrics, core_stopped)) = raft.upgrade().map(handles) else {
-        return;
+    let (mut metrics, core_stopped) = match raft.upgrade() {
+        Some(voter) => (voter.core.metrics(), voter.core_stopped.clone()),
+        None => return,
     };
     let _cancel = core_stopped.drop_guard();
-    while metrics.borrow_watched().running_state.is_ok() && metrics.changed().await.is_ok() {}
+
+    while metrics.borrow_watched().running_state.is_ok() {
+        if metrics.changed().await.is_err() {
+            break;
+        }
+    }
+
     if let Some(raft) = raft.upgrade() {
         raft.log_filter.mark_stopping();
         // An error means that the core panicked, which has already been logged.
@@ -41,10 +47,12 @@ pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
     }
 }
 
+/// Publishes every change of the core's status, and finally the reason why it has stopped.
 async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
     let mut metrics = core.server_metrics();
     let mut membership = None;
     let mut members = Arc::default();
+
     loop {
         // These metrics change with every message from the leader, so convert only a new membership.
         let current = metrics.borrow_and_update().clone();
@@ -52,6 +60,7 @@ async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
             members = Arc::new(Members::from(&*current.membership_config));
             membership = Some(current.membership_config);
         }
+
         let next = RaftStatus {
             term: current.vote.leader_id.term,
             leader: current.current_leader.map(NodeId::from_u64),
@@ -63,10 +72,12 @@ async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
             *status = next;
             changed
         });
+
         if metrics.changed().await.is_err() {
             break;
         }
     }
+
     let state = core.metrics().borrow_watched().running_state.clone();
     let reason = match state {
         Err(error) => error.to_string(),

@@ -124,27 +124,30 @@ impl Members {
     }
 
     fn from_openraft(at: Option<LogPosition>, membership: &Membership<u64, Member>) -> Self {
-        let set = |voters: &BTreeSet<u64>| voters.iter().map(|id| NodeId::from_u64(*id)).collect();
-        let node = |(id, member): (&u64, &Member)| (NodeId::from_u64(*id), member.clone());
+        let to_node_ids =
+            |voters: &BTreeSet<u64>| voters.iter().map(|id| NodeId::from_u64(*id)).collect();
+        let to_node = |(id, member): (&u64, &Member)| (NodeId::from_u64(*id), member.clone());
+        let voter_sets = membership.get_joint_config().iter();
         Self {
             at,
-            voters: membership.get_joint_config().iter().map(set).collect(),
-            nodes: membership.nodes().map(node).collect(),
+            voters: voter_sets.map(to_node_ids).collect(),
+            nodes: membership.nodes().map(to_node).collect(),
         }
     }
 
     fn to_openraft(&self) -> Membership<u64, Member> {
-        let set = |voters: &BTreeSet<NodeId>| voters.iter().map(|id| id.as_u64()).collect();
+        let to_raw_ids = |voters: &BTreeSet<NodeId>| voters.iter().map(|id| id.as_u64()).collect();
         let nodes: BTreeMap<u64, Member> = self
             .nodes
             .iter()
             .map(|(id, member)| (id.as_u64(), member.clone()))
             .collect();
+
         if self.voters.is_empty() {
             Membership::default()
         } else {
             // This cannot fail: every voter of a logged membership is among its nodes.
-            Membership::new(self.voters.iter().map(set).collect(), nodes).unwrap_or_default()
+            Membership::new(self.voters.iter().map(to_raw_ids).collect(), nodes).unwrap_or_default()
         }
     }
 }
@@ -218,6 +221,7 @@ pub(super) fn decode_entry(entry: LogEntry) -> Result<RaftEntry, MalformedError>
         }
         Some(_) => EntryPayload::Normal(Payload(entry.payload)),
     };
+
     let log_id = log_id(entry.at);
     Ok(RaftEntry { log_id, payload })
 }

@@ -46,8 +46,9 @@ pub(super) enum TransferError {
     RolledBack,
 }
 
-/// How many bytes may be in flight. It doubles with each round trip, as in TCP's slow start. One
-/// page is always allowed, so the first page of a transfer travels alone.
+/// Limits the bytes in flight. The limit doubles with each round trip, as in TCP's slow start, and
+/// is halved after a slow page. One page is always allowed, so the first page of a transfer travels
+/// alone.
 struct PageWindow {
     bytes: usize,
     bytes_max: usize,
@@ -86,7 +87,10 @@ where
     };
     let mut in_flight = VecDeque::<SentPage>::new();
     let mut next_index = 0;
+
     loop {
+        // Fill the window. The size is checked before a page is added, so even an empty window
+        // admits one page.
         while in_flight.iter().map(|sent| sent.bytes).sum::<usize>() <= window.bytes
             && let Some(page) = pages.page(next_index).await?
         {
@@ -98,32 +102,39 @@ where
             });
             next_index += 1;
         }
+
+        // Wait for the response to the oldest page.
         let Some(sent) = in_flight.pop_front() else {
             return Ok(());
         };
         let response = sent.response.await.ok().flatten();
-        match response
+        let requested = response
             .map(|page_request| pages.index_of(&page_request))
-            .transpose()?
-        {
+            .transpose()?;
+
+        match requested {
+            // The follower has stored the page, and may already have later ones.
             Some(requested_index) if requested_index > sent.index => {
                 window.on_stored(sent.bytes, sent.sent_at.elapsed());
                 next_index = next_index.max(requested_index);
             }
-            // Followers before 0.1.2 discard a page that has overtaken another, so the rest of this
-            // transfer goes one page at a time.
+            // The follower has not stored the page. Releases before 0.1.2 discard a page that has
+            // overtaken another, so the rest of this transfer goes one page at a time.
             Some(requested_index) => {
                 in_flight.clear();
-                (window.bytes, window.bytes_max) = (0, 0);
+                window.bytes = 0;
+                window.bytes_max = 0;
                 next_index = requested_index;
             }
+            // The follower did not respond. When it does, continue from the page that it requests.
             None => {
                 in_flight.clear();
                 window.bytes = 0;
-                next_index =
-                    pages.index_of(&resume(&send, sent.sent_at + RESUME_TIMEOUT).await?)?;
+                let page_request = resume(&send, sent.sent_at + RESUME_TIMEOUT).await?;
+                next_index = pages.index_of(&page_request)?;
             }
         }
+
         on_progress();
     }
 }
@@ -170,6 +181,7 @@ impl SpooledPages {
             }
             Ok::<_, StorageError>(page.map(|page| page.encode()))
         };
+
         Ok(Self {
             frames: SpooledFrames::start(state, blocking, next_page)?,
             requests,

@@ -1,12 +1,13 @@
-//! Detects a leader whose history differs from what this voter has committed, and retires the voter.
+//! Detects a leader whose history differs from what this voter has committed, and retires the
+//! voter.
 //!
 //! After an old copy has voted, it no longer holds that a leader has every committed entry, that a
-//! term has one leader, or that a position identifies an entry. openraft relies on all three, so they
-//! are checked before it sees a message:
+//! term has one leader, or that a position identifies an entry. openraft relies on all three, so
+//! they are checked before it sees a message:
 //!
-//! - Every position that the leader names must fit this voter's last committed one.
-//! - Once for each leader, the entries around that one are compared by their checksums.
-//! - A second leader of one term is answered with the next term, which forces an election.
+//! - Every position that the leader names must fit this voter's last committed position.
+//! - Once for each leader, the entries around that position are compared by their checksums.
+//! - A second leader of one term receives a vote of the next term, which forces an election.
 //!
 //! A leader of an earlier release has no checksums, so only its positions and snapshots are checked.
 
@@ -31,12 +32,15 @@ use crate::sync::lock;
 /// put the same command at the same position of both histories.
 const COMMITTED_ENTRIES: u64 = 8;
 
-/// The most payload that one comparison reads: about twice as many of the largest entries.
+/// The most payload that one comparison reads. It holds about twice `COMMITTED_ENTRIES` entries of
+/// the largest size.
 const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A leader's term, ID and process. A disk that is rolled back can win the same term again.
+/// A leader's term, node ID and incarnation. The term and the ID alone do not identify its log,
+/// because a disk that is rolled back can win the same term again.
 type LeaderEpoch = (u64, NodeId, u64);
 
+/// What a follower remembers between its checks of the leader.
 pub(in crate::engine::raft) struct HistoryCheck {
     /// The state's position at startup. After a crash it can be ahead of the log's commit record.
     applied_at_start: Option<LogPosition>,
@@ -47,7 +51,9 @@ pub(in crate::engine::raft) struct HistoryCheck {
 /// Why a comparison has not confirmed the other voter's log.
 #[derive(PartialEq, Eq)]
 enum Unconfirmed {
+    /// The two histories have diverged.
     Differs,
+    /// The comparison failed or was inconclusive, and is repeated with the next attempt.
     Unknown,
 }
 
@@ -59,6 +65,7 @@ impl HistoryCheck {
         }
     }
 
+    /// Returns the cell of `epoch`, which replaces that of any other epoch.
     fn cell_for(&self, epoch: LeaderEpoch) -> Arc<OnceCell<()>> {
         let mut compared = lock(&self.compared);
         compared.take_if(|(latest, _)| *latest != epoch);
@@ -67,24 +74,27 @@ impl HistoryCheck {
     }
 }
 
+/// Returns the last position that this voter knows to be committed.
 fn committed(raft: &Raft) -> Option<LogPosition> {
     let logged = raft.log.committed().max(raft.log.purged());
     logged.max(raft.history.applied_at_start)
 }
 
-/// Returns whether openraft would follow `leader`. An earlier one may lack committed entries.
+/// Returns whether openraft would follow `leader`. Only such a leader is checked, because an
+/// earlier one may legitimately lack committed entries.
 pub(in crate::engine::raft) fn is_current(raft: &Raft, leader: Vote) -> bool {
     let is_superseded = |own: Vote| own.term > leader.term || are_rivals(own, leader);
     !raft.log.vote().is_some_and(is_superseded)
 }
 
+/// Returns whether the votes name two different leaders of one term.
 fn are_rivals(a: Vote, b: Vote) -> bool {
     a.committed && b.committed && a.term == b.term && a.node != b.node
 }
 
 /// If this voter follows another leader of the same term, returns a vote that deposes `leader`.
 /// Otherwise the two would reject each other indefinitely, and never compare their logs.
-pub(in crate::engine::raft) fn outbid_rival(raft: &Raft, leader: Vote) -> Option<Vote> {
+pub(in crate::engine::raft) fn deposing_vote(raft: &Raft, leader: Vote) -> Option<Vote> {
     let own = raft.log.vote().filter(|own| are_rivals(*own, leader))?;
     Some(Vote {
         term: own.term + 1,
@@ -108,7 +118,9 @@ pub(in crate::engine::raft) fn check_positions(
     leader: Vote,
     mut positions: impl Iterator<Item = LogPosition>,
 ) -> bool {
-    // Read the position before the vote, which then is at least the term that committed it.
+    // Read the committed position before the vote, so that the vote's term is at least the term
+    // that committed it. In the other order, a newer leader could commit an entry in between, and
+    // the deposed leader would be blamed for lacking it.
     if let Some(own) = committed(raft)
         && is_current(raft, leader)
         && let Some(theirs) = positions.find(|theirs| !fit_one_log(own, *theirs))
@@ -116,6 +128,7 @@ pub(in crate::engine::raft) fn check_positions(
         tracing::error!(?own, ?theirs, "the leader's log lacks a committed entry");
         raft.links.retire(Retirement::Diverged);
     }
+
     raft.links.local.retirement().is_none()
 }
 
@@ -125,6 +138,7 @@ pub(in crate::engine::raft) async fn check_entries(raft: &Raft, leader: Vote) ->
     if !is_current(raft, leader) {
         return true;
     }
+
     let result = compare_once(raft, leader).await;
     if result == Err(Unconfirmed::Differs) {
         tracing::error!("the leader's log has other entries than this voter's");
@@ -141,6 +155,8 @@ pub(in crate::engine::raft) fn prepare_for(raft: &Arc<Raft>, candidate: Vote) {
     });
 }
 
+/// Compares the logs once for each leader epoch. Concurrent calls wait for one comparison, and only
+/// a success is remembered.
 async fn compare_once(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
     let peer = raft.links.peer(other.node).ok_or(Unconfirmed::Unknown)?;
     let epoch = (other.term, other.node, peer.incarnation);
@@ -149,29 +165,36 @@ async fn compare_once(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
     result.copied()
 }
 
+/// Fetches the tail of the other voter's log, and compares it with this voter's.
 async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
     let committed = committed(raft).map_or(0, |at| at.index);
-    // Uncommitted entries count too, because this voter keeps those whose positions match.
+    // The comparison extends to uncommitted entries, because this voter keeps any whose position
+    // matches the leader's.
     let from = (committed + 1).saturating_sub(COMMITTED_ENTRIES);
     let request = RaftRequest::Tail { from };
     let response = send_request(&raft.links, other.node, &request, RPC_TIMEOUT);
     let (own, response) = tokio::join!(read_tail(raft, from), response);
+
     let theirs = match response {
         Ok(RaftResponse::Tail(theirs)) => theirs,
         // An earlier release does not know the request.
         Ok(_) => return Ok(()),
         Err(_) => return Err(Unconfirmed::Unknown),
     };
+
     let own = own.ok_or(Unconfirmed::Unknown)?.checksums;
     let differs = |(at, checksum): &(LogPosition, u32)| {
         let same_position = own.iter().find(|(own_at, _)| own_at == at);
         same_position.is_some_and(|(_, own_checksum)| own_checksum != checksum)
     };
+
+    // A log that ends before this voter's committed index proves a divergence only if its voter
+    // still leads. A former leader may have restarted and lost its tail. A leader may also have
+    // been deposed without knowing it, while this call waited for another comparison, so the vote
+    // is read again here, after the position.
     let is_shorter = theirs.last.map_or(0, |at| at.index) < committed;
-    // Only a leader must have every committed entry. It may have restarted and lost its tail.
-    // It may also have been deposed without knowing it, while this call waited for another one, so
-    // read the vote again after the position.
     let is_leader = theirs.leads_term == Some(other.term) && is_current(raft, other);
+
     if theirs.checksums.iter().any(differs) || (is_shorter && is_leader) {
         Err(Unconfirmed::Differs)
     } else if is_shorter {
@@ -183,20 +206,28 @@ async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
 
 /// Describes this voter's log from index `from` on. Returns `None` if the voter is stopping.
 pub(in crate::engine::raft) async fn read_tail(raft: &Raft, from: u64) -> Option<LogTail> {
-    // Read the end before the vote, which changes before a later leader can truncate this log.
-    let (log, last) = (raft.log.clone(), raft.log.last());
-    let leads_term = raft.log.vote().filter(|_| raft.is_leader());
-    let leads_term = leads_term.map(|vote| vote.term);
+    // Read the end of the log before the vote. The vote changes before a later leader can truncate
+    // this log, so a truncated log is never reported as a leader's.
+    let last = raft.log.last();
+    let leads_term = match raft.log.vote() {
+        Some(vote) if raft.is_leader() => Some(vote.term),
+        _ => None,
+    };
+
+    let log = raft.log.clone();
     let read = move || {
         let to = from.saturating_add(TAIL_ENTRIES_MAX as u64);
         let entries = log.read(from, to, TAIL_BYTES_MAX).ok()?;
-        // Only commands are copied verbatim. Each voter encodes the other entries itself.
+
+        // Only commands are checksummed, because only they are copied verbatim. Each voter encodes
+        // the other entries itself.
         let checksum = |LogEntry { at, payload }| {
             let command = if is_command(&payload) { &*payload } else { &[] };
             (at, crc32fast::hash(command))
         };
         Some(entries.into_iter().map(checksum).collect())
     };
+
     let checksums = AtMost::new(raft.blocking.run(read).await.ok()??);
     Some(LogTail {
         leads_term,

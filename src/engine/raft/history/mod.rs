@@ -10,7 +10,7 @@
 //! | a term has two leaders | A new election makes them compare their logs | `leader` |
 //! | before installing a snapshot | It contradicts no value that this voter has | `snapshot` |
 //! | a peer announces a removal | The removal is part of this voter's history | `removal` |
-//! | `peer::rollback` asks | A sole voter's log has a given membership entry | `stored_members` |
+//! | `peer::rollback` requests it | A sole voter's log has a given membership | `stored_members` |
 //!
 //! Invariant: a healthy voter never retires. Raft keeps running during these checks, so the order
 //! of their reads matters, and a check that is in doubt passes.
@@ -21,7 +21,7 @@ mod snapshot;
 mod stored_members;
 
 pub(super) use leader::{
-    HistoryCheck, check_entries, check_positions, is_current, outbid_rival, prepare_for, read_tail,
+    HistoryCheck, check_entries, check_positions, deposing_vote, is_current, prepare_for, read_tail,
 };
 pub(crate) use removal::is_member_since;
 pub(super) use snapshot::check_snapshot;

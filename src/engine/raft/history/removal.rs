@@ -9,7 +9,7 @@ use crate::engine::raft::Raft;
 pub(crate) fn is_member_since(raft: &Raft, at: MembershipPosition) -> bool {
     let members = raft.status().borrow().members.clone();
 
-    // A stopping voter cannot tell.
+    // A voter that is stopping cannot read its state, and in doubt it stays a member.
     let Ok(applied) = raft.state.applied().map(|applied| applied.at) else {
         return true;
     };
@@ -17,8 +17,9 @@ pub(crate) fn is_member_since(raft: &Raft, at: MembershipPosition) -> bool {
         return applied.is_some();
     };
 
-    // If this voter has applied its own entry at the index of the claimed removal, the two logs
-    // have diverged and no longer belong to one cluster.
+    // The notice is outdated if this voter has a newer membership. If this voter has instead
+    // applied its own entry at the index of the claimed removal, the two logs have diverged and no
+    // longer belong to one cluster.
     let is_newer = (members_at.term, members_at.index) > (at.term, at.index);
     let has_diverged = applied.is_some_and(|applied| applied.index >= at.index);
     (is_newer || has_diverged) && members.nodes.contains_key(&raft.local_id)

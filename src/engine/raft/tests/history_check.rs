@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::Raft;
-use super::super::history::{check_entries, check_positions, is_current, outbid_rival};
+use super::super::history::{check_entries, check_positions, deposing_vote, is_current};
 use super::super::messages::{RaftRequest, send_request};
 use super::voters::{set, voter, voters};
 use crate::engine::peer::Retirement;
@@ -59,11 +59,11 @@ async fn only_a_second_leader_of_the_same_term_is_outbid() {
         as_leader(other, 1),
         as_candidate(other, 0),
     ] {
-        assert_eq!(outbid_rival(follower, vote), None, "{vote:?}");
+        assert_eq!(deposing_vote(follower, vote), None, "{vote:?}");
     }
     let rival = as_leader(other, 0);
     assert!(!is_current(follower, rival));
-    let response = outbid_rival(follower, rival).unwrap();
+    let response = deposing_vote(follower, rival).unwrap();
     assert!(response.term > rival.term);
     assert!(!response.committed, "that term has had no election");
 }
