@@ -25,21 +25,24 @@ pub(super) async fn for_voter(
 ) -> Result<Vec<SocketAddr>, NetworkError> {
     let resolved = lookup(own_addr).await;
     let selected = select_local(own_addr, resolved, is_local_ip)?;
-    // Names that do not resolve yet cost seconds, so look up the other voters only if a remote one
-    // would change the result. `WILDCARDS` stands in for a remote voter.
+
+    // Looking up a name that does not resolve yet takes seconds, so look up the other voters only
+    // if a remote one would change the result. `WILDCARDS` stands in for a remote voter.
     if !is_loopback_only_name(own_addr, &selected, &WILDCARDS) {
         return Ok(selected);
     }
+
     let others = voter_list
         .voters()
         .iter()
         .filter(|voter| voter.addr != own_addr);
     let others = resolve_all(others.map(|voter| &*voter.addr)).await;
-    Ok(if is_loopback_only_name(own_addr, &selected, &others) {
-        all_interfaces(selected[0].port())
+
+    if is_loopback_only_name(own_addr, &selected, &others) {
+        Ok(all_interfaces(selected[0].port()))
     } else {
-        selected
-    })
+        Ok(selected)
+    }
 }
 
 /// Returns whether this voter's host name resolves only to loopback although a peer is remote.
@@ -79,14 +82,17 @@ fn select_local(
         addr: own_addr.into(),
         reason,
     };
+
     let resolved = deduplicate(resolved.map_err(|error| resolve_error(error.to_string()))?);
     let Some(first) = resolved.first().copied() else {
         return Err(resolve_error("no address".into()));
     };
+
     // With port 0, each address would get a different port, but the other nodes learn only one.
     if first.port() == 0 || resolved.len() == 1 {
         return Ok(vec![first]);
     }
+
     // `/etc/hosts` often lists `::1` even where IPv6 is disabled.
     let (local, foreign): (Vec<_>, Vec<_>) =
         resolved.into_iter().partition(|addr| is_local(addr.ip()));
@@ -94,6 +100,7 @@ fn select_local(
         // Let the bind fail, so that its error explains the cause.
         return Ok(vec![first]);
     }
+
     if !foreign.is_empty() {
         tracing::warn!(
             name = own_addr,
@@ -108,10 +115,12 @@ fn select_local(
 /// Returns the addresses that an observer binds: an ephemeral port for each family that a voter may
 /// use, on loopback if all voters are on loopback.
 pub(super) async fn for_observer(voter_list: &VoterList) -> Vec<SocketAddr> {
-    let voters = voter_list.voters().iter();
-    let voters = resolve_all(voters.map(|voter| &*voter.addr));
-    let voters = timeout(OBSERVER_LOOKUP_TIMEOUT, voters).await;
-    let voters = voters.unwrap_or_else(|_| WILDCARDS.to_vec());
+    let voter_addrs = voter_list.voters().iter().map(|voter| &*voter.addr);
+    let resolved = timeout(OBSERVER_LOOKUP_TIMEOUT, resolve_all(voter_addrs)).await;
+    // If DNS is too slow, assume that the voters may have any address.
+    let voters = resolved.unwrap_or_else(|_| WILDCARDS.to_vec());
+
+    // Leave out an address family that this machine lacks, unless none would remain.
     let mut ips = source_ips(&voters);
     if ips.len() > 1 && ips.iter().any(|ip| is_local_ip(*ip)) {
         ips.retain(|ip| is_local_ip(*ip));
@@ -131,6 +140,8 @@ async fn resolve_all(addrs: impl Iterator<Item = &str>) -> Vec<IpAddr> {
     ips
 }
 
+/// The unspecified address of each family. In a list of voters' addresses, they stand for a remote
+/// voter whose address is unknown.
 const WILDCARDS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -158,6 +169,7 @@ fn deduplicate(resolved: Vec<SocketAddr>) -> Vec<SocketAddr> {
     unique
 }
 
+/// Returns whether this machine has the address, by trying to bind it.
 fn is_local_ip(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }

@@ -27,14 +27,16 @@ use crate::engine::peer::{self, Links, Work, WorkSource};
 
 pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(1);
 
-/// The wait of step 3.
+/// How long the holders of lost leases get to react, in step 3.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bounds steps 3 to 6.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long steps 3 to 5 continue without a response: while the node has a quorum, and otherwise.
+/// How long steps 3 to 5 continue without a response while the node has a quorum.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long steps 3 to 5 continue without a response while the node has no quorum.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,9 +46,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) enum Activity {
     /// A running initializer or action.
     Closure,
-    /// A `Reservation` in the program's hands.
+    /// A `Reservation` that the program holds.
     Reservation,
-    /// One that was granted during the shutdown.
+    /// A `Reservation` that was granted during the shutdown.
     LateReservation,
     /// Requests that finish or undo work.
     Cleanup,
@@ -57,13 +59,14 @@ pub(crate) enum Activity {
     /// The executions of a job worker, or the command of `once run`. Their owner ends them before
     /// it shuts the node down, so only other nodes wait for them.
     Execution,
-    /// Such an execution whose owner is stopping.
+    /// An `Execution` whose owner is stopping.
     LastExecution,
 }
 
+/// The number of variants of [`Activity`].
 const ACTIVITIES: usize = 8;
 
-/// What the grace period is for.
+/// The activities that the grace period waits for.
 const WORK: [Activity; 3] = [
     Activity::Closure,
     Activity::Reservation,
@@ -73,16 +76,16 @@ const WORK: [Activity; 3] = [
 /// Where a call comes from, which decides whether it is part of work that has begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It is inside an initializer or an action.
+    /// The call is inside an initializer or an action.
     Nested,
-    /// It is anywhere else. The calls of a reservation's holder look like any others, because a
-    /// `Reservation` can move between tasks. While one is held, every call therefore counts as part
-    /// of its work.
+    /// The call is anywhere else. The calls of a reservation's holder look like any others, because
+    /// a `Reservation` can move between tasks. While one is held, every call therefore counts as
+    /// part of its work.
     TopLevel,
 }
 
 impl Origin {
-    /// Must be called by the caller's own task.
+    /// Returns the origin of the current call. Must be called on the task that makes that call.
     pub(crate) fn current() -> Self {
         match Call::depth() {
             0 => Self::TopLevel,
@@ -91,10 +94,11 @@ impl Origin {
     }
 }
 
+/// Counts a node's activities, so that a shutdown can wait for them.
 pub(crate) struct Drain {
     pub(super) grace: Duration,
     state: Arc<StateCell>,
-    /// By [`Activity`].
+    /// One tracker for each [`Activity`], indexed by its discriminant.
     trackers: [TaskTracker; ACTIVITIES],
 }
 
@@ -121,7 +125,8 @@ impl Drain {
             return self.accept_reservation(origin);
         }
 
-        // A shutdown changes the state and then counts, so either it sees the guard or this sees it.
+        // Take the guard before checking the state. A shutdown changes the state and then counts
+        // the guards, so either it sees this guard or this call sees the shutdown.
         let guard = self.track(activity);
         self.accepts(origin).then_some(guard)
     }
@@ -150,6 +155,7 @@ impl Drain {
         is_admitted().then_some(guard)
     }
 
+    /// Returns whether a call of this origin may begin.
     pub(crate) fn accepts(&self, origin: Origin) -> bool {
         let state = self.state.get();
         if !state.is_stopping() {
@@ -162,7 +168,7 @@ impl Drain {
         state.accepts_work(is_part_of_begun_work)
     }
 
-    /// Takes steps 2 to 6. The caller has taken the first.
+    /// Runs steps 2 to 6. The caller has already taken step 1.
     pub(super) async fn run(&self, client: &Client, links: &Links) {
         let grace_ends_at = Instant::now() + self.grace;
         self.finish_own_work(client).await;
@@ -174,7 +180,9 @@ impl Drain {
         }
     }
 
+    /// Runs steps 2 to 5, and warns if work remains.
     async fn finish_own_work(&self, client: &Client) {
+        // A tracker's `wait` returns only once it is closed. It still hands out guards.
         for tracker in &self.trackers {
             tracker.close();
         }
@@ -207,6 +215,7 @@ impl Drain {
         }
     }
 
+    /// Waits for steps 3 and 4, and then runs step 5 unless the module's invariant forbids it.
     async fn commit_and_free(&self) {
         let _ = timeout(HANDOVER_TIMEOUT, self.wait_for(&WORK)).await;
         self.wait_for(&[Activity::Cleanup, Activity::TypeCheck])
@@ -226,9 +235,10 @@ impl Drain {
         self.count(activity) > 0
     }
 
-    /// Waits until none of these remains. One may start another, so all are checked again.
+    /// Waits until none of these activities remains. One may start another, so all are checked
+    /// again after each wait.
     async fn wait_for(&self, activities: &[Activity]) {
-        while let Some(activity) = activities.iter().find(|it| self.has(**it)) {
+        while let Some(activity) = activities.iter().find(|activity| self.has(**activity)) {
             self.trackers[*activity as usize].wait().await;
         }
     }
@@ -236,7 +246,8 @@ impl Drain {
 
 impl WorkSource for Drain {
     fn work(&self) -> Work {
-        // A lease alone is no work: it may be held for as long as the node runs.
+        // A lease alone does not count as work, because it may be held for as long as the node
+        // runs.
         let needs_quorum = [
             Activity::Closure,
             Activity::Reservation,
@@ -263,6 +274,7 @@ async fn wait_for_stall(client: &Client, state: &StateCell, from: Instant) {
             OUTAGE_TIMEOUT
         };
         let until = client.last_commit_at().map_or(from, |at| at.max(from)) + stall_timeout;
+
         if until <= Instant::now() {
             return;
         }

@@ -251,7 +251,8 @@ impl NetworkError {
 
     pub(super) fn from_bind_error(addr: SocketAddr, error: TransportError) -> Self {
         match error {
-            // Prefer the transport's address, because it may have failed on another than the first.
+            // Prefer the address in the error, because the transport may have failed to bind one of
+            // its other addresses.
             TransportError::Bind {
                 addr: failed_addr,
                 reason,

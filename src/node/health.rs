@@ -23,7 +23,7 @@ use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
 /// The interval between a voter's polls. It exceeds `PROBE_TIMEOUT`, so a poll never reports a
-/// voter as behind that a probe would accept.
+/// voter as behind if a probe would accept it.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time allowed for a request and its response in transit.
@@ -37,17 +37,18 @@ const SLOW_ROUND_TRIP: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct VoterHealth {
-    /// The committed log entries that it has not applied. In a busy cluster this is rarely zero.
+    /// How many committed log entries the voter has not applied. In a busy cluster this is rarely
+    /// zero.
     pub lag: u64,
-    /// It lacks entries that were committed at least three seconds ago, so writes would wait for it
-    /// if another voter failed.
+    /// Whether it lacks entries that were committed at least three seconds ago, so that writes
+    /// would wait for it if another voter failed.
     pub is_behind: bool,
     /// Its round-trip time to the nearest quorum: with three voters, to the nearer of the other
     /// two. `None` if it reaches no quorum or is the only voter.
     pub round_trip: Option<Duration>,
     /// The duration of its last log fsync, or of the running one if that is longer.
     pub fsync: Option<Duration>,
-    /// Its disk has not completed a write within three seconds.
+    /// Whether its disk has failed to complete a write within three seconds.
     pub is_disk_stalled: bool,
     /// The bytes of log entries and state that it has stored since it started. This shows progress
     /// while it catches up, whereas `lag` may drop only at the end.
@@ -55,8 +56,8 @@ pub struct VoterHealth {
     /// The time since it last verified its state on disk. `None` before the first verification, or
     /// if it runs a release before 0.1.3.
     pub state_verified_ago: Option<Duration>,
-    /// That verification found corruption. The voter stops when it needs the corrupt part, so
-    /// replace it.
+    /// Whether that verification found corruption. The voter stops when it needs the corrupt part,
+    /// so replace it.
     pub is_state_corrupt: bool,
     /// How many milliseconds its clock is ahead of the median of a quorum, or behind if negative.
     /// `None` before the clocks are compared, or if it runs a release before 0.1.3.
@@ -71,9 +72,10 @@ impl VoterHealth {
             Some("its state is corrupt: replace this voter".into())
         } else if self.is_disk_stalled {
             Some("its disk does not complete an fsync in time".into())
+        } else if self.is_behind {
+            Some(format!("catching up: {} log entries behind", self.lag))
         } else {
-            let lag = || format!("catching up: {} log entries behind", self.lag);
-            self.is_behind.then(lag)
+            None
         }
     }
 
@@ -81,10 +83,15 @@ impl VoterHealth {
     #[doc(hidden)]
     pub fn clock_warning(&self) -> Option<String> {
         let skew_ms = self.clock_skew_ms?;
+        if skew_ms.unsigned_abs() <= SKEW_TOLERANCE_MS {
+            return None;
+        }
+
         let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
         let seconds = skew_ms.unsigned_abs() as f64 / 1e3;
-        (skew_ms.unsigned_abs() > SKEW_TOLERANCE_MS)
-            .then(|| format!("its clock is {seconds:.1} s {direction} the other voters; check NTP"))
+        Some(format!(
+            "its clock is {seconds:.1} s {direction} the other voters; check NTP"
+        ))
     }
 
     /// Describes each cause for which this voter may delay writes.
@@ -93,6 +100,7 @@ impl VoterHealth {
             let time = time.filter(|time| *time >= limit)?;
             Some(format!("{operation} takes {} ms", time.as_millis()))
         };
+
         let round_trip = slow("a round trip", self.round_trip, SLOW_ROUND_TRIP);
         let fsync = slow("an fsync", self.fsync, SLOW_FSYNC_THRESHOLD);
         [self.fault(), round_trip, fsync].into_iter().flatten()
@@ -134,7 +142,10 @@ impl HealthMonitor {
 
         let delays = diagnosis.voters.iter().filter_map(|voter| {
             let delays: Vec<_> = health.get(&voter.node_id?)?.delays().collect();
-            (!delays.is_empty()).then(|| format!("; {}: {}", voter.name, delays.join(", ")))
+            if delays.is_empty() {
+                return None;
+            }
+            Some(format!("; {}: {}", voter.name, delays.join(", ")))
         });
         diagnosis.delays = delays.collect();
         diagnosis
@@ -143,25 +154,32 @@ impl HealthMonitor {
     /// Polls the voters for as long as this voter runs. Returns immediately on an observer.
     pub(super) async fn run_polls(self: Arc<Self>, metrics: Arc<NodeMetrics>) {
         let Some(server) = &self.server else { return };
-        // An earlier poll would find no connections, and leave the first interval without data.
+
+        // Wait for a quorum first. An earlier poll would find no connections, and leave the first
+        // interval without data.
         let mut leader_contact = server.leader_contact();
         let connected = leader_contact.wait_for(|contact| contact.reaches_quorum);
         let _ = timeout(POLL_INTERVAL, connected).await;
+
         let mut committed = 0;
         loop {
             // Voters are compared with the previous round's commit index, so entries that are still
             // being replicated do not make one count as behind.
             let round = self.collect(committed, false).await;
             committed = round.committed;
+
             let local = self.latest().remove(&self.links.local.id());
             metrics.lag_entries.set(local.map_or(0, |local| local.lag));
             for time in &round.response_times {
                 metrics.round_trip_us.record(*time);
             }
-            // With this voter, half of all voters (rounded down) make a quorum.
+
+            // This voter and half of all voters (rounded down) make a quorum, so the round trip to
+            // the nearest quorum is the response time of the slowest voter in that half.
             let farthest = (self.voter_names().len() / 2).checked_sub(1);
             let round_trip = farthest.and_then(|index| round.response_times.get(index));
             *lock(&server.round_trip) = round_trip.copied();
+
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -186,11 +204,16 @@ impl HealthMonitor {
         let mut response_times = Vec::new();
         for (voter, elapsed, report) in responses.into_iter().flatten() {
             response_times.push(elapsed);
-            reports.extend(report.map(|report| (voter, report)));
+            if let Some(report) = report {
+                reports.insert(voter, report);
+            }
         }
         response_times.sort_unstable();
+
+        // An entry that any voter has applied is committed.
         let applied = reports.values().map(|report| report.base.applied);
         let committed = applied.fold(committed, u64::max);
+
         let health = reports.into_iter().map(|(voter, full)| {
             let report = full.base;
             let health = VoterHealth {
@@ -207,22 +230,28 @@ impl HealthMonitor {
             (voter, health)
         });
         *lock(&self.latest) = health.collect();
+
         HealthRound {
             committed,
             response_times,
         }
     }
 
-    /// Returns `None` if the voter does not respond. Release 0.1.2 has only the short report, and
-    /// earlier ones respond without any.
+    /// Returns the voter's ID, its response time and its report, or `None` if it does not respond.
+    /// Release 0.1.2 has only the short report, and earlier releases respond without any.
     async fn request(
         &self,
         voter: NodeId,
         request: HealthRequest,
     ) -> Option<(NodeId, Duration, Option<FullHealthReport>)> {
-        let request_timeout = TRANSIT_TIMEOUT + PROBE_TIMEOUT * u32::from(request.probe);
+        let request_timeout = if request.probe {
+            TRANSIT_TIMEOUT + PROBE_TIMEOUT
+        } else {
+            TRANSIT_TIMEOUT
+        };
 
-        // The checks of a new link are no part of its round trip.
+        // Get the link before starting the clock, because the checks of a new link are not part of
+        // its round trip.
         let link = self.links.voter_link(voter, Purpose::Requests);
         let link = timeout(request_timeout, link).await.ok()?.ok()?;
         let call = async |frame| timeout(request_timeout, link.call(frame)).await.ok()?.ok();
@@ -230,9 +259,11 @@ impl HealthMonitor {
         let sent_at = Instant::now();
         let response = call(FullHealthRequest(request).encode()).await?;
         let elapsed = sent_at.elapsed();
+
         let report = match FullHealthReport::decode(&response) {
             Ok(report) => Some(report),
             Err(_) => {
+                // The voter runs an earlier release, so fall back to the short request.
                 let short = HealthReport::decode(&call(request.encode()).await?).ok();
                 short.map(|base| FullHealthReport {
                     base,

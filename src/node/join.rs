@@ -6,6 +6,10 @@ use super::{Network, NetworkBuilder, NetworkError};
 use crate::engine::peer::Ticket;
 use crate::engine::transport::{LinkConfig, RelayUrl};
 
+/// The bounds of the write timeout of [`briefly`].
+const WRITE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
 /// Implements [`Network::join`].
 pub(super) async fn from_env(ticket: &Ticket) -> Result<Network, NetworkError> {
     let mut builder = NetworkBuilder::from_ticket(ticket);
@@ -19,8 +23,8 @@ pub async fn briefly(
     total_timeout: Duration,
     relay: Option<RelayUrl>,
 ) -> Result<Network, NetworkError> {
-    let write_timeout =
-        (total_timeout / 4).clamp(Duration::from_millis(500), Duration::from_secs(5));
+    let write_timeout = (total_timeout / 4).clamp(WRITE_TIMEOUT_MIN, WRITE_TIMEOUT_MAX);
+
     let mut builder =
         NetworkBuilder::from_ticket(ticket).write_timeout_ms(write_timeout.as_millis() as u64);
     builder.link_config = LinkConfig::ephemeral_type();

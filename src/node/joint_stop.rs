@@ -1,5 +1,6 @@
-//! Lets the command take part in the last step of a shutdown, in which voters stay for the work of
-//! other nodes: see `drain`. Its own work, a child process, is unknown to the library.
+//! Lets the `once` command take part in the last step of a shutdown, in which voters stay for the
+//! work of other nodes: see `drain`. The command must report its own work, because that is a child
+//! process, which the library does not know about.
 
 use std::sync::OnceLock;
 

@@ -73,32 +73,37 @@ async fn wait_for_quorum_loss(network: &Network) {
     let mut consecutive = 0;
     while consecutive < QUORUM_LOSS_POLLS {
         sleep(POLL_INTERVAL).await;
-        consecutive = if has_quorum_lost_data(&network.node.links) {
-            consecutive + 1
+        if has_quorum_lost_data(&network.node.links) {
+            consecutive += 1;
         } else {
-            0
-        };
+            consecutive = 0;
+        }
     }
 }
 
+/// Repeats the request while new voters catch up. A busy leader or a missing voter is retried only
+/// for `STARTUP_TIMEOUT` after the last progress.
 async fn request_with_retry(
     network: &Network,
     request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, MembersError> {
     let mut last_progress_at = Instant::now();
     let mut has_begun = false;
+
     loop {
         let result = self::send_request(network, request.clone()).await;
         let Err(MembersError::Refused(refusal)) = &result else {
             return result;
         };
+
         let is_transient = match refusal {
             MembersRefused::NotCaughtUp => {
                 last_progress_at = Instant::now();
                 has_begun = true;
                 true
             }
-            // The change in progress may be this one, so it is not known to be refused.
+            // The change that keeps the leader busy may be this one, so report an unknown outcome
+            // instead of a refusal.
             MembersRefused::Busy if has_begun && last_progress_at.elapsed() >= STARTUP_TIMEOUT => {
                 return Err(MembersError::Offline);
             }
@@ -107,6 +112,7 @@ async fn request_with_retry(
             | MembersRefused::NoNewDisk { .. } => last_progress_at.elapsed() < STARTUP_TIMEOUT,
             _ => false,
         };
+
         if !is_transient {
             return result;
         }
@@ -122,6 +128,7 @@ pub(super) async fn send_request(
     let call = network
         .client()
         .request(RequestBody::Members(request), deadline);
+
     let result = network.stop_token().run_until_cancelled(call).await;
     let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
     let MembersResponse(members) = MembersResponse::from_response(response)?;

@@ -425,11 +425,12 @@ impl Network {
         N: Into<String>,
         A: Into<String>,
     {
-        let voters = voters
+        let voters: Vec<(String, String)> = voters
             .into_iter()
-            .map(|(name, addr)| (name.into(), addr.into()));
-        let voters: Vec<(String, String)> = voters.collect();
+            .map(|(name, addr)| (name.into(), addr.into()))
+            .collect();
         VoterList::new(voters.clone())?;
+
         members::change(self, MembersRequest::Set(AtMost::new(voters))).await
     }
 
@@ -557,16 +558,18 @@ impl Network {
         retries::back_off(&self.node, backoff).await;
     }
 
-    /// Returns the leases that this node's exclusive initializers share, calling `open` if none is
-    /// using them. The reference here is weak, because they keep the node alive.
+    /// Returns the leases that this node's exclusive initializers share, calling `open` if no
+    /// initializer is using them. The node holds them only weakly, because they keep it alive.
     pub(crate) fn initializer_leases<T: Any + Send + Sync>(
         &self,
         open: impl FnOnce() -> Arc<T>,
     ) -> Arc<T> {
         let mut current = lock(&self.node.initializer_leases);
-        if let Some(Ok(leases)) = current.as_ref().and_then(Weak::upgrade).map(Arc::downcast) {
+        let in_use = current.as_ref().and_then(Weak::upgrade);
+        if let Some(Ok(leases)) = in_use.map(Arc::downcast) {
             return leases;
         }
+
         let leases = open();
         *current = Some(Arc::downgrade(&leases) as _);
         leases

@@ -11,9 +11,9 @@ use crate::backoff::Backoff;
 use crate::engine::node_state::{Event, State, StateCell, StopCause};
 use crate::engine::peer::Links;
 
-/// The interval between looks at the reason for an outage. It starts above the length of an
-/// election or a restart, which are no cause for a warning. It grows with each line, because the
-/// error of a voter with two addresses alternates.
+/// The interval at which the reason for an outage is checked. It starts above the length of an
+/// election or a restart, which are no cause for a warning. It grows with each line that is logged,
+/// because the error of a voter with two addresses alternates.
 const LOG_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(60));
 
 pub(super) fn spawn(links: Arc<Links>, state: Arc<StateCell>, health: Arc<HealthMonitor>) {

@@ -46,6 +46,7 @@ impl RestoringVoter {
     pub(crate) fn begin(dir: &Path) -> Result<Self, NetworkError> {
         let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
         let disk: Arc<dyn Disk> = Arc::new(DataDir::open(dir).map_err(open_error)?);
+
         let names = disk
             .list()
             .map_err(|error| NetworkError::invalid_data(dir, &error))?;
@@ -57,6 +58,7 @@ impl RestoringVoter {
         if names.iter().any(|name| is_data(name)) {
             return Err(NetworkError::invalid_data(dir, &UNFINISHED));
         }
+
         let state = VoterState::open(&disk, StateConfig::default()).map_err(open_error)?;
         let dir = dir.into();
         Ok(Self { dir, disk, state })
@@ -66,9 +68,12 @@ impl RestoringVoter {
         NetworkError::invalid_data(&self.dir, &error)
     }
 
+    /// Stages one page of the backup. `finish` installs all of them.
     pub(crate) fn put_page(&self, page: &StatePage) -> Result<(), NetworkError> {
-        let result = self.state.stage_page(page);
-        result.map(drop).map_err(|error| self.storage_error(error))
+        self.state
+            .stage_page(page)
+            .map_err(|error| self.storage_error(error))?;
+        Ok(())
     }
 
     /// Completes the restore as the sole voter of a new cluster. Pauses `jobs`, because it is
@@ -92,8 +97,12 @@ impl RestoringVoter {
             voters: vec![BTreeSet::from([id])],
             nodes: BTreeMap::from([(id, member)]),
         };
-        let installed = self.state.install(head.at, &members.encode());
-        installed.map_err(|error| self.storage_error(error))?;
+        self.state
+            .install(head.at, &members.encode())
+            .map_err(|error| self.storage_error(error))?;
+
+        // Skip every index that the old cluster may have used since the backup, because log
+        // positions are fencing tokens.
         let mut position = head.at;
         let min_index = COMMANDS_PER_MS_MAX * Clock::default().now_ms();
         position.index = if min_index > position.index {
@@ -101,18 +110,24 @@ impl RestoringVoter {
         } else {
             position.index + COMMANDS_SINCE_BACKUP_MAX
         };
-        let paused = self.pause_jobs(position, jobs);
-        let paused_at = paused.map_err(|error| self.storage_error(error))?;
-        let persisted = self.state.persist();
-        persisted.map_err(|error| self.storage_error(error))?;
+
+        let paused_at = self
+            .pause_jobs(position, jobs)
+            .map_err(|error| self.storage_error(error))?;
+        self.state
+            .persist()
+            .map_err(|error| self.storage_error(error))?;
         self.create_log(paused_at, id).await?;
+
+        // Write the identity last, because it makes the directory startable.
         let identity = Identity {
             network: Some(NetworkId(rand::random())),
             ..Identity::with_id(&head.network_name, name, id)
         };
         let file = AtomicFile::new(self.disk.clone(), IDENTITY);
-        let written = file.replace(&identity.encode());
-        written.map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
+        file.replace(&identity.encode())
+            .map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
+
         self.state.close();
         self.disk.close();
         Ok(())
@@ -129,6 +144,7 @@ impl RestoringVoter {
             let Some(row) = job::get(&rows, *group, *job)? else {
                 continue;
             };
+
             let fail = |slot, failure: &str| JobStep::Fail {
                 slot,
                 failure: Failure::Error(format!(
@@ -143,6 +159,7 @@ impl RestoringVoter {
                     (id, fail(slot, failure)),
                 ]
             };
+
             let mut steps = Vec::new();
             for execution in row.active_executions() {
                 let claim = execution.claim;
@@ -151,16 +168,20 @@ impl RestoringVoter {
                     (false, _) => steps.push((claim, JobStep::Abandon { slot })),
                     // Fail it permanently, or a retry could start unattended weeks later.
                     (true, None) => steps.push((claim, fail(slot, "given up"))),
+                    // The execution is waiting for a retry, so claim that attempt and fail it.
                     (true, Some(_)) => {
                         steps.extend(claim_and_fail(slot, execution.attempt + 1, "given up"));
                     }
                 }
             }
+
             // Also fail a pending manual run, which a pause would not stop.
             if let Some(manual_run) = row.manual_run.filter(|manual_run| !manual_run.is_claimed) {
                 steps.extend(claim_and_fail(Slot::Now(manual_run.version), 1, "not run"));
             }
             steps.push((ClaimId(rand::random()), JobStep::Pause));
+
+            // Apply each step as if it were the next entry of the log.
             for (id, step) in steps {
                 position.index += 1;
                 let version = Version::new(position.index);
@@ -178,11 +199,13 @@ impl RestoringVoter {
                 let op = Op::JobStep(step);
                 state_machine::apply(&mut rows, version, &Command { group, op })?;
             }
+
             if !job::get(&rows, *group, *job)?.is_some_and(|job| job.is_paused) {
                 let reason = format!("job {job} cannot be paused: use another backup");
                 return Err(StorageError::Read(reason.into()));
             }
         }
+
         rows.commit(position, None)?;
         Ok(position)
     }
@@ -196,6 +219,7 @@ impl RestoringVoter {
             LogWriterMode::Thread,
         );
         let log = log.map_err(|error| NetworkError::from_open_error(&self.dir, error))?;
+
         log.purge(position);
         let vote = Vote {
             term: position.term,

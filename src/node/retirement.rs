@@ -1,7 +1,8 @@
 //! Takes a voter out of service once its disk has turned out to be an old copy or to have diverged.
 //!
-//! The verdict is stored in the identity file, so it outlasts restarts and the voters that could
-//! repeat it. Earlier releases cannot decode that file, and so refuse the directory too.
+//! The verdict is stored in the identity file, so it survives restarts even if the voters that
+//! could repeat it are gone. Earlier releases cannot decode that file, and so refuse the directory
+//! too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use super::voter_store::Store;
 use crate::engine::peer::Retirement;
 use crate::engine::server::Server;
 
-/// Long enough for every reachable voter to dial again, also one whose last attempt is timing out.
+/// How long a diverged voter stays before it stops. This is long enough for every reachable voter
+/// to dial again, even one whose last attempt is timing out.
 const DIVERGED_LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A copy that is its own quorum accepts writes until a witness connects, also in earlier runs.
@@ -20,8 +22,8 @@ pub(super) const SOLE_VOTER_WARNING: &str = "It may have accepted writes alone";
 pub(super) async fn retire(cause: Retirement, reason: &str, store: &Arc<Store>, server: &Server) {
     tracing::error!("{reason}");
 
+    // A failure to save poisons the log, which stops the voter.
     let task_store = store.clone();
-    // A failure poisons the log, which stops the voter.
     let save = store.blocking.run(move || match task_store.retirement() {
         Some(_) => Ok(()),
         None => task_store.save_retirement(cause),
@@ -32,12 +34,14 @@ pub(super) async fn retire(cause: Retirement, reason: &str, store: &Arc<Store>, 
         }
     };
     let _ = tokio::join!(save, stop);
+
     let state = store.state.clone();
     let _ = store.blocking.run(move || state.close()).await;
 }
 
-/// Waits while the handshake tells other voters why this one is missing. Closing the links is not
-/// enough, because a voter may have had no link at that moment, or the packet may be lost.
+/// Keeps the node running, so that its handshake can report to the other voters why it is missing.
+/// The reason with which it closed its links is not enough, because a voter may have had no link at
+/// that moment, or the packet may be lost.
 pub(super) async fn stay_for_peers(cause: Retirement) {
     match cause {
         Retirement::OldCopy => std::future::pending().await,

@@ -7,8 +7,8 @@ use super::start::Node;
 use crate::backoff::Backoff;
 use crate::executor::timeout;
 
-/// Without a quorum, a backoff is longer by this much for each other call that is in one, up to the
-/// maximum. That limits all their retries together to about a hundred a second.
+/// Without a quorum, a backoff is longer by this much for each other call that is backing off, up
+/// to the maximum. That limits all their retries together to about a hundred a second.
 const OUTAGE_DELAY_PER_CALL: Duration = Duration::from_millis(10);
 const OUTAGE_DELAY_MAX: Duration = Duration::from_secs(120);
 
@@ -22,6 +22,8 @@ pub(super) async fn back_off(node: &Node, backoff: &mut Backoff) {
         delay += OUTAGE_DELAY_PER_CALL.mul_f64(others).min(OUTAGE_DELAY_MAX);
     }
 
+    // Only the end of an outage cuts the delay short. If the node has a quorum now, the call has
+    // failed for another reason, so first wait for the quorum to be lost.
     let outage_ended = async {
         node.state.wait_until(|state| !state.has_quorum()).await;
         node.state

@@ -34,6 +34,8 @@ pub(super) async fn check_before_start(links: &Arc<Links>, members: &Members, st
     if others.is_empty() || !members.is_sole_voter(links.local.id()) {
         return;
     }
+
+    // An observer that is admitted now would stay with this cluster permanently.
     set_closed_to_observers(links, true);
     loop {
         let conflict = tokio::select! {
@@ -41,6 +43,8 @@ pub(super) async fn check_before_start(links: &Arc<Links>, members: &Members, st
             foreign_voters = wait_for_split_brain(links) => WaitReason::SplitBrain(foreign_voters),
             () = vet_own_disk(links, &others, DISCOVERY_TIMEOUT) => break,
         };
+
+        // Wait until an operator has chosen one cluster, and then check again.
         tracing::error!("{conflict}");
         let report = |reason| _ = state.report(Event::Startup(reason));
         wait_for_split_brain_resolution(links, report).await;
@@ -54,6 +58,7 @@ pub(super) async fn check_before_start(links: &Arc<Links>, members: &Members, st
 pub(super) async fn wait_for_fatal_conflict(links: &Links, raft: &Raft) -> String {
     loop {
         wait_for_split_brain(links).await;
+
         // A voter with other members needs their votes, so Raft already protects it.
         let mut status = raft.status();
         let sole_voter = status.wait_for(|status| status.members.is_sole_voter(links.local.id()));
@@ -61,6 +66,7 @@ pub(super) async fn wait_for_fatal_conflict(links: &Links, raft: &Raft) -> Strin
             // The Raft core has stopped, and the caller reports its error instead.
             std::future::pending::<()>().await;
         }
+
         // The foreign voters may have joined this cluster in the meantime.
         if let Some(others) = wait_for_split_brain(links).now_or_never() {
             return WaitReason::SplitBrain(others).to_string();

@@ -36,8 +36,8 @@ use crate::id::NodeId;
 use crate::limits::{JobRules, Limits};
 use crate::metrics::NodeMetrics;
 
-/// Bounds a shutdown, beyond its grace period. By default the sum is below a container's usual 30
-/// s.
+/// How much longer than its grace period a shutdown may take. With the default grace period, the
+/// sum is below the 30 s that a container usually gets.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(27);
 
 /// How long a shutdown waits for the disk. A write that hangs in the kernel cannot be canceled.
@@ -56,12 +56,14 @@ pub(super) struct NodeConfig {
     pub(super) access: Access,
     pub(super) ticket: Ticket,
     pub(super) transport: Arc<dyn Transport>,
+
     pub(super) write_timeout: Duration,
     pub(super) shutdown_grace: Duration,
     pub(super) timing: Timing,
     pub(super) log_config: LogConfig,
     pub(super) limits: Limits,
     pub(super) job_rules: JobRules,
+
     pub(super) clock: Clock,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) thread: NodeThread,
@@ -71,6 +73,7 @@ pub(super) struct NodeConfig {
 /// The components of a running node, shared by all its `Network` handles.
 pub(crate) struct Node {
     pub(super) network: String,
+
     pub(super) context: Arc<Context>,
     pub(super) links: Arc<Links>,
     pub(super) state: Arc<StateCell>,
@@ -78,22 +81,27 @@ pub(crate) struct Node {
     pub(super) server: Option<Arc<Server>>,
     pub(super) health: Arc<HealthMonitor>,
     pub(super) metrics: Arc<NodeMetrics>,
+
     pub(super) limits: Limits,
     pub(super) write_timeout: Duration,
     pub(super) clock: Clock,
     #[cfg(feature = "jobs")]
     pub(super) job_rules: JobRules,
+
     /// The random ID of this incarnation, which is part of every proposal ID.
     pub(super) boot_id: [u8; 16],
+
     pub(super) drain: Arc<Drain>,
     /// The leases of the reservations, whose type belongs to a higher layer.
     pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
-    /// Only counts them: see `retries`.
+    /// Counts the calls that are backing off: see `retries`.
     pub(super) calls_in_backoff: TaskTracker,
+
     ticket: Ticket,
     pub(super) store: Option<Arc<Store>>,
     transport: Arc<dyn Transport>,
     thread: NodeThread,
+
     /// Makes concurrent calls of `shutdown` share one run of `stop`.
     stop_once: OnceCell<()>,
 }
@@ -103,9 +111,11 @@ impl Node {
     pub(super) fn start(mut config: NodeConfig) -> Result<Arc<Self>, NetworkError> {
         let metrics = config.metrics.clone();
         config.log_config.metrics = metrics.clone();
+
         let (store, voter) = open_store(&config)?;
         config.thread.forbid_fsync();
         metrics.is_voter.set(store.is_some().into());
+
         let data_dir = match &config.voter {
             Some((_, DataLocation::Dir(dir))) => Some(dir.clone()),
             _ => None,
@@ -125,6 +135,7 @@ impl Node {
             clock: config.clock.clone(),
             rng_seed: config.rng_seed,
         });
+
         let node_state = StateCell::new(links.clone());
         let server = store.as_ref().map(|store| {
             let server = Server::new(
@@ -139,6 +150,7 @@ impl Node {
             links.set_handler(&server);
             server
         });
+
         let (client, subscriber_task) = Client::new(
             links.clone(),
             node_state.clone(),
@@ -177,29 +189,30 @@ impl Node {
             links.context.spawn(voter_store::run_data_dir_check(dir));
         }
         match &node.store {
-            Some(voter_store) => node.spawn_voter(voter_store, config.timing),
-            None => links
-                .context
-                .spawn(run_observer(Arc::downgrade(&node), links.clone())),
+            Some(store) => node.spawn_voter(store, config.timing),
+            None => {
+                let observer = run_observer(Arc::downgrade(&node), links.clone());
+                links.context.spawn(observer);
+            }
         }
         Ok(node)
     }
 
     fn spawn_voter(self: &Arc<Self>, store: &Store, timing: Timing) {
         let links = &self.links;
-        links.context.spawn(store.log.run_warnings());
-        links
-            .context
-            .spawn(self.health.clone().run_polls(self.metrics.clone()));
-        links.context.spawn(store.log.run_idle_flush());
+        let context = &links.context;
+        context.spawn(store.log.run_warnings());
+        context.spawn(self.health.clone().run_polls(self.metrics.clone()));
+        context.spawn(store.log.run_idle_flush());
+
         let members = store.members_at_start.clone();
         if links.local.retirement().is_some() {
-            // Close it before the program can read from it.
+            // The disk was retired in an earlier run. Close the state before the program can read
+            // from it.
             store.state.close();
         }
-        links
-            .context
-            .spawn(run_voter(Arc::downgrade(self), members, timing));
+
+        context.spawn(run_voter(Arc::downgrade(self), members, timing));
     }
 
     /// Returns this node's ticket, updated with the current voters.
@@ -210,6 +223,7 @@ impl Node {
             voters: self.links.voters(),
             ..self.ticket.clone()
         };
+
         // A mistyped address can make two voters advertise the same one, which is not a valid list.
         match current.voter_list() {
             Ok(_) => current,
@@ -220,10 +234,12 @@ impl Node {
     #[cfg(feature = "testing")]
     pub(super) fn refuse_voter(&self, name: &str, refused: bool) -> bool {
         let voters = self.links.voters();
-        let voter = voters.iter().find(|voter| voter.name == name);
-        voter
-            .inspect(|voter| self.transport.set_blocked(voter.key, refused))
-            .is_some()
+        let Some(voter) = voters.iter().find(|voter| voter.name == name) else {
+            return false;
+        };
+
+        self.transport.set_blocked(voter.key, refused);
+        true
     }
 
     pub(super) fn local_addr(&self) -> SocketAddr {
@@ -235,6 +251,7 @@ impl Node {
         let raft = self.server.as_ref().and_then(|server| server.raft());
         let members = raft.map(|raft| raft.status().borrow().members.clone());
         let member = members.and_then(|members| members.nodes.get(&id).cloned());
+
         let peer = || self.links.peer(id);
         // Programs open tasks and leases right after the start, before the membership is loaded.
         let local = || self.links.local.member().filter(|local| local.id == id);
@@ -269,7 +286,8 @@ impl Node {
         tokio::spawn(async move { links.close("this voter has stopped").await }.boxed());
     }
 
-    /// The future is boxed so that it is compiled here, and not again in every service.
+    /// Shuts the node down gracefully. The future is boxed so that it is compiled here, and not
+    /// again in every service.
     pub(super) fn shut_down(self: &Arc<Self>) -> BoxFuture<'_, ()> {
         self.drain_and_stop().boxed()
     }
@@ -301,6 +319,7 @@ impl Node {
         if let Some(raft) = self.server.as_ref().and_then(|server| server.raft()) {
             let _ = wait_for_disk(deadline, raft.stop()).await;
         }
+
         // Load every view before the disk closes, so that handles stay readable after shutdown.
         self.client.for_each_view(View::load_blocking);
 
@@ -318,26 +337,33 @@ impl Node {
     }
 }
 
+/// Limits a step of the shutdown to `DISK_TIMEOUT`, and to the deadline of the whole shutdown.
 fn wait_for_disk<F: Future>(deadline: Instant, step: F) -> Timeout<F> {
     timeout_at(deadline.min(Instant::now() + DISK_TIMEOUT), step)
 }
 
+/// Opens a voter's storage. Returns two `None`s for an observer.
 fn open_store(
     config: &NodeConfig,
 ) -> Result<(Option<Arc<Store>>, Option<VoterConfig>), NetworkError> {
     let Some((name, location)) = &config.voter else {
         return Ok((None, None));
     };
+
+    // The ID is used only if the disk is empty. Deriving it from the seed keeps simulations
+    // deterministic.
     let mut id_bytes = [0; 8];
     id_bytes.copy_from_slice(&blake3::derive_key("raft-once disk id v1", &config.rng_seed)[..8]);
     let voter_name = VoterName {
         network: &config.network,
         name,
     };
+
     let (mut store, identity) =
         Store::open(location, voter_name, id_bytes, config.log_config.clone())?;
     store.blocking = config.thread.blocking();
     let store = Arc::new(store);
+
     let contact = config.voters.iter().find(|voter| voter.name == *name);
     let voter = VoterConfig {
         identity,
@@ -369,6 +395,7 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
     let state = strong.state.clone();
     // Release the strong reference, or a node without handles would never be dropped.
     drop(strong);
+
     let run = async {
         match bootstrap::run(&links, |reason| _ = state.report(Event::Startup(reason))).await {
             Ok(outcome) => {
@@ -379,20 +406,25 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
             Err(error) => error.to_string(),
         }
     };
+
     let run_until_retired = async {
         let cause = tokio::select! {
             biased;
             cause = links.local.wait_for_retirement() => cause,
             reason = run => return reason,
         };
+
         let reason = links.local.describe_retirement().unwrap_or_default();
         retirement::retire(cause, &reason, &store, &server).await;
+
+        // A sole voter stops immediately, whereas any other stays to report why it is missing.
         if members.is_sole_voter(links.local.id()) {
             return format!("{reason}. {}", retirement::SOLE_VOTER_WARNING);
         }
         retirement::stay_for_peers(cause).await;
         reason
     };
+
     let reason = tokio::select! {
         // Report the root cause first, because a failed disk also stops Raft.
         biased;
@@ -400,6 +432,7 @@ async fn run_voter(node: Weak<Node>, members: Members, timing: Timing) {
         error = store.state.wait_for_failure() => error.to_string(),
         reason = run_until_retired => reason,
     };
+
     if let Some(node) = node.upgrade() {
         node.fail(reason);
     }
@@ -416,8 +449,11 @@ async fn run_raft(
     timing: Timing,
 ) -> String {
     split_brain::check_before_start(links, members, state).await;
-    // The first links are vetted while Raft starts, and the configured list may be outdated.
+
+    // Publish the stored members before Raft does. The first links are vetted while Raft starts,
+    // and the configured voter list may be outdated.
     publish_members(links, members);
+
     let started = Raft::start(raft::RaftParts {
         local_id: links.local.id(),
         timing,
@@ -432,6 +468,7 @@ async fn run_raft(
         Err(error) => return error.to_string(),
     };
     server.join(raft.clone());
+
     if let Some(membership) = outcome.initialize {
         tokio::time::sleep(membership.delay).await;
         // A log means that another founder has initialized Raft and reached this voter during the
@@ -442,6 +479,7 @@ async fn run_raft(
             return error.to_string();
         }
     }
+
     let mut status = raft.status();
     let track_members = async {
         loop {
@@ -452,6 +490,7 @@ async fn run_raft(
             }
         }
     };
+
     let mut identity = links.local.identity();
     tokio::select! {
         biased;
@@ -467,8 +506,12 @@ fn publish_members(links: &Links, members: &Members) {
     if members.voters.is_empty() {
         return;
     }
+
     let voters: Vec<_> = members.target_voters().cloned().collect();
-    let non_voters = members.nodes.values().filter(|it| !voters.contains(it));
+    let non_voters = members
+        .nodes
+        .values()
+        .filter(|member| !voters.contains(member));
     links.set_members(&voters, &non_voters.cloned().collect::<Vec<_>>());
 }
 
@@ -482,7 +525,9 @@ impl Drop for Node {
         let close = async move {
             // Close the connections explicitly, so that peers need not wait for a timeout.
             links.close("the program has dropped the node").await;
-            // The log's thread would otherwise keep the data directory beyond the node's.
+
+            // Close the log too, or its thread would keep the data directory in use after the
+            // node's thread has exited.
             if let Some(log) = log {
                 log.close().await;
             }

@@ -81,7 +81,8 @@ impl fmt::Display for NodeState {
 }
 
 impl NodeState {
-    /// `outage` describes the missing voters, which are not part of `state`.
+    /// Converts the internal state. `outage` describes the missing voters, which are not part of
+    /// `state`.
     pub(crate) fn new(state: State, outage: impl FnOnce() -> String) -> Self {
         match state {
             State::Running(Service::Joining) => Self::Joining { cause: outage() },
@@ -120,7 +121,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Waits for a state of another variant than the last. Returns `None` after `Stopped`.
+    /// Waits for a state whose variant differs from the last one that was returned. Returns `None`
+    /// after `Stopped`.
     async fn next(&mut self) -> Option<NodeState> {
         if let Some(NodeState::Stopped { .. }) = self.last {
             return None;

@@ -104,8 +104,8 @@ pub struct CellStatus {
     pub version: Version,
     /// Whether this node has the decided value.
     pub decided: bool,
-    /// A handle on it is online. On an observer, a namespace of leases is online only once a handle
-    /// has watched all of it.
+    /// Whether a handle to the cell is online. On an observer, a namespace of leases is online only
+    /// once a handle has watched all of it.
     pub online: bool,
     /// Other type names under which cells with the same store ID were decided. If there are any and
     /// this cell is undecided, a type was probably renamed or moved: see
@@ -130,7 +130,7 @@ impl NetworkStatus {
     /// This method is cancel safe because it changes no data.
     pub async fn probe(network: &Network) -> Result<Self, MembersError> {
         let probe = async {
-            // The leader's index is needed because voters of older releases report none.
+            // Request the leader's commit index, because voters of older releases report none.
             let deadline = Instant::now() + network.write_timeout();
             let response = network
                 .client()
@@ -139,13 +139,13 @@ impl NetworkStatus {
             let committed = response
                 .and_then(ReadIndexResponse::from_response)
                 .map(|ReadIndexResponse(index)| index.as_u64());
-            network
-                .node
-                .health
-                .collect(committed.clone().unwrap_or(0), true)
-                .await;
+
+            // Test the voters even if the leader did not respond.
+            let index = committed.clone().unwrap_or(0);
+            network.node.health.collect(index, true).await;
             committed
         };
+
         let probing = network.stop_token().run_until_cancelled(probe);
         let result = boxed_in_runtime(probing).await;
         result.unwrap_or(Err(RequestError::NetworkDown))?;

@@ -32,6 +32,7 @@ impl StoppedVoter {
         let written_at = last_modified(dir).unwrap_or_else(|_| SystemTime::now());
         let (store, identity) = Store::open_stopped(dir)?;
         replay_entire_log(&store.log, &store.state).map_err(StoppedError::Read)?;
+
         Ok(Self {
             store,
             identity,
@@ -44,14 +45,17 @@ impl StoppedVoter {
         self.store.log.had_torn_tail()
     }
 
-    /// Returns the pages of a backup, dated by the voter's last write because it may have been down
-    /// for long.
+    /// Returns the pages of a backup. It is dated by the voter's last write, because the voter may
+    /// have been down for a long time.
     pub(crate) fn backup(&self) -> Result<Option<BackupPages>, NetworkError> {
         let since_epoch = self.written_at.duration_since(UNIX_EPOCH);
         let created_at_ms = since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64);
-        let reader = self.store.state.read_stored();
-        let backup =
-            reader.and_then(|reader| BackupPages::new(reader, &self.identity, created_at_ms));
+
+        let backup = self
+            .store
+            .state
+            .read_stored()
+            .and_then(|reader| BackupPages::new(reader, &self.identity, created_at_ms));
         backup.map_err(|error| NetworkError::invalid_data(&self.dir, &error))
     }
 
@@ -81,6 +85,7 @@ impl StoppedVoter {
     }
 }
 
+/// Returns the latest modification time of the log's files.
 fn last_modified(dir: &Path) -> io::Result<SystemTime> {
     let mut latest = UNIX_EPOCH;
     for file in fs::read_dir(dir.join("log"))? {

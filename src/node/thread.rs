@@ -58,7 +58,7 @@ impl Runtimes {
         let node = builder().enable_all().build()?;
         let writer = builder().max_blocking_threads(1).build()?;
 
-        // An observer needs this one too, because iroh closes its sockets there.
+        // An observer also needs a blocking thread, because iroh closes its sockets there.
         start_blocking_thread(&node)?;
         if is_voter {
             start_blocking_thread(&writer)?;
@@ -90,28 +90,36 @@ impl NodeThread {
         let thread_stop = stop.clone();
         let exit_guard = exited.clone().drop_guard();
         let (tx, rx) = oneshot::channel();
+
         // Pin the current subscriber only if there is one, because the program may install a global
         // one later.
         let has_subscriber = dispatcher::get_default(|current| !current.is::<NoSubscriber>());
         let dispatch = has_subscriber.then(without_spans);
+
         let run = move || {
             let _exit_guard = exit_guard;
             // Build the runtimes on this thread, because dropping one inside an async task panics,
             // as would happen if spawning failed.
             let runtimes = match Runtimes::new(is_voter) {
                 Ok(runtimes) => runtimes,
-                Err(error) => return drop(tx.send(Err(error))),
+                Err(error) => {
+                    let _ = tx.send(Err(error));
+                    return;
+                }
             };
+
             if tx.send(Ok(runtimes.handles())).is_ok() {
                 // Dropping the runtimes afterwards waits for disk I/O in progress.
                 runtimes.node.block_on(thread_stop.cancelled());
             }
         };
+
         let thread = std::thread::Builder::new().name("once-node".into());
         let thread = thread.spawn(move || match dispatch {
             Some(dispatch) => dispatcher::with_default(&dispatch, run),
             None => run(),
         })?;
+
         let handles = rx.await.map_err(io::Error::other)?;
         let owned = OwnedThread {
             _stop_on_drop: stop.clone().drop_guard(),
@@ -167,8 +175,9 @@ impl NodeThread {
         }
     }
 
-    /// Works like [`run`](Self::run), but also continues on the caller's runtime. That may be idle,
-    /// so this call polls the future too.
+    /// Works like [`run`](Self::run), but `future` continues after a cancellation even if the node
+    /// has no dedicated thread. It is then spawned on the runtime that started the node. That
+    /// runtime may be idle, so this call polls the future too.
     pub(super) async fn run_to_end(&self, future: impl Future<Output = ()> + Send + 'static) {
         let shared = future.shared();
         self.runtime.spawn(shared.clone().boxed());
@@ -193,10 +202,13 @@ impl NodeThread {
         if let Some(thread) = &self.thread {
             thread.stop.cancel();
             thread.exited.cancelled().await;
+
             let join_handle = lock(&thread.join_handle).take();
             // The thread is about to exit, so this does not block; joining ensures that the OS no
             // longer lists it. A panic has already been logged.
-            let _ = join_handle.map(JoinHandle::join);
+            if let Some(join_handle) = join_handle {
+                let _ = join_handle.join();
+            }
         }
     }
 }

@@ -88,16 +88,21 @@ pub(super) fn check(links: &Links, ticket: &Ticket) -> Result<(), TicketRefused>
 pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, TicketsError> {
     let mut by_name = BTreeMap::new();
     let mut range = Some(Range::default());
-    while let Some(from) = range.take() {
+    while let Some(unread) = range.take() {
         let group = tickets::group();
-        let query = StateQuery::Page { group, range: from };
+        let query = StateQuery::Page {
+            group,
+            range: unread,
+        };
         let as_of = AsOf::Now;
         let SlotsResponse { slots, next } =
             request(network, RequestBody::Read { as_of, query }).await?;
+
         for (slot, record) in slots {
             let Some((name, is_revoked)) = tickets::parse_slot(&slot) else {
                 continue;
             };
+
             let recorded_at =
                 UNIX_EPOCH.checked_add(Duration::from_millis(record.proposal.proposed_at_ms));
             let ticket = by_name.entry(name.clone()).or_insert(TicketStatus {
@@ -106,6 +111,7 @@ pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, Tickets
                 used_at: None,
                 revoked_at: None,
             });
+
             if is_revoked {
                 ticket.revoked_at = recorded_at;
             } else {
@@ -120,6 +126,7 @@ pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, Tickets
 
 pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsError> {
     TicketScope::run().name(name).check()?;
+
     let value = Vec::new();
     let op = Op::Set {
         slot: tickets::revoked_slot(name),
@@ -130,6 +137,7 @@ pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsE
         },
         name: None,
     };
+
     let deadline = Instant::now() + network.write_timeout();
     let request = network.client().propose(tickets::group(), op, deadline);
     let CommitResponse { .. } = unless_shutdown(network, request).await?;

@@ -49,12 +49,8 @@ impl UpgradeStatus {
     /// Returns `true` if [`Network::finalize_upgrade`] would raise the feature level.
     pub fn can_finalize(&self) -> bool {
         let is_ready = self.missing().is_empty() && self.outdated().is_empty();
-        is_ready
-            && self
-                .voters
-                .values()
-                .flatten()
-                .any(|level| *level > self.level)
+        let mut levels = self.voters.values().flatten();
+        is_ready && levels.any(|level| *level > self.level)
     }
 
     fn names_where(&self, predicate: impl Fn(Option<u32>) -> bool) -> Vec<&str> {
@@ -101,20 +97,23 @@ pub(super) async fn status(network: &Network) -> Result<UpgradeStatus, UpgradeEr
     if result != Err(UpgradeError::Offline) {
         return result;
     }
-    // A leader of the first release does not understand the request. If a voter runs that release,
-    // the cluster must be at the first level.
+
+    // A leader of the first release does not understand the request, so `Offline` does not prove an
+    // outage. If a voter runs that release, the cluster must be at the first level, and the
+    // handshakes have the voters' levels.
     let discovery = async {
         while !has_tried_all_voters(network) {
             sleep(POLL_INTERVAL).await;
         }
     };
     let _ = timeout(DISCOVERY_TIMEOUT, discovery).await;
+
     let local_view = status_from_handshakes(network);
-    if local_view
+    let has_first_release = local_view
         .voters
         .values()
-        .any(|level| *level == Some(INITIAL))
-    {
+        .any(|level| *level == Some(INITIAL));
+    if has_first_release {
         Ok(local_view)
     } else {
         result
@@ -134,6 +133,7 @@ pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, Upgrade
     if !before.can_finalize() {
         return Ok(before);
     }
+
     let after = request(network, MembersRequest::RaiseLevel).await?;
     // The leader raises nothing if a voter has disconnected or been rolled back in the meantime.
     if after.level > before.level {
@@ -164,7 +164,9 @@ async fn request(
         .client()
         .request(RequestBody::Members(request), deadline);
     let result = network.stop_token().run_until_cancelled(response).await;
-    let levels = Levels::from_response(result.unwrap_or(Err(RequestError::NetworkDown))?)?;
+    let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
+    let levels = Levels::from_response(response)?;
+
     Ok(UpgradeStatus {
         level: levels.network,
         voters: levels.members.into_iter().collect(),
@@ -185,6 +187,7 @@ fn status_from_handshakes(network: &Network) -> UpgradeStatus {
         };
         (voter.name, level)
     });
+
     UpgradeStatus {
         level: INITIAL,
         voters: voters.collect(),

@@ -29,7 +29,7 @@ use crate::sync::lock;
 /// The name of the identity file in a data directory.
 pub(super) const IDENTITY: &str = "identity";
 
-/// The first byte of an identity file that holds a `Retirement` and then the identity.
+/// The first byte of an identity file that holds a `Retirement`, followed by the identity.
 const RETIRED_VERSION: u8 = 2;
 
 /// The error for a directory that has data but no identity.
@@ -69,10 +69,11 @@ pub(super) struct Store {
     pub(super) log: Log,
     pub(super) state: VoterState,
     pub(super) members_at_start: Members,
-    /// The index of the last committed membership at the start. After a crash, the first
-    /// links are vetted before it has been applied again.
+    /// The index of the last committed membership at the start. It is kept here because after a
+    /// crash, the first links are vetted before that entry has been applied again.
     committed_members_index: Option<u64>,
     last_entry_at_start: Option<LogPosition>,
+
     identity: Mutex<IdentityFile>,
     disk: Arc<dyn Disk>,
     /// Runs the saves of the identity, and reads of the log.
@@ -112,12 +113,15 @@ struct IdentityFile {
 
 impl IdentityFile {
     fn decode(file: AtomicFile, bytes: &[u8]) -> Result<Self, MalformedError> {
-        let contents = match bytes.first() {
-            Some(&RETIRED_VERSION) => codec::decode(RETIRED_VERSION, bytes)
-                .map(|(cause, identity)| (Some(cause), identity)),
-            _ => Identity::decode(bytes).map(|identity| (None, identity)),
+        let (retirement, identity) = match bytes.first() {
+            Some(&RETIRED_VERSION) => {
+                let (cause, identity): (Retirement, Identity) =
+                    codec::decode(RETIRED_VERSION, bytes)?;
+                (Some(cause), identity)
+            }
+            _ => (None, Identity::decode(bytes)?),
         };
-        let (retirement, identity) = contents?;
+
         Ok(Self {
             file,
             identity,
@@ -126,10 +130,11 @@ impl IdentityFile {
     }
 
     fn save(&self) -> Result<(), OpenError> {
-        self.file.replace(&match self.retirement {
+        let bytes = match self.retirement {
             Some(cause) => codec::encode(RETIRED_VERSION, &(cause, &self.identity)),
             None => self.identity.encode(),
-        })
+        };
+        self.file.replace(&bytes)
     }
 }
 
@@ -170,25 +175,29 @@ impl Store {
         let dir = location.dir();
         let open_error = |error: OpenError| NetworkError::from_open_error(&dir, error);
         let (disk, log_writer) = location.open_disk().map_err(open_error)?;
+
         let file = AtomicFile::new(disk.clone(), IDENTITY);
         let bytes = match file.read().map_err(open_error)? {
             Some(bytes) => bytes,
             None => {
-                let unlisted = OpenError::io("its files cannot be listed");
-                let names = disk.list().map_err(unlisted).map_err(open_error)?;
+                let to_list_error = OpenError::io("its files cannot be listed");
+                let names = disk.list().map_err(to_list_error).map_err(open_error)?;
                 // A voter writes its identity first, so this is an unfinished restore or a partial
                 // deletion.
                 if names.iter().any(|file_name| is_data(file_name)) {
                     return Err(NetworkError::invalid_data(&dir, &UNFINISHED));
                 }
+
                 let bytes = Identity::new(network, name, id_bytes).encode();
                 file.replace(&bytes).map_err(open_error)?;
                 bytes
             }
         };
+
         let file = IdentityFile::decode(file, &bytes);
         let file = file.map_err(|error| NetworkError::invalid_data(&dir, &error))?;
         let identity = file.identity.clone();
+
         if identity.network_name != network || identity.name != name {
             return Err(NetworkError::DataDirOfAnother {
                 found_voter: identity.name,
@@ -201,9 +210,11 @@ impl Store {
         if identity.is_removed {
             return Err(NetworkError::Removed { dir });
         }
+        // An old copy is not refused here, because it keeps running to report its verdict.
         if let Some(cause @ Retirement::Diverged) = file.retirement {
             return Err(NetworkError::invalid_data(&dir, &cause));
         }
+
         let log = open_log(&disk, &identity, config, log_writer).map_err(open_error)?;
         let state = VoterState::open(&disk, StateConfig::default()).map_err(open_error)?;
         Ok((Self::new(log, state, file, disk), identity))
@@ -215,7 +226,8 @@ impl Store {
         if !has_identity.map_err(StoppedError::Read)? {
             let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
             let mut names = files.map(|file| file.file_name());
-            return Err(if names.any(|name| is_data(&name.to_string_lossy())) {
+            let has_data = names.any(|name| is_data(&name.to_string_lossy()));
+            return Err(if has_data {
                 StoppedError::NoIdentity
             } else {
                 StoppedError::NoData
@@ -227,6 +239,7 @@ impl Store {
         let bytes = file.read()?.ok_or(StoppedError::NoData)?;
         let file = IdentityFile::decode(file, &bytes).map_err(StoppedError::Identity)?;
         let identity = file.identity.clone();
+
         let log = open_log(
             &disk,
             &identity,
@@ -241,6 +254,7 @@ impl Store {
         let members_at_start = raft::stored_members(&log, &state);
         let committed_members_index =
             raft::committed_members_index(&log, &state, &members_at_start);
+
         Self {
             last_entry_at_start: log.last(),
             log,
@@ -265,8 +279,10 @@ impl Store {
     fn change_identity_file(&self, change: impl FnOnce(&mut IdentityFile)) -> io::Result<()> {
         let mut file = lock(&self.identity);
         change(&mut file);
-        // The file may hold either identity now. Its directory fsync also covers the log and the
-        // state, which would not see the error again.
+
+        // A failed save poisons the log, which stops the voter. The file may hold either identity
+        // afterward. Its directory fsync also covers the log and the state, and Linux would not
+        // report the error to them again.
         let saved = file
             .save()
             .inspect_err(|error| self.log.poison(&error.to_string()));
@@ -282,7 +298,7 @@ impl Store {
     }
 }
 
-/// Opens the log, unless it or the state beside it must be refused.
+/// Opens the log, unless it or the state in the same directory must be refused.
 fn open_log(
     disk: &Arc<dyn Disk>,
     identity: &Identity,
@@ -328,7 +344,8 @@ impl VoterStore for Store {
     }
 
     fn leads_alone_without(&self, node: NodeId, index: u64) -> BoxFuture<'_, bool> {
-        let (log, state) = (self.log.clone(), self.state.clone());
+        let log = self.log.clone();
+        let state = self.state.clone();
         let check = move || raft::leads_alone_without(&log, &state, node, index);
         Box::pin(async { self.blocking.run(check).await.unwrap_or(false) })
     }
@@ -339,6 +356,7 @@ impl VoterStore for Store {
 pub(super) async fn run_data_dir_check(dir: PathBuf) {
     loop {
         sleep(DIR_CHECK_INTERVAL).await;
+
         let file = dir.join(IDENTITY);
         // Use the blocking pool, so that a hung disk does not stall other tasks.
         let exists = tokio::task::spawn_blocking(move || file.try_exists());

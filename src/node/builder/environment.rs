@@ -80,6 +80,7 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         let Some(file) = self.get(variable) else {
             return Ok(None);
         };
+
         let contents = std::fs::read_to_string(&file)
             .map_err(|error| invalid(variable, format!("{file}: {error}")))?;
         warn_if_readable_by_others(&file);
@@ -98,6 +99,8 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
                 ));
             }
         };
+
+        // Some editors begin a file with a byte order mark.
         let ticket = text.trim_start_matches('\u{feff}').parse();
         ticket.map(Some).map_err(|error| invalid(variable, error))
     }
@@ -127,8 +130,12 @@ fn configure(
     let voter_list = variables.get(VOTERS);
     let voters = voter_list.as_deref().map(parse_voters).transpose()?;
     let name = variables.get(NAME).or(host);
-    let is_voter = (voters.iter().flatten()).any(|(voter, _)| Some(*voter) == name.as_deref());
+    let is_voter = voters
+        .iter()
+        .flatten()
+        .any(|(voter, _)| Some(*voter) == name.as_deref());
     let relay = parse_relay(variables.get(RELAY))?.map(Ok);
+
     if !is_voter && let Some(ticket) = variables.ticket()? {
         tracing::info!(
             name,
@@ -139,6 +146,7 @@ fn configure(
             ..NetworkBuilder::from_ticket(ticket)
         });
     }
+
     let Some(voters) = voters else {
         let reason = format!("it is not set: {VOTERS_EXAMPLE}, or set {TICKET_FILE}");
         return Err(invalid(VOTERS, reason));
@@ -147,9 +155,11 @@ fn configure(
         Some(name) => name,
         None => variables.require(NAME, "this machine has no host name, so name this replica")?,
     };
+
     let network = variables.get(NETWORK).unwrap_or(DEFAULT_NETWORK.into());
     let mut builder = Network::builder(network).voters(voters).name(&name);
     builder.relay = relay;
+
     if is_voter {
         let dir = variables.require(DATA_DIR, "a voter needs a directory for its data")?;
         builder = builder.data_dir(dir);
@@ -164,6 +174,7 @@ fn configure(
             "this replica is not a voter, so it runs as an observer"
         );
     }
+
     if let Some(secret) = variables.credential(SECRET_FILE)? {
         builder = builder.secret(secret.as_str());
     }

@@ -32,7 +32,7 @@ pub(super) fn start(builder: NetworkBuilder) -> BoxFuture<'static, Result<Networ
 }
 
 async fn start_with_retry(builder: NetworkBuilder) -> Result<Network, NetworkError> {
-    // Taken before the attempt, because a node may exit while the attempt fails.
+    // List the occupants before the attempt, because one may exit while the attempt fails.
     let occupants = Occupants::now();
     match try_start(builder.clone()).await {
         Err(error) if occupants.wait_for_cause_of(&error).await => try_start(builder).await,
@@ -53,6 +53,9 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
     builder.limits.check()?;
     let mut voters = VoterList::new(builder.voters.clone())?;
     let secret = builder.secret.clone().transpose()?;
+
+    // A listed name with storage makes a voter. An observer has no storage, except that
+    // `in_memory` without a name is ignored.
     let is_listed = |name: &String| voters.by_name(name).is_some();
     let voter = match (&builder.name, &builder.storage) {
         (None, None | Some(DataLocation::Memory)) => None,
@@ -66,6 +69,7 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
         (Some(name), None) => return Err(NetworkError::NoStorage { name: name.clone() }),
         (Some(name), Some(location)) => Some((name.clone(), location.clone())),
     };
+
     let addrs = addrs_to_bind(&builder, &voters).await?;
     let exposed = addrs.iter().find(|addr| !addr.ip().is_loopback());
     let secret = match (secret, exposed) {
@@ -81,17 +85,19 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
         }
         (None, Some(addr)) => return Err(NetworkError::SecretMissing { addr: *addr }),
     };
+
     let key_seed = match &voter {
         Some((name, _)) => secret.voter_key_seed(&builder.network, name),
         None => random_bytes(&builder),
     };
     let other_secret = builder.other_secret.clone().transpose()?;
     let access = Access::Secret(secret.clone(), other_secret.clone());
+
     let network = builder.network.clone();
     let name = builder.name.clone();
     let is_voter = voter.is_some();
     let make_ticket = move |bound_addr| {
-        if let Some(name) = name.filter(|_| is_voter) {
+        if is_voter && let Some(name) = name {
             voters.set_bound_addr(&name, bound_addr);
         }
         build_ticket(
@@ -102,6 +108,7 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
             TicketScope::run(),
         )
     };
+
     spawn_node(
         builder,
         voter,
@@ -127,10 +134,12 @@ async fn join(builder: NetworkBuilder, ticket: Ticket) -> Result<Network, Networ
     if let Some((setting, _)) = settings.into_iter().find(|(_, is_set)| *is_set) {
         return Err(NetworkError::ConflictsWithTicket { setting });
     }
+
     builder.limits.check()?;
     let addrs = addrs_to_bind(&builder, &ticket.voter_list()?).await?;
     let access = Access::Ticket(ticket.key, ticket.scope.clone());
     let key_seed = random_bytes(&builder);
+
     spawn_node(
         builder,
         None,
@@ -163,6 +172,7 @@ async fn spawn_node(
     };
     // Register the metrics on the caller's thread, because its recorder may be thread-local.
     let metrics = Arc::new(NodeMetrics::new(&builder.network, &label));
+
     // A single in-memory voter is a test setup, and no peer depends on its heartbeats.
     let is_for_tests =
         matches!(voter, Some((_, DataLocation::Memory))) && builder.voters.len() == 1;
@@ -179,7 +189,8 @@ async fn spawn_node(
         })?
     };
 
-    // Recorded before they are taken, because a start that is canceled continues on its thread.
+    // Record the resources before taking them, because a start that is canceled continues on its
+    // thread.
     let exited = thread.exited();
     let occupy = move |resource| {
         if let Some(exited) = &exited {
@@ -197,6 +208,7 @@ async fn spawn_node(
         if addr.port() == 0 {
             occupy(Resource::Port(transport.local_addr().port()));
         }
+
         let rng_seed = random_bytes(&builder);
         let ticket = make_ticket(transport.local_addr());
         let result = Node::start(NodeConfig {
@@ -217,11 +229,13 @@ async fn spawn_node(
             thread: node_thread,
             rng_seed,
         });
+
         if result.is_err() {
             transport.close().await;
         }
         Ok::<_, NetworkError>(Network { node: result? })
     };
+
     let result = thread.run(start).await;
     let result = result.unwrap_or_else(|| Err(thread_error("the node's thread has exited".into())));
     if result.is_err() {
@@ -261,6 +275,7 @@ async fn bind_transport(
     let bind_error = |error| NetworkError::from_bind_error(first, error);
     let relay = builder.relay.clone().transpose();
     let relay = relay.map_err(|reason| NetworkError::Relay { reason })?;
+
     #[cfg(any(test, feature = "testing"))]
     if let Some(net) = &builder.sim {
         // A simulated node has one address.
@@ -270,6 +285,7 @@ async fn bind_transport(
         crate::engine::raft::seed_elections(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
         return Ok(Arc::new(transport));
     }
+
     let transport = MultiTransport::bind(key_seed, first, others, builder.link_config, relay).await;
     Ok(Arc::new(transport.map_err(bind_error)?))
 }

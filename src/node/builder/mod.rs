@@ -21,6 +21,11 @@ use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::in_runtime;
 use crate::limits::{JobRules, Limits};
 
+const DEFAULT_WRITE_TIMEOUT: Duration = Duration::from_millis(5_000);
+
+/// A year is as good as any longer grace period, and cannot overflow a deadline.
+const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+
 /// Configures and starts a node. Created by [`Network::builder`], [`from_env`](Self::from_env) or
 /// [`from_ticket`](Self::from_ticket).
 ///
@@ -45,17 +50,22 @@ pub struct NetworkBuilder {
     joins_with: Option<Ticket>,
     voters: Vec<(String, String)>,
     name: Option<String>,
+
     secret: Option<Result<Secret, SecretError>>,
     other_secret: Option<Result<Secret, SecretError>>,
+
     storage: Option<DataLocation>,
     bind: Option<SocketAddr>,
     pub(super) relay: Option<Result<RelayUrl, String>>,
+
     write_timeout: Duration,
     shutdown_grace: Duration,
     timing: Timing,
     log_config: LogConfig,
+
     limits: Limits,
     job_rules: JobRules,
+
     clock: Clock,
     pub(super) link_config: LinkConfig,
     #[cfg(any(test, feature = "testing"))]
@@ -74,7 +84,7 @@ impl NetworkBuilder {
             storage: None,
             bind: None,
             relay: None,
-            write_timeout: Duration::from_millis(5_000),
+            write_timeout: DEFAULT_WRITE_TIMEOUT,
             shutdown_grace: DEFAULT_GRACE,
             timing: Timing::default(),
             log_config: LogConfig::default(),
@@ -229,8 +239,7 @@ impl NetworkBuilder {
     /// The rest of a shutdown takes at most 27 seconds, and usually well under one. Allow for both
     /// in your container's termination grace period.
     pub fn shutdown_grace(mut self, grace: Duration) -> Self {
-        // A year is as good as any longer time, and cannot overflow a deadline.
-        self.shutdown_grace = grace.min(Duration::from_secs(365 * 24 * 3_600));
+        self.shutdown_grace = grace.min(SHUTDOWN_GRACE_MAX);
         self
     }
 
@@ -303,11 +312,14 @@ impl NetworkBuilder {
         if self.joins_with.is_some() {
             return Err(NetworkError::NoSecret);
         }
+
         let voters = VoterList::new(self.voters.clone())?;
         let secret = self.secret.clone().transpose()?;
+        // In `SecretMissing`, a loopback address stands for a ticket.
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let secret = secret.ok_or(NetworkError::SecretMissing { addr })?;
         let other_secret = self.other_secret.clone().transpose()?;
+
         Ok(build_ticket(
             &self.network,
             &voters,

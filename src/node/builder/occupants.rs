@@ -19,7 +19,8 @@ use crate::sync::lock;
 /// How long a start waits for the occupant of its port or data directory.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Entries of nodes that have exited are removed with the next one that is added.
+/// The resources of all nodes of this process. Entries of nodes that have exited are removed when
+/// the next entry is added.
 static OCCUPANTS: Mutex<Vec<Occupant>> = Mutex::new(Vec::new());
 
 #[derive(Clone)]
@@ -63,6 +64,7 @@ impl Occupants {
 }
 
 impl Resource {
+    /// Returns whether another node's use of this resource may have caused `error`.
     fn explains(&self, error: &NetworkError) -> bool {
         match (self, error) {
             (Self::Port(port), NetworkError::Bind { addr, .. }) => {
