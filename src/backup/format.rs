@@ -32,7 +32,7 @@ pub(super) struct BackupContents {
 /// Writes a backup file frame by frame.
 pub(super) struct BackupWriter {
     file: File,
-    /// The file may share a disk with a voter's log.
+    /// Spreads the fsyncs over the transfer, because the file may share a disk with a voter's log.
     writeback: Writeback,
 }
 
@@ -40,15 +40,19 @@ impl BackupWriter {
     /// Truncates the file and writes the magic number.
     pub(super) fn new(mut file: File) -> Result<Self, BackupError> {
         file.rewind().map_err(BackupError::File)?;
-        // The backup is read back afterward, so fail before a long transfer if that is impossible.
+
+        // The backup is read back afterward. Try to read a byte now, so that a write-only file
+        // fails before a long transfer.
         if let Err(error) = io::copy(&mut (&file).take(1), &mut io::sink()) {
             let advice = "open it for reading too, which `File::create` does not";
             let error = io::Error::new(error.kind(), format!("{error}; {advice}"));
             return Err(BackupError::File(error));
         }
-        let result = file.set_len(0).and_then(|()| file.rewind());
-        let result = result.and_then(|()| file.write_all(MAGIC));
-        result.map_err(BackupError::File)?;
+
+        file.set_len(0).map_err(BackupError::File)?;
+        file.rewind().map_err(BackupError::File)?;
+        file.write_all(MAGIC).map_err(BackupError::File)?;
+
         let writeback = Writeback::default();
         Ok(Self { file, writeback })
     }
@@ -59,6 +63,7 @@ impl BackupWriter {
         for part in [&length, &checksum, piece] {
             self.file.write_all(part).map_err(BackupError::File)?;
         }
+
         let sync = || match self.file.sync_data() {
             // Some file systems have no fsync.
             Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
@@ -74,7 +79,8 @@ pub(super) fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
     BackupError::Damaged(reason.to_string())
 }
 
-/// Only a file that ends early is corrupt. After any other error, the backup may be intact.
+/// Classifies a read error. Only a file that ends early is corrupt. After any other error, the
+/// backup may be intact.
 fn read_error(error: io::Error) -> BackupError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => corrupt(&error),
@@ -109,12 +115,14 @@ pub(super) fn read(
 ) -> Result<BackupContents, BackupError> {
     let mut file = BufReader::new(file);
     file.rewind().map_err(BackupError::File)?;
+
     let mut magic = [0; MAGIC.len()];
     match file.read_exact(&mut magic).map_err(read_error) {
         Ok(()) if magic == *MAGIC => {}
         Err(error @ BackupError::File(_)) => return Err(error),
         _ => return Err(corrupt(&"the magic number is missing")),
     }
+
     let mut offset = MAGIC.len() as u64;
     let mut next_frame = || -> Result<BackupPiece, BackupError> {
         let (piece, frame_bytes) = read_frame(&mut file)?;
@@ -122,8 +130,8 @@ pub(super) fn read(
         offset += frame_bytes;
         Ok(piece)
     };
-    let head = next_frame()?;
-    let BackupPiece::Head(head) = head else {
+
+    let BackupPiece::Head(head) = next_frame()? else {
         return Err(corrupt(&"the header is missing"));
     };
     let mut contents = BackupContents {
@@ -133,23 +141,22 @@ pub(super) fn read(
         jobs: 0,
         active_jobs: Vec::new(),
     };
+
     let mut pages_read = 0;
     loop {
         match next_frame()? {
             BackupPiece::Page(page) => {
                 pages_read += 1;
                 for row in page.rows() {
-                    let inspected = row.and_then(|(key, value)| {
-                        // Tickets are stored as map slots, but do not count as user data.
-                        let is_ticket = key.get(1..33) == Some(tickets::group().as_bytes());
-                        let inspected = inspect(key, value)?;
-                        Ok(if is_ticket {
-                            InspectedRow::Other
-                        } else {
-                            inspected
-                        })
-                    });
-                    contents.count(inspected.map_err(|error| corrupt(&error))?);
+                    let (key, value) = row.map_err(|error| corrupt(&error))?;
+                    let inspected = inspect(key, value).map_err(|error| corrupt(&error))?;
+
+                    // Tickets are stored as map slots, but do not count as user data. A key begins
+                    // with its table's tag, followed by the 32 bytes of its group ID.
+                    let is_ticket = key.get(1..33) == Some(tickets::group().as_bytes());
+                    if !is_ticket {
+                        contents.count(inspected);
+                    }
                 }
             }
             BackupPiece::End { pages } if pages == pages_read => return Ok(contents),
@@ -169,7 +176,9 @@ impl BackupContents {
                 is_active,
             } => {
                 self.jobs += 1;
-                self.active_jobs.extend(is_active.then_some((group, id)));
+                if is_active {
+                    self.active_jobs.push((group, id));
+                }
             }
             InspectedRow::Other => {}
         }

@@ -147,22 +147,26 @@ pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError>
     let mut last_error = BackupError::Offline;
     let mut tried = Vec::new();
     let mut warnings = Vec::new();
+
     for _ in 0..TRIES_MAX {
         let tried_before = tried.len();
         // An interrupted transfer cannot be resumed, so each try starts over.
         let result = boxed_in_runtime(receive(network, file, &mut tried)).await;
+
         let voter = tried.get(tried_before);
         let name = voter.and_then(|(_, name)| name.as_ref());
-        let with_name = |reason| {
-            name.iter()
-                .fold(reason, |reason, name| format!("{name}: {reason}"))
+        let with_name = |reason: String| match name {
+            Some(name) => format!("{name}: {reason}"),
+            None => reason,
         };
+
         match result {
             Ok(true) => {
                 let backup = check(file).await?;
                 return Ok(Backup { warnings, ..backup });
             }
-            // A voter before 0.1.3 stops without a reason when it reads a corrupt page.
+            // A voter of a release before 0.1.3 stops without giving a reason when it reads a
+            // corrupt page.
             Ok(false) if voter.is_some() => {
                 let reason = "a voter stopped sending its data; check it with `once status`";
                 warnings.push(with_name(reason.into()));
@@ -178,9 +182,10 @@ pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError>
     Err(last_error)
 }
 
-/// Writes one voter's backup to `file`, and returns whether it arrived completely. It prefers a
-/// voter that is not in `tried`, and adds its choice there. That includes the name, which an
-/// observer knows only while it is connected.
+/// Writes one voter's backup to `file`, and returns whether it arrived completely.
+///
+/// Prefers a voter that is not in `tried`, and adds the chosen one there. Its name is recorded
+/// immediately, because an observer knows it only while it is connected.
 async fn receive(
     network: &Network,
     file: &File,
@@ -190,6 +195,8 @@ async fn receive(
     let client = network.client();
     let earlier: Vec<NodeId> = tried.iter().map(|(voter, _)| *voter).collect();
     let mut record = |voter| tried.push((voter, network.name_of(voter)));
+
+    // A voter uses its own state, unless that has already been tried and there are other voters.
     let has_alternative = earlier.contains(&network.node_id()) && network.status().voters.len() > 1;
     if !has_alternative && let Some(pages) = client.local_backup().await {
         record(network.node_id());
@@ -198,10 +205,12 @@ async fn receive(
         run_blocking(move || write_all(pages, output, to_error)).await?;
         return Ok(true);
     }
+
     let Some((voter, mut stream)) = client.open_backup(&earlier).await? else {
         return Ok(false);
     };
     record(voter);
+
     let mut writer = run_blocking(move || BackupWriter::new(output)).await?;
     while let Ok(Some(piece)) = stream.recv().await {
         let is_last = match BackupPiece::decode(&piece) {
@@ -230,20 +239,24 @@ async fn receive(
 pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Backup, BackupError> {
     let dir = data_dir.as_ref().to_owned();
     let output = file.try_clone().map_err(BackupError::File)?;
+
     let has_torn_log = run_blocking(move || {
         let voter = StoppedVoter::open(&dir).map_err(|error| error.into_network_error(&dir))?;
         let has_torn_log = voter.has_torn_log();
+
         let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
-        let pages = voter.backup().map_err(BackupError::from).and_then(|pages| {
-            let never_joined = || to_error(&"it has never joined a cluster");
-            Ok(pages.ok_or_else(never_joined)?)
-        });
-        let result =
-            pages.and_then(|pages| write_all(pages, output, |error| to_error(&error).into()));
+        let result = match voter.backup() {
+            Ok(Some(pages)) => write_all(pages, output, |error| to_error(&error).into()),
+            Ok(None) => Err(to_error(&"it has never joined a cluster").into()),
+            Err(error) => Err(error.into()),
+        };
+
+        // Close the directory after a failure too.
         block_on(voter.close());
         result.map(|()| has_torn_log)
     })
     .await?;
+
     let mut backup = check(file).await?;
     if has_torn_log {
         let warning = "the last write of the voter's log is incomplete, and is not in the backup. \
@@ -299,11 +312,14 @@ pub async fn restore(
     voter: impl Into<String>,
 ) -> Result<Backup, BackupError> {
     let file = file.try_clone().map_err(BackupError::File)?;
-    let (dir, name): (PathBuf, String) = (data_dir.as_ref().into(), voter.into());
+    let dir: PathBuf = data_dir.as_ref().into();
+    let name: String = voter.into();
     check_voter_name(&name).map_err(NetworkError::from)?;
+
     let restored = run_blocking(move || {
         // Verify the whole file before writing anything.
         read(&file, |_, _| Ok(()))?;
+
         let new_voter = RestoringVoter::begin(&dir)?;
         let contents = read(&file, |_, piece| match piece {
             BackupPiece::Page(page) => Ok(new_voter.put_page(page)?),

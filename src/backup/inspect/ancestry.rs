@@ -28,10 +28,11 @@ use crate::id::{GroupId, Version};
 /// What choosing a source means for one entry, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
-    /// No other source has anything else.
+    /// No other source has a different state of the entry.
     Kept,
     /// Another source has a state that has expired, or that this source has deleted or changed.
     Superseded,
+    /// Another source has a state that this source has not superseded.
     Lost,
 }
 
@@ -48,7 +49,7 @@ pub(super) struct Ancestry<'a> {
     sources: &'a [Source],
     /// Indexed by `earlier`, then by `later`.
     relations: Vec<Vec<Relation>>,
-    /// The removals of the namespace that was last needed, for each source.
+    /// For each source, a cache of the removals of the namespace that was last needed.
     removals: Vec<Option<(GroupId, Removals)>>,
     now_ms: u64,
 }
@@ -68,10 +69,12 @@ impl<'a> Ancestry<'a> {
             };
             summaries().map(relation).collect()
         };
+
         // This machine's clock may be behind the clock that removed an expired entry.
         let times = summaries().map(|summary| summary.written_at);
         let now = times.fold(SystemTime::now(), SystemTime::max);
         let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+
         let mut this = Self {
             sources,
             relations: summaries().map(relations_of).collect(),
@@ -87,6 +90,7 @@ impl<'a> Ancestry<'a> {
         Ok(this)
     }
 
+    /// Updates the relation of every pair of sources with their rows of one entry.
     fn learn_from(
         &mut self,
         key: EntryKey<'_>,
@@ -122,6 +126,7 @@ impl<'a> Ancestry<'a> {
         key: EntryKey<'_>,
         (old, new): (Option<&EntryRow>, Option<&EntryRow>),
     ) -> Result<bool, InspectError> {
+        // The new row differs from the old one, but was last changed no later than `end`.
         if new.is_some_and(|new| new.version() <= end) {
             return Ok(false);
         }
@@ -136,6 +141,8 @@ impl<'a> Ancestry<'a> {
                 !old.has_ended() || old.attempt == new.attempt
             }
             (Some(EntryRow::Task(old)), _) => {
+                // The old task is gone. An operator may have removed it if the audit history says
+                // so, or if that history does not reach back to `end`.
                 let removals = self.removals(later, key.group)?;
                 let by_operator = removals.audited_origins.contains(&old.origin.id)
                     || removals.audited_since > end;
@@ -183,15 +190,14 @@ impl<'a> Ancestry<'a> {
         theirs: &EntryRow,
         key: EntryKey<'_>,
     ) -> Result<bool, InspectError> {
+        // A permanent value can never be superseded.
         if matches!(key.kind, EntryKind::Cell | EntryKind::MapEntry) {
             return Ok(false);
         }
 
         let relation = self.relations[other][chosen];
-        if relation.is_continued
-            || theirs.version() <= relation.shared
-            || theirs.is_expired(self.now_ms)
-        {
+        let includes_their_change = relation.is_continued || theirs.version() <= relation.shared;
+        if includes_their_change || theirs.is_expired(self.now_ms) {
             return Ok(true);
         }
 

@@ -15,7 +15,8 @@ use crate::engine::state_machine::{KeyRange, Rows};
 /// A page holds about 1 MiB, so this bounds the index at a backup of 1 TiB.
 const PAGES_MAX: usize = 1 << 20;
 
-/// A merge reads one table in order and looks up rows in at most two others, each in order too.
+/// A merge reads one table in order and looks up rows in at most two others, also in order, so one
+/// page for each of the three is enough.
 const CACHED_PAGES_MAX: usize = 3;
 
 type PageRows = Rc<[(Vec<u8>, Vec<u8>)]>;
@@ -98,6 +99,7 @@ impl Rows for BackupRows {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         let mut found = None;
+        // The key followed by a zero byte is the next possible key.
         let only_key = key.to_vec()..[key, &[0]].concat();
         self.scan(&only_key, &mut |_, value| {
             found = Some(value.to_vec());

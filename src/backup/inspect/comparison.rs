@@ -42,9 +42,11 @@ pub fn compare(
         vec![Loss::default(); sources.len()]
     };
 
+    // Among equal losses, prefer the later log position, and then a log that is not torn.
     let rank = |index: &usize| {
         let summary = sources[*index].summary();
-        let has_torn_log = summary.voter.as_ref().is_some_and(|it| it.has_torn_log);
+        let voter = summary.voter.as_ref();
+        let has_torn_log = voter.is_some_and(|voter| voter.has_torn_log);
         let position = Reverse((summary.term, summary.version));
         (losses[*index].lost.total(), position, has_torn_log)
     };
@@ -69,13 +71,16 @@ fn count_losses(
         if !is_user_data(key.group) {
             return Ok(());
         }
+
         for (index, loss) in losses.iter_mut().enumerate() {
             match ancestry.verdict(index, key, rows)? {
                 Verdict::Kept => {}
                 Verdict::Superseded => loss.superseded += 1,
                 Verdict::Lost => {
                     loss.lost.add(key.kind);
-                    loss.different += u64::from(rows[index].is_some());
+                    if rows[index].is_some() {
+                        loss.different += 1;
+                    }
                 }
             }
         }

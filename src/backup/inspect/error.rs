@@ -1,6 +1,6 @@
 //! Why a source cannot be inspected.
 //!
-//! The storage's own errors tell the operator of a starting voter to replace it. Here the source
+//! The storage's own errors advise the operator of a starting voter to replace it. Here the source
 //! may be the last copy of its data, so only their causes are kept, with other advice.
 
 use std::io;

@@ -41,7 +41,7 @@ pub(super) struct Label {
 pub(super) struct Labels<'a> {
     sources: &'a [Source],
     maps_and_namespaces: BTreeMap<GroupId, Label>,
-    /// Holds the keys of the rows that name cells.
+    /// The keys of the rows that name cells, by the group ID of each cell.
     cells: Option<Window<GroupId>>,
 }
 
@@ -93,8 +93,8 @@ impl<'a> Labels<'a> {
         }
     }
 
-    /// Returns the label of a group, if it is known. Ask for cells in ascending order, or each call
-    /// may read all names.
+    /// Returns the label of a group, if it is known. Look up cells in ascending order, because
+    /// otherwise each call may read all names.
     pub(super) fn get(&mut self, group: GroupId) -> Result<Option<Label>, InspectError> {
         if !group.is_cell() {
             return Ok(self.maps_and_namespaces.get(&group).cloned());

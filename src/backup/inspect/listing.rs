@@ -74,7 +74,8 @@ pub fn for_each_entry<E: From<InspectError>>(
     mut visit: impl FnMut(Entry<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     let is_comparison = sources.len() > 1;
-    let mut progress = Progress::new(sources, if is_comparison { 2 } else { 1 });
+    let passes = if is_comparison { 2 } else { 1 };
+    let mut progress = Progress::new(sources, passes);
     let mut ancestry = Ancestry::infer(sources, &mut progress, on_progress)?;
     let mut labels = Labels::new(sources, known)?;
 
@@ -91,13 +92,15 @@ pub fn for_each_entry<E: From<InspectError>>(
             });
         }
 
-        let label = labels.get(key.group)?;
-        let (group_name, type_name) = label.map(|it| (it.name, it.type_name)).unzip();
+        let (group_name, type_name) = match labels.get(key.group)? {
+            Some(label) => (Some(label.name), label.type_name),
+            None => (None, None),
+        };
         visit(Entry {
             kind: key.kind,
             group: key.group,
             group_name,
-            type_name: type_name.flatten(),
+            type_name,
             key: key.suffix,
             holdings,
         })

@@ -47,7 +47,7 @@ impl Counts {
     }
 }
 
-/// What a source is.
+/// The origin, the log position and the size of a source.
 #[derive(Debug, Clone)]
 pub struct SourceSummary {
     pub path: PathBuf,
@@ -106,8 +106,8 @@ impl Drop for OpenVoter {
 }
 
 impl Source {
-    /// Opens and verifies the directory or backup at `access_path`, which reports call `path`.
-    /// Passes the number of rows verified so far to `progress`.
+    /// Opens and verifies the directory or backup at `access_path`. Reports and errors show it as
+    /// `path`. Passes the number of rows verified so far to `progress`.
     pub fn open(
         path: &Path,
         access_path: &Path,
@@ -149,10 +149,13 @@ impl Source {
         let reader = voter.0.read()?;
         let at = reader.applied().at.ok_or(Fault::NeverJoined)?;
 
-        // No table's tag is 0xff.
+        // The range covers all rows, because no table's tag is 0xff.
         let mut verified = Ok(());
         reader.scan(&(Vec::new()..vec![u8::MAX]), &mut |key, value| {
-            verified = inspect(key, value).map(|_| visit(key));
+            match inspect(key, value) {
+                Ok(_) => visit(key),
+                Err(error) => verified = Err(error),
+            }
             verified.is_ok()
         })?;
         verified?;
