@@ -31,6 +31,7 @@ pub(crate) fn page<R: Rows>(
 ) -> Result<rows::Page<NamedCell, Vec<u8>>, R::Error> {
     let keys = [&[NAME], from].concat()..rows::prefix_end(vec![NAME]);
     let (entries, mut next) = rows::page(rows, &keys)?;
+
     let mut cells = Vec::new();
     let mut value_bytes = 0;
     for (key, _) in entries {
@@ -38,19 +39,22 @@ pub(crate) fn page<R: Rows>(
             next = Some(key);
             break;
         }
+
         let name = CellName::from_key(&key)?;
         let (_, record) = slots::cell(rows, name.group())?;
-        value_bytes += record
-            .as_ref()
-            .map_or(0, |record| record.proposal.value.len());
-        cells.extend(record.map(|record| NamedCell {
-            name,
-            bytes: record.proposal.value.len() as u64,
-            proposed_at_ms: record.proposal.proposed_at_ms,
-            proposer: record.proposer(),
-            version: record.version,
-        }));
+        if let Some(record) = record {
+            value_bytes += record.proposal.value.len();
+            cells.push(NamedCell {
+                name,
+                bytes: record.proposal.value.len() as u64,
+                proposed_at_ms: record.proposal.proposed_at_ms,
+                proposer: record.proposer(),
+                version: record.version,
+            });
+        }
     }
+
+    // The cursor is a key without its table tag.
     Ok((cells, next.map(|key| key[1..].to_vec())))
 }
 

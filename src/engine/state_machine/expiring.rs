@@ -46,7 +46,7 @@ pub struct ExpiringCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ExpiringStep {
     Claim(ExpiringClaim),
-    /// Removes those of these entries and tombstones that are due. Only the leader proposes it.
+    /// Removes each listed entry or tombstone that is due. Only the leader proposes this.
     Expire(AtMost<SlotKey, EXPIRE_SLOTS_MAX>),
 }
 
@@ -166,6 +166,8 @@ pub(crate) fn due<R: Rows>(
     slots_max: usize,
 ) -> Result<DuePage, R::Error> {
     let keys = [&[DEADLINE], cursor].concat()..vec![DEADLINE + 1];
+
+    // The visitor cannot return an error, so it stores one in `page` and stops the scan.
     let mut page = Ok(DuePage::default());
     rows.scan(&keys, &mut |key, _| {
         let Ok(DuePage { slots, rest }) = &mut page else {
@@ -194,6 +196,7 @@ pub(super) fn apply<R: RowsMut>(
 ) -> Result<Option<Arc<Record>>, R::Error> {
     let mut head = groups::head(rows, map)?;
     head.version = version;
+
     let mut table = Table {
         rows,
         map,
@@ -202,8 +205,12 @@ pub(super) fn apply<R: RowsMut>(
     };
     let record = match &command.step {
         ExpiringStep::Claim(claim) => table.claim(claim)?,
-        ExpiringStep::Expire(slots) => table.expire(slots).map(|()| None)?,
+        ExpiringStep::Expire(slots) => {
+            table.expire(slots)?;
+            None
+        }
     };
+
     groups::put_head(rows, map, &head);
     Ok(record)
 }
@@ -212,7 +219,7 @@ pub(super) fn apply<R: RowsMut>(
 struct Table<'a, R> {
     rows: &'a mut R,
     map: GroupId,
-    /// Already has the version of the command.
+    /// The map's head, whose version is already that of the command.
     head: &'a mut groups::GroupHead,
     now: TimeBounds,
 }
@@ -223,7 +230,7 @@ impl<R: RowsMut> Table<'_, R> {
     /// Retries and hedging can leave a copy of a claim in flight after its sender has a response.
     /// Suppose that A wins the slot at version 10, and B, which has seen version 10, loses at 11.
     /// The entry expires, and then a copy of B's claim arrives. If that won, the slot would hold a
-    /// value whose sender was told that it had lost.
+    /// value whose sender had learned that it lost.
     ///
     /// The slot therefore remembers the version of its last claim, won or lost, and a vacant slot
     /// accepts only a claim whose sender had seen that version. The copy names 10, which is before
@@ -237,12 +244,19 @@ impl<R: RowsMut> Table<'_, R> {
         let slot = &claim.slot;
         let version = self.head.version;
         let previous = lifetime(self.rows, self.map, slot)?;
-        if let Some(mut live) = previous.filter(|it| it.decided.is_some() && !it.is_due(self.now)) {
+
+        // The claim loses to an entry that has not expired.
+        if let Some(mut live) = previous
+            && live.decided.is_some()
+            && !live.is_due(self.now)
+        {
             live.last_claim = version;
             live.last_claim_ms = self.now.earliest_ms;
             self.put_lifetime(slot, &live);
             return slots::record(self.rows, self.map, slot);
         }
+
+        // The slot is vacant, but the claim may be a late copy.
         let last_claim = match previous {
             Some(previous) => previous.last_claim,
             None => self.purged()?,
@@ -250,9 +264,12 @@ impl<R: RowsMut> Table<'_, R> {
         if claim.read_version < last_claim {
             return Ok(None);
         }
+
+        // The claim wins, and replaces the expired entry or the tombstone.
         if let Some(previous) = &previous {
             self.remove(slot, previous);
         }
+
         let record = Arc::new(Record {
             proposal: claim.proposal.clone(),
             version,
@@ -261,6 +278,7 @@ impl<R: RowsMut> Table<'_, R> {
         self.rows.put(record_key, rows::pack(&record));
         groups::index_change(self.rows, self.map, version, slot);
         self.head.slots += 1;
+
         let lifetime = Lifetime {
             decided: Some(version),
             deadline_ms: self.now.latest_ms.saturating_add(claim.ttl_ms),
@@ -271,6 +289,7 @@ impl<R: RowsMut> Table<'_, R> {
         Ok(Some(record))
     }
 
+    /// Removes the entries and tombstones in `slots` that are due.
     fn expire(&mut self, slots: &[SlotKey]) -> Result<(), R::Error> {
         let mut purged = self.purged()?;
         for slot in slots {
@@ -280,6 +299,9 @@ impl<R: RowsMut> Table<'_, R> {
                 continue;
             };
             self.remove(slot, &due);
+
+            // A tombstone lasts until `TOMBSTONE_MS` after the slot's last claim. If that time has
+            // passed, as it has when a tombstone itself is due, the `PURGED` row takes over.
             let tombstone = Lifetime {
                 decided: None,
                 deadline_ms: due.last_claim_ms.saturating_add(TOMBSTONE_MS),
@@ -291,6 +313,7 @@ impl<R: RowsMut> Table<'_, R> {
                 self.schedule(slot, &tombstone);
             }
         }
+
         let purged_key = rows::key(PURGED, self.map, &[]);
         self.rows.put(purged_key, rows::pack(&purged));
         Ok(())
@@ -329,6 +352,7 @@ impl<R: RowsMut> Table<'_, R> {
     }
 }
 
+/// Splits a key of the deadline index into its deadline and its slot.
 pub(super) fn parse_deadline_key(key: &[u8]) -> Result<(u64, WatchKey), MalformedError> {
     let parse = || {
         let (deadline, rest) = key.get(1..)?.split_first_chunk()?;

@@ -87,29 +87,35 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
     filter: impl Fn(&[u8]) -> bool,
 ) -> Result<ChangedRows<T>, R::Error> {
     let malformed = |message: &str| MalformedError::Body(message.into());
+
     let mut keys = rows::group_keys(CHANGE, group);
     // Appending a zero byte gives the first key after the entry for `after`.
     keys.start = [&change_key(group, after)[..], &[0]].concat();
     let (entries, next) = rows::page(rows, &keys)?;
+
     let mut changes = Vec::new();
     let mut bytes = 0;
     let mut upto = after;
     for (key, name) in entries {
-        let version = rows::key_suffix(&key).try_into().map(u64::from_be_bytes);
-        let version =
-            Version::new(version.map_err(|_| malformed("a change index key has no version"))?);
+        let version = rows::key_suffix(&key)
+            .try_into()
+            .map(u64::from_be_bytes)
+            .map_err(|_| malformed("a change index key has no version"))?;
+
         if filter(&name) {
             if bytes >= PAGE_BYTES {
                 return Ok((changes, upto));
             }
+
             let value = rows
                 .get(&rows::key(table, group, &name))?
                 .ok_or(malformed("the change index refers to a missing row"))?;
             bytes += name.len() + value.len();
             changes.push((name, rows::unpack(&value)?));
         }
-        upto = version;
+        upto = Version::new(version);
     }
+
     // On the last page, the list is complete up to the group's version, even if the latest commands
     // left no index entry.
     if next.is_none() {

@@ -58,12 +58,15 @@ pub(crate) fn inspect(key: &[u8], value: &[u8]) -> Result<InspectedRow, Malforme
             if id != job.id.as_u64().to_be_bytes() {
                 return malformed("a job's ID does not match its key");
             }
+
+            let is_scheduled = !job.is_paused && !job.is_exhausted;
+            let is_active = is_scheduled
+                || job.active_executions().next().is_some()
+                || job.pending_manual_run().is_some();
             Ok(InspectedRow::Job {
                 group: GroupId::from_bytes(*group),
                 id: job.id,
-                is_active: !(job.is_paused || job.is_exhausted)
-                    || job.active_executions().next().is_some()
-                    || job.pending_manual_run().is_some(),
+                is_active,
             })
         }
         Some(&LEASE) => unpack::<LeaseRow>(value).map(|_| InspectedRow::Other),

@@ -45,13 +45,17 @@ pub(crate) fn key() -> Vec<u8> {
 
 /// Decodes the level row, rejecting an unsupported level.
 pub(crate) fn decode_row(value: &[u8]) -> Result<u32, MalformedError> {
-    let Raise(level) = rows::unpack(value)?;
-    Raise(level).check_supported().map(|()| level)
+    let raise: Raise = rows::unpack(value)?;
+    raise.check_supported()?;
+    Ok(raise.0)
 }
 
+/// Returns the cluster's feature level.
 pub(crate) fn get<R: Rows>(rows: &R) -> Result<u32, R::Error> {
-    let row = rows.get(&key())?;
-    Ok(row.map_or(Ok(INITIAL), |value| decode_row(&value))?)
+    match rows.get(&key())? {
+        Some(value) => Ok(decode_row(&value)?),
+        None => Ok(INITIAL),
+    }
 }
 
 pub(super) fn apply<R: RowsMut>(rows: &mut R, raise: Raise) -> Result<(), R::Error> {
@@ -65,6 +69,7 @@ pub(super) fn apply<R: RowsMut>(rows: &mut R, raise: Raise) -> Result<(), R::Err
 /// that every new step must declare its level.
 pub(crate) fn required_for(command: &Command) -> u32 {
     use super::{expiring, job, lease, task};
+
     match &command.op {
         Op::Set { .. } | Op::Touch { .. } => INITIAL,
         // Safe at any level: an older voter stops when it reads a level that it does not support.
@@ -121,6 +126,7 @@ pub(crate) fn downgrade(mut command: Command, level: u32) -> Command {
     if level >= required_for(&command) {
         return command;
     }
+
     match &mut command.op {
         Op::Task(task) => {
             if let TaskStep::Release(outcome) = &task.step {

@@ -147,7 +147,7 @@ impl Reply {
 
 /// Applies the command at log index `version`.
 ///
-/// Total: every command has a reply in every state. The only error is a failure to read rows.
+/// Every command has a reply in every state. The only error is a failure to read rows.
 ///
 /// The effect of an existing command must never change. After an upgrade, the new build replays
 /// entries that the old build has already replied to and must reach the same result, so a fix
@@ -162,6 +162,7 @@ pub fn apply<R: RowsMut>(
     if !command.matches_group_kind() {
         return Ok(reply);
     }
+
     match &command.op {
         Op::Set {
             slot,
@@ -199,8 +200,8 @@ impl Command {
     /// Returns whether the operation suits the kind of group, which is encoded in the group ID.
     fn matches_group_kind(&self) -> bool {
         match (&self.op, self.group.kind()) {
-            // Earlier releases take an expiring map for a cell and apply such a write, so this one
-            // must too. The empty slot is not a key of the map, and `check` refuses the write.
+            // Earlier releases mistake an expiring map for a cell and apply such a write, so this
+            // one must too. The empty slot is not a key of the map, and `check` refuses the write.
             (
                 Op::Set { slot, .. } | Op::Touch { slot, .. },
                 GroupKind::Cell | GroupKind::ExpiringMap,
@@ -219,10 +220,12 @@ impl Command {
 
     /// Validates the command before it is proposed. Commands from a correct node always pass.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
+        // Unlike `matches_group_kind`, this also refuses a plain write to an expiring map.
         let is_expiring = matches!(self.op, Op::Expiring(_));
         if !self.matches_group_kind() || is_expiring != self.group.is_expiring_map() {
             return Err("the command does not match the kind of its group");
         }
+
         if let Some(proposal) = self.op.proposal() {
             if proposal.value.len() > VALUE_BYTES_CAP {
                 return Err("the value exceeds the maximum size of a cell");
@@ -231,6 +234,7 @@ impl Command {
                 return Err("the value does not match its proposal ID");
             }
         }
+
         match &self.op {
             Op::Set {
                 name: Some(name), ..

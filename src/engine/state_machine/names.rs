@@ -20,7 +20,10 @@ pub struct CellName {
 impl CellName {
     /// Creates a cell name. Returns `None` if the type name is too long or has control characters.
     pub fn new(store_id: impl Into<StoreId>, type_name: &str) -> Option<Self> {
-        is_printable(type_name, TYPE_BYTES_MAX).then(|| Self {
+        if !is_printable(type_name, TYPE_BYTES_MAX) {
+            return None;
+        }
+        Some(Self {
             store: Self::recorded_id(&store_id.into()),
             type_name: type_name.into(),
         })
@@ -83,6 +86,7 @@ fn is_printable(text: &str, bytes_max: usize) -> bool {
 pub(crate) fn other_types<R: Rows>(rows: &R, name: &CellName) -> Result<Vec<String>, R::Error> {
     let prefix = [&[NAME], name.store.as_bytes(), &[0]].concat();
     let (entries, _) = rows::page(rows, &(prefix.clone()..rows::prefix_end(prefix)))?;
+
     let mut types = Vec::new();
     for (key, _) in entries {
         let cell = CellName::from_key(&key)?;

@@ -78,8 +78,9 @@ tables! {
     LEVEL = b'V';
 }
 
-/// Returns what stands for a row in a filter of the keys that exist, or `None` for the large tables
-/// that are only scanned. An expiring entry thus takes one key of the filter instead of four.
+/// Returns the bytes that represent a row in the filter of existing keys, or `None` for the large
+/// tables that are only scanned. A record and its lifetime share those bytes, so an expiring entry
+/// takes one key of the filter instead of four.
 pub(crate) fn filter_key(key: &[u8]) -> Option<&[u8]> {
     match key {
         [CHANGE | DEADLINE, _, ..] => None,
@@ -140,9 +141,15 @@ impl Rows for BTreeMap<Vec<u8>, Vec<u8>> {
         range: &KeyRange,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), MalformedError> {
-        if !range.is_empty() {
-            self.range(range.clone())
-                .all(|(key, value)| visit(key, value));
+        // `BTreeMap::range` panics if the start is after the end.
+        if range.is_empty() {
+            return Ok(());
+        }
+
+        for (key, value) in self.range(range.clone()) {
+            if !visit(key, value) {
+                break;
+            }
         }
         Ok(())
     }
@@ -185,7 +192,10 @@ pub(super) fn keys_upto(table: u8, group: GroupId, number: u64) -> KeyRange {
 /// Returns the first key after all keys that start with `prefix`. There always is one, because no
 /// table tag is 0xff.
 pub(super) fn prefix_end(mut prefix: Vec<u8>) -> Vec<u8> {
-    while prefix.pop_if(|last| *last == u8::MAX).is_some() {}
+    // Increment the prefix as a number: drop the trailing bytes that would carry.
+    while prefix.last() == Some(&u8::MAX) {
+        prefix.pop();
+    }
     if let Some(last) = prefix.last_mut() {
         *last += 1;
     }
@@ -224,6 +234,7 @@ pub(super) fn page<R: Rows>(
             next = Some(key.to_vec());
             return false;
         }
+
         bytes += key.len() + value.len();
         page.push((key.to_vec(), value.to_vec()));
         true

@@ -42,7 +42,11 @@ impl WatchKey {
     /// Returns the name, if this is a single lease or task.
     pub(crate) fn name(&self) -> Option<&str> {
         let is_named = (self.group.is_leases() || self.group.is_tasks()) && !self.slot.is_empty();
-        is_named.then(|| str::from_utf8(&self.slot).ok())?
+        if is_named {
+            str::from_utf8(&self.slot).ok()
+        } else {
+            None
+        }
     }
 }
 
@@ -82,11 +86,14 @@ impl RecordKind {
         vec![RECORD]..vec![RECORD + 1]
     }
 
-    /// Returns a key that follows `key`, and all other records of its group.
+    /// Returns a key that follows both `key` and all other records of its group.
     pub(crate) fn after_group_of(key: &[u8]) -> Vec<u8> {
+        // No slot is longer than `SLOT_BYTES_MAX`, so this suffix sorts after every slot.
         let group = &key[..key.len().min(1 + size_of::<GroupId>())];
         let after_group = [group, &[u8::MAX; SLOT_BYTES_MAX + 1]].concat();
-        after_group.max([key, &[0]].concat())
+
+        let after_key = [key, &[0]].concat();
+        after_group.max(after_key)
     }
 
     /// Returns `None` if the row with this key holds no record.
@@ -119,6 +126,7 @@ pub struct Range {
 
 impl Range {
     pub(crate) fn from_bounds(from: Bound<SlotKey>, to: Bound<SlotKey>) -> Self {
+        // Appending a zero byte gives the next key in byte order.
         let successor = |slot: SlotKey| [&slot[..], &[0]].concat();
         Self {
             from: match from {
@@ -189,6 +197,7 @@ pub(crate) fn page<R: Rows>(
         keys.end = rows::key(RECORD, map, to);
     }
     let (entries, next) = rows::page(rows, &keys)?;
+
     let slots = entries.into_iter().map(|(key, value)| {
         let record = rows::unpack(&value)?;
         Ok((rows::key_suffix(&key).to_vec(), record))
@@ -225,10 +234,12 @@ pub(super) fn write<R: RowsMut>(
         groups::advance(rows, group, version)?;
         return Ok(Some(winner));
     }
+
     let Some((proposal, name)) = proposal else {
         groups::advance(rows, group, version)?;
         return Ok(None);
     };
+
     let record = Arc::new(Record {
         proposal: proposal.clone(),
         version,
@@ -240,5 +251,6 @@ pub(super) fn write<R: RowsMut>(
     } else if let Some(name) = name {
         names::put(rows, group, name);
     }
+
     Ok(Some(record))
 }

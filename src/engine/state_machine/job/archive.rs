@@ -48,6 +48,7 @@ fn append<R: RowsMut, T: Encode>(
     if items.is_empty() {
         return Ok(());
     }
+
     // The counter holds the number of items ever appended.
     let count_key = key(table, group, job, &[]);
     let mut count: u64 = rows::find(rows, &count_key)?.unwrap_or_default();
@@ -98,6 +99,7 @@ fn read_ring<T: Decode<()>, R: Rows>(
     Ok(items)
 }
 
+/// Deletes both rings of a job.
 pub(super) fn remove_all<R: RowsMut>(
     rows: &mut R,
     group: GroupId,

@@ -23,15 +23,17 @@ pub(super) fn record<R: RowsMut>(
     let Some(kind) = command.step.history_action() else {
         return Ok(());
     };
+
     let id = job.map_or(ALL_JOBS, |job| job.id).to_string();
     let subject = match job.map(|job| job.spec.name()) {
         None => "all jobs",
         Some(Some(name)) if has_level(rows, NAMES_LEVEL)? => name,
         Some(_) => &id,
     };
+
+    // Entries from before the upgrade was finalized have only the ID, which cannot be resolved once
+    // the job is deleted. Replace it with the name while that is still known.
     if command.step == JobStep::Delete && subject != id {
-        // Entries from before the upgrade was finalized have only the ID, which cannot be resolved
-        // once the job is deleted.
         let mut earlier = history(rows, group)?;
         earlier.retain(|entry| entry.task == id);
         for mut entry in earlier {
@@ -43,6 +45,7 @@ pub(super) fn record<R: RowsMut>(
             );
         }
     }
+
     let entry = HistoryRow {
         version,
         at_ms: command.at_ms,

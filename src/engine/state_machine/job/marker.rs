@@ -10,7 +10,8 @@ use crate::engine::state_machine::task::{ClaimId, Failure, HistoryRow};
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Marker {
     /// On a `Change` that keeps the spec: stops the executions that were claimed up to the version
-    /// in the payload. Also on the claim with which the leader drops such an execution's retry.
+    /// in the payload. The leader also marks the claim with which it drops the retry of such an
+    /// execution.
     Stop,
     /// On a `Pause`: stops all executions, and deletes the job when none is running.
     Delete,
@@ -29,6 +30,7 @@ impl Marker {
         }
     }
 
+    /// Returns the ID that carries this marker and `payload`.
     #[cfg(feature = "jobs")]
     pub(crate) fn id(self, payload: u64) -> ClaimId {
         let prefix = u128::from(u64::from_be_bytes(*self.prefix()));
@@ -40,6 +42,7 @@ impl Marker {
     }
 }
 
+/// Returns the last eight bytes of a marked ID as a number.
 pub(super) fn payload(id: ClaimId) -> u64 {
     u128::from_be_bytes(id.0) as u64
 }

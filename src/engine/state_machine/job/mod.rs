@@ -235,6 +235,7 @@ impl JobCommand {
         if let Some(spec) = self.step.spec() {
             return spec.check();
         }
+
         match &self.step {
             JobStep::Succeed { output, .. } if output.len() > ERROR_BYTES_MAX => {
                 Err("a job's stored output must be at most 256 bytes")
@@ -259,6 +260,7 @@ impl JobCommand {
 
 impl fmt::Display for JobCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The text is the step, the job, and the sender, such as `pause job 7 by "ana"`.
         match &self.step {
             JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str("create")?,
             JobStep::Pause if Marker::Delete.is_on(self.id) => f.write_str("stop and delete")?,
@@ -289,12 +291,14 @@ impl fmt::Display for JobCommand {
             JobStep::FinalizeFailures => f.write_str("finalize the failures of")?,
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
         }
+
         match self.step {
             // The job has no ID yet.
             JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str(" job")?,
             JobStep::SetOnFailure(_) if self.job == ALL_JOBS => f.write_str(" all jobs")?,
             _ => write!(f, " job {}", self.job)?,
         }
+
         if let Some(name) = self.step.spec().and_then(JobSpec::name) {
             write!(f, " {name:?}")?;
         }
@@ -340,29 +344,32 @@ pub(crate) struct JobReply {
 /// Applies the command at log index `version` to a group's jobs, recording operator actions in the
 /// audit history.
 ///
-/// Total and idempotent: every command has a reply in every state, and applying it again changes
-/// nothing.
+/// Every command has a reply in every state, and is idempotent: applying it again changes nothing.
 pub(crate) fn apply<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     command: &JobCommand,
 ) -> Result<JobReply, R::Error> {
+    // A creation has no job ID yet, so a duplicate finds its job by the ID of the command.
     let existing = match command.step {
         JobStep::Create(_) | JobStep::CreateWith(..) => {
             table::get_by_creation_id(rows, group, command.id)?
         }
         _ => table::get(rows, group, command.job)?,
     };
+
+    // The first three arms return early, because their steps never change the job's own row.
     let result = match (&existing, &command.step) {
         (_, JobStep::SetOnFailure(action)) => {
             let result = on_failure::set_default(rows, group, version, command, action.as_deref())?;
             if result == Ok(true) {
                 audit::record(rows, group, version, command, None)?;
             }
-            let refusal = result.err();
-            let job = None;
-            return Ok(JobReply { refusal, job });
+            return Ok(JobReply {
+                refusal: result.err(),
+                job: None,
+            });
         }
         (job, JobStep::ClaimFailureReport { slot }) => {
             let refusal =
@@ -378,6 +385,7 @@ pub(crate) fn apply<R: RowsMut>(
                 job: existing,
             });
         }
+        // The job has already been created or deleted.
         (Some(_), JobStep::Create(_) | JobStep::CreateWith(..)) | (None, JobStep::Delete) => {
             Ok(None)
         }
@@ -406,13 +414,17 @@ pub(crate) fn apply<R: RowsMut>(
         }
         (Some(job), _) => JobTransition::new(version, command, job).apply(),
     };
+
     // `Ok(Some(_))` is the updated job, and `Ok(None)` means that the command changes nothing.
     let (refusal, job) = match result {
         Ok(Some(mut updated)) => {
             updated.changed = version;
+
+            // Queue notifications before `trim`, which may evict the execution that has failed.
             if let Some(before) = &existing {
                 notifications::enqueue(rows, group, command.at_ms, before, &updated)?;
             }
+
             let evicted = updated.trim();
             table::put(rows, group, existing.as_deref(), &updated)?;
             archive::append_executions(rows, group, updated.id, &evicted)?;
@@ -465,6 +477,7 @@ fn create<R: RowsMut>(
     if table::totals(rows, group)?.removed > command.read_version {
         return Ok(Err(JobRefusal::Changed));
     }
+
     if let Some(name) = spec.name()
         && table::get_by_name(rows, group, name)?.is_some()
     {
@@ -476,6 +489,7 @@ fn create<R: RowsMut>(
     if !table::make_room(rows, group, JobRow::bytes_max(spec), command.at_ms, version)? {
         return Ok(Err(JobRefusal::Full));
     }
+
     Ok(Ok(JobRow {
         id: JobId::from_version(version),
         spec: spec.clone(),

@@ -63,16 +63,17 @@ pub(crate) struct NotificationRow {
     /// Why the execution failed.
     pub(crate) reason: String,
     pub(crate) worker: String,
+
     pub(crate) attempts: u32,
     /// The attempt in progress.
     claim: Option<ClaimId>,
-    /// The time until the next attempt. `None`: the workers have given up.
+    /// The time until the next attempt, or `None` if the workers have given up.
     pub(crate) retry: Option<Delay>,
     /// Why the last attempt failed.
     pub(crate) error: Option<String>,
 }
 
-/// Identifies a webhook or a command. `None`: the URL that the workers were started with.
+/// Identifies a webhook or a command. `None` stands for the URL that the workers were started with.
 pub(crate) type DestinationId = Option<u64>;
 
 /// A notification with its current destination, which follows changes to the on-failure action.
@@ -139,6 +140,7 @@ pub(crate) fn failure_of(job: &JobRow, execution: &ExecutionRow) -> Option<(Fail
     if job.phase(execution) == ExecutionPhase::Waiting {
         return None;
     }
+
     let missed = |ticks| (FailureKind::Missed, format!("ticks missed: {ticks}"));
     Some(match &execution.end.as_ref()?.result {
         ExecutionResult::Ended(Outcome::Succeeded { .. }) => return None,
@@ -161,10 +163,12 @@ pub(super) fn enqueue<R: RowsMut>(
     before: &JobRow,
     job: &JobRow,
 ) -> Result<(), R::Error> {
+    // A failure is new if the command added its execution or changed the execution's phase.
     let is_new = |execution: &&ExecutionRow| {
         let earlier = before.execution(execution.slot);
         earlier.is_none_or(|earlier| before.phase(earlier) != job.phase(execution))
     };
+
     for execution in job.executions.iter().filter(is_new) {
         let Some((kind, reason)) = failure_of(job, execution) else {
             continue;
@@ -172,12 +176,14 @@ pub(super) fn enqueue<R: RowsMut>(
         if !has_level(rows, QUEUE_LEVEL)? || is_quiet(rows, group, job.id, kind, now_ms)? {
             continue;
         }
+
         let earlier = get(rows, group, job.id, kind)?;
         // A pending notification of this kind already covers the job. Only one that the workers
         // gave up on is replaced.
         if earlier.as_ref().is_some_and(|row| row.retry.is_some()) {
             continue;
         }
+
         let row = NotificationRow {
             queued_version: job.changed,
             queued_at_ms: now_ms,
@@ -208,15 +214,19 @@ pub(crate) fn notifications<R: Rows>(
     let mut keys = rows::keys_upto(JOB_NOTIFICATION, group, to.as_u64());
     keys.start = key(JOB_NOTIFICATION, group, from, FailureKind::Failed);
     let (entries, next_key) = rows::page(rows, &keys)?;
+
     let mut page = Vec::new();
     for (_, value) in entries {
         let row: NotificationRow = rows::unpack(&value)?;
         let destination = destination(rows, group, row.job)?;
         page.push(QueuedNotification { row, destination });
     }
-    let found = next_key.map(|key| rows::find::<NotificationRow, _>(rows, &key));
-    let next = found.transpose()?.flatten().map(|row| row.job);
+
     // The cursor is a job ID, so leave all notifications of that job to the next page.
+    let next = match next_key {
+        Some(key) => rows::find::<NotificationRow, _>(rows, &key)?.map(|row| row.job),
+        None => None,
+    };
     page.retain(|queued| Some(queued.row.job) != next);
     Ok((page, next))
 }
@@ -232,6 +242,9 @@ pub(crate) fn claim_wait_ms<R: Rows>(
     let Some(row) = find(rows, group, command, notify)? else {
         return Ok(Err(JobRefusal::Missing));
     };
+
+    // A repeated claim has already waited. A new one must be for the next attempt, and waits until
+    // the backoff has ended or the previous claim has expired.
     let backoff_ms = match row.retry {
         _ if row.claim == Some(command.id) => 0,
         Some(retry) if row.attempts.checked_add(1) == Some(attempt) => {
@@ -239,16 +252,21 @@ pub(crate) fn claim_wait_ms<R: Rows>(
         }
         _ => return Ok(Err(JobRefusal::Ended)),
     };
+
     let destination = destination(rows, group, row.job)?;
     let mut busy = busy_destinations(rows, group, command.at_ms)?;
     busy.retain(|other| other.claim != Some(command.id));
-    // When the list is full, wait for any destination to become free.
+
+    // The claim also waits for its destination. When the list is full, it waits for any destination
+    // to become free.
     let is_full = busy.len() >= DESTINATIONS_MAX;
-    let blocking = busy
+    let destination_wait_ms = busy
         .iter()
-        .filter(|other| is_full || other.destination == destination);
-    let waits = blocking.map(|other| other.delay.remaining_ms(command.at_ms));
-    Ok(Ok(waits.min().unwrap_or(0).max(backoff_ms)))
+        .filter(|other| is_full || other.destination == destination)
+        .map(|other| other.delay.remaining_ms(command.at_ms))
+        .min()
+        .unwrap_or(0);
+    Ok(Ok(destination_wait_ms.max(backoff_ms)))
 }
 
 /// Applies a worker's step, and returns why it was refused.
@@ -261,6 +279,7 @@ pub(super) fn apply<R: RowsMut>(
     let id = command.id;
     let now_ms = command.at_ms;
     let mut busy = busy_destinations(rows, group, now_ms)?;
+
     match (&notify.step, find(rows, group, command, notify)?) {
         (
             NotifyStep::Settle {
@@ -275,6 +294,7 @@ pub(super) fn apply<R: RowsMut>(
                 claimed.delay = delay(now_ms, *cooldown_ms);
                 rows.put(destinations_key(group), rows::pack(&busy));
             }
+
             if let Some(row) = row {
                 settle(rows, group, command, row, result);
             }
@@ -286,6 +306,7 @@ pub(super) fn apply<R: RowsMut>(
                 Ok(_) => return Ok(Some(JobRefusal::Running)),
                 Err(refusal) => return Ok(Some(refusal)),
             }
+
             // A repeated claim starts its timeout again, so a response never grants an expired one.
             let timeout = delay(now_ms, CLAIM_TIMEOUT_MS);
             busy.retain(|other| other.claim != Some(id));
@@ -295,6 +316,7 @@ pub(super) fn apply<R: RowsMut>(
                 delay: timeout,
             });
             rows.put(destinations_key(group), rows::pack(&busy));
+
             row.attempts = *attempt;
             row.claim = Some(id);
             row.retry = Some(timeout);
@@ -324,6 +346,7 @@ fn settle<R: RowsMut>(
         DeliveryResult::Retry { error, after_ms } => (error, Some(delay(now_ms, *after_ms))),
         DeliveryResult::GiveUp { error } => (error, None),
     };
+
     row.claim = None;
     row.retry = retry;
     row.error = Some(error.clone());
@@ -340,12 +363,16 @@ pub(super) fn claim_directly<R: RowsMut>(
     command: &JobCommand,
     slot: Slot,
 ) -> Result<Option<JobRefusal>, R::Error> {
+    // If the report would be allowed, check it against the queue, so that one failure is not sent
+    // both ways.
     let failure = job.and_then(|job| failure_of(job, job.execution(slot)?));
     if let Ok(Some(_)) = on_failure::check_report(rows, group, job, command, slot)?
         && let Some((kind, _)) = failure
     {
         match get(rows, group, command.job, kind)? {
+            // The sender takes over a queued notification that has had no attempt.
             Some(row) if row.attempts == 0 => start_quiet_period(rows, group, &row, command.at_ms),
+            // A worker has already attempted to send this failure from the queue.
             Some(row) if row.slot == slot => return Ok(Some(JobRefusal::Ended)),
             _ if is_quiet(rows, group, command.job, kind, command.at_ms)? => {
                 return Ok(Some(JobRefusal::Ended));
@@ -353,6 +380,7 @@ pub(super) fn claim_directly<R: RowsMut>(
             _ => {}
         }
     }
+
     on_failure::claim_report(rows, group, job, command, slot)
 }
 
@@ -403,15 +431,21 @@ fn destination<R: Rows>(rows: &R, group: GroupId, job: JobId) -> Result<Destinat
         None => on_failure(rows, group, ALL_JOBS)?,
         job_action => job_action,
     };
-    Ok(action.map(|action| {
-        let hash = blake3::hash(&match &action {
-            Action::Call(call) => codec::encode(0, &call.url),
-            Action::Command(argv) => codec::encode(1, argv),
-        });
-        u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
-    }))
+    let Some(action) = action else {
+        return Ok(None);
+    };
+
+    // The leading format byte keeps a URL and a command from having the same encoding.
+    let encoded = match &action {
+        Action::Call(call) => codec::encode(0, &call.url),
+        Action::Command(argv) => codec::encode(1, argv),
+    };
+    let hash = blake3::hash(&encoded);
+    let prefix = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
+    Ok(Some(u64::from_be_bytes(*prefix)))
 }
 
+/// Returns the destinations that are still busy at `now_ms`.
 fn busy_destinations<R: Rows>(
     rows: &R,
     group: GroupId,

@@ -62,6 +62,7 @@ pub(super) fn put<R: RowsMut>(
         command_id,
         action: action.cloned(),
     };
+
     // A cleared default keeps its row as a tombstone, so that stale commands are detected. For a
     // job, the job's own row serves that purpose.
     if action.is_some() || job == ALL_JOBS {
@@ -81,12 +82,14 @@ pub(super) fn set_default<R: RowsMut>(
 ) -> Result<Result<bool, JobRefusal>, R::Error> {
     let current: Option<OnFailureRow> = rows::find(rows, &key(JOB_ON_FAILURE, group, ALL_JOBS))?;
     let current = current.unwrap_or_default();
+
     if current.command_id == command.id {
         return Ok(Ok(false));
     }
     if current.version > command.read_version {
         return Ok(Err(JobRefusal::Changed));
     }
+
     put(rows, group, version, ALL_JOBS, command.id, action);
     Ok(Ok(true))
 }
@@ -103,16 +106,13 @@ pub(crate) fn check_report<R: Rows>(
     let Some(job) = job else {
         return Ok(Err(JobRefusal::Missing));
     };
-    let Some((execution, end)) = job
-        .execution(slot)
-        .and_then(|execution| Some((execution, execution.end.as_ref()?)))
-    else {
+    let Some(execution) = job.execution(slot) else {
         return Ok(Err(JobRefusal::Missing));
     };
-    let has_failed = matches!(
-        job.phase(execution),
-        ExecutionPhase::Failed | ExecutionPhase::Missed | ExecutionPhase::Abandoned
-    );
+    let Some(end) = &execution.end else {
+        return Ok(Err(JobRefusal::Missing));
+    };
+
     let last_report: Option<LastReportRow> =
         rows::find(rows, &key(JOB_LAST_REPORT, group, job.id))?;
     if last_report
@@ -121,13 +121,22 @@ pub(crate) fn check_report<R: Rows>(
     {
         return Ok(Ok(None));
     }
+
+    // A report is suppressed if this failure or a later one has been reported, or if the last
+    // report is too recent.
     let is_suppressed = last_report.is_some_and(|last_report| {
         let elapsed_ms = last_report.at_ms.abs_diff(command.at_ms);
         last_report.end_version >= end.version || elapsed_ms < REPORT_INTERVAL_MS
     });
+
     // A worker that has just started also sees old failures, which must not be reported.
     let ended_ms = execution.at_ms.saturating_add(end.duration_ms);
     let is_old = command.at_ms.saturating_sub(ended_ms) >= REPORT_INTERVAL_MS;
+
+    let has_failed = matches!(
+        job.phase(execution),
+        ExecutionPhase::Failed | ExecutionPhase::Missed | ExecutionPhase::Abandoned
+    );
     if has_failed && !is_suppressed && !is_old {
         Ok(Ok(Some(end.version)))
     } else {

@@ -217,16 +217,19 @@ pub(crate) struct JobRow {
     pub(crate) origin: JobOrigin,
     /// The version of the last change.
     pub(crate) changed: Version,
+
     /// The IDs of the latest operator commands, oldest first. The creation counts as one.
     pub(crate) operations: Vec<ClaimId>,
     /// The version of the latest operator command.
     pub(crate) operator_version: Version,
+
     pub(crate) is_paused: bool,
     /// Whether a one-time job has used up its tick.
     pub(crate) is_exhausted: bool,
     /// The high-water mark of claimed or skipped ticks. Only later ticks can be claimed.
     pub(crate) last_tick: Tick,
     pub(crate) manual_run: Option<RequestedRun>,
+
     /// The most recent executions, oldest first.
     pub(crate) executions: Vec<ExecutionRow>,
 }
@@ -260,8 +263,10 @@ impl JobRow {
 
     /// Returns the latest execution in this row that was not skipped.
     pub(crate) fn last_run(&self) -> Option<&ExecutionRow> {
-        let has_run = |execution: &&ExecutionRow| self.phase(execution) != ExecutionPhase::Missed;
-        self.executions.iter().rev().find(has_run)
+        self.executions
+            .iter()
+            .rev()
+            .find(|execution| self.phase(execution) != ExecutionPhase::Missed)
     }
 
     /// Returns when the job becomes evictable, in milliseconds since the Unix epoch. Only one-time
@@ -271,37 +276,41 @@ impl JobRow {
         if !self.is_exhausted || self.pending_manual_run().is_some() {
             return None;
         }
-        self.executions
-            .iter()
-            .try_fold(0, |latest: u64, execution| {
-                let duration_ms = match (&execution.end, self.phase(execution)) {
-                    (_, ExecutionPhase::Waiting) => return None,
-                    (Some(end), _) => end.duration_ms,
-                    (None, _) if self.is_at_least_once() => return None,
-                    (None, _) => self.spec.timeout_ms,
-                };
-                let ended_ms = execution.at_ms.saturating_add(duration_ms);
-                Some(latest.max(ended_ms.saturating_add(ENDED_JOB_TTL_MS)))
-            })
+
+        let mut evictable_at_ms = 0_u64;
+        for execution in &self.executions {
+            // An execution that may still be retried keeps the job.
+            let duration_ms = match (&execution.end, self.phase(execution)) {
+                (_, ExecutionPhase::Waiting) => return None,
+                (Some(end), _) => end.duration_ms,
+                (None, _) if self.is_at_least_once() => return None,
+                (None, _) => self.spec.timeout_ms,
+            };
+            let ended_ms = execution.at_ms.saturating_add(duration_ms);
+            evictable_at_ms = evictable_at_ms.max(ended_ms.saturating_add(ENDED_JOB_TTL_MS));
+        }
+        Some(evictable_at_ms)
     }
 
     /// Returns the executions that are running or awaiting a retry.
     pub(crate) fn active_executions(&self) -> impl Iterator<Item = &ExecutionRow> {
-        let is_active = |execution: &&ExecutionRow| {
+        self.executions.iter().filter(|execution| {
             matches!(
                 self.phase(execution),
                 ExecutionPhase::Running | ExecutionPhase::Waiting
             )
-        };
-        self.executions.iter().filter(is_active)
+        })
     }
 
-    /// Returns the active execution of a job without overlap, until whose end no other can start.
+    /// Returns the active execution of a job that forbids overlap. No other execution can start
+    /// until it ends.
     #[cfg(feature = "jobs")]
     pub(crate) fn exclusive_run(&self) -> Option<&ExecutionRow> {
-        self.active_executions()
-            .next()
-            .filter(|_| self.spec.is_exclusive())
+        if self.spec.is_exclusive() {
+            self.active_executions().next()
+        } else {
+            None
+        }
     }
 
     /// Returns whether an attempt is running.
@@ -314,11 +323,16 @@ impl JobRow {
     /// Returns the ID of the command that requests a stop of this execution. The row remembers
     /// it until `OPERATIONS_MAX` later operator commands have replaced it.
     pub(crate) fn stop_request(&self, execution: &ExecutionRow) -> Option<ClaimId> {
+        // An operator's request covers every execution that was claimed up to the version in its
+        // payload. The execution's own claim is a request too if the leader made it in order to
+        // drop a retry. See `Marker::Stop`.
         let version = execution.version.as_u64();
         let covers = |id: &ClaimId| *id == execution.claim || version <= payload(*id);
+
         let ids = self.operations.iter().copied().chain([execution.claim]);
-        let mut requests = ids.filter(|id| Marker::Stop.is_on(*id));
-        requests.find(covers).or_else(|| self.delete_request())
+        ids.filter(|id| Marker::Stop.is_on(*id))
+            .find(covers)
+            .or_else(|| self.delete_request())
     }
 
     /// Returns the ID of the command that requests the job's deletion, unless a later operator
@@ -335,6 +349,7 @@ impl JobRow {
         let Some(mut new) = executions.last().cloned() else {
             return true;
         };
+
         // Assume the worst case: the new execution fails with the longest reason.
         let longest = Failure::Error("x".repeat(ERROR_BYTES_MAX));
         new.worker = worker.into();
@@ -344,6 +359,7 @@ impl JobRow {
             result: ExecutionResult::Ended(Outcome::Failed(longest)),
         });
         executions.push(new);
+
         // Reserve one entry for skipped ticks.
         executions.len() < HISTORY_MAX && fits_in_row(&executions)
     }
@@ -353,22 +369,24 @@ impl JobRow {
     /// can be active.
     pub(crate) fn trim(&mut self) -> Vec<ExecutionRow> {
         let mut evicted = Vec::new();
-        // These ticks ran while a clock was ahead. Evict them so that they can be claimed again.
+
+        // A tick beyond the high-water mark ran while a clock was ahead, and the mark has since
+        // been moved back. Evict such ticks so that they can be claimed again.
         let is_rewound = |execution: &mut ExecutionRow| {
             let is_later = matches!(execution.slot, Slot::Tick(tick) if tick > self.last_tick);
             is_later && execution.end.is_some()
         };
         evicted.extend(self.executions.extract_if(.., is_rewound));
+
         while self.executions.len() > 1 && !fits_in_row(&self.executions) {
-            let ended = self
-                .executions
+            let newest = self.executions.len() - 1;
+            let oldest = self.executions[..newest]
                 .iter()
-                .position(|execution| execution.end.is_some());
-            let oldest = ended
-                .filter(|index| index + 1 < self.executions.len())
+                .position(|execution| execution.end.is_some())
                 .unwrap_or(0);
             evicted.push(self.executions.remove(oldest));
         }
+
         evicted
     }
 

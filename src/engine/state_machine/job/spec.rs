@@ -128,8 +128,9 @@ impl JobSpec {
 
     /// Returns whether both specs produce the same ticks.
     pub(crate) fn has_same_schedule(&self, other: &Self) -> bool {
-        let schedule = |spec: &Self| (spec.schedule.clone(), spec.zone.clone(), spec.is_recurring);
-        schedule(self) == schedule(other)
+        self.schedule == other.schedule
+            && self.zone == other.zone
+            && self.is_recurring == other.is_recurring
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -150,17 +151,21 @@ impl JobSpec {
         if !self.after.is_valid() {
             return Err("a job's start must be a valid civil time");
         }
-        let timeout_ms = self.timeout_ms;
-        let is_in_range = (TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&timeout_ms);
-        if !is_in_range && (timeout_ms != NO_TIMEOUT_MS || self.program().is_none()) {
+
+        let is_in_range = (TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX).contains(&self.timeout_ms);
+        let is_unlimited_command = self.timeout_ms == NO_TIMEOUT_MS && self.program().is_some();
+        if !is_in_range && !is_unlimited_command {
             return Err(
                 "a job's timeout must be from 100 ms to 30 days; only a command may have none",
             );
         }
+
         self.action.check()?;
         if self.bytes() > SPEC_BYTES_MAX {
             return Err("a job must be at most 8 KiB, including its description, headers and body");
         }
+
+        // A retry policy has the same limits as a task's.
         match self.policy {
             Policy::AtMostOnce => Ok(()),
             Policy::AtLeastOnce { .. } => crate::engine::state_machine::task::TaskSpec {
@@ -178,6 +183,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
     let starts_alphanumeric = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+
     if name.len() <= NAME_BYTES_MAX
         && starts_alphanumeric
         && !is_number

@@ -43,9 +43,11 @@ impl<'a> JobTransition<'a> {
                 failure,
                 retry,
             } => {
-                let failure = failure.clone();
-                let retry = *retry;
-                self.finish(*slot, ExecutionResult::Failed { failure, retry })
+                let result = ExecutionResult::Failed {
+                    failure: failure.clone(),
+                    retry: *retry,
+                };
+                self.finish(*slot, result)
             }
             // `Expire` applies to at-least-once jobs and `Abandon` to at-most-once jobs.
             JobStep::Expire { slot } => self.time_out(*slot, true, ExecutionResult::Expired),
@@ -56,6 +58,7 @@ impl<'a> JobTransition<'a> {
                 let outcome = Outcome::Succeeded { code: *code };
                 self.finish(*slot, ExecutionResult::Ended(outcome))
             }
+            // `job::apply` handles these steps itself.
             JobStep::Create(_)
             | JobStep::CreateWith(..)
             | JobStep::SetOnFailure(_)
@@ -78,10 +81,13 @@ impl<'a> JobTransition<'a> {
                     | ExecutionResult::Failed { failure, .. } => failure.clone(),
                     _ => Failure::Error("the worker has stopped reporting".into()),
                 };
-                let retry = Retry::Never;
-                end.result = ExecutionResult::Failed { failure, retry };
+                end.result = ExecutionResult::Failed {
+                    failure,
+                    retry: Retry::Never,
+                };
             }
         }
+
         (job != *self.job).then_some(job)
     }
 
@@ -125,12 +131,16 @@ impl<'a> JobTransition<'a> {
             reason,
         } = skipped;
         let slot = Slot::Tick(last);
+
+        // A duplicate of this command has already recorded the ticks.
         if self.claimed_execution(slot).is_ok() {
             return Ok(None);
         }
+
         // Checking `first` refuses the range if any of its ticks has already been claimed.
         self.check_tick(first)?;
         self.check_tick(last)?;
+
         let mut execution = self.new_execution(slot, 0);
         execution.end = Some(ExecutionEnd {
             duration_ms: 0,
@@ -149,6 +159,7 @@ impl<'a> JobTransition<'a> {
         if self.job.operator_version > command.read_version {
             return Err(JobRefusal::Changed);
         }
+
         let mut job = self.job.clone();
         match &command.step {
             JobStep::Pause => job.is_paused = true,
@@ -167,8 +178,8 @@ impl<'a> JobTransition<'a> {
                 if is_too_far_ahead(command, *after) {
                     return Err(JobRefusal::ClockSkew);
                 }
-                // Leave a job that is neither paused nor ahead alone, or a due but unclaimed tick
-                // would be lost.
+                // The high-water mark moves only if the job is paused or the mark is ahead.
+                // Otherwise a tick that is due but not yet claimed would be lost.
                 if job.is_paused || job.last_tick > *after {
                     reset_last_tick(&mut job, *after);
                 }
@@ -183,6 +194,7 @@ impl<'a> JobTransition<'a> {
                 });
             }
         }
+
         job.operator_version = self.version;
         job.operations.push(command.id);
         if job.operations.len() > OPERATIONS_MAX {
@@ -191,9 +203,12 @@ impl<'a> JobTransition<'a> {
         Ok(Some(job))
     }
 
+    /// Starts attempt number `attempt` of a tick or a manual run.
     fn claim(&self, slot: Slot, attempt: u32) -> JobStepResult {
         let job = self.job;
         let next = self.new_execution(slot, attempt);
+
+        // A slot that already has an execution can only be claimed for its next retry.
         if let Some(latest) = job.execution(slot) {
             return match job.phase(latest) {
                 ExecutionPhase::Running if latest.claim == self.command.id => Ok(None),
@@ -211,6 +226,8 @@ impl<'a> JobTransition<'a> {
                 _ => Err(JobRefusal::Ended),
             };
         }
+
+        // Otherwise this must be the first attempt.
         match slot {
             _ if attempt != 1 => Err(JobRefusal::Ended),
             Slot::Tick(tick) => {
@@ -295,10 +312,13 @@ impl<'a> JobTransition<'a> {
         job
     }
 
+    /// Returns the job with this execution, and with `tick` as its high-water mark.
     fn with_tick(&self, tick: Tick, execution: ExecutionRow) -> JobRow {
         let mut job = self.with_execution(execution);
         job.last_tick = tick;
-        job.is_exhausted |= !job.spec.is_recurring;
+        if !job.spec.is_recurring {
+            job.is_exhausted = true;
+        }
         job
     }
 }

@@ -57,6 +57,7 @@ pub(crate) fn page<R: Rows>(
 ) -> Result<rows::Page<Arc<JobRow>, JobId>, R::Error> {
     let from = from.as_u64().to_be_bytes();
     let (entries, next) = rows::page(rows, &rows::keys_from(JOB, group, &from))?;
+
     let jobs = entries.iter().map(|(_, value)| rows::unpack(value));
     let next = next
         .map(|key| decode_id(rows::key_suffix(&key)))
@@ -71,13 +72,11 @@ pub(crate) fn changes<R: Rows>(
     after: Version,
 ) -> Result<ChangedJobs, R::Error> {
     let (entries, upto) = groups::changes(rows, group, after, JOB, |_| true)?;
-    let jobs = entries.into_iter();
-    Ok(ChangedJobs {
-        jobs: jobs
-            .map(|(_, job): (_, JobRow)| job.without_history().into())
-            .collect(),
-        upto,
-    })
+    let jobs = entries
+        .into_iter()
+        .map(|(_, job): (_, JobRow)| job.without_history().into())
+        .collect();
+    Ok(ChangedJobs { jobs, upto })
 }
 
 /// Returns the job created by the command with this ID.
@@ -115,6 +114,7 @@ pub(super) fn check_change<R: Rows>(
     {
         return Ok(Some(JobRefusal::NameTaken));
     }
+
     let bytes = totals(rows, group)?.bytes;
     let other_bytes = bytes.saturating_sub(JobRow::bytes_max(&job.spec) as u64);
     let exceeds_quota = other_bytes + JobRow::bytes_max(spec) as u64 > JOBS_BYTES_MAX;
@@ -145,16 +145,20 @@ pub(super) fn make_room<R: RowsMut>(
     if totals.jobs < JOBS_MAX && needed <= JOBS_BYTES_MAX {
         return Ok(true);
     }
+
     let (evictable, _) = rows::page(rows, &rows::keys_upto(JOB_EXPIRY, group, now_ms))?;
     let mut oldest = Vec::new();
     for (key, _) in evictable.iter().take(EVICTION_BATCH_SIZE) {
+        // The key's suffix is the eviction time followed by the job's ID.
         let id = rows::key_suffix(key).get(size_of::<u64>()..);
         oldest.extend(get(rows, group, decode_id(id.unwrap_or_default())?)?);
     }
+
     let freed: usize = oldest.iter().map(|job| JobRow::bytes_max(&job.spec)).sum();
     if oldest.is_empty() || needed.saturating_sub(freed as u64) > JOBS_BYTES_MAX {
         return Ok(false);
     }
+
     for job in oldest {
         remove(rows, group, &job, version)?;
     }
@@ -169,6 +173,8 @@ pub(super) fn put<R: RowsMut>(
     job: &JobRow,
 ) -> Result<(), R::Error> {
     let id = job.id.as_u64().to_be_bytes();
+
+    // A job counts at the maximum size for its spec, so the totals change only with the spec.
     if before.is_none_or(|before| before.spec != job.spec) {
         let mut totals = totals(rows, group)?;
         match before {
@@ -181,6 +187,7 @@ pub(super) fn put<R: RowsMut>(
         totals.bytes += JobRow::bytes_max(&job.spec) as u64;
         put_totals(rows, group, &totals);
     }
+
     match before {
         Some(before) => remove_indexes(rows, group, before),
         None => rows.put(
@@ -195,6 +202,7 @@ pub(super) fn put<R: RowsMut>(
     if let Some(at_ms) = job.evictable_at_ms() {
         rows.put(expiry_key(group, at_ms, job.id), Vec::new());
     }
+
     rows.put(job_key(group, job.id), rows::pack(job));
     Ok(())
 }
@@ -209,9 +217,11 @@ pub(super) fn remove<R: RowsMut>(
     remove_indexes(rows, group, job);
     rows.delete(rows::key(JOB_CREATION, group, &job.origin.id.0));
     rows.delete(job_key(group, job.id));
+
     archive::remove_all(rows, group, job.id)?;
     on_failure::remove_all(rows, group, job.id)?;
     notifications::remove_all(rows, group, job.id)?;
+
     let mut totals = totals(rows, group)?;
     totals.jobs = totals.jobs.saturating_sub(1);
     let bytes = JobRow::bytes_max(&job.spec) as u64;

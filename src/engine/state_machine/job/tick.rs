@@ -41,12 +41,13 @@ impl Tick {
         if !is_time || !is_day || !(YEAR_MIN..=YEAR_MAX).contains(&year) {
             return None;
         }
-        let fields = [month, day, hour, minute, second].into_iter().zip(BITS);
-        Some(Self(
-            fields.fold(u64::from(year), |packed, (field, bits)| {
-                packed << bits | u64::from(field)
-            }),
-        ))
+
+        // The year takes the highest bits and the second the lowest.
+        let mut packed = u64::from(year);
+        for (field, bits) in [month, day, hour, minute, second].into_iter().zip(BITS) {
+            packed = packed << bits | u64::from(field);
+        }
+        Some(Self(packed))
     }
 
     /// Returns the year, month, day, hour, minute and second.
@@ -57,6 +58,9 @@ impl Tick {
             packed >>= bits;
             field as u8
         };
+
+        // The widths are `BITS` in reverse. The remaining bits are the year, and the cast drops
+        // `SECOND_PASS`.
         let [second, minute, hour, day, month] = [6, 6, 5, 5, 4].map(&mut take);
         (packed as u16, month, day, hour, minute, second)
     }
@@ -75,6 +79,8 @@ impl Tick {
         let seconds = ms / 1_000;
         let [hour, minute, second] =
             [seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60].map(|field| field as u8);
+
+        // Subtract whole months from the days since the epoch until less than a month is left.
         let mut days = seconds / (24 * 60 * 60);
         let mut year = YEAR_MIN;
         while year <= YEAR_MAX {
@@ -174,10 +180,12 @@ impl FromStr for Tick {
         {
             return first_pass.parse().map(Self::second_pass);
         }
+
         let separators = [4, 7, 10, 13, 16].map(|index| text.as_bytes().get(index).copied());
         if text.len() != TEXT_BYTES || separators != [b'-', b'-', b'T', b':', b':'].map(Some) {
             return Err(TickError::Malformed);
         }
+
         let field = |from: usize, to: usize| {
             let digits = text.get(from..to).ok_or(TickError::Malformed)?;
             if digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -186,6 +194,7 @@ impl FromStr for Tick {
                 Err(TickError::Malformed)
             }
         };
+
         let year = field(0, 4)?;
         // Two digits always fit in a `u8`.
         let [month, day, hour, minute, second] = [
@@ -196,6 +205,7 @@ impl FromStr for Tick {
             field(17, 19)?,
         ]
         .map(|number| number as u8);
+
         if second == 60 {
             return Err(TickError::LeapSecond);
         }

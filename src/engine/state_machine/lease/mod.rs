@@ -35,6 +35,9 @@ pub(crate) const HELD_MAX: u64 = 20_000;
 pub(crate) const TTL_MS_MIN: u64 = 1_000;
 pub(crate) const TTL_MS_MAX: u64 = 60 * 60 * 1_000;
 
+/// Ending a session that holds more leases than this counts as a slow command.
+const SLOW_END_LEASES: usize = 1_000;
+
 /// The prefix of internal lease names, which users cannot choose.
 pub(crate) const INTERNAL_PREFIX: char = '\u{1}';
 
@@ -167,16 +170,16 @@ pub(crate) fn check_ttl(ttl_ms: u64) -> Result<(), &'static str> {
 }
 
 pub fn check_holder(holder: &str) -> Result<(), &'static str> {
-    let result = check_actor(holder);
-    result.map_err(|_| "a holder's name must be at most 128 bytes, without control characters")
+    check_actor(holder)
+        .map_err(|_| "a holder's name must be at most 128 bytes, without control characters")
 }
 
 /// Validates a lease name chosen by a user.
 pub fn check_lease_name(name: &str) -> Result<(), &'static str> {
-    let result = check_name(name);
-    result.map_err(|_| "a lease name must be 1 to 200 bytes, without control characters")
+    check_name(name).map_err(|_| "a lease name must be 1 to 200 bytes, without control characters")
 }
 
+/// Validates a lease name, which may be an internal one.
 fn check_any_name(name: &str) -> Result<(), &'static str> {
     check_lease_name(name.strip_prefix(INTERNAL_PREFIX).unwrap_or(name))
 }
@@ -202,17 +205,17 @@ pub(crate) fn is_slow<R: Rows>(
     command: &LeaseCommand,
 ) -> Result<bool, R::Error> {
     match command.step {
-        // It may purge the tombstones.
+        // An acquisition purges the tombstones when the table is full.
         LeaseStep::Acquire(_) => Ok(table::totals(rows, group)?.names >= table::NAMES_MAX),
         LeaseStep::Release { .. } => Ok(false),
-        LeaseStep::End => table::holds_more_than(rows, group, command.session, 1_000),
+        LeaseStep::End => table::holds_more_than(rows, group, command.session, SLOW_END_LEASES),
     }
 }
 
 /// Applies the command at log index `version` to a group's leases. Returns whether the group's
 /// version advances.
 ///
-/// Total: every command can be applied in every state. A duplicate acquires nothing.
+/// Every command can be applied in every state. A duplicate acquires nothing.
 pub(crate) fn apply<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -223,10 +226,14 @@ pub(crate) fn apply<R: RowsMut>(
     match &command.step {
         LeaseStep::Acquire(request) => {
             let lease = get(rows, group, &request.name)?;
-            let is_free = lease.state_for(&session, request) == LeaseState::Free;
-            if !is_free || !table::make_room(rows, group, version, &lease)? {
+            if lease.state_for(&session, request) != LeaseState::Free {
                 return Ok(false);
             }
+            if !table::make_room(rows, group, version, &lease)? {
+                return Ok(false);
+            }
+
+            // A lease that counts as free can still be held by another boot of the same node.
             if lease.held.is_some() {
                 table::free(rows, group, version, &request.name, &lease)?;
             }
@@ -234,10 +241,13 @@ pub(crate) fn apply<R: RowsMut>(
             Ok(true)
         }
         LeaseStep::Release { name, claim } => {
+            // Freeing a lease that is already free raises its version, which fences off an
+            // `Acquire` by this claim that is still in flight.
             let lease = get(rows, group, name)?;
             if lease.held.as_ref().is_none_or(|held| held.claim == *claim) {
                 table::free(rows, group, version, name, &lease)?;
             }
+
             // Always advance the version: the releaser receives it and waits for later ones.
             Ok(true)
         }

@@ -28,6 +28,7 @@ struct SessionRow {
     ttl_ms: u64,
 }
 
+/// Returns a lease's row. A name without a row counts as freed at the version of the last purge.
 pub(crate) fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<LeaseRow, R::Error> {
     match rows::find(rows, &lease_key(group, name))? {
         Some(lease) => Ok(lease),
@@ -51,6 +52,7 @@ pub(crate) fn page<R: Rows>(
     });
     let mut leases = leases.collect::<Result<Vec<_>, MalformedError>>()?;
     leases.retain(|(_, lease)| lease.held.is_some());
+
     let next = next
         .map(|key| decode_name(rows::key_suffix(&key)))
         .transpose()?;
@@ -66,7 +68,9 @@ pub(crate) fn sessions<R: Rows>(
     rows: &R,
     cursor: Vec<u8>,
 ) -> Result<rows::Page<StoredSession, Vec<u8>>, R::Error> {
-    let (entries, next) = rows::page(rows, &(cursor.max(vec![SESSION])..vec![SESSION + 1]))?;
+    let keys = cursor.max(vec![SESSION])..vec![SESSION + 1];
+    let (entries, next) = rows::page(rows, &keys)?;
+
     let mut sessions = Vec::with_capacity(entries.len());
     for (key, value) in entries {
         let session: SessionRow = rows::unpack(&value)?;
@@ -109,6 +113,7 @@ pub(super) fn make_room<R: RowsMut>(
     if lease.held.is_none() && totals.held >= HELD_MAX {
         return Ok(false);
     }
+
     if totals.names >= NAMES_MAX {
         purge_tombstones(rows, group, version)?;
     }
@@ -134,6 +139,7 @@ fn purge_tombstones<R: RowsMut>(
             None => break,
         }
     }
+
     let held = totals(rows, group)?.held;
     let totals = LeaseTotals {
         names: held,
@@ -154,9 +160,12 @@ pub(super) fn grant<R: RowsMut>(
 ) -> Result<(), R::Error> {
     let key = lease_key(group, &request.name);
     let mut totals = totals(rows, group)?;
-    totals.names += u64::from(rows.get(&key)?.is_none());
+    if rows.get(&key)?.is_none() {
+        totals.names += 1;
+    }
     totals.held += 1;
     put_totals(rows, group, &totals);
+
     let lease = LeaseRow {
         changed: version,
         held: Some(HeldLease {
@@ -166,6 +175,7 @@ pub(super) fn grant<R: RowsMut>(
         }),
     };
     rows.put(key, rows::pack(&lease));
+
     rows.put(session_lease_key(group, session, &request.name), Vec::new());
     let ttl_ms = request.ttl_ms;
     rows.put(
@@ -184,20 +194,24 @@ pub(super) fn free<R: RowsMut>(
     lease: &LeaseRow,
 ) -> Result<(), R::Error> {
     let mut totals = totals(rows, group)?;
-    // A name without a row gets no tombstone. Raising the watermark fences off a late `Acquire`
-    // instead.
+
+    // A name without a row gets no tombstone. Raising `purged` fences off a late `Acquire` instead.
     if rows.get(&lease_key(group, name))?.is_none() {
         totals.purged = version;
         put_totals(rows, group, &totals);
         return Ok(());
     }
+
     put_free(rows, group, version, name);
     let Some(held) = &lease.held else {
         return Ok(());
     };
+
     totals.held = totals.held.saturating_sub(1);
     put_totals(rows, group, &totals);
     rows.delete(session_lease_key(group, held.session, name));
+
+    // Delete the session's row if it holds no other lease.
     let mut is_last = true;
     rows.scan(&session_lease_keys(group, held.session), &mut |_, _| {
         is_last = false;
@@ -217,6 +231,7 @@ pub(super) fn held_by<R: Rows>(
 ) -> Result<Vec<LeaseName>, R::Error> {
     let mut keys = session_lease_keys(group, session);
     let prefix_len = keys.start.len();
+
     let mut names = Vec::new();
     loop {
         let (entries, next) = rows::page(rows, &keys)?;
@@ -254,12 +269,14 @@ pub(super) fn end_session<R: RowsMut>(
     if !has_session(rows, group, session)? {
         return Ok(false);
     }
+
     let names = held_by(rows, group, session)?;
     for name in &names {
         put_free(rows, group, version, name);
         rows.delete(session_lease_key(group, session, name));
     }
     rows.delete(session_key(group, session));
+
     let mut totals = totals(rows, group)?;
     totals.held = totals.held.saturating_sub(names.len() as u64);
     put_totals(rows, group, &totals);

@@ -27,8 +27,11 @@ pub fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R::Error
         namespaces.extend(key[1..].try_into().ok().map(GroupId::from_bytes));
         true
     })?;
-    let with_version = |group| Ok((group, groups::head(rows, group)?.version));
-    namespaces.into_iter().map(with_version).collect()
+
+    namespaces
+        .into_iter()
+        .map(|group| Ok((group, groups::head(rows, group)?.version)))
+        .collect()
 }
 
 /// Returns the changes after version `after`, or `None` if there are none.
@@ -41,6 +44,7 @@ pub fn delta<R: Rows>(
     if version <= after {
         return Ok(None);
     }
+
     let mut changed = Vec::new();
     let mut upto = after;
     while upto < version {
@@ -48,8 +52,13 @@ pub fn delta<R: Rows>(
         changed.extend(page.tasks);
         upto = page.upto;
     }
+
     let removed = totals(rows, group)?.removed;
-    let remaining = (removed > after).then(|| names(rows, group)).transpose()?;
+    let remaining = if removed > after {
+        Some(names(rows, group)?)
+    } else {
+        None
+    };
     Ok(Some(NamespaceDelta {
         version,
         removed,

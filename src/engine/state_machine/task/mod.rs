@@ -175,8 +175,7 @@ pub struct TaskReply {
 
 /// Applies the command at log index `version` to a group's tasks.
 ///
-/// Total and idempotent: every command has a reply in every state, and applying it again changes
-/// nothing.
+/// Every command has a reply in every state, and is idempotent: applying it again changes nothing.
 pub(crate) fn apply<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
@@ -185,16 +184,21 @@ pub(crate) fn apply<R: RowsMut>(
 ) -> Result<TaskReply, R::Error> {
     let name = &command.task;
     let mut existing = table::get(rows, group, name)?;
+
     // Expiry is lazy: any command on an expired task removes it first.
     if let Some(task) = existing.take_if(|task| task.is_expired(command.at_ms)) {
         table::remove(rows, group, name, &task, version)?;
     }
+
+    // A duplicate of an operator's action succeeds without effect. A duplicate creation is refused,
+    // because the history shows that an operator has since ended the generation that it created.
     if is_duplicate(rows, group, command)? {
         return Ok(TaskReply {
             refusal: command.step.is_create().then_some(TaskRefusal::Superseded),
             task: existing,
         });
     }
+
     let result = match (existing.clone(), &command.step) {
         (None, TaskStep::Create(spec) | TaskStep::CreateWith(spec, _) | TaskStep::Claim(spec)) => {
             create(rows, group, version, command, *spec)?
@@ -210,6 +214,7 @@ pub(crate) fn apply<R: RowsMut>(
             transition.apply()
         }
     };
+
     let task = match result {
         Ok(task) => task,
         Err(refusal) => {
@@ -219,16 +224,19 @@ pub(crate) fn apply<R: RowsMut>(
             });
         }
     };
+
     if task != existing {
         match (&existing, &task) {
             (_, Some(task)) => table::put(rows, group, name, existing.as_ref(), task)?,
             (Some(existing), None) => table::remove(rows, group, name, existing, version)?,
             (None, None) => {}
         }
+
         if let (Some(before), Some(kind)) = (&existing, history_action(&command.step)) {
             table::append_history(rows, group, &history_entry(version, command, before, kind))?;
         }
     }
+
     Ok(TaskReply {
         refusal: None,
         task,
@@ -247,6 +255,7 @@ fn is_duplicate<R: Rows>(
     if kind.is_none() && !is_create {
         return Ok(false);
     }
+
     let is_same = |entry: &HistoryRow| {
         if is_create {
             entry.origin_id == command.id
@@ -308,12 +317,15 @@ fn create<R: RowsMut>(
     if table::totals(rows, group)?.removed > command.read_version {
         return Ok(Err(TaskRefusal::Changed));
     }
+
+    // Expired tasks count toward the limit until they are removed.
     if table::totals(rows, group)?.tasks >= TASKS_MAX {
         table::remove_expired(rows, group, command.at_ms, version)?;
         if table::totals(rows, group)?.tasks >= TASKS_MAX {
             return Ok(Err(TaskRefusal::Full));
         }
     }
+
     let mut task = new_task(version, command, spec);
     match &command.step {
         TaskStep::Claim(_) => task.attempt = Some(new_attempt(version, command, 1)),

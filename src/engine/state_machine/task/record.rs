@@ -65,7 +65,7 @@ impl Policy {
                 backoff_max_ms,
                 ..
             } => {
-                let doublings = attempt.saturating_sub(1).min(63);
+                let doublings = attempt.saturating_sub(1).min(u64::BITS - 1);
                 let backoff_ms = backoff_first_ms.saturating_mul(1 << doublings);
                 backoff_ms.min(*backoff_max_ms)
             }
@@ -169,9 +169,14 @@ impl FromStr for ClaimId {
     type Err = ClaimIdError;
 
     fn from_str(text: &str) -> Result<Self, ClaimIdError> {
+        // `from_str_radix` alone would also accept a sign or fewer digits.
         let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
-        Ok(Self(number.ok_or(ClaimIdError)?.to_be_bytes()))
+        if !is_hex {
+            return Err(ClaimIdError);
+        }
+
+        let number = u128::from_str_radix(text, 16).map_err(|_| ClaimIdError)?;
+        Ok(Self(number.to_be_bytes()))
     }
 }
 
@@ -307,6 +312,7 @@ impl TaskRow {
         let Some(attempt) = &self.attempt else {
             return TaskPhase::Pending;
         };
+
         match attempt.end.as_ref().map(|end| &end.result) {
             None => TaskPhase::Running,
             Some(AttemptResult::Ended(outcome) | AttemptResult::Resolved { outcome, .. })
@@ -337,9 +343,12 @@ impl TaskRow {
     /// Returns when the task expires, in milliseconds since the Unix epoch. Only an ended task with
     /// a TTL does.
     pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        if !self.has_ended() {
+            return None;
+        }
+
         let end = self.attempt.as_ref()?.end.as_ref()?;
-        let ttl_ms = self.spec.ttl_ms.filter(|_| self.has_ended())?;
-        Some(end.at_ms.saturating_add(ttl_ms))
+        Some(end.at_ms.saturating_add(self.spec.ttl_ms?))
     }
 
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
@@ -348,11 +357,8 @@ impl TaskRow {
 
     /// Returns the claim of the running attempt.
     pub fn running_claim(&self) -> Option<ClaimId> {
-        let attempt = self
-            .attempt
-            .as_ref()
-            .filter(|attempt| attempt.end.is_none());
-        attempt.map(|attempt| attempt.claim)
+        let attempt = self.attempt.as_ref()?;
+        attempt.end.is_none().then_some(attempt.claim)
     }
 }
 

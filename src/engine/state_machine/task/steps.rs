@@ -59,9 +59,12 @@ pub(super) struct TaskTransition<'a> {
 }
 
 impl TaskTransition<'_> {
+    /// Applies the command's step. The order of the arms matters: a repeated command is recognized
+    /// before the version check, which its own first application would make it fail.
     pub(super) fn apply(mut self) -> TaskStepResult {
         let id = self.command.id;
         let is_creator = self.task.origin.id == id;
+
         match &self.command.step {
             TaskStep::Create(_) | TaskStep::CreateWith(..) if is_creator => self.keep_version(),
             TaskStep::Create(_) | TaskStep::CreateWith(..) => Err(TaskRefusal::Exists),
@@ -74,6 +77,7 @@ impl TaskTransition<'_> {
                 (TaskPhase::Running, Policy::AtLeastOnce { .. }) => {
                     self.end_attempt(AttemptResult::Expired)
                 }
+                // An at-most-once attempt never expires, because it must not be retried.
                 (TaskPhase::Running, Policy::AtMostOnce) => Err(TaskRefusal::Running),
                 _ => self.keep_version(),
             },
@@ -133,8 +137,8 @@ impl TaskTransition<'_> {
             }
             TaskPhase::Pending | TaskPhase::Waiting => {
                 let previous_number = self.task.attempt.as_ref().map_or(0, |last| last.number);
-                self.task.attempt =
-                    Some(new_attempt(self.version, self.command, previous_number + 1));
+                let attempt = new_attempt(self.version, self.command, previous_number + 1);
+                self.task.attempt = Some(attempt);
                 self.bump_version()
             }
         }
@@ -153,20 +157,23 @@ impl TaskTransition<'_> {
         }
     }
 
+    /// Undoes a claim whose action never started, so that it does not use up an attempt.
     fn release(mut self) -> TaskStepResult {
         if !self.owns_last_attempt() || self.task.phase() != TaskPhase::Running {
             // The claim has already ended or been superseded.
             return self.keep_version();
         }
+
         if self.task.origin.id == self.command.id {
             // The claim created the task, so releasing it removes the task too.
             return Ok(None);
         }
+
         // Roll back to the previous attempt, if any. Its result was overwritten, so it is recorded
         // as expired.
-        self.task.attempt = self.task.base.attempt.take().filter(|last| last.number > 1);
-        if let Some(last) = &mut self.task.attempt {
-            last.number -= 1;
+        match &mut self.task.attempt {
+            Some(last) if last.number > 1 => last.number -= 1,
+            _ => self.task.attempt = None,
         }
         self.end_attempt(AttemptResult::Expired)
     }

@@ -34,8 +34,8 @@ pub fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Option<TaskR
     rows::find(rows, &rows::key(TASK, group, name.as_bytes()))
 }
 
-/// Returns a version at or after the last change of a task, its removal included. It is never zero,
-/// which a subscriber takes for the response of an older release.
+/// Returns a version at or after the last change of a task, including its removal. It is never
+/// zero, because a subscriber interprets zero as the response of an older release.
 pub(crate) fn changed_at<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -54,6 +54,7 @@ pub(crate) fn page<R: Rows>(
     from: &str,
 ) -> Result<rows::Page<(TaskName, TaskRow), TaskName>, R::Error> {
     let (entries, next) = rows::page(rows, &rows::keys_from(TASK, group, from.as_bytes()))?;
+
     let tasks = entries.into_iter().map(|(key, value)| {
         let name = decode_name(rows::key_suffix(&key))?;
         Ok((name, rows::unpack(&value)?))
@@ -114,6 +115,7 @@ pub(super) fn put<R: RowsMut>(
             put_totals(rows, group, &totals);
         }
     }
+
     rows.put(rows::key(TASK, group, name.as_bytes()), rows::pack(task));
     groups::index_change(rows, group, task.version(), name.as_bytes());
     if let Some(at_ms) = task.expires_at_ms() {
@@ -132,6 +134,7 @@ pub(super) fn remove<R: RowsMut>(
 ) -> Result<(), R::Error> {
     remove_indexes(rows, group, name, task);
     rows.delete(rows::key(TASK, group, name.as_bytes()));
+
     let mut totals = totals(rows, group)?;
     totals.tasks = totals.tasks.saturating_sub(1);
     totals.removed = version;
@@ -150,6 +153,7 @@ pub(super) fn remove_expired<R: RowsMut>(
     loop {
         let (expired, next) = rows::page(rows, &keys)?;
         for (key, _) in expired {
+            // The key's suffix is the expiry time followed by the name.
             let name = rows::key_suffix(&key).get(size_of::<u64>()..);
             let name = decode_name(name.unwrap_or_default())?;
             match get(rows, group, &name)? {
@@ -157,6 +161,7 @@ pub(super) fn remove_expired<R: RowsMut>(
                 None => rows.delete(key),
             }
         }
+
         match next {
             Some(next) => keys.start = next,
             None => return Ok(()),
@@ -175,6 +180,7 @@ pub(crate) fn append_history<R: RowsMut>(
         rows::key(TASK_HISTORY, group, &version_key),
         rows::pack(entry),
     );
+
     let (history, _) = rows::page(rows, &rows::group_keys(TASK_HISTORY, group))?;
     let excess = history.len().saturating_sub(HISTORY_MAX);
     for (oldest, _) in history.into_iter().take(excess) {
