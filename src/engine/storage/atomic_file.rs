@@ -14,7 +14,8 @@ const HEADER_BYTES: usize = 16;
 
 const CONTENTS_BYTES_MAX: usize = 64 * 1024;
 
-/// ```text
+/// A file that holds either its old or its new contents after a crash. Its format is:
+///
 /// magic 8 | version 1 | zeros 3 | crc 4 | contents
 /// ```
 pub(crate) struct AtomicFile {
@@ -31,12 +32,15 @@ impl AtomicFile {
     /// are durable.
     pub(crate) fn read(&self) -> Result<Option<Vec<u8>>, OpenError> {
         let io_error = OpenError::io(format!("{} cannot be read", self.name));
+
         // The previous process may have crashed between the rename and the directory fsync.
         self.disk.sync_dir().map_err(&io_error)?;
+
         let names = self.disk.list().map_err(&io_error)?;
         if !names.iter().any(|name| name == self.name) {
             return Ok(None);
         }
+
         let file = self.disk.open(self.name).map_err(&io_error)?;
         let length = file.len().map_err(&io_error)?;
         let length_max = (HEADER_BYTES + CONTENTS_BYTES_MAX) as u64;
@@ -48,10 +52,12 @@ impl AtomicFile {
     fn decode(&self, bytes: &[u8]) -> Result<Vec<u8>, OpenError> {
         let corrupt = || OpenError::corrupt(format!("{} is corrupt", self.name));
         let (header, contents) = bytes.split_first_chunk().ok_or_else(corrupt)?;
+
         let version = header[8];
         if *header != make_header(version, contents) {
             return Err(corrupt());
         }
+
         if version != VERSION {
             return Err(OpenError::Version {
                 found: version.into(),
@@ -64,8 +70,8 @@ impl AtomicFile {
     /// Replaces the contents; they are durable when this returns. After an error or a crash the
     /// file holds the old contents or the new ones. Blocks while no file descriptor is free.
     pub(crate) fn replace(&self, contents: &[u8]) -> Result<(), OpenError> {
-        let result = self.write(contents);
-        result.map_err(OpenError::io(format!("{} cannot be written", self.name)))
+        self.write(contents)
+            .map_err(OpenError::io(format!("{} cannot be written", self.name)))
     }
 
     fn write(&self, contents: &[u8]) -> io::Result<()> {
@@ -80,7 +86,7 @@ impl AtomicFile {
         let header = make_header(VERSION, contents);
         file.write_at(0, &[&header, contents].concat())?;
         file.sync()?;
-        // The directory may need this descriptor.
+        // If descriptors are scarce, opening the directory for its fsync may need this one.
         drop(file);
 
         self.disk.rename(&temp_name, self.name)?;
@@ -88,10 +94,12 @@ impl AtomicFile {
     }
 }
 
+/// Builds the header, whose checksum covers the header (with a zero checksum) and the contents.
 fn make_header(version: u8, contents: &[u8]) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
     header[8] = version;
+
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&header);
     hasher.update(contents);

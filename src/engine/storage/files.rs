@@ -55,10 +55,12 @@ impl DataDir {
             source,
         };
         let dir = &std::path::absolute(dir).map_err(unwritable)?;
+
         // Ignoring the legacy files would bootstrap a new cluster in which no cell is decided.
         if dir.join(LEGACY_STATE_FILE).exists() {
             return Err(OpenError::OlderBuild);
         }
+
         // A directory with foreign files keeps its permissions, because it may be shared, like
         // `/tmp`.
         if !dir.is_dir() || has_only_own_files(dir).map_err(unwritable)? {
@@ -68,19 +70,21 @@ impl DataDir {
         if has_log_dir {
             create_dir(&dir.join(LOG_DIR)).map_err(unwritable)?;
         }
+
         let lock = open_file(&dir.join(LOCK)).map_err(unwritable)?;
         check_locked(lock.try_lock(), dir, unwritable)?;
         Ok(Self::new(dir, Some(lock), has_log_dir))
     }
 
     /// Opens `dir` without changing anything in it, not even a mode, so that it may be on a
-    /// read-only file system. No voter can start meanwhile.
+    /// read-only file system. A shared lock keeps a voter from starting while it is open.
     pub(crate) fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         let unreadable = OpenError::io(format!("{} cannot be read", dir.display()));
         let dir = &std::path::absolute(dir).map_err(&unreadable)?;
         if dir.join(LEGACY_STATE_FILE).exists() {
             return Err(OpenError::OlderBuild);
         }
+
         let has_log_dir = dir.join(LOG_DIR).try_exists().map_err(&unreadable)?;
         let lock = match File::open(dir.join(LOCK)) {
             // A copy may lack the file, but the directory of a running voter has it.
@@ -90,6 +94,7 @@ impl DataDir {
         if let Some(lock) = &lock {
             check_locked(lock.try_lock_shared(), dir, unreadable)?;
         }
+
         Ok(Self {
             is_read_only: true,
             ..Self::new(dir, lock, has_log_dir)
@@ -121,6 +126,7 @@ impl DataDir {
     }
 }
 
+/// Converts the result of an attempt to lock `dir`.
 fn check_locked(
     result: Result<(), TryLockError>,
     dir: &Path,
@@ -135,9 +141,11 @@ fn check_locked(
 impl Disk for DataDir {
     fn list(&self) -> io::Result<Vec<String>> {
         self.check_open()?;
+
         let mut names = Vec::new();
         for (dir, prefix) in [(self.dir.clone(), ""), (self.dir.join(LOG_DIR), "log/")] {
-            if !prefix.is_empty() && !self.has_log_dir.load(SeqCst) {
+            let is_log_dir = !prefix.is_empty();
+            if is_log_dir && !self.has_log_dir.load(SeqCst) {
                 continue;
             }
             for entry in fs::read_dir(dir)? {
@@ -158,6 +166,7 @@ impl Disk for DataDir {
         if self.is_read_only {
             return Ok(Box::new(OpenFile(File::open(path)?)));
         }
+
         if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
             create_dir(&self.dir.join(LOG_DIR))?;
             self.has_log_dir.store(true, SeqCst);
@@ -199,14 +208,21 @@ impl Disk for DataDir {
 
 /// Durably creates a directory and any missing ancestors. If `dir` exists, it is made private.
 fn create_dir(dir: &Path) -> io::Result<()> {
-    let is_new = !dir.is_dir();
-    let parent = dir.parent().filter(|_| is_new);
-    if let Some(parent) = parent.filter(|parent| !parent.is_dir()) {
+    // Only a new directory needs its parent to be created and fsynced.
+    let parent = if dir.is_dir() { None } else { dir.parent() };
+    if let Some(parent) = parent
+        && !parent.is_dir()
+    {
         create_dir(parent)?;
     }
+
     // Another process may create it first. The lock file decides which of the two may use it.
     permissions::create_dir(dir)?;
-    parent.map_or(Ok(()), sync_dir)
+
+    if let Some(parent) = parent {
+        sync_dir(parent)?;
+    }
+    Ok(())
 }
 
 /// Returns whether `dir` contains only a voter's files.
@@ -255,6 +271,7 @@ impl DiskFile for OpenFile {
     #[cfg(unix)]
     fn write_at(&self, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
         use std::os::unix::fs::FileExt;
+
         // Linux caches a large write in equally large folios, and each later write or fsync that
         // touches one visits all of its blocks. That would slow every append to the log's
         // preallocated zeros.

@@ -25,7 +25,7 @@ impl Health {
         self.fail(StorageError::Poisoned(reason.into()))
     }
 
-    /// Works like [`poison`](Self::poison) for any kind of failure.
+    /// Records a failure of any kind and returns the first one that was recorded.
     pub(super) fn fail(&self, error: StorageError) -> StorageError {
         let failure = self.failure.get_or_init(|| {
             tracing::error!(reason = %error, "the storage has failed permanently");
@@ -40,7 +40,10 @@ impl Health {
     }
 
     pub(super) fn check(&self) -> Result<(), StorageError> {
-        self.failure().map_or(Ok(()), Err)
+        match self.failure() {
+            Some(failure) => Err(failure),
+            None => Ok(()),
+        }
     }
 
     /// Waits until the storage is poisoned.

@@ -39,8 +39,8 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let removed = self.files().remove(name);
-        removed.map(drop).ok_or(io::ErrorKind::NotFound.into())
+        self.files().remove(name).ok_or(io::ErrorKind::NotFound)?;
+        Ok(())
     }
 
     fn sync_dir(&self) -> io::Result<()> {

@@ -22,8 +22,10 @@ pub(crate) struct Overlay {
 
 impl Overlay {
     pub(crate) fn over(base: Arc<dyn Disk>) -> Arc<dyn Disk> {
-        let files = Mutex::default();
-        Arc::new(Self { base, files })
+        Arc::new(Self {
+            base,
+            files: Mutex::default(),
+        })
     }
 
     /// Returns the file with this name, if there is one.
@@ -31,18 +33,21 @@ impl Overlay {
         if let Some(known) = lock(&self.files).get(name) {
             return Ok(known.clone());
         }
+
         // Opening a missing file would create it.
         if !self.base.list()?.iter().any(|listed| listed == name) {
             return Ok(None);
         }
+
         let base = self.base.open(name)?;
         let len = base.len()?;
-        Ok(Some(OverlayFile(Arc::new(Mutex::new(Contents {
+        let contents = Contents {
             base: Some(base),
             base_len: len,
             len,
             blocks: BTreeMap::new(),
-        })))))
+        };
+        Ok(Some(OverlayFile(Arc::new(Mutex::new(contents)))))
     }
 
     fn set(&self, name: &str, file: Option<OverlayFile>) {
@@ -98,10 +103,10 @@ struct OverlayFile(Arc<Mutex<Contents>>);
 #[derive(Debug, Default)]
 struct Contents {
     base: Option<Box<dyn DiskFile>>,
-    /// How much of `base` is still part of the file. Behind it, unwritten blocks are zeros.
+    /// How much of `base` is still part of the file. Beyond it, unwritten blocks are zeros.
     base_len: u64,
     len: u64,
-    /// The written blocks, by number. Their bytes behind `len` are zeros.
+    /// The written blocks, by number. Their bytes beyond `len` are zeros.
     blocks: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -132,11 +137,14 @@ impl DiskFile for OverlayFile {
         if end > file.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
+        // Read the base, then copy the written blocks over it.
         read_padded(file.base.as_deref(), file.base_len, offset, out)?;
         let numbers = offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES);
         for (number, block) in file.blocks.range(numbers) {
             let start = number * BLOCK_BYTES;
-            let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES));
+            let from = offset.max(start);
+            let to = end.min(start + BLOCK_BYTES);
             out[(from - offset) as usize..(to - offset) as usize]
                 .copy_from_slice(&block[(from - start) as usize..(to - start) as usize]);
         }
@@ -146,7 +154,10 @@ impl DiskFile for OverlayFile {
     fn write_at(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         let file = &mut *lock(&self.0);
         while !bytes.is_empty() {
-            let (number, skipped) = (offset / BLOCK_BYTES, offset % BLOCK_BYTES);
+            let number = offset / BLOCK_BYTES;
+            let skipped = offset % BLOCK_BYTES;
+
+            // The first write to a block copies it from the base.
             let block = match file.blocks.entry(number) {
                 Entry::Occupied(written) => written.into_mut(),
                 Entry::Vacant(unwritten) => {
@@ -156,6 +167,7 @@ impl DiskFile for OverlayFile {
                     unwritten.insert(block)
                 }
             };
+
             let (part, rest) = bytes.split_at(bytes.len().min((BLOCK_BYTES - skipped) as usize));
             block[skipped as usize..][..part.len()].copy_from_slice(part);
             offset += part.len() as u64;
@@ -169,6 +181,8 @@ impl DiskFile for OverlayFile {
         let mut file = lock(&self.0);
         file.len = len;
         file.base_len = file.base_len.min(len);
+
+        // Discard everything beyond the new end, so that it reads as zeros if the file grows again.
         drop(file.blocks.split_off(&len.div_ceil(BLOCK_BYTES)));
         if let Some(last) = file.blocks.get_mut(&(len / BLOCK_BYTES)) {
             last[(len % BLOCK_BYTES) as usize..].fill(0);

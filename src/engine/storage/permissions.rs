@@ -13,6 +13,7 @@ pub fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
     let file = options.open(path)?;
+
     #[cfg(unix)]
     restrict(path, &file.metadata()?, 0o600, |mode| {
         file.set_permissions(mode)
@@ -26,11 +27,13 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+
     match builder.create(dir) {
         // The directory may exist already, or another process may have just created it.
         Err(error) if !dir.is_dir() => return Err(error),
         _ => {}
     }
+
     #[cfg(unix)]
     restrict(dir, &fs::metadata(dir)?, 0o700, |mode| {
         fs::set_permissions(dir, mode)
@@ -50,6 +53,7 @@ pub fn is_open_to_others(file: &fs::Metadata) -> bool {
     file.is_file() && file.mode() & forbidden_bits != 0
 }
 
+/// Sets the permissions to `mode` unless they already match, and logs a warning if that fails.
 #[cfg(unix)]
 fn restrict(
     path: &Path,
@@ -61,6 +65,7 @@ fn restrict(
     if metadata.permissions().mode() & 0o777 == mode {
         return;
     }
+
     if let Err(error) = set_permissions(fs::Permissions::from_mode(mode)) {
         tracing::warn!(
             path = %path.display(), %error,

@@ -25,7 +25,8 @@ fn lacks_descriptor(error: &io::Error) -> bool {
     code.is_some_and(|code| NO_DESCRIPTOR.contains(&code))
 }
 
-/// Returns what to do if `error` is a shortage of the process, and no fault of the disk.
+/// Returns what the operator should do if `error` means that the process lacks descriptors or
+/// threads, which is no fault of the disk.
 pub(crate) fn remedy(error: &io::Error) -> Option<&'static str> {
     if lacks_descriptor(error) {
         Some("raise the process's limit on open files (ulimit -n)")

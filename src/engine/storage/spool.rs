@@ -72,14 +72,14 @@ pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(SpoolWriter, SpoolReader), S
         Ok(Arc::from(file))
     };
     let file: Arc<dyn DiskFile> = open().map_err(|error| to_spool_error(disk.as_ref(), &error))?;
+
     let progress = watch::Sender::default();
     let reader = SpoolReader {
         file: file.clone(),
         progress: progress.subscribe(),
     };
-    let disk = disk.clone();
     let writer = SpoolWriter {
-        disk,
+        disk: disk.clone(),
         file,
         progress,
         writeback: Writeback::default(),
@@ -89,9 +89,12 @@ pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(SpoolWriter, SpoolReader), S
 
 /// Removes spool files that a crash left between their creation and their unlink.
 pub(super) fn remove_orphans(disk: &dyn Disk) -> io::Result<()> {
-    let names = disk.list()?;
-    let mut orphans = names.iter().filter(|name| name.starts_with(FILE_PREFIX));
-    orphans.try_for_each(|name| disk.remove(name))
+    for name in disk.list()? {
+        if name.starts_with(FILE_PREFIX) {
+            disk.remove(&name)?;
+        }
+    }
+    Ok(())
 }
 
 impl SpoolWriter {
@@ -104,23 +107,20 @@ impl SpoolWriter {
         if self.progress.is_closed() {
             return None;
         }
+
         let outcome = match next() {
             Ok(None) => Ok(()),
             Err(error) => Err(SpoolError::Failed(error.to_string())),
             Ok(Some(frame)) => {
-                let offset = self
-                    .progress
-                    .borrow()
-                    .frame_ends
-                    .last()
-                    .copied()
-                    .unwrap_or(0);
+                let last_end = self.progress.borrow().frame_ends.last().copied();
+                let offset = last_end.unwrap_or(0);
                 match self.write(offset, &frame) {
                     Ok(_) => return Some((self, next)),
                     Err(error) => Err(error),
                 }
             }
         };
+
         // Release the source of the frames before the reader learns the outcome.
         drop(next);
         self.progress
@@ -139,16 +139,20 @@ impl SpoolWriter {
     /// Writes a frame at `offset` and returns its end offset.
     fn write(&mut self, offset: u64, frame: &[u8]) -> Result<u64, SpoolError> {
         let end = offset + frame.len() as u64;
-        let free = self.disk.free_bytes();
+
         // Leave space for the Raft log, because the voter stops if a log write fails.
-        if let Some(free) = free.filter(|free| *free < end.min(RESERVED_BYTES) + frame.len() as u64)
+        let needed_bytes = frame.len() as u64 + end.min(RESERVED_BYTES);
+        if let Some(free) = self.disk.free_bytes()
+            && free < needed_bytes
         {
             return Err(disk_full(free));
         }
-        let written = self.file.write_at(offset, frame);
-        let sync = || self.file.sync();
-        let result = written.and_then(|()| self.writeback.on_write(frame.len(), sync));
-        result.map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
+
+        self.file
+            .write_at(offset, frame)
+            .and_then(|()| self.writeback.on_write(frame.len(), || self.file.sync()))
+            .map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
+
         let checksum = crc32fast::hash(frame);
         self.progress.send_modify(|progress| {
             progress.frame_ends.push(end);
@@ -166,13 +170,19 @@ impl SpoolReader {
         let Ok(progress) = self.progress.wait_for(is_ready).await else {
             return Err(SpoolError::Failed("the writer thread has exited".into()));
         };
+
         let Some(end) = progress.frame_ends.get(n) else {
-            return progress.outcome.clone().unwrap_or(Ok(())).map(|()| None);
+            // The writer has stopped before this frame, either at the end or with an error.
+            return match &progress.outcome {
+                Some(Err(error)) => Err(error.clone()),
+                Some(Ok(())) | None => Ok(None),
+            };
         };
-        let previous_end = n
-            .checked_sub(1)
-            .and_then(|last| progress.frame_ends.get(last));
-        let offset = previous_end.copied().unwrap_or(0);
+
+        let offset = match n {
+            0 => 0,
+            _ => progress.frame_ends[n - 1],
+        };
         Ok(Some(SpooledFrame {
             file: self.file.clone(),
             offset,
@@ -186,8 +196,10 @@ impl SpooledFrame {
     /// Reads the frame, blocking on the disk.
     pub(crate) fn read(&self) -> Result<Vec<u8>, SpoolError> {
         let mut frame = vec![0; self.bytes];
-        let result = self.file.read_at(self.offset, &mut frame);
-        result.map_err(|error| SpoolError::Failed(error.to_string()))?;
+        self.file
+            .read_at(self.offset, &mut frame)
+            .map_err(|error| SpoolError::Failed(error.to_string()))?;
+
         if crc32fast::hash(&frame) != self.checksum {
             let reason = "the disk has corrupted the copy; check the disk";
             return Err(SpoolError::Failed(reason.into()));

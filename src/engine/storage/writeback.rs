@@ -14,12 +14,12 @@ use tokio::time::Instant;
 /// How many bytes may be written before an early fsync.
 const UNSYNCED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Each early fsync is followed by this many times the disk's latency without one. On a disk with
+/// After an early fsync, the next one waits for this many times the disk's latency. On a disk with
 /// slow fsyncs they therefore become rare, instead of multiplying the time of a flush.
 const PAUSE_FACTOR: u32 = 4;
 
-/// The disk's latency is the shortest of this many fsyncs. The last one alone would feed back on a
-/// busy disk: a longer pause collects more pages, whose fsync takes longer still.
+/// The disk's latency is the shortest of this many fsyncs. Using only the last one would create a
+/// feedback loop on a busy disk: a longer pause collects more pages, whose fsync takes even longer.
 const SAMPLES: usize = 16;
 
 #[derive(Default)]
@@ -41,12 +41,15 @@ impl Writeback {
         if self.unsynced_bytes < UNSYNCED_BYTES_MAX {
             return Ok(());
         }
+
         let started_at = Instant::now();
         if self.paused_until.is_some_and(|until| started_at < until) {
             return Ok(());
         }
+
         sync()?;
         self.unsynced_bytes = 0;
+
         self.durations.push_front(started_at.elapsed());
         self.durations.truncate(SAMPLES);
         let latency = self.durations.iter().min();

@@ -31,6 +31,7 @@ impl LogContents {
         if !self.state.apply(record) {
             return false;
         }
+
         match record {
             LogRecord::Entry(entry) => self.entries.push(entry),
             LogRecord::TruncateFrom(_) => self.entries.truncate_from(self.state.next_index),

@@ -55,7 +55,9 @@ pub(super) struct LogEntries {
     next_index: u64,
     headers: VecDeque<EntryHeader>,
     cache: VecDeque<Arc<[u8]>>,
+    /// The size on disk of the cached entries.
     cache_bytes: u64,
+    /// The size on disk of all entries.
     bytes: u64,
 }
 
@@ -85,29 +87,35 @@ impl LogEntries {
         self.bytes
     }
 
+    /// Returns the size on disk of the entries after `index`.
     pub(super) fn bytes_after(&self, index: u64) -> u64 {
         let count = self.next_index.saturating_sub(index + 1);
-        let later = self.headers.iter().rev().zip(0..count);
-        later.map(|(it, _)| record_bytes(it.payload_bytes)).sum()
+        self.headers
+            .iter()
+            .rev()
+            .take(usize::try_from(count).unwrap_or(usize::MAX))
+            .map(|header| record_bytes(header.payload_bytes))
+            .sum()
     }
 
     /// Returns the lowest index up to which a purge leaves at most `bytes` of entries.
     pub(super) fn purge_index_retaining(&self, bytes: u64) -> u64 {
-        let mut index = self.next_index;
+        let mut first_retained = self.next_index;
         let mut sum = 0;
         for header in self.headers.iter().rev() {
             sum += record_bytes(header.payload_bytes);
             if sum > bytes {
                 break;
             }
-            index -= 1;
+            first_retained -= 1;
         }
-        index.saturating_sub(1)
+        first_retained.saturating_sub(1)
     }
 
     /// Appends an entry, which must directly follow the last one.
     pub(super) fn push(&mut self, entry: &LogEntry) {
         debug_assert_eq!(entry.at.index, self.next_index);
+
         let payload_bytes = entry.payload.len() as u32;
         self.next_index += 1;
         self.headers.push_back(EntryHeader {
@@ -141,12 +149,14 @@ impl LogEntries {
             && let Some(header) = self.headers.pop_front()
         {
             self.bytes -= record_bytes(header.payload_bytes);
+            // The cache holds a suffix, so it had this entry only if it had all of them.
             if self.cache.len() > self.headers.len() {
                 self.evict_oldest(header.payload_bytes);
             }
         }
         self.next_index = self.next_index.max(index + 1);
-        // A catch-up can leave room for millions.
+
+        // Release the memory of a catch-up, which can leave capacity for millions of headers.
         if self.headers.capacity() > 8 * self.headers.len() {
             self.headers.shrink_to_fit();
         }
@@ -168,13 +178,12 @@ impl LogEntries {
     pub(super) fn evict_to(&mut self, bytes_max: u64) {
         while self.cache_bytes > bytes_max || self.cache.len() > CACHED_ENTRIES_MAX {
             let oldest = self.headers.len() - self.cache.len();
-            let Some(header) = self
-                .headers
-                .get(oldest)
-                .filter(|header| header.location.is_some())
-            else {
+            let Some(header) = self.headers.get(oldest) else {
                 return;
             };
+            if header.location.is_none() {
+                return;
+            }
             self.evict_oldest(header.payload_bytes);
         }
     }
@@ -191,11 +200,13 @@ impl LogEntries {
             term: header.term,
             index,
         };
+
         let uncached = self.headers.len() - self.cache.len();
         if let Some(cache_position) = position.checked_sub(uncached) {
             let payload = self.cache[cache_position].clone();
             return Some(EntrySource::InMemory(LogEntry { at, payload }));
         }
+
         Some(EntrySource::InSegment {
             at,
             location: header.location.clone()?,

@@ -14,7 +14,8 @@ pub(crate) const SLOW_FSYNC_THRESHOLD: Duration = Duration::from_millis(100);
 /// A disk that has not completed a write for this long counts as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One second, because the stall counter is in seconds.
+/// How often to check for a stall. It must be one second, because each check that finds one adds 1
+/// to a metric in seconds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest time between two warnings of one kind.
@@ -25,7 +26,9 @@ pub(super) struct FsyncLatency(Mutex<Samples>);
 
 #[derive(Default)]
 struct Samples {
+    /// When the writer began its current batch, or `None` while it is waiting for one.
     busy_since: Option<Instant>,
+    /// The duration of the last fsync.
     last: Option<Duration>,
     /// The count and the longest duration of the slow fsyncs since the last warning.
     slow: Option<(u64, Duration)>,
@@ -66,6 +69,7 @@ impl FsyncLatency {
         loop {
             sleep(CHECK_INTERVAL).await;
             let now = Instant::now();
+
             if let Some(stalled) = self.stalled_for() {
                 metrics.store_stalled_seconds.increment();
                 if now >= next_stall_warning {
@@ -77,6 +81,7 @@ impl FsyncLatency {
                     );
                 }
             }
+
             if now < next_slow_warning {
                 continue;
             }

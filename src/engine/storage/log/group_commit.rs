@@ -28,10 +28,12 @@ impl GroupCommit {
                 .write(&batch.records, batch.bytes, batch.has_probe)
                 .await;
             self.shared.metrics.store_queue_bytes.sub(batch.bytes);
+
             if !batch.complete(&result) {
                 // The caller's state is now unknown, and continuing would hide that.
                 self.shared.health.poison("a log callback panicked");
             }
+
             // Rotate after the callbacks, so that no caller waits for a new segment.
             if result.is_err() || self.rotate().is_err() {
                 return;
@@ -40,6 +42,7 @@ impl GroupCommit {
         }
     }
 
+    /// Writes and fsyncs one batch. A probe without records fsyncs a dirtied page instead.
     async fn write(
         &mut self,
         records: &[LogRecord],
@@ -50,20 +53,24 @@ impl GroupCommit {
         if records.is_empty() && !has_probe {
             return Ok(());
         }
+
         let poison = |error| {
             let reason = format!("the log could not be written: {error}");
             self.shared.health.poison(&reason)
         };
+
         let started_at = Instant::now();
         let locations = if records.is_empty() {
-            self.writer.dirty_page().map(|()| Vec::new())
+            self.writer.dirty_page().map_err(poison)?;
+            Vec::new()
         } else {
-            self.writer.write(records)
+            self.writer.write(records).map_err(poison)?
         };
-        let locations = locations.map_err(poison)?;
+
         self.writer.disk.before_sync().await;
         self.writer.sync().map_err(poison)?;
         self.shared.set_synced(self.writer.sequence, locations);
+
         let elapsed = started_at.elapsed();
         self.shared.fsync_latency.record(elapsed);
         let metrics = &self.shared.metrics;

@@ -38,24 +38,34 @@ impl HardState {
         match record {
             LogRecord::Entry(entry) => {
                 let is_contiguous = entry.at.index == self.next_index;
-                self.next_index += u64::from(is_contiguous);
+                if is_contiguous {
+                    self.next_index += 1;
+                }
                 is_contiguous
             }
             LogRecord::TruncateFrom(index) => {
+                // A truncation neither reaches into purged entries nor extends the log.
                 let next_index = self.first_index().max(*index).min(self.next_index);
-                std::mem::replace(&mut self.next_index, next_index) != next_index
+                let is_shorter = next_index < self.next_index;
+                self.next_index = next_index;
+                is_shorter
             }
             LogRecord::Purge(at) => {
                 let is_new = advance(&mut self.purged, *at);
                 self.next_index = self.next_index.max(self.first_index());
                 is_new
             }
-            LogRecord::Vote(vote) => self.vote.replace(*vote) != Some(*vote),
+            LogRecord::Vote(vote) => {
+                let is_new = self.vote != Some(*vote);
+                self.vote = Some(*vote);
+                is_new
+            }
             LogRecord::Committed(at) => advance(&mut self.committed, *at),
             LogRecord::Peer(id, synced) => self.record_peer_sequence(*id, *synced),
         }
     }
 
+    /// Raises a peer's sequence number to `synced`, and returns whether it was lower or unknown.
     fn record_peer_sequence(&mut self, id: NodeId, synced: u64) -> bool {
         if self
             .peers
@@ -64,6 +74,7 @@ impl HardState {
         {
             return false;
         }
+
         if self.peers.len() == PEERS_MAX && !self.peers.contains_key(&id) {
             // The peer with the lowest sequence number is the most likely to have been replaced.
             let lowest = self.peers.iter().min_by_key(|(_, sequence)| **sequence);
@@ -71,6 +82,7 @@ impl HardState {
                 self.peers.remove(&evicted);
             }
         }
+
         self.peers.insert(id, synced);
         true
     }

@@ -58,9 +58,12 @@ use crate::metrics::NodeMetrics;
 /// The result of a probe is reused for this long, so that requests cannot keep the disk busy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The log is idle once it has not advanced for two of these intervals. By then the peers have
-/// reported their last records.
+/// How often the log checks whether it has advanced.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The log is idle once this many checks in a row have found no progress. By then the peers have
+/// reported their last records.
+const IDLE_CHECKS: u32 = 2;
 
 /// A cloneable handle to the log. If the last one is dropped without [`Log::close`], queued records
 /// are still written.
@@ -97,7 +100,8 @@ impl Log {
         Self::open_if(disk, config, mode, &|_| Ok(()))
     }
 
-    /// Works like [`open`](Self::open), but fails without writing anything unless `accept` agrees.
+    /// Opens the log like [`open`](Self::open), but first passes its summary to `accept`. If that
+    /// returns an error, nothing is written.
     pub(crate) fn open_if(
         disk: Arc<dyn Disk>,
         config: LogConfig,
@@ -110,6 +114,7 @@ impl Log {
             had_torn_tail,
         } = recovery::recover(disk, &config, accept)?;
         let shared = Arc::new(SharedLog::new(contents, writer.sequence, &config));
+
         let (closed_tx, closed_rx) = watch::channel(());
         let group_commit = GroupCommit {
             writer,
@@ -118,14 +123,17 @@ impl Log {
         };
         let run = group_commit.run();
         match mode {
-            LogWriterMode::Task => drop(tokio::spawn(run)),
+            LogWriterMode::Task => {
+                tokio::spawn(run);
+            }
             LogWriterMode::Thread => {
-                let thread = std::thread::Builder::new().name("once-log".into());
-                thread
+                std::thread::Builder::new()
+                    .name("once-log".into())
                     .spawn(|| futures::executor::block_on(run))
                     .map_err(OpenError::io("cannot start the log's writer thread"))?;
             }
         }
+
         Ok(Self(Arc::new(Handle {
             shared,
             closed_rx,
@@ -168,7 +176,7 @@ impl Log {
         self.0.shared.contents(|contents| contents.entries.bytes())
     }
 
-    /// Returns the size of the entries after `index`. It visits each of them.
+    /// Returns the size of the entries after `index`. The cost is linear in their number.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let shared = &self.0.shared;
         shared.contents(|contents| contents.entries.bytes_after(index))
@@ -286,8 +294,8 @@ impl Log {
             .push(Vec::new(), Some(Completion::new(callback)));
     }
 
-    /// Returns whether the disk completes the writes that callers wait for, or an fsync of its own
-    /// if there are none. Pends while the disk is stalled.
+    /// Tests the disk. Returns whether it completes the writes that callers are waiting for, or an
+    /// extra fsync if there are none. Does not return while the disk is stalled.
     ///
     /// Unlike [`Log::flush`], it makes no record durable early, so it is safe at any moment.
     pub(crate) async fn probe(&self) -> bool {
@@ -299,11 +307,13 @@ impl Log {
             {
                 return has_synced;
             }
+
             let started_at = Instant::now();
             // The callback owns the lock, so the next iteration waits until it has stored the
             // result.
-            let callback =
-                move |result: Result<(), _>| *last_probe = Some((started_at, result.is_ok()));
+            let callback = move |result: Result<(), _>| {
+                *last_probe = Some((started_at, result.is_ok()));
+            };
             self.0.shared.push_probe(Completion::new(callback));
         }
     }
@@ -333,17 +343,30 @@ impl Log {
         async move {
             // The peers' numbers do not count as progress, because each flush raises this voter's
             // own, and two voters would keep each other flushing.
-            let progress = || shared.contents(|it| (it.state.vote, it.last(), it.state.committed));
-            let (mut seen, mut idle_checks) = (progress(), u32::MAX);
+            let progress = || {
+                shared.contents(|contents| {
+                    let state = &contents.state;
+                    (state.vote, contents.last(), state.committed)
+                })
+            };
+
+            // The count starts above `IDLE_CHECKS`, so that nothing is flushed until the log has
+            // advanced for the first time.
+            let mut seen = progress();
+            let mut idle_checks = u32::MAX;
             loop {
                 tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
-                let has_advanced = std::mem::replace(&mut seen, progress()) != seen;
-                idle_checks = if has_advanced {
-                    0
+
+                let current = progress();
+                if current == seen {
+                    idle_checks = idle_checks.saturating_add(1);
                 } else {
-                    idle_checks.saturating_add(1)
-                };
-                if idle_checks == 2 {
+                    seen = current;
+                    idle_checks = 0;
+                }
+
+                // Flush once per idle period.
+                if idle_checks == IDLE_CHECKS {
                     shared.flush_peers();
                 }
             }
@@ -357,6 +380,7 @@ impl Log {
 
     /// Poisons the log after a failure elsewhere in its directory, unless it is closed.
     pub(crate) fn poison(&self, reason: &str) {
+        // `has_changed` fails once the writer has dropped the sender.
         if self.0.closed_rx.has_changed().is_ok() {
             self.0.shared.health.poison(reason);
         }

@@ -72,11 +72,14 @@ impl BatchQueue {
                 Item::Record(record) => record.coalescing_key(),
                 Item::Waiter(_) | Item::Probe(_) => None,
             };
-            if older == Some(key) {
-                self.items.remove(position);
-            }
-            if older.is_none() || older == Some(key) {
-                return;
+            match older {
+                // The trailing run of lazy records ends here.
+                None => return,
+                Some(older) if older == key => {
+                    self.items.remove(position);
+                    return;
+                }
+                Some(_) => {}
             }
         }
     }
@@ -89,27 +92,27 @@ impl BatchQueue {
     /// Queues a probe ahead of the records that no caller waits for yet, because a truncation among
     /// them must not become durable early: see `take_batch`.
     pub(super) fn push_probe(&mut self, completion: Completion) {
-        let is_waiter = |item: &Item| matches!(item, Item::Waiter(_));
         let position = self
             .items
             .iter()
-            .rposition(is_waiter)
-            .map_or(0, |position| position + 1);
+            .rposition(|item| matches!(item, Item::Waiter(_)))
+            .map_or(0, |last_waiter| last_waiter + 1);
         self.items.insert(position, Item::Probe(completion));
         self.waiters += 1;
     }
 
-    /// Returns whether the records that no caller waits for include a peer's sequence number, but no
+    /// Returns whether the records that no caller waits for include a peer's sequence number but no
     /// truncation, which must not become durable early: see `take_batch`.
     pub(super) fn can_flush_peers(&self) -> bool {
         let mut unawaited = self.items.iter().rev().map_while(|item| match item {
             Item::Record(record) => Some(record),
             Item::Waiter(_) | Item::Probe(_) => None,
         });
+
         let has_peer = unawaited
             .clone()
-            .any(|it| matches!(it, LogRecord::Peer(..)));
-        has_peer && !unawaited.any(|it| matches!(it, LogRecord::TruncateFrom(_)))
+            .any(|record| matches!(record, LogRecord::Peer(..)));
+        has_peer && !unawaited.any(|record| matches!(record, LogRecord::TruncateFrom(_)))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -132,7 +135,9 @@ impl BatchQueue {
         while batch.bytes < WRITE_BYTES_MAX
             && let Some(item) = self.items.pop_front()
         {
-            batch.has_probe |= matches!(item, Item::Probe(_));
+            if matches!(item, Item::Probe(_)) {
+                batch.has_probe = true;
+            }
             match item {
                 Item::Record(record) => {
                     batch.bytes += record.queued_bytes();
@@ -166,7 +171,9 @@ impl Batch {
     pub(super) fn complete(self, result: &Result<(), StorageError>) -> bool {
         let mut all_returned = true;
         for completion in self.completions {
-            all_returned &= completion.complete(result.clone());
+            if !completion.complete(result.clone()) {
+                all_returned = false;
+            }
         }
         all_returned
     }

@@ -28,6 +28,15 @@ pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
 const MAGIC: [u8; 3] = *b"oR\xb1";
 
+// The kinds of records, as they are stored in the header.
+const KIND_ENTRY: u8 = 1;
+const KIND_VOTE: u8 = 2;
+const KIND_COMMITTED_VOTE: u8 = 3;
+const KIND_TRUNCATE_FROM: u8 = 4;
+const KIND_PURGE: u8 = 5;
+const KIND_COMMITTED: u8 = 6;
+const KIND_PEER: u8 = 7;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LogRecord {
     Entry(LogEntry),
@@ -53,43 +62,45 @@ impl LogRecord {
     /// Returns `Some` for lazy records, which are written only with the next record that a caller
     /// waits for. A lazy record supersedes earlier ones with the same key.
     pub(super) fn coalescing_key(&self) -> Option<CoalescingKey> {
-        match self {
-            Self::Purge(_) | Self::Committed(_) => Some(CoalescingKey {
-                kind: self.fields().0,
-                peer: 0,
-            }),
-            Self::Peer(id, _) => Some(CoalescingKey {
-                kind: self.fields().0,
-                peer: id.as_u64(),
-            }),
-            Self::Entry(_) | Self::Vote(_) | Self::TruncateFrom(_) => None,
-        }
+        let peer = match self {
+            Self::Purge(_) | Self::Committed(_) => 0,
+            Self::Peer(id, _) => id.as_u64(),
+            Self::Entry(_) | Self::Vote(_) | Self::TruncateFrom(_) => return None,
+        };
+        let (kind, ..) = self.fields();
+        Some(CoalescingKey { kind, peer })
     }
 
     /// Returns the bytes that count toward backpressure. Lazy records count as 0, because they do
     /// not wait for the disk.
     pub(super) fn queued_bytes(&self) -> usize {
-        match self.coalescing_key() {
-            Some(_) => 0,
-            None => HEADER_BYTES + self.fields().3.len(),
+        if self.coalescing_key().is_some() {
+            return 0;
         }
+        let (.., payload) = self.fields();
+        HEADER_BYTES + payload.len()
     }
 
     /// Returns the kind, `a`, `b` and the payload.
     fn fields(&self) -> (u8, u64, u64, &[u8]) {
         match self {
-            Self::Entry(LogEntry { at, payload }) => (1, at.term, at.index, payload),
+            Self::Entry(LogEntry { at, payload }) => (KIND_ENTRY, at.term, at.index, payload),
             Self::Vote(vote) => {
-                let kind = if vote.committed { 3 } else { 2 };
+                let kind = if vote.committed {
+                    KIND_COMMITTED_VOTE
+                } else {
+                    KIND_VOTE
+                };
                 (kind, vote.term, vote.node.as_u64(), &[])
             }
-            Self::TruncateFrom(index) => (4, 0, *index, &[]),
-            Self::Purge(at) => (5, at.term, at.index, &[]),
-            Self::Committed(at) => (6, at.term, at.index, &[]),
-            Self::Peer(id, synced) => (7, id.as_u64(), *synced, &[]),
+            Self::TruncateFrom(index) => (KIND_TRUNCATE_FROM, 0, *index, &[]),
+            Self::Purge(at) => (KIND_PURGE, at.term, at.index, &[]),
+            Self::Committed(at) => (KIND_COMMITTED, at.term, at.index, &[]),
+            Self::Peer(id, synced) => (KIND_PEER, id.as_u64(), *synced, &[]),
         }
     }
 
+    /// Reverses `fields`. Returns `None` for an unknown kind or an implausible index.
     fn from_fields(kind: u8, a: u64, b: u64, payload: &[u8]) -> Option<Self> {
         let index = || (b <= NUMBER_MAX).then_some(b);
         let at = || {
@@ -99,24 +110,24 @@ impl LogRecord {
             })
         };
         let vote = |committed| {
-            let node = NodeId::from_u64(b);
             Self::Vote(Vote {
                 term: a,
-                node,
+                node: NodeId::from_u64(b),
                 committed,
             })
         };
+
         Some(match kind {
-            1 => Self::Entry(LogEntry {
+            KIND_ENTRY => Self::Entry(LogEntry {
                 at: at()?,
                 payload: payload.into(),
             }),
-            2 => vote(false),
-            3 => vote(true),
-            4 => Self::TruncateFrom(index()?),
-            5 => Self::Purge(at()?),
-            6 => Self::Committed(at()?),
-            7 => Self::Peer(NodeId::from_u64(a), b),
+            KIND_VOTE => vote(false),
+            KIND_COMMITTED_VOTE => vote(true),
+            KIND_TRUNCATE_FROM => Self::TruncateFrom(index()?),
+            KIND_PURGE => Self::Purge(at()?),
+            KIND_COMMITTED => Self::Committed(at()?),
+            KIND_PEER => Self::Peer(NodeId::from_u64(a), b),
             _ => return None,
         })
     }
@@ -131,6 +142,7 @@ impl LogRecord {
     ) {
         let (kind, a, b, payload) = self.fields();
         let start = out.len();
+
         out.extend_from_slice(&MAGIC);
         out.push(kind);
         // `ENTRY_BYTES_MAX` is far below 4 GiB.
@@ -140,6 +152,7 @@ impl LogRecord {
         out.extend_from_slice(&b.to_le_bytes());
         out.extend_from_slice(&batch_offset.to_le_bytes());
         out.extend_from_slice(&crc(segment_id, payload).to_le_bytes());
+
         let header_crc = crc(segment_id, &out[start..]);
         out.extend_from_slice(&header_crc.to_le_bytes());
         out.extend_from_slice(payload);
@@ -178,8 +191,11 @@ impl Header {
         if !input.starts_with(&MAGIC) {
             return None;
         }
-        let header_crc = crc(segment_id, &input[..HEADER_BYTES - 4]);
-        let _: [u8; 3] = take(&mut input)?;
+
+        // The header's checksum is its last field, and covers all the others.
+        let header_crc = crc(segment_id, &input[..HEADER_BYTES - size_of::<u32>()]);
+
+        let _magic: [u8; 3] = take(&mut input)?;
         let [kind] = take(&mut input)?;
         let payload_bytes = u32::from_le_bytes(take(&mut input)?);
         let sequence = u64::from_le_bytes(take(&mut input)?);
@@ -187,6 +203,7 @@ impl Header {
         let b = u64::from_le_bytes(take(&mut input)?);
         let batch_offset = u32::from_le_bytes(take(&mut input)?);
         let payload_crc = u32::from_le_bytes(take(&mut input)?);
+
         let is_intact = u32::from_le_bytes(take(&mut input)?) == header_crc;
         let is_plausible = payload_bytes as usize <= ENTRY_BYTES_MAX
             && sequence <= NUMBER_MAX
@@ -213,6 +230,7 @@ impl Header {
     }
 }
 
+/// Removes the first `N` bytes from `bytes` and returns them.
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, tail) = bytes.split_first_chunk()?;
     *bytes = tail;

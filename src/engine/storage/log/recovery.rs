@@ -20,7 +20,7 @@ use crate::engine::storage::LogPosition;
 use crate::engine::storage::disk::Disk;
 use crate::engine::storage::error::OpenError;
 
-/// What a log expects of the state beside it.
+/// The facts about a log against which the state in the same directory is checked.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LogSummary {
     pub(crate) has_records: bool,
@@ -41,16 +41,21 @@ pub(super) fn recover(
     accept: &dyn Fn(LogSummary) -> Result<(), OpenError>,
 ) -> Result<Recovered, OpenError> {
     let io_error = OpenError::io("the log cannot be recovered");
+
     // The previous process may have crashed before it fsynced the directory.
     disk.sync_dir().map_err(&io_error)?;
+
     let (stale, mut numbers) = find_segments(&*disk).map_err(&io_error)?;
     let unfinished = match numbers.last() {
         Some(&last) if is_unfinished(&*disk, last)? => numbers.pop(),
         _ => None,
     };
+
+    // Find the segment to which the writer will append.
     let is_new = numbers.is_empty();
     let last = match (numbers.pop(), unfinished) {
         (Some(last), _) => last,
+        // A later segment was being created, so there must have been one before it.
         (None, Some(number @ 2..)) => {
             let missing = segment_name(number - 1);
             return Err(OpenError::corrupt(format!("{missing} is missing")));
@@ -63,15 +68,20 @@ pub(super) fn recover(
         }
     };
 
+    // Replay all segments. An unfinished segment proves that its predecessor was fully fsynced, so
+    // the last one may have a torn tail only if there is none.
     let mut replay = Replay::new(config.cache_bytes_max);
     let mut older = VecDeque::new();
     for number in numbers {
-        older.push_back(replay.replay_segment(&*disk, number, false)?.0);
+        let (segment, _) = replay.replay_segment(&*disk, number, false)?;
+        older.push_back(segment);
     }
     let (current, end) = replay.replay_segment(&*disk, last, unfinished.is_none())?;
     let Replay {
         contents, sequence, ..
     } = replay;
+
+    // Only purged entries may be missing. Any others were in a segment that has been lost.
     let expected_first = contents.state.first_index();
     let actual_first = contents.entries.first_index();
     if expected_first < actual_first {
@@ -81,12 +91,14 @@ pub(super) fn recover(
         );
         return Err(OpenError::corrupt(message));
     }
+
     if !is_new {
         accept(LogSummary {
             has_records: sequence > 0,
             purged: contents.state.purged,
         })?;
     }
+
     if end.is_torn {
         tracing::warn!(
             segment = segment_name(last),
@@ -99,15 +111,19 @@ pub(super) fn recover(
 
     // Remove the unfinished segment only after validation, because until then it is the evidence
     // that its predecessor was fully fsynced. The removal must be durable before the predecessor
-    // grows again.
-    if let Some(number) = unfinished.filter(|&number| number != last) {
+    // grows again. In a new log, the unfinished segment has just been recreated and stays.
+    if let Some(number) = unfinished
+        && number != last
+    {
         disk.remove(&segment_name(number)).map_err(&io_error)?;
         disk.sync_dir().map_err(&io_error)?;
     }
+
     end.repair_tail(&*current.segment.file).map_err(&io_error)?;
     for number in stale {
         disk.remove(&segment_name(number)).map_err(&io_error)?;
     }
+
     let writer = Writer {
         disk,
         // Leave headroom, because a segment's last write may exceed the limit.
@@ -129,11 +145,11 @@ pub(super) fn recover(
 /// Returns the numbers of the stale segments and of the live ones. Segments before a gap are stale:
 /// they were deleted, and a crash undid some of the deletions.
 fn find_segments(disk: &dyn Disk) -> io::Result<(Vec<u32>, Vec<u32>)> {
-    let mut stale = segment_numbers(disk)?;
-    let start = stale
+    let mut numbers = segment_numbers(disk)?;
+    let first_live = numbers
         .windows(2)
         .rposition(|pair| pair[0] + 1 != pair[1])
         .map_or(0, |gap| gap + 1);
-    let numbers = stale.split_off(start);
-    Ok((stale, numbers))
+    let live = numbers.split_off(first_live);
+    Ok((numbers, live))
 }

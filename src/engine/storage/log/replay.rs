@@ -50,11 +50,13 @@ impl Replay {
     ) -> Result<(TrackedSegment, SegmentEnd), OpenError> {
         let (file, head) = open(disk, number)?;
         let head = head.ok_or_else(|| corrupt(number, "has a corrupt head"))?;
+
         if self.sequence == 0 {
             // The oldest segment's head summarizes the deleted segments before it.
             self.sequence = head.first_sequence - 1;
             self.contents = LogContents::new(head.state.clone());
         }
+
         // The head must agree with the preceding segments, because it replaces them once they are
         // deleted.
         let state_matches = head.state == self.contents.state;
@@ -62,6 +64,7 @@ impl Replay {
             let message = format!("does not continue from record {}", self.sequence);
             return Err(corrupt(number, &message));
         }
+
         let segment = Segment {
             number,
             id: head.id,
@@ -71,9 +74,12 @@ impl Replay {
             segment: Arc::new(segment),
             last_index: None,
         };
+
+        // The window borrows the file through its own handle, because `tracked` is changed below.
         let file_owner = tracked.segment.clone();
         let mut window = ReadWindow::new(&*file_owner.file).map_err(unreadable(number))?;
         let mut end = self.replay_records(&mut window, &mut tracked)?;
+
         let tail = classify_tail(&mut window, head.id, end.used, self.sequence + 1)
             .map_err(unreadable(number))?;
         end.is_torn = matches!(tail, Tail::Torn);
@@ -110,6 +116,7 @@ impl Replay {
             let Some((header, record)) = LogRecord::decode(segment.id, bytes) else {
                 return Ok(end);
             };
+
             self.sequence += 1;
             let is_applied = self.contents.apply(&record);
             if let LogRecord::Entry(entry) = &record {
@@ -121,11 +128,16 @@ impl Replay {
                 self.contents.entries.set_location(entry.at, location);
                 self.contents.entries.evict_to(self.cache_bytes_max);
             }
+
+            // A gap in the indexes or sequence numbers is corruption, because a torn write would
+            // have failed its checksum.
             let is_gap = matches!(record, LogRecord::Entry(_)) && !is_applied;
             if is_gap || header.sequence != self.sequence {
                 let message = format!("lacks a record at byte {}", end.used);
                 return Err(corrupt(segment.number, &message));
             }
+
+            // Remember where the last write began, for `repair_tail`.
             if header.batch_first_sequence() == header.sequence {
                 end.last_write = end.used;
             }
@@ -142,9 +154,11 @@ impl SegmentEnd {
     /// failed. After a failed fsync, a second one reports success for pages that were never
     /// written.
     pub(super) fn repair_tail(&self, file: &dyn DiskFile) -> io::Result<()> {
-        let mut last_write = vec![0; (self.used.min(self.file_bytes) - self.last_write) as usize];
+        let last_write_end = self.used.min(self.file_bytes);
+        let mut last_write = vec![0; (last_write_end - self.last_write) as usize];
         file.read_at(self.last_write, &mut last_write)?;
         file.write_at(self.last_write, &last_write)?;
+
         write_zeros(file, self.used, self.file_bytes)?;
         file.sync()
     }
@@ -170,6 +184,7 @@ fn open(disk: &dyn Disk, number: u32) -> Result<OpenedSegment, OpenError> {
         Ok((file, file_bytes, head))
     };
     let (file, file_bytes, head) = read().map_err(unreadable(number))?;
+
     if file_bytes > SEGMENT_BYTES_MAX {
         return Err(corrupt(number, "is larger than any segment"));
     }
@@ -194,6 +209,11 @@ fn classify_tail(
     next_sequence: u64,
 ) -> io::Result<Tail> {
     let end = window.end_of_data(used)?;
+
+    // The invalid record would have had `next_sequence`. Later records of the same write may be
+    // intact, because a crash can preserve any subset of its pages. A record of a later write
+    // proves that the invalid one had been fsynced.
+    //
     // Record boundaries are lost after an invalid record, so try every offset.
     for at in used..end {
         let header = Header::decode(segment_id, window.read(at, HEADER_BYTES)?);
@@ -201,6 +221,7 @@ fn classify_tail(
             return Ok(Tail::Corrupt);
         }
     }
+
     Ok(if end == used { Tail::Clean } else { Tail::Torn })
 }
 

@@ -23,6 +23,8 @@ pub(super) const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 pub(super) const FORMAT_VERSION: u8 = 1;
 
 const MAGIC: [u8; 8] = *b"onceLOG\n";
+
+/// The size of the magic, the checksum and the body's length together.
 const FRAME_BYTES: usize = 16;
 
 /// A checkpoint of all earlier segments, except for their entries. Once those are purged, the
@@ -44,6 +46,7 @@ impl SegmentHead {
         bytes.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
         bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&body);
+
         debug_assert!(bytes.len() <= HEAD_BYTES, "the hard state is bounded");
         bytes.resize(HEAD_BYTES, 0);
         bytes
@@ -55,12 +58,14 @@ impl SegmentHead {
             return Ok(None);
         };
         let [.., l0, l1, l2, l3] = *frame;
-        let Some(body) = tail.get(..u32::from_le_bytes([l0, l1, l2, l3]) as usize) else {
+        let body_bytes = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
+        let Some(body) = tail.get(..body_bytes) else {
             return Ok(None);
         };
         if frame[..8] != MAGIC || frame[8..12] != crc32fast::hash(body).to_le_bytes() {
             return Ok(None);
         }
+
         match codec::decode::<Self>(FORMAT_VERSION, body) {
             Ok(head) => Ok(head.is_plausible().then_some(head)),
             Err(MalformedError::Version { found, supported }) => Err(OpenError::Version {
@@ -103,12 +108,14 @@ impl Segment {
             first_sequence,
             state: state.clone(),
         };
+
         let file = wait_for_descriptor(|| disk.open(&segment_name(number)))?;
         // Discard what an interrupted earlier attempt may have left.
         file.set_len(0)?;
         file.write_at(0, &head.encode())?;
         file.sync()?;
         wait_for_descriptor(|| disk.sync_dir())?;
+
         Ok(Self {
             number,
             id: head.id,
@@ -142,11 +149,14 @@ pub(super) fn segment_name(number: u32) -> String {
 /// Returns the numbers of all segments in ascending order, ignoring foreign files.
 pub(super) fn segment_numbers(disk: &dyn Disk) -> io::Result<Vec<u32>> {
     let names = disk.list()?;
-    let numbers = names.iter().filter_map(|name| {
-        let number = u32::from_str_radix(name.strip_prefix("log/")?, 16).ok()?;
-        (segment_name(number) == *name).then_some(number)
-    });
-    let mut numbers: Vec<u32> = numbers.collect();
+    let mut numbers: Vec<u32> = names
+        .iter()
+        .filter_map(|name| {
+            let number = u32::from_str_radix(name.strip_prefix("log/")?, 16).ok()?;
+            // Parsing also accepts other spellings of the number, such as `log/1`.
+            (segment_name(number) == *name).then_some(number)
+        })
+        .collect();
     numbers.sort_unstable();
     Ok(numbers)
 }

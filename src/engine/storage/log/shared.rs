@@ -65,12 +65,14 @@ impl SharedLog {
     pub(super) fn push(&self, records: Vec<LogRecord>, completion: Option<Completion>) {
         let mut state = self.lock();
         if let Err(error) = self.check(&state, &records) {
+            // Callbacks never run under the lock.
             drop(state);
             if let Some(completion) = completion {
                 completion.complete(Err(error));
             }
             return;
         }
+
         for record in records {
             // Records that change nothing are not written.
             if state.contents.apply(&record) {
@@ -78,6 +80,7 @@ impl SharedLog {
                 state.queue.push_record(record);
             }
         }
+
         if let Some(completion) = completion {
             state.queue.push_waiter(completion);
             drop(state);
@@ -102,6 +105,7 @@ impl SharedLog {
             completion.complete(Err(error));
             return;
         }
+
         state.queue.push_probe(completion);
         drop(state);
         self.changed.notify_one();
@@ -114,6 +118,7 @@ impl SharedLog {
         if state.is_closed {
             return Err(StorageError::Closed);
         }
+
         let mut next = state.contents.state.next_index;
         for record in records {
             if let LogRecord::Entry(LogEntry { at, payload }) = record {
@@ -124,8 +129,10 @@ impl SharedLog {
                     });
                 }
                 if at.index != next {
-                    let index = at.index;
-                    return Err(StorageError::Gap { index, next });
+                    return Err(StorageError::Gap {
+                        index: at.index,
+                        next,
+                    });
                 }
                 next += 1;
             }
@@ -146,6 +153,7 @@ impl SharedLog {
         if state.is_closed {
             return Err(StorageError::Closed);
         }
+
         let entries = &state.contents.entries;
         let mut bytes = 0;
         let sources = (from.max(entries.first_index())..to)
@@ -163,7 +171,9 @@ impl SharedLog {
         loop {
             {
                 let mut state = self.lock();
-                if state.queue.has_waiters() || state.is_closed && !state.queue.is_empty() {
+                // Records that no caller waits for trigger a write only once the log is closed.
+                let must_drain = state.is_closed && !state.queue.is_empty();
+                if state.queue.has_waiters() || must_drain {
                     return Some(state.queue.take_batch());
                 }
                 if state.is_closed {
@@ -183,6 +193,7 @@ impl SharedLog {
     ) {
         let mut state = self.lock();
         state.synced_sequence = synced_sequence;
+
         let entries = &mut state.contents.entries;
         for (at, location) in locations {
             entries.set_location(at, location);
@@ -190,7 +201,7 @@ impl SharedLog {
         entries.evict_to(self.cache_bytes_max);
     }
 
-    /// Rejects new records. Those already queued are still written.
+    /// Rejects new records. Records that are already queued are still written.
     pub(super) fn close(&self) {
         self.lock().is_closed = true;
         self.changed.notify_one();
@@ -203,7 +214,8 @@ impl SharedLog {
         let mut pending = std::mem::take(&mut state.queue);
         state.contents.entries = LogEntries::default();
         drop(state);
-        let result = self.health.check().and(Err(StorageError::Closed));
+
+        let result = Err(self.health.failure().unwrap_or(StorageError::Closed));
         while !pending.is_empty() {
             let batch = pending.take_batch();
             self.metrics.store_queue_bytes.sub(batch.bytes);

@@ -4,11 +4,13 @@ use std::io;
 
 use crate::engine::storage::disk::DiskFile;
 
+/// The size of the buffer, unless a caller needs more bytes at once.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(super) struct ReadWindow<'a> {
     file: &'a dyn DiskFile,
     file_bytes: u64,
+    /// The offset in the file at which `bytes` begins.
     start: u64,
     bytes: Vec<u8>,
 }
@@ -31,23 +33,28 @@ impl<'a> ReadWindow<'a> {
     pub(super) fn read(&mut self, offset: u64, min_bytes: usize) -> io::Result<&[u8]> {
         let offset = offset.min(self.file_bytes);
         let end = self.file_bytes.min(offset + min_bytes as u64);
-        if offset < self.start || end > self.start + self.bytes.len() as u64 {
+
+        let is_buffered = self.start <= offset && end <= self.start + self.bytes.len() as u64;
+        if !is_buffered {
             let length = (self.file_bytes - offset).min(READ_BYTES.max(min_bytes as u64));
             self.bytes.resize(length as usize, 0);
             self.start = offset;
             self.file.read_at(offset, &mut self.bytes)?;
         }
+
         Ok(&self.bytes[(offset - self.start) as usize..])
     }
 
     /// Returns the offset just past the last nonzero byte, or `from` if only zeros follow it.
     pub(super) fn end_of_data(&mut self, from: u64) -> io::Result<u64> {
         const ZEROS: [u8; 4096] = [0; 4096];
+
         let mut offset = from;
         let mut end = from;
         while offset < self.file_bytes {
             let bytes = self.read(offset, ZEROS.len())?;
             let page = &bytes[..bytes.len().min(ZEROS.len())];
+
             // Comparing a whole page is much faster than scanning it byte by byte.
             if *page != ZEROS[..page.len()]
                 && let Some(last) = page.iter().rposition(|&byte| byte != 0)

@@ -15,7 +15,7 @@ use crate::engine::storage::LogPosition;
 use crate::engine::storage::disk::{Disk, DiskFile};
 
 /// Segments are preallocated with zeros in steps of this size, because an fsync within the file's
-/// length need not wait for a metadata update. Measured: a third faster.
+/// length need not wait for a metadata update. In measurements, that made it a third faster.
 const PREALLOCATE_BYTES: u64 = 1024 * 1024;
 
 /// The append position in the segment files.
@@ -26,11 +26,16 @@ const PREALLOCATE_BYTES: u64 = 1024 * 1024;
 pub(super) struct Writer {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) segment_bytes_max: u64,
+
     /// Oldest first.
     pub(super) older: VecDeque<TrackedSegment>,
     pub(super) current: TrackedSegment,
+
+    /// The offset in the current segment at which the next record is written.
     pub(super) used: u64,
+    /// The length of the current segment's file, including its preallocated zeros.
     pub(super) allocated: u64,
+
     /// The sequence number of the last written record.
     pub(super) sequence: u64,
     /// The hard state as of the last written record.
@@ -54,8 +59,10 @@ impl Writer {
     ) -> io::Result<Vec<(LogPosition, RecordLocation)>> {
         let segment = &self.current.segment;
         let mut locations = Vec::with_capacity(records.len());
+        // Lazy records count as 0 queued bytes, but still need a header.
         let bytes_max = |record: &LogRecord| record.queued_bytes().max(HEADER_BYTES);
         let mut bytes = Vec::with_capacity(records.iter().map(bytes_max).sum());
+
         for (batch_offset, record) in records.iter().enumerate() {
             if let LogRecord::Entry(entry) = record {
                 // Segments are far smaller than 4 GiB.
@@ -64,10 +71,12 @@ impl Writer {
                 locations.push((entry.at, RecordLocation { segment, offset }));
                 self.current.last_index = Some(entry.at.index);
             }
+
             self.sequence += 1;
             self.state.apply(record);
             record.encode(segment.id, self.sequence, batch_offset as u32, &mut bytes);
         }
+
         self.append(&bytes)?;
         Ok(locations)
     }
@@ -76,6 +85,7 @@ impl Writer {
     /// disk. Writing a record instead would raise `sequence`, which peers use to detect a
     /// rolled-back disk.
     pub(super) fn dirty_page(&self) -> io::Result<()> {
+        // Rewrite the last preallocated zero. If there is none, the range is empty.
         let last_zero = self.allocated.saturating_sub(1).max(self.used);
         write_zeros(&*self.current.segment.file, last_zero, self.allocated)
     }
@@ -92,6 +102,7 @@ impl Writer {
             write_zeros(&**file, end, allocated)?;
             self.allocated = allocated;
         }
+
         file.write_at(self.used, bytes)?;
         self.used = end;
         Ok(())
@@ -111,11 +122,12 @@ impl Writer {
                 segment: Arc::new(segment),
                 last_index: None,
             };
-            self.older
-                .push_back(std::mem::replace(&mut self.current, next));
+            let full = std::mem::replace(&mut self.current, next);
+            self.older.push_back(full);
             self.used = HEAD_BYTES as u64;
             self.allocated = HEAD_BYTES as u64;
         }
+
         let first_index = self.state.first_index();
         while let Some(oldest) = self.older.front()
             && oldest.last_index.is_none_or(|last| last < first_index)

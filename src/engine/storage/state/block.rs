@@ -27,11 +27,14 @@ impl BlockWriter {
     /// row is always appended.
     pub(super) fn try_push(&mut self, key: &[u8], value: &[u8], bytes_max: usize) -> bool {
         let start = self.bytes.len();
+
+        // The suffix is taken from what follows the prefix, so that the two never overlap.
         let prefix = shared_prefix(&self.last_key, key);
         let suffix = shared_suffix(&self.last_key[prefix..], &key[prefix..]);
         let middle = &key[prefix..key.len() - suffix];
         let value_prefix = shared_prefix(&self.last_value, value);
         let rest = &value[value_prefix..];
+
         for length in [prefix, suffix, middle.len(), value_prefix, rest.len()] {
             write_length(&mut self.bytes, length);
         }
@@ -39,6 +42,7 @@ impl BlockWriter {
             self.bytes.truncate(start);
             return false;
         }
+
         self.bytes.extend_from_slice(middle);
         self.bytes.extend_from_slice(rest);
         key.clone_into(&mut self.last_key);
@@ -69,6 +73,7 @@ fn shared_suffix(a: &[u8], b: &[u8]) -> usize {
     pairs.take_while(|(x, y)| x == y).count()
 }
 
+/// Appends a LEB128 number: seven bits per byte, with the high bit set in all but the last byte.
 fn write_length(bytes: &mut Vec<u8>, mut length: usize) {
     while length >= 0x80 {
         bytes.push(length as u8 | 0x80);
@@ -115,15 +120,22 @@ impl<'a> BlockReader<'a> {
         Ok(None)
     }
 
+    /// Turns `key` and `value` into the next row in place. Returns `None` if it is malformed.
     fn decode_row(&mut self) -> Option<()> {
-        let (prefix, suffix, middle_bytes) = (self.length()?, self.length()?, self.length()?);
-        let (value_prefix, rest_bytes) = (self.length()?, self.length()?);
+        let prefix = self.length()?;
+        let suffix = self.length()?;
+        let middle_bytes = self.length()?;
+        let value_prefix = self.length()?;
+        let rest_bytes = self.length()?;
         let middle = self.remaining.split_off(..middle_bytes)?;
         let rest = self.remaining.split_off(..rest_bytes)?;
+
         let old_bytes = self.key.len();
         if prefix + suffix > old_bytes || value_prefix > self.value.len() {
             return None;
         }
+
+        // The prefix stays where it is. The suffix moves if the key's length changes.
         let middle_end = prefix + middle_bytes;
         let new_bytes = middle_end + suffix;
         if new_bytes != old_bytes {
@@ -133,14 +145,17 @@ impl<'a> BlockReader<'a> {
             self.key.truncate(new_bytes);
         }
         self.key[prefix..middle_end].copy_from_slice(middle);
+
         self.value.truncate(value_prefix);
         self.value.extend_from_slice(rest);
         Some(())
     }
 
-    /// Reads a length of up to 28 bits, which exceeds every frame and cannot overflow a sum.
+    /// Reads a LEB128 length of up to 28 bits. That is more than any frame holds, but small enough
+    /// that a sum of lengths cannot overflow.
     fn length(&mut self) -> Option<usize> {
-        let (mut length, mut shift) = (0, 0);
+        let mut length = 0;
+        let mut shift = 0;
         while shift < 28 {
             let byte = *self.remaining.split_off_first()?;
             length |= usize::from(byte & 0x7f) << shift;

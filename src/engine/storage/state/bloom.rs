@@ -29,6 +29,7 @@ pub(super) struct KeyFilter {
     stages: [OnceLock<Box<[AtomicU64]>>; STAGES],
     /// The approximate number of distinct keys in the stages.
     count: AtomicUsize,
+    /// The number of calls of `insert`.
     rows: AtomicU64,
 }
 
@@ -36,9 +37,16 @@ impl KeyFilter {
     /// Adds a key. Must be called before redb makes the row visible.
     pub(super) fn insert(&self, key: &[u8]) {
         self.rows.fetch_add(1, Ordering::Relaxed);
-        let Some(hash) = hash(key).filter(|hash| !self.contains(*hash)) else {
+
+        let Some(hash) = hash(key) else {
             return;
         };
+        if self.contains(hash) {
+            return;
+        }
+
+        // Stage `n` holds `FIRST_STAGE_KEYS << n` keys. A key beyond the last stage is only
+        // counted, which makes `is_absent` return `false` from then on.
         let previous_count = self.count.fetch_add(1, Ordering::Relaxed);
         let stage = (previous_count / FIRST_STAGE_KEYS + 1).ilog2() as usize;
         let Some(words) = self.stages.get(stage) else {
@@ -48,6 +56,7 @@ impl KeyFilter {
             let count = (FIRST_STAGE_KEYS << stage) * BITS_PER_KEY / 64;
             (0..count).map(|_| AtomicU64::new(0)).collect()
         });
+
         for (word, bit) in bit_positions(hash, words.len()) {
             words[word].fetch_or(bit, Ordering::Relaxed);
         }
@@ -73,6 +82,7 @@ impl KeyFilter {
     }
 }
 
+/// Returns `None` for a row that the filter does not track.
 fn hash(key: &[u8]) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
     hasher.write(filter_key(key)?);
@@ -81,8 +91,11 @@ fn hash(key: &[u8]) -> Option<u64> {
 
 /// Returns the word index and the mask of each of a key's bits.
 fn bit_positions(hash: u64, words: usize) -> impl Iterator<Item = (usize, u64)> {
+    // Multiplying and shifting maps the upper half of the hash to a block without a division.
     let block = (((hash >> 32) * (words / BLOCK_WORDS) as u64) >> 32) as usize;
-    // Remix the hash, because its upper half has already selected the block.
+
+    // Remix the hash, because its upper half has already selected the block. Each probe then takes
+    // 9 of the upper 54 bits, which select one of the block's 512 bits.
     let bits = hash.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (0..PROBES).map(move |n| {
         let bit = (bits >> (10 + 9 * n)) as usize % (64 * BLOCK_WORDS);

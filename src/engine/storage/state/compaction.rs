@@ -38,12 +38,14 @@ pub(super) fn compact_if_mostly_free(
         return Ok(());
     }
     drop(meta);
+
     // Clear the mark first, so that a failing compaction does not cause a crash loop.
     let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     transaction.open_table(META)?.remove(MOSTLY_FREE)?;
     transaction.commit()?;
-    // The mark may be months old.
+
+    // Check again, because the mark may be months old.
     let is_still_free = is_mostly_free(&*StoredRows::open(database, None)?, file_bytes)?;
     if is_still_free {
         database.compact(CompactionMode::Balanced)?;

@@ -13,8 +13,8 @@ use super::stored::StoredRows;
 use super::tables::{BATCHES, INCOMING, META, batch_keys, split_row};
 use crate::engine::state_machine::slots::{RecordKind, decided_at};
 
-/// How many changed keys are searched for a permanent record. It bounds what a follower receives
-/// although it has it.
+/// How many changed keys are searched for a permanent record. This bounds the number of rows that a
+/// follower receives although it already has them.
 const SEARCHED_KEYS_MAX: usize = 16_384;
 
 /// The result of comparing a staged snapshot with the state.
@@ -23,7 +23,7 @@ pub(crate) enum Comparison {
     Agrees,
     Differs,
     /// An incremental snapshot lacks a record. It may have been requested from a later base before
-    /// a crash, so only a full one can tell.
+    /// a crash, so only a full snapshot can show whether the histories differ.
     NeedsAllRows,
 }
 
@@ -35,22 +35,35 @@ fn is_permanent(key: &[u8]) -> bool {
 /// permanent record, or else before the latest batch. `None` stands for all rows.
 pub(super) fn base(rows: &StoredRows) -> Result<Option<u64>, Error> {
     let batches = rows.transaction.open_table(BATCHES)?;
-    let (mut versions, mut searched, mut has_found) = (Vec::new(), 0, false);
+
+    // Search backward. The base is the end of the batch before the first one that is found to have
+    // a permanent record.
+    let mut versions = Vec::new();
+    let mut searched = 0;
+    let mut has_found = false;
     for batch in batches.range(0..)?.rev() {
         let (version, batch) = batch?;
         if has_found {
             return Ok(Some(version.value()));
         }
+
         versions.push(version.value());
         if searched >= SEARCHED_KEYS_MAX {
             break;
         }
+
         let keys = batch_keys(batch.value())?;
         has_found = keys.iter().any(|key| is_permanent(key));
         searched += keys.len().max(1);
     }
-    let fallback = versions.get(1).or(versions.first());
-    Ok(fallback.copied().filter(|_| !has_found))
+
+    // The record is in the oldest batch, so no base precedes it.
+    if has_found {
+        return Ok(None);
+    }
+
+    // There is no recent permanent record. Use the batch before the latest, if there is one.
+    Ok(versions.get(1).or(versions.first()).copied())
 }
 
 /// Compares the completely staged snapshot with `rows`.
@@ -59,10 +72,12 @@ pub(super) fn compare(rows: &StoredRows) -> Result<Comparison, Error> {
     let (Some(transfer), Some(applied)) = (transfer, rows.applied.at) else {
         return Ok(Comparison::Agrees);
     };
+
     // An older snapshot is not installed.
     if transfer.snapshot.at.index <= applied.index {
         return Ok(Comparison::Agrees);
     }
+
     let base = base(rows)?.unwrap_or(0);
     let differs = has_foreign_record(rows, base, applied.index)?
         || (transfer.snapshot.is_full && !has_staged_all(rows)?);
@@ -75,27 +90,37 @@ pub(super) fn compare(rows: &StoredRows) -> Result<Comparison, Error> {
     })
 }
 
-/// Returns whether the snapshot has a record after `base` that this state should have but has not,
-/// or has decided differently.
+/// Returns whether the snapshot has a record after `base` that this state lacks although it should
+/// have it, or that this state has decided differently.
 fn has_foreign_record(rows: &StoredRows, base: u64, applied: u64) -> Result<bool, Error> {
     let staged = rows.transaction.open_table(INCOMING)?;
     let keys = RecordKind::row_keys();
     for row in staged.range(keys.start.as_slice()..keys.end.as_slice())? {
         let (key, stored) = row?;
         let (key, stored) = (key.value(), stored.value());
+
         // An empty value is a tombstone.
         if stored.is_empty() {
             continue;
         }
+
         let (changed_at, theirs) = split_row(stored)?;
         if changed_at <= base {
             continue;
         }
-        let is_known = decided_at(theirs).is_ok_and(|version| version.as_u64() <= applied);
-        if !is_known && (!is_permanent(key) || rows.is_absent(key)) {
+
+        // This state should have every record that was decided up to `applied`. A later record
+        // proves a fork only if it is permanent and this state has another one for the same slot.
+        let should_have = decided_at(theirs).is_ok_and(|version| version.as_u64() <= applied);
+        if !should_have && (!is_permanent(key) || rows.is_absent(key)) {
             continue;
         }
-        if rows.get(key)?.map_or(is_known, |(_, own)| own != theirs) {
+
+        let is_foreign = match rows.get(key)? {
+            Some((_, own)) => own != theirs,
+            None => should_have,
+        };
+        if is_foreign {
             return Ok(true);
         }
     }
@@ -109,7 +134,11 @@ fn has_staged_all(rows: &StoredRows) -> Result<bool, Error> {
         Some(stored) => Ok(split_row(stored.value())?.1 == own),
         None => Ok(false),
     };
-    let (keys, mut result) = (RecordKind::row_keys(), Ok(true));
+
+    // The scan restarts at `next` to skip each expiring map, and stops at the first record that is
+    // not staged.
+    let keys = RecordKind::row_keys();
+    let mut result = Ok(true);
     let mut next = Some(keys.start);
     while let Some(start) = next.take() {
         rows.scan(&start, Some(&keys.end), &mut |key, _, own| {

@@ -39,11 +39,13 @@ pub(super) struct StateDatabase {
     pub(super) database: Database,
     /// Serializes write transactions.
     writer: Mutex<WriterState>,
+
     pub(super) file: Arc<PageFile>,
     pub(super) disk: Arc<dyn Disk>,
     /// The size of the file at the last free-space check.
     pub(super) last_checked_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
+
     /// Identifies this process as the source of snapshot pages. Random, and new after each start.
     pub(super) id: u64,
     /// The versions whose snapshots are being sent to followers, and when each last sent a page.
@@ -90,6 +92,7 @@ impl StateDatabase {
     ) -> Result<Self, OpenError> {
         let (file, is_new) = PageFile::open(disk)?;
         let backend = Backend(file.clone());
+
         let open = || {
             let mut database = Builder::new()
                 .set_cache_size(config.cache_bytes_max)
@@ -100,14 +103,18 @@ impl StateDatabase {
             } else if may_compact {
                 compact_if_mostly_free(&mut database, file.bytes())?;
             }
+
             let meta = database.begin_read()?.open_table(META)?;
             let format = meta.get(FORMAT)?.map(|format| format.value().to_vec());
             let stored = StoredRows::open(&database, None)?;
             Ok((stored, database, format))
         };
+
+        // redb may panic on a corrupt file.
         let result = catch_unwind(AssertUnwindSafe(open));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
         let (stored, database, format) = result.map_err(to_open_error)?;
+
         match format.as_deref() {
             Some(&[found]) if u32::from(found) <= LEVEL => {}
             Some(&[found]) => {
@@ -118,6 +125,7 @@ impl StateDatabase {
             }
             _ => return Err(OpenError::corrupt("the state has no format version")),
         }
+
         let current = CurrentState {
             memtable: Memtable::default(),
             stored,
@@ -137,6 +145,7 @@ impl StateDatabase {
         })
     }
 
+    /// Records that a page of the snapshot at `version` was just sent, and drops expired pins.
     pub(super) fn pin_version(&self, version: u64) {
         let mut pinned_versions = lock(&self.pinned_versions);
         pinned_versions.retain(|_, sent_at| sent_at.elapsed() < PINNED_VERSION_TTL);
@@ -147,10 +156,10 @@ impl StateDatabase {
     /// retained, or a busy leader would send full snapshots repeatedly.
     pub(super) fn oldest_pinned_version(&self) -> Option<u64> {
         let pinned_versions = lock(&self.pinned_versions);
-        let mut unexpired = pinned_versions
+        pinned_versions
             .iter()
-            .filter(|(_, at)| at.elapsed() < PINNED_VERSION_TTL);
-        unexpired.next().map(|(version, _)| *version)
+            .find(|(_, sent_at)| sent_at.elapsed() < PINNED_VERSION_TTL)
+            .map(|(version, _)| *version)
     }
 
     /// Commits a batch that ends at `at` to the memtable.
@@ -170,7 +179,8 @@ impl StateDatabase {
 
     pub(super) fn pressure(&self) -> Pressure {
         let current = lock(&self.current);
-        let (bytes, rows) = (current.memtable.bytes(), current.stored.row_count);
+        let bytes = current.memtable.bytes();
+        let rows = current.stored.row_count;
         Pressure::new(bytes, self.config.memtable_bytes_max, rows, current.flushes)
     }
 
@@ -207,22 +217,27 @@ impl StateDatabase {
         let mut writer = lock(&self.writer);
         let started_at = Instant::now();
         let result = self.guarded(|| {
+            // The frozen rows stay readable in the memtable until redb has them.
             let frozen = lock(&self.current).memtable.freeze();
             lock(&self.current).flushes.running = Some((started_at, frozen.bytes()));
             let transaction = self.begin_write(durability)?;
+
             if let Some(at) = frozen.at {
-                let batch_rows = self.config.batch_rows;
                 write_memtable(
                     &transaction,
                     &self.file,
                     &mut writer,
                     &frozen,
                     at,
-                    batch_rows,
+                    self.config.batch_rows,
                 )?;
             }
+
             let output = change(&transaction, &mut writer)?;
             transaction.commit()?;
+
+            // Replace the frozen rows with the new snapshot under one lock, so that a reader sees
+            // every change exactly once.
             let stored = StoredRows::open(&self.database, writer.key_filters.complete.clone())?;
             let is_large = frozen.bytes() >= LARGE_FLUSH_BYTES;
             let mut current = lock(&self.current);
@@ -232,8 +247,12 @@ impl StateDatabase {
             if is_large {
                 current.flushes.last = Some((Instant::now(), started_at.elapsed()));
             }
+
+            // Free the flushed rows and the old snapshot only after releasing the lock, which
+            // readers need.
             drop(current);
             drop((frozen, previous));
+
             // The previous snapshot was open during the commit, so redb frees the replaced pages
             // only at the end of the next durable one. If that were the next flush, the file would
             // hold three copies of a tree with random keys instead of two.
@@ -242,6 +261,7 @@ impl StateDatabase {
             }
             Ok(output)
         });
+
         // Apply must not wait for a flush that has failed.
         lock(&self.current).flushes.running = None;
         result
@@ -262,6 +282,7 @@ impl StateDatabase {
         if !filters.is_building() && !self.needs_new_filter() {
             return Ok(false);
         }
+
         self.guarded(|| {
             let latest = lock(&self.current).stored.clone();
             filters.build(&latest, self.config.maintenance_step_rows)?;
@@ -282,6 +303,7 @@ impl StateDatabase {
         if !self.needs_migration() {
             return Ok(false);
         }
+
         self.guarded(|| {
             // Only a durable commit lets redb reuse the pages of the plain rows.
             let transaction = self.begin_write(Durability::Immediate)?;
@@ -329,10 +351,13 @@ impl StateDatabase {
         if self.file.is_closed() {
             return Err(StorageError::Closed);
         }
+
         let result = catch_unwind(AssertUnwindSafe(operation));
         let result = result.unwrap_or_else(|_| Err(Error::Corrupted("redb panicked".into())));
+
         // redb reports success if a write fails within a read.
         let result = self.file.check().map_err(Error::Io).and(result);
+
         result.map_err(|error| {
             let reason = format!("the state failed: {error}").into();
             match &error {
@@ -357,7 +382,7 @@ impl Drop for StateDatabase {
     }
 }
 
-/// Returns whether a page failed its checksum, or lies behind the end of a truncated file.
+/// Returns whether a page failed its checksum, or lies beyond the end of a truncated file.
 fn is_corruption(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     matches!(error.kind(), InvalidData | UnexpectedEof)

@@ -32,6 +32,8 @@ pub(super) fn write_memtable(
     if let Some(membership) = &changes.membership {
         meta.insert(MEMBERSHIP, &**membership)?;
     }
+
+    // Raise the format first, because it determines the layout of the rows and batches below.
     if let Some(level_row) = changes.get(&level::key()).and_then(|row| row.value) {
         raise_format(&mut meta, level_row)?;
     }
@@ -41,9 +43,13 @@ pub(super) fn write_memtable(
     let changed_rows: Vec<_> = changes.rows_from(&[]).collect();
     let versions = changed_rows.iter().map(|row| row.version);
     let ends = batch_ends(versions.collect(), at.index, batch_rows)?;
+
     // Each row belongs to the first batch that does not end before its change.
     let batch_of = |version| ends.partition_point(|end| *end < version);
     let mut batches = vec![Vec::new(); ends.len()];
+
+    // As `write_rows` consumes each row, the row is also added to its batch and to the key filters.
+    // It is stored with the version at which its batch ends.
     let row_changes = changed_rows.into_iter().map(|changed| {
         let key = changed.key;
         let batch = batch_of(changed.version);
@@ -66,12 +72,14 @@ pub(super) fn write_memtable(
     Ok(())
 }
 
-/// Returns the increasing versions at which the batches end. The last one is `last`.
+/// Returns the increasing versions at which the batches end. The last one is `last`. Rows of one
+/// version always share a batch, which can therefore exceed `batch_rows`.
 fn batch_ends(mut versions: Vec<u64>, last: u64, batch_rows: usize) -> Result<Vec<u64>, Error> {
     versions.sort_unstable();
     if versions.last() > Some(&last) {
         return Err(Error::Corrupted("a change after the last entry".into()));
     }
+
     let chunks = versions.chunks_exact(batch_rows);
     let mut ends: Vec<u64> = chunks.filter_map(|chunk| chunk.last().copied()).collect();
     ends.push(last);

@@ -23,8 +23,8 @@ pub(super) struct KeyFilters {
 #[derive(Default)]
 struct PartialFilter {
     filter: KeyFilter,
-    /// Staged keys are read before stored ones, because an install between two steps moves keys in
-    /// that direction.
+    /// Whether all staged keys have been added. They are read before the stored ones, because an
+    /// install between two steps moves keys in that direction.
     has_staged_keys: bool,
     /// The key at which the next step resumes, or `None` to start at the first key.
     resume_at: Option<Vec<u8>>,
@@ -59,6 +59,7 @@ impl KeyFilters {
     pub(super) fn build(&mut self, stored: &StoredRows, keys_max: usize) -> Result<(), Error> {
         let next = self.next.get_or_insert_default();
         let start = &next.resume_at.take().unwrap_or_default();
+
         let mut remaining = keys_max;
         let mut add = |key: &[u8]| {
             if remaining == 0 {
@@ -69,18 +70,26 @@ impl KeyFilters {
             remaining -= 1;
             true
         };
+
         if next.has_staged_keys {
             stored.scan_keys(start, &mut add)?;
         } else {
             scan_staged_keys(stored, start, &mut add)?;
         }
-        if next.resume_at.is_none() && std::mem::replace(&mut next.has_staged_keys, true) {
-            self.complete = self.next.take().map(|done| Arc::new(done.filter));
+
+        // A scan that did not set `resume_at` has reached the end of its table.
+        if next.resume_at.is_none() {
+            if next.has_staged_keys {
+                self.complete = self.next.take().map(|done| Arc::new(done.filter));
+            } else {
+                next.has_staged_keys = true;
+            }
         }
         Ok(())
     }
 }
 
+/// Visits the keys of an incoming snapshot from `start` on, until `visit` returns `false`.
 fn scan_staged_keys(
     stored: &StoredRows,
     start: &[u8],

@@ -26,6 +26,7 @@ pub(super) fn write_rows<'a>(
     let may_be_compact = is_compact(&transaction.open_table(META)?)?;
     let mut plain = transaction.open_table(ROWS)?;
     let first_plain_key = plain.first()?.map(|(key, _)| key.value().to_vec());
+
     let mut chunk = Vec::new();
     for change in changes {
         let is_plain = first_plain_key
@@ -36,12 +37,14 @@ pub(super) fn write_rows<'a>(
             file.sync_early();
             continue;
         }
+
         chunk.push(change);
         if chunk.len() == CHUNK_ROWS_MAX {
             compact::write(transaction, file, &chunk)?;
             chunk.clear();
         }
     }
+
     compact::write(transaction, file, &chunk)
 }
 
@@ -50,6 +53,7 @@ fn write_plain(plain: &mut BytesTable<'_>, change: &RowChange<'_>) -> Result<(),
         plain.remove(change.key)?;
         return Ok(());
     };
+
     let version = version.to_be_bytes();
     let mut stored = plain.insert_reserve(change.key, version.len() + value.len())?;
     let (version_bytes, value_bytes) = stored.as_mut().split_at_mut(version.len());
@@ -81,6 +85,7 @@ pub(super) fn merge_staged(transaction: &WriteTransaction, file: &PageFile) -> R
         write_rows(transaction, file, chunk.changes()?.into_iter())?;
         chunk = Chunk::read(&staged, Bound::Excluded(last), CHUNK_ROWS_MAX)?;
     }
+
     drop(staged);
     transaction.delete_table(INCOMING)?;
     Ok(())
@@ -103,7 +108,8 @@ impl Chunk {
         start: Bound<&[u8]>,
         rows_max: usize,
     ) -> Result<Self, Error> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for row in table.range((start, Bound::Unbounded))?.take(rows_max) {
             let (key, stored) = row?;
             bytes += key.value().len() + stored.value().len();
@@ -121,9 +127,12 @@ impl Chunk {
 
     fn changes(&self) -> Result<Vec<RowChange<'_>>, Error> {
         let changes = self.0.iter().map(|(key, stored)| {
-            let row = (!stored.is_empty())
-                .then(|| split_row(stored))
-                .transpose()?;
+            // An empty value is a tombstone.
+            let row = if stored.is_empty() {
+                None
+            } else {
+                Some(split_row(stored)?)
+            };
             Ok(RowChange { key, row })
         });
         changes.collect()

@@ -46,8 +46,10 @@ impl Memtable {
             value: value.as_deref(),
             version: at.index,
         }));
+
         // Each run stays more than twice as large as the next, so both the number of runs and the
-        // number of times that a row is copied are logarithmic.
+        // number of times that a row is copied are logarithmic. Frozen runs are never merged,
+        // because `drop_flushed` removes them by position.
         let runs = Arc::make_mut(&mut self.runs);
         while let Some(below) = runs[self.frozen_runs..].last()
             && below.bytes() <= 2 * top.bytes()
@@ -57,6 +59,7 @@ impl Memtable {
             runs.pop();
         }
         runs.push(Arc::new(top));
+
         self.at = Some(at);
         if let Some(membership) = new_membership {
             self.membership = Some(membership.into());
@@ -84,8 +87,11 @@ impl Memtable {
     pub(super) fn drop_flushed(&mut self, flushed: &Self) {
         self.runs = Arc::new(self.runs[flushed.runs.len()..].to_vec());
         self.frozen_runs = 0;
+
+        // Unless a commit arrived during the flush, redb also has the position and the membership.
         if self.at == flushed.at {
-            (self.at, self.membership) = (None, None);
+            self.at = None;
+            self.membership = None;
         }
     }
 
@@ -111,22 +117,30 @@ impl Memtable {
     /// Returns the latest change of each row from `start` on, in key order.
     pub(super) fn rows_from(&self, start: &[u8]) -> impl Iterator<Item = ChangedRow<'_>> + use<'_> {
         let mut cursors: Vec<_> = self.runs.iter().map(|run| run.rows_from(start)).collect();
-        // A k-way merge. Of equal keys, that of the latest run comes first.
+
+        // This is a k-way merge. The max-heap `heads` holds the next row of each run, ordered so
+        // that the smallest key comes first, and among equal keys the one from the latest run.
         let mut advance = move |heads: &mut BinaryHeap<_>, run: usize| {
             let row = cursors[run].next();
             heads.extend(row.map(|row| (Reverse(row.key), run, row.value, row.version)));
         };
         let mut heads = BinaryHeap::with_capacity(self.runs.len());
-        (0..self.runs.len()).for_each(|run| advance(&mut heads, run));
+        for run in 0..self.runs.len() {
+            advance(&mut heads, run);
+        }
+
         std::iter::from_fn(move || {
             let (Reverse(key), run, value, version) = heads.pop()?;
             advance(&mut heads, run);
+
+            // Skip the same key in earlier runs.
             while let Some(&(Reverse(next), shadowed, ..)) = heads.peek()
                 && next == key
             {
                 heads.pop();
                 advance(&mut heads, shadowed);
             }
+
             Some(ChangedRow {
                 key,
                 value,
@@ -150,6 +164,7 @@ pub(super) fn scan_over<'a>(
     if range.is_empty() {
         return Ok(());
     }
+
     let is_in_range = |change: &(&[u8], _)| change.0 < range.end.as_slice();
     let mut changes = changes.take_while(is_in_range).fuse().peekable();
     let mut should_continue = true;
@@ -164,8 +179,16 @@ pub(super) fn scan_over<'a>(
         should_continue = visit(key, value);
         should_continue
     })?;
+
+    // Emit the changes after the last row of `below`.
     if should_continue {
-        changes.all(|(key, changed)| changed.is_none_or(|new_value| visit(key, new_value)));
+        for (key, changed) in changes {
+            if let Some(new_value) = changed
+                && !visit(key, new_value)
+            {
+                break;
+            }
+        }
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ pub(crate) struct StateConfig {
     pub(crate) cache_bytes_max: usize,
     /// See [`RETAINED_VERSIONS_MAX`].
     pub(crate) retained_versions_max: u64,
-    /// A smaller change index is never pruned for its size.
+    /// A change index below this size is never pruned because of its size.
     pub(crate) retained_bytes_min: u64,
     /// The number of deleted keys that the key filter may hold in any state, however small.
     pub(crate) filter_slack_keys: u64,
@@ -138,8 +138,10 @@ impl VoterState {
         has_joined: bool,
     ) -> Result<(), OpenError> {
         let Some(database) = StateDatabase::inspect(disk, StateConfig::default())? else {
-            // A log that begins with the first entry rebuilds the state. Pages beside an empty log
-            // are left by an interrupted creation, unless the voter has joined a cluster since.
+            // There is no committed state. That is harmless if the log begins with the first entry,
+            // because replaying it rebuilds the state. Pages beside an empty log are the remains of
+            // an interrupted creation, unless the voter has joined a cluster: then they are the
+            // only copy of its data.
             let is_last_copy = !log.has_records && has_joined && page_file::has_pages(&**disk)?;
             return if log.purged.is_some() || is_last_copy {
                 Err(OpenError::corrupt("state.head is missing"))
@@ -147,8 +149,10 @@ impl VoterState {
                 Ok(())
             };
         };
-        let snapshot = database.snapshot();
-        let (_, stored) = snapshot.map_err(|error| OpenError::corrupt(error.to_string()))?;
+
+        let (_, stored) = database
+            .snapshot()
+            .map_err(|error| OpenError::corrupt(error.to_string()))?;
         let at = stored.applied.at;
         match log.purged {
             Some(purged) if at < Some(purged) => Err(OpenError::corrupt(format!(
@@ -192,7 +196,7 @@ impl VoterState {
         self.shared.pin_version(at.index);
     }
 
-    /// Returns whether a follower has received a page in the last minutes.
+    /// Returns whether a follower has received a page within `PINNED_VERSION_TTL`.
     pub(crate) fn is_sending_snapshot(&self) -> bool {
         self.shared.oldest_pinned_version().is_some()
     }
@@ -206,7 +210,7 @@ impl VoterState {
         Ok(self.read()?.applied())
     }
 
-    /// Returns how much room the memtable has. Never blocks on the disk.
+    /// Returns how full the memtable is. Never blocks on the disk.
     pub(crate) fn pressure(&self) -> Pressure {
         self.shared.pressure()
     }
@@ -234,7 +238,9 @@ impl VoterState {
             .write(Durability::Immediate, |transaction, writer| {
                 let mut batches = transaction.open_table(BATCHES)?;
                 let applied = read_applied(&batches, &transaction.open_table(META)?)?;
-                let (config, file_bytes) = (&self.shared.config, self.shared.file.bytes());
+
+                let config = &self.shared.config;
+                let file_bytes = self.shared.file.bytes();
                 let pinned = self.shared.oldest_pinned_version();
                 let index_size = &mut writer.index_size;
                 index_size.prune(&mut batches, config, file_bytes, pinned)?;
@@ -275,6 +281,7 @@ impl VoterState {
     ) -> Result<Option<ScrubCursor>, StorageError> {
         let step = || scrub::step(&self.disk, self.shared.config, cursor, bytes_max);
         let result = self.shared.without_writes(step);
+
         // Once it is closed, the directory may belong to another process.
         if self.shared.file.is_closed() {
             return Err(StorageError::Closed);
@@ -297,20 +304,27 @@ impl VoterState {
         self.read_stored()?.next_page_request()
     }
 
-    /// Returns the request with which a transfer begins or resumes. It includes the latest changes
-    /// that this state has, or with `needs_all_rows` everything, for
-    /// [`compare_staged`](Self::compare_staged).
+    /// Returns the request with which a transfer begins or resumes. So that
+    /// [`compare_staged`](Self::compare_staged) has something to compare, it also covers the latest
+    /// changes that this state already has, or all rows if `needs_all_rows` is set.
     pub(crate) fn first_page_request(
         &self,
         needs_all_rows: bool,
     ) -> Result<PageRequest, StorageError> {
         let reader = self.read_stored()?;
         let transfer = reader.next_page_request()?.transfer;
+        let base = reader.with_stored(comparison::base)?;
+
+        if needs_all_rows {
+            // Only a full transfer can be resumed.
+            return Ok(PageRequest {
+                applied: None,
+                transfer: transfer.filter(|transfer| transfer.snapshot.is_full),
+            });
+        }
         Ok(PageRequest {
-            applied: reader
-                .with_stored(comparison::base)?
-                .filter(|_| !needs_all_rows),
-            transfer: transfer.filter(|it| it.snapshot.is_full || !needs_all_rows),
+            applied: base,
+            transfer,
         })
     }
 
@@ -324,8 +338,9 @@ impl VoterState {
     pub(crate) fn stage_page(&self, page: &StatePage) -> Result<PageRequest, StorageError> {
         self.count_received(page);
         self.shared.write(Durability::None, |transaction, writer| {
-            let keys = page.rows.iter().map(|(key, _)| key);
-            keys.for_each(|key| writer.key_filters.insert(key));
+            for (key, _) in &page.rows {
+                writer.key_filters.insert(key);
+            }
             self.shared.file.sync_early();
             pages::stage_page(transaction, page)
         })?;
@@ -337,9 +352,11 @@ impl VoterState {
         let is_installed = self
             .shared
             .write(Durability::Immediate, |transaction, writer| {
+                // Installing replaces the change index, so its size must be measured again.
                 writer.index_size = IndexSize::default();
                 pages::install(transaction, &self.shared.file, at, membership)
             })?;
+
         if is_installed {
             Ok(())
         } else {
@@ -365,7 +382,8 @@ impl VoterState {
     /// free-space check.
     pub(crate) fn has_grown(&self) -> bool {
         let last_checked = self.shared.last_checked_bytes.load(Ordering::Relaxed);
-        self.shared.file.bytes() >= (2 * last_checked).max(self.shared.config.compaction_bytes_min)
+        let threshold = (2 * last_checked).max(self.shared.config.compaction_bytes_min);
+        self.shared.file.bytes() >= threshold
     }
 
     /// Marks the file for compaction at the next start if it is mostly free. Reads all rows. Await
@@ -375,9 +393,11 @@ impl VoterState {
         self.shared
             .last_checked_bytes
             .store(bytes, Ordering::Relaxed);
+
         if !StateReader::without_memtable(&self.shared)?.is_mostly_free(bytes)? {
             return Ok(());
         }
+
         self.shared.write(Durability::Immediate, |transaction, _| {
             transaction.open_table(META)?.insert(MOSTLY_FREE, &[][..])?;
             Ok(())

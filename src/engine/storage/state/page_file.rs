@@ -44,6 +44,9 @@ const PAGE_BYTES: usize = 4096;
 /// The error number of a failed read from a device, on every Unix.
 const EIO: i32 = 5;
 
+/// The size of a stored checksum.
+const CHECKSUM_BYTES: usize = size_of::<u32>();
+
 /// Checksums are written in blocks of this many.
 const CHECKSUMS_PER_BLOCK: usize = 1024;
 
@@ -52,13 +55,16 @@ pub(super) struct PageFile {
     files: RwLock<Option<Files>>,
     head: AtomicFile,
     metadata: Mutex<PageMetadata>,
+
     /// Whether redb has finished creating the database. Until then `state.head` is not written, so
     /// a crash starts over.
     is_initialized: AtomicBool,
+
     /// Locked during an early fsync, so only write transactions may use it.
     writeback: Mutex<Writeback>,
     /// The bytes written that `writeback` has not counted yet.
     uncounted_bytes: AtomicUsize,
+
     /// The first failed write or fsync.
     failure: OnceLock<String>,
 }
@@ -87,6 +93,7 @@ impl PageFile {
         let head = AtomicFile::new(disk.clone(), HEAD);
         let saved_head = head.read()?;
         let is_new = saved_head.is_none();
+
         let pages = disk.open(PAGES).map_err(&io_error)?;
         let checksums = disk.open(CHECKSUMS).map_err(&io_error)?;
         if is_new {
@@ -94,6 +101,7 @@ impl PageFile {
             pages.set_len(0).map_err(&io_error)?;
             checksums.set_len(0).map_err(&io_error)?;
         }
+
         let metadata = PageMetadata {
             head: saved_head.unwrap_or_default(),
             checksums: read_checksums(pages.as_ref(), checksums.as_ref()).map_err(&io_error)?,
@@ -123,8 +131,7 @@ impl PageFile {
     /// Closes the files before redb does. redb would make all commits durable on close, which could
     /// put the state ahead of the durable Raft log.
     pub(super) fn close(&self) {
-        let mut files = write(&self.files);
-        files.take();
+        write(&self.files).take();
     }
 
     /// Returns the size of the page file, or 0 if it is closed or has failed.
@@ -151,8 +158,10 @@ impl PageFile {
 
     /// Fails if any write or fsync has failed.
     pub(super) fn check(&self) -> io::Result<()> {
-        let failure = self.failure.get().cloned();
-        failure.map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+        match self.failure.get() {
+            Some(reason) => Err(io::Error::other(reason.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Runs an operation that changes the files, and remembers its failure.
@@ -181,12 +190,20 @@ impl PageFile {
         let is_likely = is_written.is_some_and(|flags| !flags.contains(&false))
             && metadata.checksums.get(pages) == Some(checksums);
         drop(metadata);
+
         let file = self.files()?.pages;
-        let mut stored = vec![0; if is_likely { data.len() } else { 0 }];
-        Ok(is_likely && file.read_at(offset, &mut stored).is_ok() && stored == data)
+        if !is_likely {
+            return Ok(false);
+        }
+
+        // Different pages can have the same CRC-32, so compare the bytes.
+        let mut stored = vec![0; data.len()];
+        Ok(file.read_at(offset, &mut stored).is_ok() && stored == data)
     }
 
+    /// Makes the pages and their checksums durable, and then commits them by replacing the head.
     fn sync(&self, Files { pages, checksums }: Files) -> io::Result<()> {
+        // Copy what must be written, so that readers do not wait for the lock during the I/O.
         let (head, dirty_blocks) = {
             let mut metadata = self.metadata();
             let dirty_blocks = std::mem::take(&mut metadata.dirty_blocks);
@@ -195,11 +212,15 @@ impl PageFile {
                 .map(|block| (block, metadata.block(block)));
             (metadata.head.clone(), blocks.collect::<Vec<_>>())
         };
+
         for (block, bytes) in dirty_blocks {
-            checksums.write_at((block * CHECKSUMS_PER_BLOCK * 4) as u64, &bytes)?;
+            let offset = block * CHECKSUMS_PER_BLOCK * CHECKSUM_BYTES;
+            checksums.write_at(offset as u64, &bytes)?;
         }
+
         pages.sync()?;
         checksums.sync()?;
+
         if self.is_initialized.load(Ordering::Relaxed) {
             self.head.replace(&head).map_err(io::Error::other)
         } else {
@@ -213,13 +234,12 @@ impl PageFile {
 }
 
 impl PageMetadata {
+    /// Returns a block of checksums as it is stored.
     fn block(&self, number: usize) -> Vec<u8> {
-        let checksums = self
-            .checksums
+        self.checksums
             .iter()
             .skip(number * CHECKSUMS_PER_BLOCK)
-            .take(CHECKSUMS_PER_BLOCK);
-        checksums
+            .take(CHECKSUMS_PER_BLOCK)
             .flat_map(|checksum| checksum.to_le_bytes())
             .collect()
     }
@@ -241,10 +261,12 @@ fn has_file(disk: &dyn Disk, name: &str) -> Result<bool, OpenError> {
     Ok(names.iter().any(|listed| listed == name))
 }
 
+/// Reads the stored checksums, ignoring any beyond the last page.
 fn read_checksums(pages: &dyn DiskFile, checksums: &dyn DiskFile) -> io::Result<Vec<u32>> {
-    let bytes_max = pages.len()?.div_ceil(PAGE_BYTES as u64) * 4;
+    let bytes_max = pages.len()?.div_ceil(PAGE_BYTES as u64) * CHECKSUM_BYTES as u64;
     let mut bytes = vec![0; checksums.len()?.min(bytes_max) as usize];
     checksums.read_at(0, &mut bytes)?;
+
     let (words, _) = bytes.as_chunks();
     Ok(words
         .iter()
@@ -267,7 +289,8 @@ impl std::fmt::Debug for Backend {
     }
 }
 
-/// Divides before the cast, because offsets beyond 4 GiB do not fit a 32-bit `usize`.
+/// Returns the number of the page at `offset`. It divides before the cast, because offsets beyond
+/// 4 GiB do not fit a 32-bit `usize`.
 fn page_at(offset: u64) -> usize {
     (offset / PAGE_BYTES as u64) as usize
 }
@@ -278,12 +301,14 @@ impl StorageBackend for Backend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        // The first page is kept in memory and stored in `state.head`.
         if offset == 0 {
             let metadata = self.0.metadata();
             let head = metadata.head.get(..out.len());
             out.copy_from_slice(head.ok_or(io::Error::from(ErrorKind::UnexpectedEof))?);
             return Ok(());
         }
+
         let read = self.0.files()?.pages.read_at(offset, out);
         read.map_err(|error| match error.raw_os_error() {
             // A bad sector loses the page, as a wrong checksum does.
@@ -293,6 +318,7 @@ impl StorageBackend for Backend {
             }
             _ => error,
         })?;
+
         for (page, checksum) in (page_at(offset)..).zip(page_checksums(out)) {
             if self.0.metadata().checksums.get(page) != Some(&checksum) {
                 let message = format!("page {page} of {PAGES} is corrupt");
@@ -311,17 +337,23 @@ impl StorageBackend for Backend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        // The first page reaches the disk only with the next `sync`, but a closed or failed file
+        // must still refuse the write.
         if offset == 0 {
             self.0.files()?;
             self.0.metadata().head = data.to_vec();
             return Ok(());
         }
+
         let checksums: Vec<u32> = page_checksums(data).collect();
         if self.0.has_written(offset, data, &checksums)? {
             return Ok(());
         }
+
         self.0.change(|files| files.pages.write_at(offset, data))?;
-        (self.0.uncounted_bytes).fetch_add(data.len(), Ordering::Relaxed);
+        self.0
+            .uncounted_bytes
+            .fetch_add(data.len(), Ordering::Relaxed);
 
         let first = page_at(offset);
         let mut metadata = self.0.metadata();

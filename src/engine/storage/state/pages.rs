@@ -25,7 +25,7 @@ use crate::engine::storage::LogPosition;
 /// The format version of an encoded page.
 const PAGE_VERSION: u8 = 1;
 
-/// So many changed rows take only seconds, and are always sent incrementally.
+/// This many changed rows take only seconds to transfer, and are always sent incrementally.
 pub(super) const CHEAP_CHANGES: u64 = 65_536;
 
 /// A follower's request for its next page.
@@ -42,9 +42,7 @@ impl PageRequest {
         let transfer = self.transfer.as_ref();
         transfer.is_some_and(|transfer| transfer.snapshot.at == at && transfer.next.is_none())
     }
-}
 
-impl PageRequest {
     /// Returns whether a page that was read for `other` also satisfies this request.
     pub(crate) fn accepts_page_for(&self, other: &Self) -> bool {
         self.transfer == other.transfer && self.applied >= other.applied
@@ -147,11 +145,13 @@ pub(super) fn next_page(
     // The change index has been pruned before its oldest batch.
     let oldest = batches.first()?.map(|(version, _)| version.value());
     let is_retained = |batch: &u64| oldest.is_some_and(|oldest| oldest < *batch);
+
     let transfer = request
         .transfer
         .as_ref()
         .filter(|transfer| (transfer.snapshot.source, transfer.snapshot.at) == (source, at));
     let first_missing_batch = request.applied.map(|applied| applied.saturating_add(1));
+
     // Resume the transfer if possible. Otherwise start over: incrementally if the follower's
     // missing changes are still indexed, or else in full.
     let (is_first, is_full, from) = match transfer {
@@ -163,24 +163,24 @@ pub(super) fn next_page(
             (false, snapshot.is_full, next.clone())
         }
         _ => {
-            let first_missing_batch = match (first_missing_batch.filter(is_retained), changes_max) {
+            let first_batch = match (first_missing_batch.filter(is_retained), changes_max) {
                 (Some(batch), Some(max)) if has_more_changes(batches, batch, max)? => None,
                 (batch, _) => batch,
             };
-            let batch = first_missing_batch.unwrap_or(0);
-            let key = Vec::new();
-            (
-                true,
-                first_missing_batch.is_none(),
-                PageCursor { batch, key },
-            )
+            let start = PageCursor {
+                batch: first_batch.unwrap_or(0),
+                key: Vec::new(),
+            };
+            (true, first_batch.is_none(), start)
         }
     };
+
     let (page_rows, next) = if is_full {
         all_rows(rows, &from, bytes_max)?
     } else {
         changed_rows(rows, batches, &from, bytes_max)?
     };
+
     let snapshot = TransferId {
         source,
         at,
@@ -203,6 +203,7 @@ pub(super) fn changes_max(row_count: u64, file_bytes: u64) -> u64 {
     (row_count / 4).max(file_bytes / 4096).max(CHEAP_CHANGES)
 }
 
+/// Returns whether the batches from `first_batch` on have more than `max` changed keys.
 fn has_more_changes(batches: &Batches, first_batch: u64, max: u64) -> Result<bool, Error> {
     let mut changes = 0;
     for batch in batches.range(first_batch..)? {
@@ -214,6 +215,7 @@ fn has_more_changes(batches: &Batches, first_batch: u64, max: u64) -> Result<boo
     Ok(false)
 }
 
+/// The rows of a page, and where the next page begins.
 type PageRows = (Vec<(Vec<u8>, Vec<u8>)>, Option<PageCursor>);
 
 /// Returns a value with its version prefix, as a page carries it.
@@ -221,8 +223,10 @@ fn with_version(version: u64, value: &[u8]) -> Vec<u8> {
     [&version.to_be_bytes(), value].concat()
 }
 
+/// Reads a page of a full snapshot.
 fn all_rows(rows: &StoredRows, from: &PageCursor, bytes_max: usize) -> Result<PageRows, Error> {
-    let (mut page_rows, mut next) = (Vec::new(), None);
+    let mut page_rows = Vec::new();
+    let mut next = None;
     let mut bytes = 0;
     rows.scan(&from.key, None, &mut |key, version, value| {
         let key = key.to_vec();
@@ -230,6 +234,7 @@ fn all_rows(rows: &StoredRows, from: &PageCursor, bytes_max: usize) -> Result<Pa
             next = Some(PageCursor { batch: 0, key });
             return false;
         }
+
         let stored = with_version(version, value);
         bytes += key.len() + stored.len();
         page_rows.push((key, stored));
@@ -238,6 +243,7 @@ fn all_rows(rows: &StoredRows, from: &PageCursor, bytes_max: usize) -> Result<Pa
     Ok((page_rows, next))
 }
 
+/// Reads a page of an incremental snapshot. A deleted row is sent as a tombstone.
 fn changed_rows(
     rows: &StoredRows,
     batches: &Batches,
@@ -258,6 +264,7 @@ fn changed_rows(
                 };
                 return Ok((page_rows, Some(next)));
             }
+
             let stored = match rows.get(&key)? {
                 None => Vec::new(),
                 Some((changed_at, value)) if changed_at == version => with_version(version, &value),
@@ -283,13 +290,16 @@ pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Re
             transfer.snapshot == page.snapshot && transfer.next.as_ref() == Some(&page.from)
         })
     };
+
     if !is_expected {
         return Ok(());
     }
+
     if page.is_first {
         transaction.delete_table(INCOMING)?;
     }
     stage_rows(&mut transaction.open_table(INCOMING)?, &page.rows)?;
+
     let progress = Transfer {
         snapshot: page.snapshot,
         next: page.next.clone(),
@@ -298,8 +308,8 @@ pub(super) fn stage_page(transaction: &WriteTransaction, page: &StatePage) -> Re
     Ok(())
 }
 
-/// Appends rows for as long as their keys ascend, as all of a full snapshot do. That is several
-/// times faster than inserting each.
+/// Appends rows for as long as their keys ascend, as they always do in a full snapshot, and inserts
+/// the rest. Appending is several times faster than inserting.
 fn stage_rows(incoming: &mut BytesTable<'_>, mut rows: &[(Vec<u8>, Vec<u8>)]) -> Result<(), Error> {
     let mut end = incoming.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
     while let [(key, stored), rest @ ..] = rows {
@@ -310,6 +320,7 @@ fn stage_rows(incoming: &mut BytesTable<'_>, mut rows: &[(Vec<u8>, Vec<u8>)]) ->
         rows = rest;
     }
     end.close()?;
+
     for (key, stored) in rows {
         incoming.insert(key.as_slice(), stored.as_slice())?;
     }
@@ -348,18 +359,24 @@ pub(super) fn install(
         }) if snapshot.at == at && is_newer => snapshot,
         _ => return Ok(false),
     };
+
     meta.insert(MEMBERSHIP, membership)?;
     meta.remove(TRANSFER)?;
+
+    // The snapshot may raise the feature level, which determines the layout of its rows.
     let staged = transaction.open_table(INCOMING)?;
     if let Some(stored) = staged.get(level::key().as_slice())? {
         raise_format(&mut meta, split_row(stored.value())?.1)?;
     }
-    drop((meta, staged));
+    drop(meta);
+    drop(staged);
+
     if snapshot.is_full {
         layout::replace_with_staged(transaction)?;
     } else {
         layout::merge_staged(transaction, file)?;
     }
+
     // The snapshot carries no change index, so followers behind `at` need a full snapshot from this
     // voter.
     transaction.delete_table(BATCHES)?;

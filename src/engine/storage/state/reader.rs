@@ -12,6 +12,10 @@ use crate::codec::MalformedError;
 use crate::engine::state_machine::{KeyRange, Rows};
 use crate::engine::storage::error::StorageError;
 
+/// A full snapshot replaces an incremental one only if the free disk space is at least this many
+/// times the size of the state's file.
+const FREE_TO_FILE_MIN: u64 = 3;
+
 /// A snapshot of the state, unaffected by later commits. Do not hold it for long: see
 /// [`StoredRows`].
 pub struct StateReader {
@@ -24,19 +28,18 @@ pub struct StateReader {
 
 impl StateReader {
     pub(super) fn new(shared: &Arc<StateDatabase>) -> Result<Self, StorageError> {
-        let ((memtable, stored), shared) = (shared.snapshot()?, shared.clone());
+        let (memtable, stored) = shared.snapshot()?;
         Ok(Self {
             memtable,
             stored,
-            shared,
+            shared: shared.clone(),
         })
     }
 
     /// Returns a snapshot of only the rows in redb.
     pub(super) fn without_memtable(shared: &Arc<StateDatabase>) -> Result<Self, StorageError> {
-        let memtable = Memtable::default();
         Ok(Self {
-            memtable,
+            memtable: Memtable::default(),
             ..Self::new(shared)?
         })
     }
@@ -60,13 +63,13 @@ impl StateReader {
     }
 
     pub(crate) fn applied(&self) -> AppliedTo {
-        let membership = self.memtable.membership.as_ref();
+        let membership = match &self.memtable.membership {
+            Some(membership) => membership.to_vec(),
+            None => self.stored.applied.membership.clone(),
+        };
         AppliedTo {
             at: self.memtable.at.or(self.stored.applied.at),
-            membership: membership.map_or_else(
-                || self.stored.applied.membership.clone(),
-                |membership| membership.to_vec(),
-            ),
+            membership,
         }
     }
 
@@ -95,14 +98,25 @@ impl StateReader {
             source: self.shared.id,
             at,
         };
-        // What follows a transfer is always incremental, or the transfers might never get shorter.
+
+        // A follower that lacks very many changes normally gets all rows instead, with two
+        // exceptions. The first is a follower that has just received a snapshot: if it got all rows
+        // again, its transfers might never get shorter.
         let pinned = self.shared.oldest_pinned_version();
         let follows_transfer = pinned.is_some() && pinned <= request.applied;
-        // A spool of all rows can be larger than the file, and must leave space free.
+
+        // The second is a lack of disk space, because a spool of all rows can be larger than the
+        // file and must leave space free.
         let file_bytes = self.shared.file.bytes();
-        let has_room = (self.shared.disk.free_bytes()).is_none_or(|free| free / 3 >= file_bytes);
-        let changes_max = (has_room && !follows_transfer)
-            .then(|| pages::changes_max(self.stored.row_count, file_bytes));
+        let free_bytes = self.shared.disk.free_bytes();
+        let has_space = free_bytes.is_none_or(|free| free / FREE_TO_FILE_MIN >= file_bytes);
+
+        let changes_max = if has_space && !follows_transfer {
+            Some(pages::changes_max(self.stored.row_count, file_bytes))
+        } else {
+            None
+        };
+
         self.shared.guarded(|| {
             let batches = self.stored.transaction.open_table(BATCHES)?;
             pages::next_page(

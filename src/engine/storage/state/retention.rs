@@ -4,8 +4,8 @@ use redb::{Error, ReadableTable, Table};
 
 use super::StateConfig;
 
-/// The change index takes at most this part of the file. A follower that lags further lacks so much
-/// of the state that a full snapshot costs only a few times more.
+/// The change index takes at most the file's size divided by this. A follower that lags further
+/// lacks so much of the state that a full snapshot costs only a few times more.
 const FILE_TO_INDEX_MIN: u64 = 16;
 
 /// The size of the change index. It is measured at the first pruning and tracked from then on.
@@ -32,10 +32,13 @@ impl IndexSize {
         let kept_from = pinned.map_or(last, |pinned| pinned.min(last));
         let oldest_by_age = last.saturating_sub(config.retained_versions_max);
         let bytes_max = (file_bytes / FILE_TO_INDEX_MIN).max(config.retained_bytes_min);
+
         let mut bytes = match self.0 {
             Some(bytes) => bytes,
             None => measure(batches)?,
         };
+
+        // Find the first batch that is recent enough and from which the rest of the index fits.
         let mut oldest_retained = kept_from;
         for batch in batches.range(..kept_from)? {
             let (version, keys) = batch?;
@@ -45,20 +48,21 @@ impl IndexSize {
             }
             bytes = bytes.saturating_sub(allocated_bytes(keys.value()));
         }
+
         batches.retain_in(..oldest_retained, |_, _| false)?;
         self.0 = Some(bytes);
         Ok(())
     }
 }
 
-/// Returns about the space that a batch takes. redb's pages have sizes that are powers of two.
+/// Estimates the space that a batch takes, given that redb's page sizes are powers of two.
 fn allocated_bytes(batch: &[u8]) -> u64 {
     batch.len().next_power_of_two() as u64
 }
 
 fn measure(batches: &Table<u64, &'static [u8]>) -> Result<u64, Error> {
-    let sizes = batches.iter()?;
-    sizes
+    batches
+        .iter()?
         .map(|batch| Ok(allocated_bytes(batch?.1.value())))
         .sum()
 }

@@ -32,7 +32,8 @@ struct RowHeader {
     /// Where the key starts. The value ends where the next key starts.
     start: usize,
     hash: u32,
-    /// The length of the key, and [`TOMBSTONE`]. No key is longer than a frame.
+    /// The length of the key, with the [`TOMBSTONE`] bit set for a deletion. The length never
+    /// reaches that bit, because no key is longer than a frame.
     key_bytes: u32,
 }
 
@@ -43,8 +44,9 @@ impl Run {
     pub(super) fn new<'a>(rows: impl ExactSizeIterator<Item = ChangedRow<'a>> + Clone) -> Self {
         let size = |row: ChangedRow<'_>| row.key.len() + row.value.map_or(0, <[u8]>::len);
         let mut run = Self::with_capacity(rows.len(), rows.clone().map(size).sum());
+
         for row in rows {
-            let flag = row.value.map_or(TOMBSTONE, |_| 0);
+            let flag = if row.value.is_none() { TOMBSTONE } else { 0 };
             let header = RowHeader {
                 version: row.version,
                 start: 0,
@@ -61,18 +63,34 @@ impl Run {
     pub(super) fn merge(older: &Self, newer: &Self) -> Self {
         let rows = older.rows.len() + newer.rows.len();
         let mut run = Self::with_capacity(rows, older.bytes.len() + newer.bytes.len());
-        let (mut old, mut new) = (0, 0);
+
+        let mut old = 0;
+        let mut new = 0;
         while old < older.rows.len() && new < newer.rows.len() {
-            let order = older.key(&older.rows[old]).cmp(newer.key(&newer.rows[new]));
-            match order {
-                Ordering::Less => run.copy_row(older, old),
-                Ordering::Equal | Ordering::Greater => run.copy_row(newer, new),
+            match older.key(&older.rows[old]).cmp(newer.key(&newer.rows[new])) {
+                Ordering::Less => {
+                    run.copy_row(older, old);
+                    old += 1;
+                }
+                Ordering::Equal => {
+                    run.copy_row(newer, new);
+                    old += 1;
+                    new += 1;
+                }
+                Ordering::Greater => {
+                    run.copy_row(newer, new);
+                    new += 1;
+                }
             }
-            old += usize::from(order.is_le());
-            new += usize::from(order.is_ge());
         }
-        (old..older.rows.len()).for_each(|position| run.copy_row(older, position));
-        (new..newer.rows.len()).for_each(|position| run.copy_row(newer, position));
+
+        // At most one of the runs has rows left.
+        for position in old..older.rows.len() {
+            run.copy_row(older, position);
+        }
+        for position in new..newer.rows.len() {
+            run.copy_row(newer, position);
+        }
         run
     }
 
@@ -84,9 +102,11 @@ impl Run {
         }
     }
 
+    /// Appends a row that starts with `bytes`, and sets its `start`.
     fn push(&mut self, header: RowHeader, bytes: &[u8]) {
         let (word, mask) = self.filter_bits(header.hash);
         self.filter[word] |= mask;
+
         let start = self.bytes.len();
         self.rows.push(RowHeader { start, ..header });
         self.bytes.extend_from_slice(bytes);
@@ -107,6 +127,7 @@ impl Run {
         if self.filter[word] & mask != mask {
             return None;
         }
+
         let position = self.rows.binary_search_by(|row| self.key(row).cmp(key));
         Some(self.row(position.ok()?))
     }
@@ -145,7 +166,8 @@ impl Run {
     }
 }
 
-/// Keys that collide only cost a binary search, so a checksum suffices.
+/// Hashes a key for the filter. A checksum suffices, because a collision costs only a binary
+/// search.
 pub(super) fn hash(key: &[u8]) -> u32 {
     crc32fast::hash(key)
 }

@@ -21,7 +21,7 @@ use crate::engine::storage::error::{OpenError, StorageError};
 /// What a row costs to read besides its bytes, so that a step of tiny rows is bounded too.
 const ROW_OVERHEAD_BYTES: usize = 64;
 
-/// The tables of rows, each of which is read by itself: following the index into the heap would
+/// The tables of rows. Each is read separately, because following the index into the heap would
 /// cost a random read per row. Plain rows come first, because they migrate to the other two.
 const ROW_TABLES: [TableDefinition<Bytes, Bytes>; 3] = [ROWS, INDEX, HEAP];
 
@@ -41,7 +41,7 @@ impl ScrubCursor {
 /// Reads about `bytes_max` of the last durable commit, and returns where to continue. No write
 /// transaction may run meanwhile, because it could reuse that commit's pages.
 ///
-/// Only [`StorageError::Corrupt`] is a finding. After any other error, nothing is known.
+/// Only [`StorageError::Corrupt`] means that the files are corrupt. Any other error proves nothing.
 pub(super) fn step(
     disk: &Arc<dyn Disk>,
     config: StateConfig,
@@ -51,12 +51,14 @@ pub(super) fn step(
     let database = StateDatabase::inspect(disk, config)
         .and_then(|found| found.ok_or_else(|| OpenError::corrupt("state.head is missing")));
     let database = database.map_err(|error| match (error, cursor) {
-        // This is no evidence about the rows, so only the start of a pass reports it.
+        // A failure to open says nothing about the rows, so only the start of a pass reports it as
+        // corruption.
         (OpenError::Corrupt { context, .. }, ScrubCursor::Batch(_)) => {
             StorageError::Corrupt(context.into())
         }
         (error, _) => StorageError::Read(error.to_string().into()),
     })?;
+
     let (_, stored) = database.snapshot()?;
     database.try_operation(|| match cursor {
         ScrubCursor::Batch(start) => read_batches(&stored, *start, bytes_max),
@@ -64,6 +66,7 @@ pub(super) fn step(
     })
 }
 
+/// Reads the change index from version `start` on, then the metadata, then the first rows.
 fn read_batches(
     stored: &StoredRows,
     start: u64,
@@ -77,11 +80,16 @@ fn read_batches(
         }
         bytes += ROW_OVERHEAD_BYTES + keys.value().len();
     }
+
     let meta = stored.transaction.open_table(META)?;
-    meta.iter()?.try_for_each(|entry| entry.map(drop))?;
+    for entry in meta.iter()? {
+        entry?;
+    }
+
     read_rows(stored, 0, &[], bytes_max.saturating_sub(bytes))
 }
 
+/// Reads the tables of rows, beginning at key `start` of table number `first_table`.
 fn read_rows(
     stored: &StoredRows,
     first_table: usize,
@@ -94,6 +102,8 @@ fn read_rows(
             Err(TableError::TableDoesNotExist(_)) => continue,
             table => table?,
         };
+
+        // Only the first table that exists begins at `start`. Later ones begin at the empty key.
         for row in table.range(std::mem::take(&mut start)..)? {
             let (key, value) = row?;
             if bytes >= bytes_max {

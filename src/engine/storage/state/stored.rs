@@ -21,6 +21,7 @@ pub(super) struct StoredRows {
     plain: ReadOnlyTable<Bytes, Bytes>,
     first_plain_key: Option<Vec<u8>>,
     compact: Option<CompactRows>,
+
     /// Whether there are plain rows although the format allows compact ones.
     pub(super) needs_migration: bool,
     pub(super) row_count: u64,
@@ -28,6 +29,7 @@ pub(super) struct StoredRows {
     pub(super) staged_count: u64,
     /// Covers the stored and the staged rows.
     pub(super) key_filter: Option<Arc<KeyFilter>>,
+
     pub(super) applied: AppliedTo,
     pub(super) transaction: ReadTransaction,
 }
@@ -46,6 +48,7 @@ impl StoredRows {
             Err(TableError::TableDoesNotExist(_)) => 0,
             staged => staged?.len()?,
         };
+
         Ok(Arc::new(Self {
             needs_migration: first_plain_key.is_some() && is_compact(&meta)?,
             row_count: plain.len()? + compact.as_ref().map_or(0, |rows| rows.row_count),
@@ -65,13 +68,18 @@ impl StoredRows {
         filter.is_some_and(|filter| filter.is_absent(key))
     }
 
-    /// Returns the compact rows, unless they all precede `key`.
+    /// Returns the compact rows, unless they all precede `key`. They do if `key` is at or after the
+    /// first plain key.
     fn compact_from(&self, key: &[u8]) -> Option<&CompactRows> {
         let is_plain = self
             .first_plain_key
             .as_deref()
             .is_some_and(|first| first <= key);
-        self.compact.as_ref().filter(|_| !is_plain)
+        if is_plain {
+            None
+        } else {
+            self.compact.as_ref()
+        }
     }
 
     /// Returns a row's version and value.
@@ -79,6 +87,7 @@ impl StoredRows {
         if let Some(compact) = self.compact_from(key) {
             return compact.get(key);
         }
+
         let Some(stored) = self.plain.get(key)? else {
             return Ok(None);
         };
@@ -93,11 +102,13 @@ impl StoredRows {
         end: Option<&[u8]>,
         visit: &mut StoredRowVisitor<'_>,
     ) -> Result<(), Error> {
+        // Every compact key is less than every plain key, so the compact rows come first.
         if let Some(compact) = self.compact_from(start)
             && !compact.scan(start, end, visit)?
         {
             return Ok(());
         }
+
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
         for row in self.plain.range((Bound::Included(start), end))? {
             let (key, stored) = row?;
@@ -120,6 +131,7 @@ impl StoredRows {
         {
             return Ok(());
         }
+
         for row in self.plain.range(start..)? {
             if !visit(row?.0.value()) {
                 break;
@@ -135,6 +147,7 @@ impl StoredRows {
         if let Some(compact) = &self.compact {
             tables.extend([compact.index.stats()?, compact.heap.stats()?]);
         }
+
         let sizes = tables
             .iter()
             .map(|table| table.stored_bytes() + table.metadata_bytes() + table.fragmented_bytes());

@@ -37,7 +37,8 @@ const FORMAT_VERSION: u8 = 1;
 /// The feature level from which rows and batches are compact.
 const COMPACT_FORMAT: u8 = 3;
 
-/// Follows the term in a compact batch. A plain one has the high byte of a key's length there.
+/// The byte after the term that marks a compact batch. In a plain batch, that byte is the high byte
+/// of a key's length, which is never this large.
 const COMPACT_BATCH: u8 = 0xff;
 
 /// A change of a stored row.
@@ -107,8 +108,8 @@ pub(super) fn read_applied(
             index: index.value(),
         }),
     };
-    let membership = meta.get(MEMBERSHIP)?;
-    let membership = membership.map(|bytes| bytes.value().to_vec());
+
+    let membership = meta.get(MEMBERSHIP)?.map(|bytes| bytes.value().to_vec());
     Ok(AppliedTo {
         at,
         membership: membership.unwrap_or_default(),
@@ -120,8 +121,7 @@ pub(super) fn encode<T: Encode>(value: &T) -> Vec<u8> {
 }
 
 pub(super) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, Error> {
-    let decoded = codec::decode(FORMAT_VERSION, bytes);
-    decoded.map_err(|error| Error::Corrupted(error.to_string()))
+    codec::decode(FORMAT_VERSION, bytes).map_err(|error| Error::Corrupted(error.to_string()))
 }
 
 /// Splits a stored value into its 8-byte prefix (a row's version or a batch's term) and the rest.
@@ -131,16 +131,21 @@ pub(super) fn split_row(stored: &[u8]) -> Result<(u64, &[u8]), Error> {
     Ok((u64::from_be_bytes(*number), value))
 }
 
-/// Encodes a batch with sorted `keys`.
+/// Encodes a batch with sorted `keys`: its term, followed by either a block of the keys or each key
+/// with its length.
 pub(super) fn encode_batch(term: u64, keys: &[&[u8]], is_compact: bool) -> Vec<u8> {
     let mut batch = term.to_be_bytes().to_vec();
+
     if is_compact {
         let mut block = BlockWriter::default();
-        keys.iter().for_each(|key| block.push(key, &[]));
+        for key in keys {
+            block.push(key, &[]);
+        }
         batch.push(COMPACT_BATCH);
         batch.extend(block.bytes());
         return batch;
     }
+
     for key in keys {
         batch.extend((key.len() as u32).to_be_bytes());
         batch.extend(*key);
@@ -150,7 +155,9 @@ pub(super) fn encode_batch(term: u64, keys: &[&[u8]], is_compact: bool) -> Vec<u
 
 /// Returns the keys that a batch changed, in order.
 pub(super) fn batch_keys(batch: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let (mut remaining, mut keys) = (split_row(batch)?.1, Vec::new());
+    let (_term, mut remaining) = split_row(batch)?;
+    let mut keys = Vec::new();
+
     if let [COMPACT_BATCH, block @ ..] = remaining {
         let mut rows = BlockReader::new(block);
         while let Some((key, _)) = rows.next_row()? {
@@ -158,6 +165,7 @@ pub(super) fn batch_keys(batch: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
         }
         return Ok(keys);
     }
+
     while let Some((length, tail)) = remaining.split_first_chunk()
         && let Some((key, rest)) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)
     {

@@ -36,8 +36,10 @@ pub(super) fn scan(
     start: &[u8],
     visit: &mut Visitor<'_>,
 ) -> Result<bool, Error> {
+    // Begin at the block that may contain `start`.
     let first = table.range(..=start)?.next_back().transpose()?;
     let fence = first.map_or_else(Vec::new, |(fence, _)| fence.value().to_vec());
+
     for entry in table.range(fence.as_slice()..)? {
         let (_, block) = entry?;
         let mut rows = BlockReader::new(block.value());
@@ -61,15 +63,21 @@ pub(super) fn update<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     on_removed: &mut dyn FnMut(&[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut changes = changes.peekable();
+
     // The packer of the current run of blocks, and the fence that follows that run.
     let mut run: Option<(Packer, Option<Vec<u8>>)> = None;
     while let Some((key, _)) = changes.peek() {
+        // Find the block of the next change, and the fence at which that block ends. If there is no
+        // such block, an empty one with the empty fence stands in for it.
         let found = table.range(..=key.as_ref())?.next_back().transpose()?;
         let found = found.map(|(fence, block)| (fence.value().to_vec(), block.value().to_vec()));
         let (fence, block) = found.unwrap_or_default();
         let later = (Bound::Excluded(fence.as_slice()), Bound::Unbounded);
         let next = table.range(later)?.next().transpose()?;
         let end = next.map(|(next_fence, _)| next_fence.value().to_vec());
+
+        // If this block directly follows the current run, its rows join that run and its own fence
+        // is removed. Otherwise it starts a new run.
         let mut packer = match run.take() {
             Some((packer, run_end)) if run_end.as_ref() == Some(&fence) => {
                 table.remove(fence.as_slice())?;
@@ -81,11 +89,16 @@ pub(super) fn update<K: AsRef<[u8]>, V: AsRef<[u8]>>(
             }
             None => Packer::new(fence),
         };
+
         let mut push = |row_key: &[u8], value: &[u8]| packer.push(table, row_key, value);
         merge(&block, &mut changes, end.as_deref(), on_removed, &mut push)?;
         run = Some((packer, end));
     }
-    run.map_or(Ok(()), |(packer, _)| packer.finish_evenly(table))
+
+    match run {
+        Some((packer, _)) => packer.finish_evenly(table),
+        None => Ok(()),
+    }
 }
 
 type Push<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + 'a;
@@ -103,7 +116,9 @@ fn merge<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         let mut is_replaced = false;
         while let Some((changed, new)) = changes.next_if(|change| change.0.as_ref() <= key) {
             is_replaced = changed.as_ref() == key;
-            new.map_or(Ok(()), |new| push(changed.as_ref(), new.as_ref()))?;
+            if let Some(new) = new {
+                push(changed.as_ref(), new.as_ref())?;
+            }
         }
         if is_replaced {
             on_removed(value)?;
@@ -111,9 +126,13 @@ fn merge<K: AsRef<[u8]>, V: AsRef<[u8]>>(
             push(key, value)?;
         }
     }
+
+    // These changes follow the block's last row, but precede the next block.
     let is_in_block = |change: &(K, _)| end.is_none_or(|end| change.0.as_ref() < end);
     while let Some((changed, new)) = changes.next_if(is_in_block) {
-        new.map_or(Ok(()), |new| push(changed.as_ref(), new.as_ref()))?;
+        if let Some(new) = new {
+            push(changed.as_ref(), new.as_ref())?;
+        }
     }
     Ok(())
 }
@@ -133,10 +152,13 @@ struct FencedBlock {
 
 impl FencedBlock {
     fn new(fence: Vec<u8>) -> Self {
-        let block = BlockWriter::default();
-        Self { fence, block }
+        Self {
+            fence,
+            block: BlockWriter::default(),
+        }
     }
 
+    /// Writes the block, or removes its fence if it has no rows.
     fn store(&self, table: &mut BytesTable<'_>) -> Result<(), Error> {
         match self.block.bytes() {
             [] => table.remove(self.fence.as_slice())?,
@@ -167,6 +189,8 @@ impl Packer {
         if block.rows() < self.rows_max && block.try_push(key, value, bytes_max) {
             return Ok(());
         }
+
+        // The open block is full, so this row starts the next one and becomes its fence.
         let full = std::mem::replace(&mut self.open, FencedBlock::new(key.to_vec()));
         if let Some(earlier) = self.full.replace(full) {
             earlier.store(table)?;
@@ -176,18 +200,21 @@ impl Packer {
     }
 
     pub(super) fn finish(self, table: &mut BytesTable<'_>) -> Result<(), Error> {
-        let mut blocks = self.full.iter().chain([&self.open]);
-        blocks.try_for_each(|block| block.store(table))
+        if let Some(full) = &self.full {
+            full.store(table)?;
+        }
+        self.open.store(table)
     }
 
     /// Finishes with the rows of the last two blocks divided evenly. Otherwise each row that is
     /// added to a full block would split off a block of one row.
     fn finish_evenly(self, table: &mut BytesTable<'_>) -> Result<(), Error> {
         let open = &self.open.block;
-        let is_uneven = |full: &&FencedBlock| full.block.rows() > 2 * open.rows();
-        let Some(full) = self.full.as_ref().filter(is_uneven) else {
-            return self.finish(table);
+        let full = match &self.full {
+            Some(full) if full.block.rows() > 2 * open.rows() => full,
+            _ => return self.finish(table),
         };
+
         let mut even = Self::new(full.fence.clone());
         even.rows_max = (full.block.rows() + open.rows()).div_ceil(2);
         for block in [&full.block, open] {

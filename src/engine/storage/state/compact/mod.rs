@@ -25,9 +25,10 @@ use crate::codec::{Decode, Encode};
 use block_table::Packer;
 use record::RecordFields;
 
+/// A value of up to this size is stored in the index instead of the heap.
 const INLINE_BYTES_MAX: usize = 64;
 
-/// The kinds of rows in the index.
+// The kinds of rows in the index.
 const INLINE: u8 = 0;
 const IN_HEAP: u8 = 1;
 const PACKED_RECORD_IN_HEAP: u8 = 2;
@@ -35,6 +36,7 @@ const PACKED_RECORD_IN_HEAP: u8 = 2;
 #[derive(Default, Encode, Decode)]
 struct Totals {
     rows: u64,
+    /// The ID of the next value that is appended to the heap.
     next_id: u64,
 }
 
@@ -72,6 +74,7 @@ impl<'a> IndexRow<'a> {
 
     /// Returns the value's key in the heap, or `None` if the value is inline.
     fn heap_key(&self) -> Result<Option<[u8; 8]>, Error> {
+        // Restore the ID's leading zeros.
         let mut key = [0; 8];
         match (self.kind, key.len().checked_sub(self.payload.len())) {
             (INLINE, _) => Ok(None),
@@ -135,11 +138,13 @@ impl CompactRows {
         block_table::scan(&self.index, start, &mut |key, _| Ok(visit(key)))
     }
 
+    /// Returns the version and value of an encoded index row, reading the heap if necessary.
     fn load(&self, encoded: &[u8]) -> Result<(u64, Vec<u8>), Error> {
         let row = IndexRow::decode(encoded)?;
         let Some(heap_key) = row.heap_key()? else {
             return Ok((row.version, row.payload.to_vec()));
         };
+
         let mut value = block_table::get(&self.heap, &heap_key)?;
         if row.kind == PACKED_RECORD_IN_HEAP {
             value = value.and_then(|packed| record::unpack(&packed));
@@ -157,15 +162,23 @@ pub(super) fn write(
     if changes.is_empty() {
         return Ok(());
     }
+
     let mut meta = transaction.open_table(META)?;
     let mut totals = read_totals(&meta)?.unwrap_or_default();
+
     let mut heap = transaction.open_table(HEAP)?;
     let locations = append_values(&mut heap, file, changes, &mut totals.next_id)?;
+
     let index_rows = changes.iter().zip(locations).map(|(change, location)| {
         let row = change.row.map(|(version, value)| {
-            let id = location.map_or(0, |(_, id)| id);
-            let id_bytes = &id.to_be_bytes()[id.leading_zeros() as usize / 8..];
-            let (kind, payload) = location.map_or((INLINE, value), |(kind, _)| (kind, id_bytes));
+            let id_bytes;
+            let (kind, payload) = match location {
+                Some((kind, id)) => {
+                    id_bytes = id.to_be_bytes();
+                    (kind, &id_bytes[id.leading_zeros() as usize / 8..])
+                }
+                None => (INLINE, value),
+            };
             let row = IndexRow {
                 version,
                 kind,
@@ -175,6 +188,9 @@ pub(super) fn write(
         });
         (change.key, row)
     });
+
+    // Update the index. Every written row counts as new, and each row that is replaced or deleted
+    // is subtracted again and leaves its value in the heap unused.
     totals.rows += changes.iter().filter(|change| change.row.is_some()).count() as u64;
     let mut unused = Vec::new();
     block_table::update(
@@ -186,10 +202,13 @@ pub(super) fn write(
             Ok(())
         },
     )?;
+
+    // Delete the unused values from the heap.
     unused.sort_unstable();
     let deletions = unused.iter().map(|key| (key, None::<&[u8]>));
     let deletions = deletions.inspect(|_| file.sync_early());
     block_table::update(&mut heap, deletions, &mut |_| Ok(()))?;
+
     meta.insert(COMPACT_TOTALS, encode(&totals).as_slice())?;
     Ok(())
 }
@@ -201,17 +220,23 @@ fn append_values(
     changes: &[RowChange<'_>],
     next_id: &mut u64,
 ) -> Result<Vec<Option<(u8, u64)>>, Error> {
-    let values = changes.iter().enumerate().filter_map(|(position, change)| {
-        let (_, value) = change.row?;
-        (value.len() > INLINE_BYTES_MAX).then(|| (position, value, RecordFields::parse(value)))
-    });
-    let mut values: Vec<_> = values.collect();
-    // Neighbors with the same proposer store it once. The sort is stable, so a scan in key order
-    // still reads each proposer's values sequentially.
+    let mut values = Vec::new();
+    for (position, change) in changes.iter().enumerate() {
+        if let Some((_, value)) = change.row
+            && value.len() > INLINE_BYTES_MAX
+        {
+            values.push((position, value, RecordFields::parse(value)));
+        }
+    }
+
+    // Front coding stores a proposer once for all neighbors that share it. The sort is stable, so a
+    // scan in key order still reads each proposer's values sequentially.
     values.sort_by_key(|(_, _, record)| record.as_ref().map(|record| record.proposer));
+
     let mut locations = vec![None; changes.len()];
     let mut packer = Packer::new(next_id.to_be_bytes().to_vec());
     let mut packed = Vec::new();
+
     for (position, value, record) in values {
         let (kind, stored) = match record {
             Some(record) => {
@@ -225,6 +250,7 @@ fn append_values(
         locations[position] = Some((kind, *next_id));
         *next_id += 1;
     }
+
     packer.finish(heap)?;
     Ok(locations)
 }

@@ -37,16 +37,19 @@ impl<'a> RecordFields<'a> {
         if row.len() > RECORD_BYTES_MAX {
             return None;
         }
+
         let mut rest = row.strip_prefix(&[RECORD_VERSION])?;
         let random = rest.split_off(..ID_BYTES)?;
         let proposer = take_proposer(&mut rest)?;
         let hash = rest.split_off(..blake3::OUT_LEN)?;
         let length = take_number(&mut rest)?;
+        // The length takes one byte or three, because the record is at most `RECORD_BYTES_MAX`.
         let value_bytes = match *length {
             [bytes] => bytes.into(),
             [_, low, high] => usize::from(u16::from_le_bytes([low, high])),
             _ => return None,
         };
+
         let fields = Self {
             random,
             proposer,
@@ -56,6 +59,8 @@ impl<'a> RecordFields<'a> {
             time: take_number(&mut rest)?,
             version: take_number(&mut rest)?,
         };
+
+        // The hash must match, because `unpack` recomputes it from the value.
         (rest.is_empty() && blake3::hash(fields.value).as_bytes() == hash).then_some(fields)
     }
 
@@ -63,7 +68,9 @@ impl<'a> RecordFields<'a> {
     pub(super) fn pack_into(&self, packed: &mut Vec<u8>) {
         self.proposer.clone_into(packed);
         packed.extend_from_slice(self.time);
+        // Keep the time's marker byte in front, and put its high byte next.
         packed[self.proposer.len() + 1..].reverse();
+
         for field in [
             self.version,
             self.check,
@@ -84,13 +91,18 @@ pub(super) fn unpack(mut packed: &[u8]) -> Option<Vec<u8>> {
     let check = packed.split_off(..CHECK_BYTES)?;
     let random = packed.split_off(..ID_BYTES)?;
     let length = take_number(&mut packed)?;
-    let (value, hash) = (packed, blake3::hash(packed));
+    let value = packed;
+
+    let hash = blake3::hash(value);
     let hash = hash.as_bytes();
     if !hash.starts_with(check) {
         return None;
     }
+
     let first = &[RECORD_VERSION][..];
     let mut record = [first, random, proposer, hash, length, value, time, version].concat();
+
+    // Restore the time's little-endian order after its marker byte.
     let time_end = record.len() - version.len();
     record[time_end - time.len() + 1..time_end].reverse();
     Some(record)
