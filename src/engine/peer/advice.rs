@@ -1,4 +1,4 @@
-//! What messages tell an operator to do about a voter whose data the cluster cannot use.
+//! The advice that messages give an operator about a voter whose data the cluster cannot use.
 //!
 //! Invariant: no advice destroys data. A refused directory may hold the only copy of acknowledged
 //! values, and replacing its voter needs a quorum. One voter knows neither fact for certain, so its

@@ -38,10 +38,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Collects the broken links reported by every linked voter, and by this node if it is a voter.
 pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
-    let local = links
+    let local_report = links
         .local
         .member()
         .map(|local| (local.name, unreachable_voters(links)));
+
     let peers = links.peers().into_iter();
     let requests = peers
         .filter(|peer| peer.level >= REQUIRED_LEVEL)
@@ -57,7 +58,9 @@ pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
                 }
             })
         });
-    let reports = join_all(requests).await.into_iter().flatten().chain(local);
+    let peer_reports = join_all(requests).await.into_iter().flatten();
+    let reports = peer_reports.chain(local_report);
+
     let broken = reports.flat_map(|(from, unreachable)| {
         unreachable.into_iter().map(move |(to, reason)| BrokenLink {
             from: from.clone(),

@@ -70,13 +70,19 @@ impl From<TransportError> for LinkError {
             TransportError::Closed(closed) => Retirement::announced_by(closed),
             _ => None,
         };
-        retirement.map_or(Self::Transport(error), Self::Retired)
+        match retirement {
+            Some(cause) => Self::Retired(cause),
+            None => Self::Transport(error),
+        }
     }
 }
 
 impl From<Closed> for LinkError {
     fn from(closed: Closed) -> Self {
-        Retirement::announced_by(&closed).map_or(Self::Lost(closed), Self::Retired)
+        match Retirement::announced_by(&closed) {
+            Some(cause) => Self::Retired(cause),
+            None => Self::Lost(closed),
+        }
     }
 }
 
@@ -84,7 +90,7 @@ impl From<Closed> for LinkError {
 type ContactTable = BTreeMap<String, Vec<Contact>>;
 
 impl LinkError {
-    /// Returns whether only an operator can resolve it.
+    /// Returns whether only an operator can resolve this error.
     pub(super) fn is_permanent(&self) -> bool {
         self.permanent_refusal().is_some() || matches!(self, Self::Retired(_))
     }
@@ -157,11 +163,19 @@ impl Contacts {
         let mut members: Vec<_> = voters.iter().map(Contact::from_member).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.members.send_replace(members.clone());
-        *lock(&self.non_voters) = non_voters.iter().map(|it| it.name.clone()).collect();
+
+        *lock(&self.non_voters) = non_voters
+            .iter()
+            .map(|member| member.name.clone())
+            .collect();
+
         members.extend(non_voters.iter().map(Contact::from_member));
         let table = build_table(&self.configured, members);
-        self.table
-            .send_if_modified(|current| std::mem::replace(current, table.clone()) != table);
+        self.table.send_if_modified(|current| {
+            let has_changed = *current != table;
+            *current = table;
+            has_changed
+        });
     }
 
     pub(super) fn candidates(&self, name: &str) -> Vec<Contact> {
@@ -170,11 +184,11 @@ impl Contacts {
 
     /// Returns the DNS lookup that keeps this node from dialing a voter, if any.
     pub(super) fn stalled_lookup(&self, name: &str) -> Option<LinkError> {
-        let mut addrs = self
+        let addr = self
             .candidates(name)
             .into_iter()
-            .map(|contact| contact.addr);
-        let addr = addrs.find(|addr| self.resolver.is_stalled(addr))?;
+            .map(|contact| contact.addr)
+            .find(|addr| self.resolver.is_stalled(addr))?;
         Some(LinkError::LookupPending { addr })
     }
 

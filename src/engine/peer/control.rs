@@ -4,7 +4,7 @@
 //!
 //! Only voters may send these requests, except for `Unreachable`, which any linked node may send.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
-use crate::engine::peer::Handler;
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Peer, kind};
@@ -25,7 +24,8 @@ const VERSION: u8 = 1;
 /// How long a node may take to report its work before it counts as dead, and so as having none.
 pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// As many as a log remembers, including those of former voters.
+/// The most record numbers in a response. A log remembers this many, including those of former
+/// voters.
 const RECORD_NUMBERS_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -70,11 +70,11 @@ pub(crate) enum ControlResponse {
 /// The state that decides whether a voter can found a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct BootstrapState {
-    /// The names of its configured voters, sorted.
+    /// The names of the voter's configured voters, sorted.
     pub(crate) configured: Vec<String>,
-    /// The last proposal that it accepted.
+    /// The last proposal that the voter accepted.
     pub(crate) accepted: Option<NetworkId>,
-    /// Whether it has a log or a cluster, and thus may have voted.
+    /// Whether the voter has a log or a cluster, and thus may have voted.
     pub(crate) has_log: bool,
 }
 
@@ -98,14 +98,19 @@ fn has_log(links: &Links, identity: &Identity) -> bool {
 pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
     let local_name = links.local.identity().borrow().name.clone();
     let names: BTreeSet<_> = links.voters().into_iter().map(|voter| voter.name).collect();
-    let others = names.into_iter().filter(|name| *name != local_name);
-    let unreachable = others.filter(|name| links.peer_named(name).is_none());
-    let link_error = |name: &str| links.link_error(name).map(|error| error.to_string());
-    let unreachable = unreachable.map(|name| {
-        let reason = link_error(&name).unwrap_or_else(|| "not connected".into());
-        (name, reason)
-    });
-    unreachable.take(VOTERS_MAX).collect()
+
+    names
+        .into_iter()
+        .filter(|name| *name != local_name && links.peer_named(name).is_none())
+        .map(|name| {
+            let reason = match links.link_error(&name) {
+                Some(error) => error.to_string(),
+                None => "not connected".into(),
+            };
+            (name, reason)
+        })
+        .take(VOTERS_MAX)
+        .collect()
 }
 
 /// Returns the response to a stopping voter: this node's work, or else that of its observers.
@@ -115,7 +120,8 @@ async fn report_work(links: &Links) -> Work {
         return local;
     }
 
-    // Half the time, so that one dead observer does not make this voter look dead too.
+    // The observers get half of the timeout, so that this voter still responds in time if one of
+    // them is dead.
     let peers = links.peers();
     let observers = peers.iter().filter(|peer| !peer.is_voter());
     let requests = observers.map(|peer| request_work(links, peer.id, WORK_TIMEOUT / 2));
@@ -123,7 +129,8 @@ async fn report_work(links: &Links) -> Work {
     responses.into_iter().flatten().max().unwrap_or(Work::Idle)
 }
 
-/// Returns `None` if the node has left, is unresponsive or runs a release before 0.1.5.
+/// Requests a node's work. Returns `None` if the node has left, is unresponsive or runs a release
+/// before 0.1.5.
 pub(super) async fn request_work(links: &Links, node: NodeId, limit: Duration) -> Option<Work> {
     let link = links.link(node)?;
     let request = link.request(kind::CONTROL, ControlRequest::Work.encode());
@@ -152,28 +159,21 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
     response.encode()
 }
 
+/// Handles a request from one voter to another.
 async fn handle_voter_request(
     links: &Arc<Links>,
     peer: &Peer,
     request: ControlRequest,
 ) -> ControlResponse {
-    let rejection = Err(ProposalRejection::Retry);
-    let (shared, peer_network) = (links.clone(), peer.network);
+    let task_links = links.clone();
+    let peer_network = peer.network;
+
+    // Queries return immediately. The other requests change the identity, and are accepted only
+    // once that change is durable.
     let result = match request {
         ControlRequest::State => return ControlResponse::State(local_state(links)),
-        ControlRequest::RecordNumbers => {
-            let numbers = links
-                .local
-                .store()
-                .into_iter()
-                .flat_map(|it| it.peers_synced());
-            let numbers = AtMost::new(numbers.take(RECORD_NUMBERS_MAX).collect());
-            let members_index = links.local.store().map_or(0, |store| store.members_index());
-            return ControlResponse::RecordNumbers {
-                numbers,
-                members_index,
-            };
-        }
+        ControlRequest::RecordNumbers => return record_numbers(links),
+        // `handle_request` serves these itself.
         ControlRequest::Unreachable | ControlRequest::Work => {
             return ControlResponse::Rejected(ProposalRejection::Retry);
         }
@@ -181,50 +181,30 @@ async fn handle_voter_request(
             let names = proposal.members.iter().map(|member| &member.name);
             let matches_configured = names.eq(&links.contacts.configured_names());
             let update = links.update_identity(move |identity| {
-                if matches_configured && !has_log(&shared, identity) {
+                if matches_configured && !has_log(&task_links, identity) {
                     identity.accept(proposal, previous)
                 } else {
-                    rejection
+                    Err(ProposalRejection::Retry)
                 }
             });
             update.await
         }
         ControlRequest::Invite { members } => {
             let update = links.update_identity(move |identity| {
-                let is_member = members.iter().any(|member| member.id == identity.id);
-                let network = peer_network
-                    .filter(|_| is_member)
-                    .ok_or(ProposalRejection::Retry)?;
-                // Only an empty disk may join. A voter that has already joined this cluster accepts
-                // the invitation again, which makes it idempotent.
-                if !has_log(&shared, identity) {
-                    identity.join(network);
-                    shared.set_members(&[], &members);
-                }
-                if identity.network == Some(network) {
-                    Ok(())
-                } else {
-                    rejection
-                }
+                accept_invitation(&task_links, identity, peer_network, &members)
             });
             update.await
         }
         ControlRequest::Removed { members_at } => {
+            let (term, index) = members_at;
+            let position = MembershipPosition { term, index };
             let update = links.update_identity(move |identity| {
-                let is_same_network =
-                    identity.network.is_some() && identity.network == peer_network;
-                // A voter with a rolled-back disk may lead alone and announce a removal from an
-                // outdated membership.
-                let (term, index) = members_at;
-                let position = MembershipPosition { term, index };
-                let is_stale = |handler: Arc<dyn Handler>| handler.is_member_since(position);
-                let is_removed = is_same_network && !shared.handler().is_some_and(is_stale);
-                identity.is_removed |= is_removed;
-                if is_removed { Ok(()) } else { rejection }
+                accept_removal(&task_links, identity, peer_network, position)
             });
             update.await
         }
     };
+
     match result {
         Ok(Ok(())) => ControlResponse::Accepted,
         Ok(Err(reason)) => ControlResponse::Rejected(reason),
@@ -233,4 +213,72 @@ async fn handle_voter_request(
             ControlResponse::Rejected(ProposalRejection::Retry)
         }
     }
+}
+
+/// Returns the response to `ControlRequest::RecordNumbers`.
+fn record_numbers(links: &Links) -> ControlResponse {
+    let remembered = match links.local.store() {
+        Some(store) => store.peers_synced(),
+        None => BTreeMap::new(),
+    };
+    let numbers = AtMost::new(remembered.into_iter().take(RECORD_NUMBERS_MAX).collect());
+    let members_index = links.local.store().map_or(0, |store| store.members_index());
+
+    ControlResponse::RecordNumbers {
+        numbers,
+        members_index,
+    }
+}
+
+/// Joins the sender's cluster if `members` includes this disk.
+fn accept_invitation(
+    links: &Links,
+    identity: &mut Identity,
+    sender_network: Option<NetworkId>,
+    members: &[Member],
+) -> Result<(), ProposalRejection> {
+    let network = sender_network.ok_or(ProposalRejection::Retry)?;
+    let is_member = members.iter().any(|member| member.id == identity.id);
+    if !is_member {
+        return Err(ProposalRejection::Retry);
+    }
+
+    // Only an empty disk may join.
+    if !has_log(links, identity) {
+        identity.join(network);
+        links.set_members(&[], members);
+    }
+
+    // A voter that has already joined this cluster accepts the invitation again, which makes it
+    // idempotent.
+    if identity.network == Some(network) {
+        Ok(())
+    } else {
+        Err(ProposalRejection::Retry)
+    }
+}
+
+/// Records that the sender's cluster has removed this voter by the membership entry at `position`.
+fn accept_removal(
+    links: &Links,
+    identity: &mut Identity,
+    sender_network: Option<NetworkId>,
+    position: MembershipPosition,
+) -> Result<(), ProposalRejection> {
+    let is_same_network = identity.network.is_some() && identity.network == sender_network;
+    if !is_same_network {
+        return Err(ProposalRejection::Retry);
+    }
+
+    // A voter with a rolled-back disk may lead alone and announce a removal from an outdated
+    // membership.
+    let is_still_member = links
+        .handler()
+        .is_some_and(|handler| handler.is_member_since(position));
+    if is_still_member {
+        return Err(ProposalRejection::Retry);
+    }
+
+    identity.is_removed = true;
+    Ok(())
 }

@@ -34,19 +34,19 @@ pub(crate) struct VoterDiagnosis {
 /// Whether a voter can count toward this node's quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It is linked and has joined the cluster, or it is this node.
+    /// The voter is linked and has joined the cluster, or it is this node.
     Linked,
-    /// It is linked, but its data directory is empty.
+    /// The voter is linked, but its data directory is empty.
     Unjoined,
-    /// Its disk is an old copy or has diverged.
+    /// The voter's disk is an old copy or has diverged.
     Retired,
-    /// It responds, but does not admit this node.
+    /// The voter responds, but does not admit this node.
     Rejecting,
     Unreachable,
 }
 
 impl Diagnosis {
-    /// `startup` is what keeps a voter from starting Raft.
+    /// Diagnoses each voter. On a voter, `startup` is what keeps it from starting Raft.
     pub(crate) fn new(links: &Links, startup: &WaitReason) -> Self {
         // During a secret rotation, each voter is listed once per key.
         let mut contacts = links.voters();
@@ -106,8 +106,8 @@ impl Diagnosis {
             return self.with_delays("a quorum is connected, but no leader responds in time");
         }
 
-        let is_silent = |voter: &VoterDiagnosis| voter.presence == Presence::Unreachable;
-        if self.absent_voters().all(is_silent) {
+        let is_unreachable = |voter: &VoterDiagnosis| voter.presence == Presence::Unreachable;
+        if self.absent_voters().all(is_unreachable) {
             return "no majority of the voters answers".into();
         }
 
@@ -139,12 +139,14 @@ impl Diagnosis {
         voters.filter(|voter| voter.presence != Presence::Linked)
     }
 
+    /// Returns whether the voters whose presence `counts` form a quorum.
     fn is_quorum(&self, counts: impl Fn(Presence) -> bool) -> bool {
         let voters = self.voters.iter().filter(|voter| counts(voter.presence));
         voters.count() > self.voters.len() / 2
     }
 }
 
+/// Describes what this node is waiting for before it can take part, or returns an empty string.
 fn describe_wait(links: &Links, startup: &WaitReason) -> String {
     if let Some(reason) = links.local.describe_retirement() {
         return reason;
@@ -219,14 +221,16 @@ pub(crate) fn permanent_refusal(links: &Links, startup: &WaitReason) -> Option<S
         let local_name = links.local.identity().borrow().name.clone();
         others.retain(|name| *name != local_name);
     }
+
     let was_accepted = knows_members(links);
     let is_dialed = |name: &str| !links.contacts.candidates(name).is_empty();
     let refusal = links
         .outages
         .refusal(quorum, &others, was_accepted, is_dialed)?;
 
-    // A node with the secret gets each voter's own error, because the advice below is about tickets.
-    // A bootstrap only waits as a result of those errors, whereas a split brain explains them.
+    // A node with the secret gets each voter's own error, because the advice below is about
+    // tickets. The reason for waiting at startup replaces those errors only if it is a split brain,
+    // which explains them. A bootstrap that waits is merely their consequence.
     if links.access().secret().is_some() {
         return Some(match startup {
             WaitReason::SplitBrain(_) => startup.to_string(),

@@ -14,8 +14,9 @@ use super::refusal::Refusal;
 use crate::backoff::Backoff;
 use crate::id::NodeId;
 
-/// The redial backoffs. Up to its cap, each is at least as long as the failed attempt. Observers
-/// back off further because thousands of them could otherwise keep a busy voter overloaded.
+/// The redial backoffs. Up to its cap, each delay is at least as long as the failed attempt took.
+/// Observers back off further, because thousands of them could otherwise keep a busy voter
+/// overloaded.
 const VOTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 const OBSERVER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(4));
 
@@ -37,10 +38,15 @@ const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// all immediately; an observer staggers them.
 pub(super) async fn run_dialer(links: Arc<Links>) {
     let mut contacts_rx = links.contacts.table.subscribe();
+
+    // This node's own name counts as dialed from the start, so that it never dials itself.
     let mut dialed = BTreeSet::from([links.local.identity().borrow().name.clone()]);
     loop {
         let mut new_voters: Vec<_> = contacts_rx.borrow_and_update().keys().cloned().collect();
-        new_voters.retain(|name| dialed.insert(name.clone()));
+        new_voters.retain(|name| !dialed.contains(name));
+        dialed.extend(new_voters.iter().cloned());
+
+        // Sorting by a random key shuffles the voters.
         new_voters.sort_by_cached_key(|_| links.context.random());
         for name in new_voters {
             links.context.spawn(run_redial_loop(links.clone(), name));
@@ -48,6 +54,7 @@ pub(super) async fn run_dialer(links: Arc<Links>) {
                 wait_for_next_dial().await;
             }
         }
+
         if contacts_rx.changed().await.is_err() {
             return;
         }
@@ -59,6 +66,7 @@ async fn wait_for_next_dial() {
     loop {
         let started_at = Instant::now();
         sleep(DIAL_STAGGER_DELAY).await;
+
         // A late wakeup means that the machine is overloaded and the process has had no time to
         // finish, so wait again.
         if started_at.elapsed() < 2 * DIAL_STAGGER_DELAY {
@@ -81,11 +89,14 @@ pub(crate) async fn link_voter(
         let addr = addr.to_owned();
         let unresponsive = LinkError::Unresponsive { addr: addr.clone() };
         let contact = Contact { name, addr, key };
+
         let task_links = links.clone();
         let (tx, rx) = oneshot::channel();
-        links
-            .context
-            .spawn(async move { drop(tx.send(establish::dial(&task_links, &contact).await)) });
+        links.context.spawn(async move {
+            let result = establish::dial(&task_links, &contact).await;
+            let _ = tx.send(result);
+        });
+
         last_error = match timeout(DIAL_TIMEOUT, rx).await {
             Ok(Ok(Ok(()))) => return Ok(()),
             Ok(Ok(Err(error))) => error,
@@ -98,7 +109,11 @@ pub(crate) async fn link_voter(
 /// Waits until at least one voter is linked. An observer cannot send requests before that.
 pub(crate) async fn wait_for_voter_link(links: &Links) {
     let mut changes = links.changes();
-    while links.linked_voters().is_empty() && changes.changed().await.is_ok() {}
+    while links.linked_voters().is_empty() {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Returns whether the node is linked and responds to a ping.
@@ -114,6 +129,7 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
     let mut changes = links.changes();
     let mut identity = links.local.identity();
     let mut redials = links.redials.subscribe();
+
     let dials_second = links.local.is_voter() && links.local.identity().borrow().name > name;
     let initial_backoff = if links.local.is_voter() {
         VOTER_BACKOFF
@@ -121,28 +137,34 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         OBSERVER_BACKOFF
     };
     let mut backoff = initial_backoff.clone();
+
     while links.local.retirement().is_none() {
         changes.mark_unchanged();
         identity.mark_unchanged();
         redials.mark_unchanged();
+
+        // While the voter is linked, only wait for the links to change.
         if links.peer_named(&name).is_some() {
             backoff = initial_backoff.clone();
             // This fails only after `Links` has been dropped.
             if changes.changed().await.is_err() {
                 return;
             }
+
             if dials_second && links.peer_named(&name).is_none() {
                 sleep(TIE_BREAK_DELAY).await;
             }
             continue;
         }
+
         let mut is_permanent = false;
         let started_at = Instant::now();
         // A voter that is neither a member nor configured has no candidates, so nothing is dialed.
         for contact in links.contacts.candidates(&name) {
             match establish::dial(&links, &contact).await {
                 Ok(()) => break,
-                // The voter has dialed this node meanwhile, perhaps the only way that works.
+                // The voter has dialed this node meanwhile, which may be the only direction that
+                // works, so this is no outage.
                 Err(LinkError::Unresponsive { .. }) if links.peer_named(&name).is_some() => break,
                 Err(error) => {
                     is_permanent = error.is_permanent();
@@ -150,25 +172,33 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
                 }
             }
         }
+
         let elapsed_ms = started_at.elapsed().as_millis() as u64;
         backoff.raise_to(Duration::from_millis(elapsed_ms));
         let backoff_ms = backoff.next_delay().as_millis() as u64;
-        let delay = links.context.jittered(if is_permanent {
+        let delay_ms = if is_permanent {
             REFUSED_BACKOFF_MS
         } else {
             backoff_ms
-        });
+        };
+        let delay = links.context.jittered(delay_ms);
+
         // Cut the backoff short if the voter dials this node, the local identity changes, or
         // another link waits for the voter.
-        let linked =
-            async { while links.peer_named(&name).is_none() && changes.changed().await.is_ok() {} };
-        let _ = timeout(delay, async {
+        let linked = async {
+            while links.peer_named(&name).is_none() {
+                if changes.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+        let interrupted = async {
             tokio::select! {
                 () = linked => {}
                 _ = identity.changed() => {}
                 _ = redials.changed() => {}
             }
-        })
-        .await;
+        };
+        let _ = timeout(delay, interrupted).await;
     }
 }

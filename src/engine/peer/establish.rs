@@ -48,8 +48,13 @@ pub(super) async fn run_acceptor(links: Arc<Links>) {
     while let Some(connection) = links.config.transport.accept().await {
         // TLS has already authenticated the key. Voters have their own pool, which
         // unauthenticated peers cannot exhaust.
-        let is_voter = links.contacts.is_voter_key(connection.remote_key());
-        let pending = links.handshake_pools[usize::from(is_voter)].acquire();
+        let [unauthenticated_pool, voter_pool] = &links.handshake_pools;
+        let pending = if links.contacts.is_voter_key(connection.remote_key()) {
+            voter_pool.acquire()
+        } else {
+            unauthenticated_pool.acquire()
+        };
+
         let task_links = links.clone();
         links.context.spawn(async move {
             let accepting = async {
@@ -58,14 +63,18 @@ pub(super) async fn run_acceptor(links: Arc<Links>) {
                     Ok(Err(error)) => error.to_string(),
                     Err(_) => "the handshake timed out".into(),
                 };
+
                 let key = connection.remote_key();
                 let addr = connection.remote_addr();
                 tracing::debug!(?key, ?addr, %reason, "not admitted");
+
                 // Closing immediately could discard the refusal before the peer has read it.
                 let _ = timeout(REFUSAL_LINGER_TIMEOUT, connection.closed()).await;
                 false
             };
-            if pending.run_until_evicted(accepting).await != Some(true) {
+
+            let is_admitted = pending.run_until_evicted(accepting).await == Some(true);
+            if !is_admitted {
                 connection.close(code::REFUSED, "not admitted");
             }
         });
@@ -79,14 +88,17 @@ async fn accept(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<
         dialer: connection.remote_key().0,
         acceptor: links.config.transport.local_key().0,
     };
+
     let mut incoming = connection.incoming().await?;
     let (hello, _) = incoming.read(HELLO_BYTES_MAX, None).await?;
     let response = handle_hello(links, connection, &hello, &binding).await;
     if let Err(refusal) = &response {
         record_refusal(links, refusal);
     }
+
     incoming.reply(encode_response(&response)).await?;
-    Ok(response.map(drop)?)
+    response?;
+    Ok(())
 }
 
 /// Verifies the hello against each accepted secret. Returns it with the keys that matched.
@@ -101,6 +113,7 @@ fn authenticate(
             result => return result,
         }
     }
+
     Err(Refusal::WrongSecret)
 }
 
@@ -112,15 +125,18 @@ async fn handle_hello(
     binding: &ChannelBinding,
 ) -> Result<Welcome, Refusal> {
     let (hello, keys) = authenticate(links, hello, binding)?;
+
     // Only voters accept connections.
     if !links.local.is_voter() {
         return Err(Refusal::NotAVoter);
     }
+
     if let Some(cause) = links.local.retirement() {
         // Earlier releases could not decode a new refusal, but they show why a connection closed.
         connection.close(cause.close_code(), &cause.to_string());
         return Err(Refusal::NotReady);
     }
+
     // Knowing the secret is not enough to be a voter: the TLS key must match the claimed name.
     if let Some(voter) = &hello.info.voter
         && !links
@@ -129,20 +145,24 @@ async fn handle_hello(
     {
         return Err(Refusal::NotAVoter);
     }
-    let scope = hello.scope()?.filter(|_| hello.info.voter.is_none());
+
+    // A ticket's scope applies only to an observer.
+    let is_observer = hello.info.voter.is_none();
+    let presented_scope = hello.scope()?;
+    let scope = if is_observer { presented_scope } else { None };
     if let Some(scope) = &scope {
         check_ticket(links, scope)?;
     }
-    if hello.info.voter.is_none()
-        && let Some(refusal) = links.split_brain.refuses_observers(&links.outages)
-    {
+    if is_observer && let Some(refusal) = links.split_brain.refusal_for_observers(&links.outages) {
         return Err(refusal);
     }
+
     let local_info = links.local.info();
     let kind = hello.kind;
     let advertised_network = local_info.network;
     let mut peer = validate_peer(links, hello.info, connection.remote_key()).await?;
     peer.scope = scope;
+
     let welcome = Welcome::new(&keys, kind, binding, local_info).ok_or(Refusal::NotReady)?;
     let dialer = peer.id;
     establish_link(links, peer, connection, dialer, advertised_network)?;
@@ -154,6 +174,7 @@ fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
     if scope.time_left(links.config.clock.now_ms()) == Some(Duration::ZERO) {
         return Err(Refusal::Expired);
     }
+
     let handler = links.handler().ok_or(Refusal::NotReady)?;
     let name = scope.ticket_name();
     if handler.is_revoked(name).ok_or(Refusal::NotReady)? {
@@ -166,12 +187,17 @@ fn check_ticket(links: &Links, scope: &TicketScope) -> Result<(), Refusal> {
 /// Authenticates a ticket that a client presents without establishing a link.
 pub(crate) fn check_presented_ticket(links: &Links, ticket: &Ticket) -> Result<(), Refusal> {
     let handler = links.handler().ok_or(Refusal::NotReady)?;
+
     let scope = ticket.scope();
     let encoded = scope.encode();
-    let mut keys = links.keys.iter();
-    if !keys.any(|keys| keys.verify_ticket_key(&encoded, &ticket.key)) {
+    let is_authentic = links
+        .keys
+        .iter()
+        .any(|keys| keys.verify_ticket_key(&encoded, &ticket.key));
+    if !is_authentic {
         return Err(Refusal::WrongSecret);
     }
+
     check_ticket(links, scope)?;
     handler.on_ticket_used(scope);
     Ok(())
@@ -182,12 +208,14 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
     let unresponsive = || LinkError::Unresponsive {
         addr: contact.addr.clone(),
     };
+
     let (mut addresses, resolve_error) = links.contacts.resolver.resolve(&contact.addr).await;
     // A voter's host name may resolve only inside its private network. The relay can still reach it
     // by key.
     if addresses.is_empty() && links.config.transport.has_relay() {
         addresses.push(NO_ADDRESS);
     }
+
     let mut last_error = unresponsive();
     for address in addresses {
         let connection = match connect(links, contact.key, address).await {
@@ -203,15 +231,18 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
                 continue;
             }
         };
+
         last_error = match timeout(HELLO_TIMEOUT, send_hello(links, &connection)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
             Err(_) => unresponsive(),
         };
+
         // The acceptor may already have registered the link, so send it the reason for closing.
         let reason = last_error.to_string();
         match last_error {
-            // A retired dialer was itself refused, so the number is not the acceptor's.
+            // This voter has found the acceptor's disk stale. If this voter has retired, it was
+            // itself refused instead, and the number says nothing about the acceptor's disk.
             LinkError::Refused(Refusal::RolledBack { expected, .. })
                 if links.local.retirement().is_none() =>
             {
@@ -221,14 +252,20 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
             _ => connection.close(code::REFUSED, &reason),
         }
     }
+
+    // If the lookup failed, the dial went to cached addresses or to none, so the failed lookup is
+    // the better explanation for a missing response.
     Err(match (resolve_error, last_error) {
         (Some(reason), LinkError::Unresponsive { addr }) => LinkError::Resolve { addr, reason },
         (_, last_error) => last_error,
     })
 }
 
-/// Connects to a voter. An attempt that got no response repeats its packet only after a second or
-/// more, so another one joins it whenever a new link waits for this voter.
+/// Connects to a voter.
+///
+/// An attempt that got no response repeats its packet only after a second or more, which is too
+/// late for the vetting of a link. Whenever a new link waits for this voter, a further attempt
+/// therefore starts beside the earlier ones, and the first result counts.
 async fn connect(
     links: &Links,
     key: PeerKey,
@@ -238,12 +275,14 @@ async fn connect(
     let attempt = || links.config.transport.dial(key, address);
     let mut attempts = FuturesUnordered::from_iter([attempt()]);
     let mut attempted_at = Instant::now();
+
     loop {
         tokio::select! {
             biased;
             result = attempts.select_next_some() => return result,
             _ = redials.changed() => {}
         }
+
         if attempted_at.elapsed() >= FRESH_ATTEMPT_INTERVAL {
             attempts.push(attempt());
             attempted_at = Instant::now();
@@ -258,6 +297,7 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         dialer: links.config.transport.local_key().0,
         acceptor: connection.remote_key().0,
     };
+
     let local_info = links.local.info();
     let advertised_network = local_info.network;
     let keys = links.keys.first().ok_or(Refusal::NotAVoter)?;
@@ -267,19 +307,23 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         .await?;
     let response =
         decode_response(&response).map_err(|error| Refusal::Malformed(error.to_string()))?;
-    // This may be a false alarm: a frame on another link can overtake the hello and report a higher
-    // record number. Only the local log can confirm a rollback.
+
+    // A refusal as an old copy may be a false alarm, because a frame on another link can overtake
+    // the hello and report a higher record number. Only the local log can confirm a rollback. If it
+    // does, `is_own_disk_current` retires this voter; otherwise the dial is retried.
     if let Err(Refusal::RolledBack { expected, .. }) = response
         && rollback::is_own_disk_current(links, expected)
     {
         return Err(Refusal::NotReady.into());
     }
+
     let welcome = response?;
     welcome.check(keys, hello.kind, &binding)?;
-    let voter = welcome.info.voter.as_ref();
-    let synced = voter.map_or(0, |voter| voter.synced);
+
+    let acceptor = welcome.info.voter.as_ref();
+    let peer_synced = acceptor.map_or(0, |voter| voter.synced);
     let peer = validate_peer(links, welcome.info, connection.remote_key()).await?;
-    let id = peer.id;
+    let peer_id = peer.id;
     let store = store_for(links, &peer, advertised_network);
     establish_link(
         links,
@@ -288,12 +332,13 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
         links.local.id(),
         advertised_network,
     )?;
+
     // Only the dialer records the peer's number during the handshake, because the peer has already
     // admitted it. The acceptor learns the number from the first frame. A rolled-back voter must
     // record nothing: each update appends a log record, which would eventually make its disk look
     // current.
     if let Some(store) = store {
-        store.record_peer_synced(id, synced);
+        store.record_peer_synced(peer_id, peer_synced);
     }
     Ok(())
 }
@@ -309,11 +354,13 @@ async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Resu
         voter: None,
         scope: None,
     };
+
     if let Some(voter) = info.voter {
         rollback::check_peer_disk(links, &voter, incarnation)?;
         if voter.id == links.local.id() || has_live_duplicate(links, voter.id, incarnation).await {
             return Err(Refusal::Duplicate);
         }
+
         peer.id = voter.id;
         peer.voter = Some(Member {
             id: voter.id,
@@ -322,11 +369,12 @@ async fn validate_peer(links: &Arc<Links>, info: PeerInfo, key: PeerKey) -> Resu
             key,
         });
     }
+
     Ok(peer)
 }
 
-/// Returns whether a different process with this voter ID is linked and responds to a ping. One
-/// that does not is presumed dead, and its link is replaced.
+/// Returns whether a different process with this voter ID is linked and responds to a ping. A
+/// process that does not respond is presumed dead, and its link is replaced.
 async fn has_live_duplicate(links: &Links, voter: NodeId, incarnation: u64) -> bool {
     let Some(old) = links
         .link(voter)
@@ -334,6 +382,7 @@ async fn has_live_duplicate(links: &Links, voter: NodeId, incarnation: u64) -> b
     else {
         return false;
     };
+
     timeout(DUPLICATE_PING_TIMEOUT, old.ping()).await == Ok(true)
 }
 
@@ -345,10 +394,11 @@ fn store_for(
     peer: &Peer,
     advertised_network: Option<NetworkId>,
 ) -> Option<Arc<dyn VoterStore>> {
-    links
-        .local
-        .store()
-        .filter(|_| peer.is_voter() && advertised_network.is_some())
+    if peer.is_voter() && advertised_network.is_some() {
+        links.local.store()
+    } else {
+        None
+    }
 }
 
 /// Registers the connection as the link to its peer and spawns the tasks that serve it.
@@ -371,6 +421,7 @@ fn establish_link(
         client_permits: Semaphore::new(client_requests_max(links.local.is_voter())),
         heartbeat_permits: Semaphore::new(HEARTBEAT_STREAMS),
     });
+
     // `add` runs the checks that need the link table: the cluster ID, the feature level and the
     // observer limit.
     if let Err(refusal) = links.add(&link) {
@@ -383,22 +434,20 @@ fn establish_link(
         }
         return Err(refusal);
     }
+
     if links.local.is_voter() && link.peer.is_voter() {
-        links
-            .context
-            .spawn(rollback::run_sync_reports(link.clone()));
+        let sync_reports = rollback::run_sync_reports(link.clone());
+        links.context.spawn(sync_reports);
     }
-    if link.joins_voters() {
-        links
-            .context
-            .spawn(rollback::run_vetting(links.clone(), link.clone()));
+    if link.is_between_voters() {
+        let vetting = rollback::run_vetting(links.clone(), link.clone());
+        links.context.spawn(vetting);
     }
+
     if let Some(scope) = &link.peer.scope {
-        links.context.spawn(serve::close_on_ticket_expiry(
-            links.clone(),
-            link.clone(),
-            scope.clone(),
-        ));
+        let expiry = serve::close_on_ticket_expiry(links.clone(), link.clone(), scope.clone());
+        links.context.spawn(expiry);
+
         if let Some(handler) = links.handler() {
             // Check again: a revocation between the first check and the registration would have
             // missed this link.
@@ -409,6 +458,7 @@ fn establish_link(
             handler.on_ticket_used(scope);
         }
     }
+
     links.context.spawn(serve::run(links.clone(), link));
     Ok(())
 }

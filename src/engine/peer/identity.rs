@@ -63,6 +63,7 @@ pub(crate) struct Identity {
     /// Empty for an observer.
     pub(crate) name: String,
     pub(crate) id: NodeId,
+
     /// The cluster that this voter has joined. Once set, it never changes.
     pub(crate) network: Option<NetworkId>,
     /// The bootstrap proposals that this voter accepted. The last one is current.
@@ -110,8 +111,8 @@ impl Identity {
     /// beforehand. This compare-and-swap makes all voters accept proposals in the same order.
     ///
     /// An earlier proposal may have succeeded without this voter's knowledge, so the new one must
-    /// include a quorum of its members. Those can accept only if they have not joined the earlier
-    /// cluster and never will.
+    /// include a quorum of the earlier one's members. Those members can accept the new proposal
+    /// only if they have not joined the earlier cluster and never will.
     pub(super) fn accept(
         &mut self,
         proposal: NetworkProposal,
@@ -120,30 +121,36 @@ impl Identity {
         if self.network.is_some() || !proposal.is_valid() || !proposal.includes(self.id) {
             return Err(ProposalRejection::Retry);
         }
-        // A retry whose first response was lost.
+
+        // This is a retry of a request whose response was lost.
         if self.proposed_network() == Some(proposal.network) {
             return Ok(());
         }
         if self.proposed_network() != previous {
             return Err(ProposalRejection::Retry);
         }
+
         // A new proposal replaces the older proposals of the same proposer.
         let proposer = proposal.members[0].id;
-        let others = self
+        let kept: Vec<_> = self
             .proposals
             .iter()
-            .filter(|old| old.members[0].id != proposer);
-        let kept: Vec<_> = others.cloned().collect();
+            .filter(|old| old.members[0].id != proposer)
+            .cloned()
+            .collect();
+
         let includes_quorum_of = |old: &NetworkProposal| {
-            let common = old
+            let common_count = old
                 .members
                 .iter()
-                .filter(|member| proposal.includes(member.id));
-            common.count() > old.members.len() / 2
+                .filter(|member| proposal.includes(member.id))
+                .count();
+            common_count > old.members.len() / 2
         };
         if kept.len() == PROPOSALS_MAX || !kept.iter().all(includes_quorum_of) {
             return Err(ProposalRejection::AlreadyPromised);
         }
+
         self.proposals = kept;
         self.proposals.push(proposal);
         Ok(())
@@ -165,9 +172,11 @@ impl Identity {
         if self.network.is_some() {
             return;
         }
+
         while let Some(proposal) = self.proposal() {
             if proposal.network == network {
-                return self.join(network);
+                self.join(network);
+                return;
             }
             if !proposal.includes(peer) {
                 return;

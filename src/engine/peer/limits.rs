@@ -9,16 +9,20 @@ const VOTER_ALLOWANCE: Allowance = Allowance {
     streams_max: 256,
     receive_window_bytes: 8 * 1024 * 1024,
 };
+
 /// How many of a voter's streams may carry client requests. The rest are reserved for Raft.
 pub(super) const VOTER_CLIENT_REQUESTS_MAX: usize = 128;
+
 /// Memory for a voter's partially received requests.
 const VOTER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The concurrent streams granted to an observer.
 pub(super) const OBSERVER_STREAMS_MAX: u32 = 64;
+
 /// How many of an observer's streams may carry client requests. The rest are reserved for
 /// heartbeats, pings and the long-lived streams.
 const OBSERVER_CLIENT_REQUESTS_MAX: usize = 48;
+
 const OBSERVER_ALLOWANCE: Allowance = Allowance {
     streams_max: OBSERVER_STREAMS_MAX,
     receive_window_bytes: 1024 * 1024,
@@ -32,8 +36,10 @@ pub(super) const OPERATOR_LINKS_MAX: usize = 16;
 
 /// The memory that each observer is guaranteed for requests in progress and unsent responses.
 pub(super) const OBSERVER_SHARE_BYTES: usize = 256 * 1024;
+
 /// How much one observer may borrow from the shared pool beyond its share.
 pub(super) const OBSERVER_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// The size of the pool that all observers share.
 pub(super) const OBSERVER_POOL_BYTES_MAX: usize = 256 * 1024 * 1024;
 

@@ -21,9 +21,11 @@ pub(crate) fn lookup(addr: &str) -> impl Future<Output = io::Result<Vec<SocketAd
             let addr = addr.to_owned();
             let resolve = move || tx.send(addr.to_socket_addrs().map(Vec::from_iter));
             let thread = thread::Builder::new().name("once-dns".into());
-            thread.spawn(resolve).map(drop)
+            // Dropping the handle detaches the thread.
+            thread.spawn(resolve).map(|_handle| ())
         }
     };
+
     async move {
         started?;
         rx.await.map_err(io::Error::other)?

@@ -90,31 +90,40 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 pub(crate) trait VoterStore: Send + Sync + 'static {
     /// Returns the number of the last fsynced record in this voter's log. It never decreases.
     fn synced(&self) -> u64;
+
     /// Returns the highest synced record number that each peer has reported.
     fn peers_synced(&self) -> BTreeMap<NodeId, u64>;
+
     /// Returns the highest synced record number that `peer` has reported.
     fn peer_synced(&self, peer: NodeId) -> u64 {
         self.peers_synced().get(&peer).copied().unwrap_or(0)
     }
+
     /// Records a peer's synced record number. It becomes durable with this voter's next fsync.
     fn record_peer_synced(&self, peer: NodeId, synced: u64);
+
     /// Saves the identity, blocking until it is durable. A failure stops the voter.
     fn save_identity(&self, identity: &Identity) -> io::Result<()>;
+
     /// Runs `work` on a thread that may wait for the disk.
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }
+
     /// Returns whether this voter's log holds a vote or an entry.
     fn has_log(&self) -> bool;
+
     /// Returns whether this voter has stored log entries since it started.
     fn has_new_entries(&self) -> bool {
         false
     }
+
     /// Returns the index of the last membership entry that this voter knows to be committed.
     fn members_index(&self) -> u64 {
         0
     }
-    /// Returns whether this voter leads alone, and has no membership entry at that index.
+
+    /// Returns whether this voter leads alone and has no membership entry at that index.
     fn leads_alone_without(&self, _local_id: NodeId, _index: u64) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
@@ -143,9 +152,9 @@ pub(crate) trait Handler: Send + Sync + 'static {
         stream: FrameStream,
     ) -> BoxFuture<'static, ()>;
 
-    /// Returns whether this voter is still a member although a peer announces its removal by the
-    /// membership entry at `at`. That is so if its own membership is newer, its log has diverged
-    /// from the peer's, or it is starting or stopping and cannot tell.
+    /// Returns whether this voter must ignore a peer's notice that the membership entry at `at` has
+    /// removed it. That is the case if its own membership is newer, if its log has diverged from
+    /// the peer's, or if it is starting or stopping and cannot compare them.
     fn is_member_since(&self, at: MembershipPosition) -> bool;
 
     /// Returns whether the named ticket has been revoked, or `None` if this voter is stopping and
@@ -167,13 +176,13 @@ pub(crate) trait Handler: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) enum Work {
     Idle,
-    /// It has such work, and may begin more at any time.
+    /// The node has such work, and may begin more at any time.
     Running,
-    /// It has such work and is stopping, so it will soon be idle.
+    /// The node has such work and is stopping, so it will soon be idle.
     Finishing,
 }
 
-/// Reports the work of this node to a voter that is stopping: see `work`.
+/// Reports the work of this node to a voter that is stopping. The module `work` explains why.
 pub(crate) trait WorkSource: Send + Sync + 'static {
     fn work(&self) -> Work;
 }
@@ -195,15 +204,18 @@ pub(crate) struct Config {
     /// The cluster ID, if this node's ticket names one.
     pub(crate) network_id: Option<NetworkId>,
     pub(crate) access: Access,
+
     /// `None` for an observer.
     pub(crate) voter: Option<VoterConfig>,
     /// The configured voters, including this node if it is one.
     pub(crate) voters: Vec<Contact>,
+
     pub(crate) transport: Arc<dyn Transport>,
     /// The highest feature level that this build supports, as advertised to peers.
     pub(crate) level: u32,
     /// How long a new link between voters waits for the others to report a rolled-back disk.
     pub(crate) witness_timeout: Duration,
+
     pub(crate) limits: Limits,
     pub(crate) metrics: Arc<NodeMetrics>,
     /// The wall clock, used for ticket expiry.
@@ -215,12 +227,14 @@ pub(crate) struct Config {
 /// Starts accepting and dialing on the current runtime.
 pub(crate) fn start(config: Config) -> Arc<Links> {
     let links = Arc::new(Links::new(config));
+
     links.context.spawn(establish::run_acceptor(links.clone()));
     links.context.spawn(dial::run_dialer(links.clone()));
+
     if links.local.is_voter() {
-        links
-            .context
-            .spawn(link::rebind::run_rebind_loop(links.clone()));
+        let rebind_loop = link::rebind::run_rebind_loop(links.clone());
+        links.context.spawn(rebind_loop);
     }
+
     links
 }

@@ -25,18 +25,19 @@ pub(super) const NO_DATA: &str = "its data directory is empty";
 /// Part of the message of `LinkError::Unresponsive`.
 const NO_ANSWER: &str = "no answer";
 
+/// The kind of fault that a report about a voter describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReportedFault {
     CatchingUp,
-    /// It cannot catch up without an operator.
+    /// The voter cannot catch up without an operator.
     CannotCatchUp,
-    /// It has stopped because it decided other values than the leader.
+    /// The voter has stopped because it decided other values than the leader.
     Diverged,
-    /// It is refused, because its disk is an old copy or belongs to another cluster.
+    /// The voter is refused, because its disk is an old copy or belongs to another cluster.
     RefusedDisk,
-    /// It runs with an empty data directory.
+    /// The voter runs with an empty data directory.
     NoData,
-    /// No packet has come back from it.
+    /// No packet has come back from the voter.
     NoAnswer,
     Other,
 }

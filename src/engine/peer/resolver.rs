@@ -60,6 +60,8 @@ impl Resolver {
         if let Ok(literal) = addr.parse() {
             return (vec![literal], None);
         }
+
+        // Without cached addresses there is nothing to dial, so wait however long the lookup takes.
         let (cached, pending) = self.start_or_join(addr);
         let result = if cached.is_empty() {
             pending.result.await
@@ -68,22 +70,25 @@ impl Resolver {
         } else {
             return (cached, Some("the DNS lookup is still pending".into()));
         };
-        let (cached, error) = match result {
+
+        let (addresses, error) = match result {
             Ok(resolved) => (resolved, None),
             Err(error) => (cached, Some(error)),
         };
         if let Some(resolution) = lock(&self.addresses).get_mut(addr) {
-            resolution.cached.clone_from(&cached);
+            resolution.cached.clone_from(&addresses);
             resolution.pending = None;
         }
-        (cached, error)
+        (addresses, error)
     }
 
+    /// Returns the cached addresses of `addr` and its pending lookup, starting one if necessary.
     fn start_or_join(&self, addr: &str) -> (Vec<SocketAddr>, PendingLookup) {
         let mut addresses = lock(&self.addresses);
         if addresses.len() >= ADDRESSES_MAX && !addresses.contains_key(addr) {
             addresses.clear();
         }
+
         let resolution = addresses.entry(addr.into()).or_default();
         let pending = resolution.pending.get_or_insert_with(|| {
             let result =
@@ -93,6 +98,7 @@ impl Resolver {
                 result: result.boxed().shared(),
             }
         });
+
         (resolution.cached.clone(), pending.clone())
     }
 

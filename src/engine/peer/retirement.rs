@@ -1,7 +1,7 @@
 //! Why a data directory must never take part in its cluster again.
 //!
-//! A retired voter closes every connection with the cause. All releases show that text, and this
-//! one also recognizes the close code.
+//! A retired voter closes every connection, and gives the cause as the reason. All releases show
+//! that text, and this release also recognizes the close code.
 
 use super::advice::KEEP_DATA_ADVICE;
 use crate::codec::{Decode, Encode};
@@ -25,7 +25,7 @@ pub(crate) enum Retirement {
 }
 
 impl Retirement {
-    /// Returns a code that `link::code` does not use.
+    /// Returns the close code that announces this cause. It differs from all those in `link::code`.
     pub(super) fn close_code(self) -> u32 {
         match self {
             Self::OldCopy => 5,
@@ -35,7 +35,12 @@ impl Retirement {
 
     /// Returns the retirement that the peer announced when it closed the connection, if any.
     pub(super) fn announced_by(closed: &Closed) -> Option<Self> {
-        let mut causes = [Self::OldCopy, Self::Diverged].into_iter();
-        causes.find(|cause| closed.by_peer && closed.code == Some(cause.close_code()))
+        if !closed.by_peer {
+            return None;
+        }
+
+        [Self::OldCopy, Self::Diverged]
+            .into_iter()
+            .find(|cause| closed.code == Some(cause.close_code()))
     }
 }

@@ -38,16 +38,21 @@ pub(super) async fn run(links: Arc<Links>, link: Arc<Link>) {
             }
         });
     }
+
     if !link.peer.is_voter() {
         // Cancel an observer's requests with its link, or it could accumulate unlimited requests by
         // reconnecting. A voter's requests are few and always complete.
         cancel.cancel();
     }
+
     let closed = link.connection.closed().await;
     check_refusal(&links, &link, &closed);
+
+    // If another link has replaced this one, or this node has dropped it, there is no outage.
     if !links.remove(&link) {
         return;
     }
+
     let is_graceful = matches!(
         closed.code,
         Some(code::SHUTDOWN | code::REPLACED | code::JOINED)
@@ -73,8 +78,11 @@ pub(super) async fn close_on_ticket_expiry(links: Arc<Links>, link: Arc<Link>, s
             }
             tokio::time::sleep(remaining.min(EXPIRY_CHECK_INTERVAL)).await;
         }
+
+        // The ticket never expires.
         std::future::pending::<()>().await;
     };
+
     tokio::select! {
         _ = link.connection.closed() => {}
         () = expiry => link.connection.close(code::REFUSED, "the ticket has expired"),
@@ -89,16 +97,21 @@ async fn handle_incoming(
 ) -> Result<(), TransportError> {
     let read = incoming.read(FRAME_BYTES_MAX + TRAILER_BYTES_MAX, Some(&link.budget));
     let read = timeout(READ_TIMEOUT, read).await;
-    let (mut frame, charge) = read.unwrap_or(Err(TransportError::TimedOut))?;
+    let (mut frame, mut charge) = read.unwrap_or(Err(TransportError::TimedOut))?;
+
     let Some(kind @ kind::REQUEST..=kind::PING) = frame.pop() else {
         // Reject the frame before reading its trailer, which is not a synced record number.
         return Err(TransportError::Malformed("a frame of an unknown kind"));
     };
     link.sync_tracker.strip_trailer(&mut frame)?;
+
     // Release a voter's budget early. Otherwise its pending proposals could block the Raft messages
     // needed to commit them.
     let is_voter = link.peer.is_voter();
-    let charge = charge.filter(|_| !is_voter);
+    if is_voter {
+        drop(charge.take());
+    }
+
     let mut reply = match kind {
         kind::PING => Vec::new(),
         kind::CONTROL => control::handle_request(links, &link.peer, &frame).await,
@@ -107,11 +120,13 @@ async fn handle_incoming(
             // Reset the stream if no handler is installed yet or either end has not joined the
             // cluster.
             let are_both_joined = link.are_both_joined(links.local.is_voter());
-            let handler = links
-                .handler()
-                .filter(|_| are_both_joined)
-                .ok_or(TransportError::Reset)?;
+            let handler = match links.handler() {
+                Some(handler) if are_both_joined => handler,
+                _ => return Err(TransportError::Reset),
+            };
+
             links.checked(link.clone(), Purpose::Requests).await?;
+
             if kind == kind::STREAM {
                 let stream = incoming.into_stream()?;
                 let stream =
@@ -122,22 +137,26 @@ async fn handle_incoming(
             handler.handle_request(link.peer.clone(), frame).await
         }
     };
+
     drop(charge);
     link.sync_tracker.append_trailer(&mut reply);
     let bytes = reply.len();
+
     // An observer's reply is charged to its budget until it is sent, because the observer may never
     // read it.
-    let charge_reply = || {
-        link.budget
-            .try_acquire(bytes)
-            .ok_or(TransportError::OverBudget { bytes })
+    let reply_charge = if is_voter {
+        None
+    } else {
+        let acquired = link.budget.try_acquire(bytes);
+        Some(acquired.ok_or(TransportError::OverBudget { bytes })?)
     };
-    let reply_charge = (!is_voter).then(charge_reply).transpose()?;
+
     let sent = timeout(REPLY_TIMEOUT, incoming.reply(reply)).await;
     drop(reply_charge);
     sent.unwrap_or(Err(TransportError::TimedOut))
 }
 
+/// Counts a request that this node has refused in the metric for its cause.
 fn record_error(links: &Links, error: &TransportError) {
     let metrics = &links.config.metrics;
     match error {

@@ -42,7 +42,7 @@ pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
 /// Waits until every voter of another cluster has linked to this one, for example with a new data
 /// directory. Passes the remaining voters to `report`.
 ///
-/// One that no longer responds still counts, because it may only be partitioned from this voter
+/// A voter that no longer responds still counts, because it may only be partitioned from this voter
 /// and keep serving its own cluster.
 pub(crate) async fn wait_for_split_brain_resolution(links: &Links, report: impl Fn(WaitReason)) {
     let mut outages = links.outages.by_voter.subscribe();
@@ -51,6 +51,7 @@ pub(crate) async fn wait_for_split_brain_resolution(links: &Links, report: impl 
         if foreign.is_empty() {
             return;
         }
+
         report(WaitReason::SplitBrain(foreign));
         // This fails only after `Links` has been dropped.
         let _ = outages.changed().await;
@@ -87,6 +88,7 @@ pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
         if let Some(reason) = network_mismatch(links) {
             return reason;
         }
+
         tokio::select! {
             _ = outages.changed() => {}
             _ = members.changed() => {}
@@ -100,30 +102,36 @@ fn network_mismatch(links: &Links) -> Option<String> {
     // An observer without a cluster may still find one.
     links.local.identity().borrow().network?;
 
-    // A linked voter is about to report the members, which tell the two cases apart.
+    // A linked voter is about to report the members, which are needed to distinguish the two cases.
     if !knows_members(links) && !links.linked_voters().is_empty() {
         return None;
     }
 
     let moved = links.outages.foreign_voters();
-    let voters = links.voters().into_iter().map(|voter| voter.name);
-    let voters: BTreeSet<String> = voters.collect();
-    if moved.iter().filter(|name| voters.contains(*name)).count() > voters.len() / 2 {
+    let voters: BTreeSet<String> = links.voters().into_iter().map(|voter| voter.name).collect();
+    let moved_count = moved.iter().filter(|name| voters.contains(*name)).count();
+    let has_quorum_moved = moved_count > voters.len() / 2;
+    if has_quorum_moved {
         return Some(format!(
             "the cluster was restored or bootstrapped again: {} now belong to another cluster; \
              restart this program, and if the error persists, give it a new ticket",
             moved.join(", ")
         ));
     }
+
     let foreign = links.foreign_voters();
     let is_single_voter = links.contacts.members.borrow().len() == 1;
-    (is_single_voter && !foreign.is_empty())
-        .then(|| split_brain_message(voters.into_iter().chain(foreign)))
+    if is_single_voter && !foreign.is_empty() {
+        return Some(split_brain_message(voters.into_iter().chain(foreign)));
+    }
+
+    None
 }
 
 fn split_brain_message(voters: impl IntoIterator<Item = String>) -> String {
-    let voters: BTreeSet<String> = voters.into_iter().collect();
-    let voters: Vec<String> = voters.into_iter().collect();
+    let sorted_and_distinct: BTreeSet<String> = voters.into_iter().collect();
+    let voters: Vec<String> = sorted_and_distinct.into_iter().collect();
+
     format!(
         "split brain: the voters {} belong to different clusters, so nothing is done; \
          {RECOVERY_ADVICE}",

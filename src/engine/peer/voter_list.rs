@@ -124,10 +124,13 @@ impl VoterList {
             2 | 4 => return Err(VoterListError::Even { voters: count }),
             _ => return Err(VoterListError::TooLarge { voters: count }),
         }
-        let voters = voters
+
+        let mut voters: Vec<_> = voters
             .into_iter()
-            .map(|(name, addr)| ListedVoter { name, addr });
-        let mut voters: Vec<_> = voters.collect();
+            .map(|(name, addr)| ListedVoter { name, addr })
+            .collect();
+
+        // Addresses are compared in canonical form, so that two spellings of one address match.
         let mut addrs = Vec::new();
         for (index, voter) in voters.iter().enumerate() {
             check_voter_name(&voter.name)?;
@@ -137,6 +140,7 @@ impl VoterList {
             }
             addrs.push(addr);
         }
+
         voters.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Self { voters })
     }
@@ -206,6 +210,7 @@ fn canonical_addr(voter: &ListedVoter) -> Result<(String, u16), VoterListError> 
     })
 }
 
+/// Splits `host:port` into its canonical parts. An error completes the sentence "The address ...".
 fn parse_addr(addr: &str) -> Result<(String, u16), &'static str> {
     let (host, port) = addr.rsplit_once(':').ok_or("has no port")?;
     if port.is_empty() {
@@ -214,19 +219,21 @@ fn parse_addr(addr: &str) -> Result<(String, u16), &'static str> {
     if host.is_empty() {
         return Err("has no host");
     }
+
     // `parse` alone would accept "+80".
-    let is_number = port.bytes().all(|b| b.is_ascii_digit());
-    let port = port
-        .parse::<u16>()
-        .ok()
-        .filter(|_| is_number)
-        .ok_or("has a port that is not a number from 0 to 65535")?;
+    let has_only_digits = port.bytes().all(|byte| byte.is_ascii_digit());
+    let port = match port.parse::<u16>() {
+        Ok(number) if has_only_digits => number,
+        _ => return Err("has a port that is not a number from 0 to 65535"),
+    };
+
     if host.starts_with('[') {
         let v6: SocketAddrV6 = format!("{host}:0")
             .parse()
             .map_err(|_| "is not an IPv6 address in its brackets")?;
         return Ok((v6.to_string(), port));
     }
+
     if host.contains(':') {
         return Err("has an IPv6 address without brackets or two ports");
     }
@@ -239,17 +246,21 @@ fn check_host(host: &str) -> Result<(), &'static str> {
     if host.len() > HOST_BYTES_MAX {
         return Err("has a host name longer than 253 bytes");
     }
+
     let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
     if !host.bytes().all(is_allowed) {
         return Err("has a character that no host name has");
     }
+
     let labels = host.strip_suffix('.').unwrap_or(host);
     if labels.split('.').any(str::is_empty) {
         return Err("has a host name with an empty part");
     }
+
     // No top-level domain is numeric, so a host that ends in a number must be an IPv4 address.
     let last_label = labels.rsplit('.').next().unwrap_or(labels);
-    if last_label.bytes().all(|b| b.is_ascii_digit()) && host.parse::<Ipv4Addr>().is_err() {
+    let ends_in_number = last_label.bytes().all(|byte| byte.is_ascii_digit());
+    if ends_in_number && host.parse::<Ipv4Addr>().is_err() {
         return Err("is not an IPv4 address");
     }
     Ok(())

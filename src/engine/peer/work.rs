@@ -44,8 +44,8 @@ pub(crate) async fn wait_for_work_of_peers(links: &Links, grace_ends_at: Instant
     }
 }
 
-/// Returns the most that any connected node needs. A node that does not report its work is added to
-/// `unresponsive` and skipped from then on, because it would delay every round.
+/// Returns the greatest `Work` that any connected node reports. A node that does not report its
+/// work is added to `unresponsive` and skipped from then on, because it would delay every round.
 async fn poll_peers(links: &Links, unresponsive: &mut BTreeSet<NodeId>) -> Work {
     let mut nodes: Vec<NodeId> = links.peers().iter().map(|peer| peer.id).collect();
     nodes.retain(|node| !unresponsive.contains(node));
@@ -55,12 +55,13 @@ async fn poll_peers(links: &Links, unresponsive: &mut BTreeSet<NodeId>) -> Work 
         .map(|node| request_work(links, *node, WORK_TIMEOUT));
     let responses = join_all(requests).await;
 
-    let mut most = Work::Idle;
+    let mut greatest = Work::Idle;
     for (node, response) in nodes.into_iter().zip(responses) {
-        match response {
-            Some(work) => most = most.max(work),
-            None => _ = unresponsive.insert(node),
+        if let Some(work) = response {
+            greatest = greatest.max(work);
+        } else {
+            unresponsive.insert(node);
         }
     }
-    most
+    greatest
 }

@@ -17,20 +17,17 @@ impl Access {
     pub(crate) fn proof_keys(&self, network: &str) -> Vec<ProofKeys> {
         match self {
             Self::Ticket(key, scope) => vec![ProofKeys::from_ticket(*key, scope.encode())],
-            Self::Secret(..) => {
-                let secrets = self.secrets();
-                secrets
-                    .map(|secret| ProofKeys::from_secret(secret, network))
-                    .collect()
-            }
+            Self::Secret(..) => self
+                .secrets()
+                .map(|secret| ProofKeys::from_secret(secret, network))
+                .collect(),
         }
     }
 
     /// Derives the TLS public keys that `voter` may have, one per secret. Empty on a node that has
     /// only a ticket.
     pub(crate) fn voter_keys(&self, network: &str, voter: &str) -> Vec<PeerKey> {
-        let secrets = self.secrets();
-        secrets
+        self.secrets()
             .map(|secret| public_key(&secret.voter_key_seed(network, voter)))
             .collect()
     }

@@ -11,7 +11,7 @@ use crate::codec::{Decode, Encode};
 
 const CONTEXT: &[u8] = b"raft-once admission proof v1";
 
-/// The role in which a node asks to be accepted. The discriminants are part of the wire format.
+/// The role in which a node requests admission. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProofKind {
     /// Holds the secret and a voter's TLS key.
@@ -93,6 +93,7 @@ impl ProofKeys {
         if scope == self.scope {
             return self.clone();
         }
+
         Self {
             voter: self.voter,
             observer: ticket_key(&self.observer, scope),
@@ -128,8 +129,8 @@ impl ProofKeys {
         binding: &ChannelBinding,
     ) -> bool {
         // `blake3::Hash` compares in constant time.
-        let actual = Some(blake3::Hash::from_bytes(proof.0));
-        actual == self.mac(kind, side, binding)
+        let actual = blake3::Hash::from_bytes(proof.0);
+        self.mac(kind, side, binding) == Some(actual)
     }
 
     /// Computes the MAC. It covers `side` to prevent reflection attacks.
@@ -143,6 +144,7 @@ impl ProofKeys {
             ProofKind::Voter => self.voter.as_ref()?,
             ProofKind::Observer => &self.observer,
         };
+
         let message = length_prefixed(&[
             CONTEXT,
             &[side as u8],

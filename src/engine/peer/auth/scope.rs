@@ -52,11 +52,10 @@ impl FromStr for Permission {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let all = [Self::Read, Self::Run, Self::Admin];
-        let permission = all
+        [Self::Read, Self::Run, Self::Admin]
             .into_iter()
-            .find(|permission| permission.to_string() == text);
-        permission.ok_or_else(|| "use read, run or admin".into())
+            .find(|permission| permission.to_string() == text)
+            .ok_or_else(|| "use read, run or admin".into())
     }
 }
 
@@ -163,12 +162,13 @@ impl TicketScope {
         if !has_valid_length || !self.name.bytes().all(is_allowed) {
             return Err(ScopeError::Name);
         }
-        let length = self.namespace.as_ref().map(String::len);
-        if length.is_none_or(|length| (1..=NAMESPACE_BYTES_MAX).contains(&length)) {
-            Ok(())
-        } else {
-            Err(ScopeError::Namespace)
+
+        if let Some(namespace) = &self.namespace
+            && !(1..=NAMESPACE_BYTES_MAX).contains(&namespace.len())
+        {
+            return Err(ScopeError::Namespace);
         }
+        Ok(())
     }
 
     /// Checks that the ticket grants `required` on `group`.
@@ -180,11 +180,11 @@ impl TicketScope {
             GroupKind::Jobs => Permission::Admin,
             _ => required,
         };
+
         let is_in_namespace = self.namespace.as_ref().is_none_or(|namespace| {
-            let group_fns = [GroupId::of_tasks, GroupId::of_jobs, GroupId::of_leases];
-            group_fns
-                .iter()
-                .any(|group_of| group_of(namespace) == group)
+            group == GroupId::of_tasks(namespace)
+                || group == GroupId::of_jobs(namespace)
+                || group == GroupId::of_leases(namespace)
         });
         if is_in_namespace {
             self.allows_permission(required)

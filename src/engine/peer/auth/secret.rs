@@ -146,13 +146,16 @@ impl TryFrom<&[u8]> for Secret {
         if bytes.len() < SECRET_BYTES_MIN {
             return Err(too_short(bytes.len() * 8));
         }
-        let repeats = |period: &usize| bytes[*period..] == bytes[..bytes.len() - period];
+
         // Require the pattern to fit at least twice. Random bytes practically never match over half
-        // their length, but a one-byte overlap matches once in 256 times.
-        let periods = 1..=(bytes.len() / 2).min(SECRET_BYTES_MIN - 1);
-        if let Some(length) = periods.into_iter().find(repeats) {
+        // their length, but a one-byte overlap matches once in 256 times. A pattern that is itself
+        // long enough for a secret may repeat.
+        let period_max = (bytes.len() / 2).min(SECRET_BYTES_MIN - 1);
+        let repeats = |period: &usize| bytes[*period..] == bytes[..bytes.len() - period];
+        if let Some(length) = (1..=period_max).find(repeats) {
             return Err(SecretError::Repeated { bytes: length });
         }
+
         let bytes = bytes.to_vec();
         Ok(Self { bytes })
     }
@@ -171,11 +174,14 @@ impl TryFrom<&str> for Secret {
         if !text.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Self::try_from(text.as_bytes());
         }
+
         // A hex digit carries only four bits, even if an odd count keeps the string from being
         // decoded.
-        if text.len() * 4 < SECRET_BITS_MIN {
-            return Err(too_short(text.len() * 4));
+        let bits = text.len() * 4;
+        if bits < SECRET_BITS_MIN {
+            return Err(too_short(bits));
         }
+
         match HEXLOWER_PERMISSIVE.decode(text.as_bytes()) {
             Ok(bytes) => Self::try_from(&*bytes),
             // An odd number of digits.

@@ -3,6 +3,7 @@
 //! The text form is `once1` followed by the base32 encoding of a versioned body and a checksum. The
 //! checksum detects copying errors only; the key is what authenticates the holder.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
@@ -115,6 +116,7 @@ impl Ticket {
         let derived = blake3::derive_key("raft-once cluster fingerprint v1", &observer_key);
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&derived[..16]);
+
         Self {
             network: network.to_owned(),
             id: None,
@@ -159,18 +161,15 @@ impl Ticket {
 
     /// Encodes the body field by field, which keeps the codec's traits off the public type.
     pub(crate) fn encode(&self, version: u8) -> Vec<u8> {
-        let scope = &self.scope;
         let fingerprint_and_key = (self.cluster, self.key);
-        codec::encode(
-            version,
-            &(
-                &self.network,
-                self.id,
-                scope,
-                fingerprint_and_key,
-                &self.voters,
-            ),
-        )
+        let body = (
+            &self.network,
+            self.id,
+            &self.scope,
+            fingerprint_and_key,
+            &self.voters,
+        );
+        codec::encode(version, &body)
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, MalformedError> {
@@ -188,12 +187,14 @@ impl Ticket {
     fn check(&self) -> Result<(), TicketError> {
         check_network_name(&self.network)?;
         self.scope.check()?;
+
         if self.voters.len() > CONTACTS_MAX {
             return Err(TicketError::Malformed("too many voters".into()));
         }
         self.voter_list()?;
-        let keys = self.voters.iter().map(|voter| voter.key);
-        if keys.collect::<std::collections::BTreeSet<_>>().len() < self.voters.len() {
+
+        let distinct_keys: BTreeSet<_> = self.voters.iter().map(|voter| voter.key).collect();
+        if distinct_keys.len() < self.voters.len() {
             return Err(TicketError::Malformed("two voters share one key".into()));
         }
         Ok(())
@@ -213,12 +214,14 @@ impl FromStr for Ticket {
     fn from_str(text: &str) -> Result<Self, TicketError> {
         let text = text.trim_start_matches('\u{feff}').trim();
         let digits = text.strip_prefix(PREFIX).ok_or(TicketError::NotATicket)?;
+
         // Check the length before allocating.
         if text.len() > TICKET_CHARS_MAX {
             return Err(TicketError::TooLong {
                 chars_max: TICKET_CHARS_MAX,
             });
         }
+
         let bytes = from_base32(digits).ok_or(TicketError::Damaged)?;
         let (body, expected) = bytes
             .split_last_chunk::<CHECKSUM_BYTES>()
@@ -226,6 +229,7 @@ impl FromStr for Ticket {
         if checksum(body) != *expected {
             return Err(TicketError::Damaged);
         }
+
         let ticket = Self::decode(body).map_err(|error| match error {
             MalformedError::Version { found, supported } => TicketError::Version {
                 found,
@@ -254,7 +258,7 @@ impl<'de> Deserialize<'de> for Ticket {
 
 impl fmt::Debug for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let voters = self.voters.iter().map(|v| (&*v.name, &*v.addr));
+        let voters = self.voters.iter().map(|voter| (&*voter.name, &*voter.addr));
         f.debug_struct("Ticket")
             .field("network", &self.network)
             .field("id", &self.id)

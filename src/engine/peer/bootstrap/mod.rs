@@ -81,41 +81,54 @@ pub(crate) async fn run(
     let mut identity_rx = links.local.identity();
     let started_at = Instant::now();
     let mut last_logged = WaitReason::Nothing;
+
     loop {
         changes.mark_unchanged();
         let identity = identity_rx.borrow_and_update().clone();
         let has_log = links.local.store().is_some_and(|store| store.has_log());
+
         if let Some(network) = identity.network {
             report(WaitReason::Nothing);
-            let initialize = initial_membership(&identity).filter(|_| !has_log);
+            // Raft needs its initial membership only while the log is empty.
+            let initialize = if has_log {
+                None
+            } else {
+                initial_membership(&identity)
+            };
             return Ok(BootstrapOutcome {
                 network,
                 initialize,
             });
         }
+
         if has_log {
             return Err(BootstrapError::NoIdentity);
         }
-        let reason = try_bootstrap(links, &identity).await?;
-        let Some(reason) = reason else { continue };
+
+        let Some(reason) = try_bootstrap(links, &identity).await? else {
+            continue;
+        };
+
         // This voter's own proposal also changes its identity. Mark that change as seen, or a
         // rejected proposal would be retried without any delay.
         if identity_rx.borrow_and_update().network.is_some() {
             continue;
         }
+
         if reason != last_logged && started_at.elapsed() >= WARN_DELAY {
             tracing::warn!(voter = identity.name, "not serving yet: {reason}");
             last_logged = reason.clone();
         }
         report(reason);
+
         let retry_delay = links.context.jittered(RETRY_INTERVAL_MS);
-        let _ = timeout(retry_delay, async {
+        let changed = async {
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = identity_rx.changed() => {}
             }
-        })
-        .await;
+        };
+        let _ = timeout(retry_delay, changed).await;
     }
 }
 
@@ -123,10 +136,11 @@ pub(crate) async fn run(
 /// second each, in name order.
 fn initial_membership(identity: &Identity) -> Option<InitialMembership> {
     let proposal = identity.proposal()?;
-    let members = proposal.members.iter();
-    let rank = members
-        .clone()
+    let rank = proposal
+        .members
+        .iter()
         .position(|member| member.id == identity.id)?;
+
     Some(InitialMembership {
         members: proposal.members.clone(),
         delay: Duration::from_secs(rank as u64),
@@ -138,18 +152,23 @@ async fn try_bootstrap(
     links: &Arc<Links>,
     local: &Identity,
 ) -> Result<Option<WaitReason>, BootstrapError> {
+    // A peer that has joined a cluster may show that a proposal which this voter accepted has
+    // succeeded, or that it no longer can.
     let peers = links.peers();
-    let joined_peers = peers
+    let joined_peers: Vec<_> = peers
         .iter()
-        .filter_map(|peer| Some((peer.name()?, peer.id, peer.network?)));
-    let joined_peers: Vec<_> = joined_peers.collect();
+        .filter_map(|peer| Some((peer.name()?, peer.id, peer.network?)))
+        .collect();
     for &(_, id, network) in &joined_peers {
         let observe = move |identity: &mut Identity| identity.observe_joined_peer(id, network);
         links.update_identity(observe).await?;
     }
+
     if links.local.identity().borrow().network.is_some() {
         return Ok(None);
     }
+
+    // If a peer has joined a cluster and this voter could not, it must wait for an invitation.
     // Include peers that are not in the configured list: the list may be outdated and the cluster
     // may have moved to other voters.
     let mut members: Vec<_> = joined_peers
@@ -158,20 +177,9 @@ async fn try_bootstrap(
         .collect();
     if !members.is_empty() {
         members.sort_unstable();
-        let configured = links.contacts.configured_names();
-        let has_empty_disk = |name: &&String| {
-            let peer = links.peer_named(name);
-            **name == local.name || peer.is_some_and(|peer| peer.network.is_none())
-        };
-        let name = local.name.clone();
-        return Ok(Some(
-            if 2 * configured.iter().filter(has_empty_disk).count() > configured.len() {
-                WaitReason::QuorumUnjoined { members }
-            } else {
-                WaitReason::Unjoined { name, members }
-            },
-        ));
+        return Ok(Some(unjoined_reason(links, local, members)));
     }
+
     // Phase one: check that every other voter is empty, and learn which proposal it last accepted.
     let configured = links.contacts.configured_names();
     let others = configured.iter().filter(|name| **name != local.name);
@@ -187,8 +195,11 @@ async fn try_bootstrap(
             Err(reason) => missing.push(reason),
         }
     }
+
     // Only the first voter by name proposes, which avoids competing proposals.
-    if let Some(first) = configured.first().filter(|_| missing.is_empty()) {
+    if missing.is_empty()
+        && let Some(first) = configured.first()
+    {
         if *first != local.name {
             missing.push((first.clone(), MissingReason::IsProposer));
         } else {
@@ -198,7 +209,26 @@ async fn try_bootstrap(
             return Ok(None);
         }
     }
+
     Ok(Some(WaitReason::MissingVoters(missing)))
+}
+
+/// Explains why this voter is not part of the cluster that the voters in `members` have joined.
+fn unjoined_reason(links: &Links, local: &Identity, members: Vec<String>) -> WaitReason {
+    let configured = links.contacts.configured_names();
+    let has_empty_disk = |name: &&String| {
+        let peer = links.peer_named(name);
+        **name == local.name || peer.is_some_and(|peer| peer.network.is_none())
+    };
+    let empty_count = configured.iter().filter(has_empty_disk).count();
+
+    let is_quorum_empty = 2 * empty_count > configured.len();
+    if is_quorum_empty {
+        WaitReason::QuorumUnjoined { members }
+    } else {
+        let name = local.name.clone();
+        WaitReason::Unjoined { name, members }
+    }
 }
 
 /// Checks that a voter can found a cluster with this one. Returns it with the proposal that it last
@@ -211,18 +241,19 @@ async fn query_state(
     let peer = links
         .peer_named(name)
         .ok_or_else(|| not_linked_reason(links, name))?;
-    match send_request(links, peer.id, ControlRequest::State).await {
-        Some(ControlResponse::State(peer_state))
-            if peer_state.configured != local_state.configured =>
-        {
-            Err(MissingReason::ListMismatch(peer_state.configured))
-        }
-        Some(ControlResponse::State(peer_state)) if peer_state.has_log => {
-            Err(MissingReason::HasLog)
-        }
-        Some(ControlResponse::State(peer_state)) => Ok((peer, peer_state.accepted)),
-        _ => Err(MissingReason::Unresponsive),
+
+    let response = send_request(links, peer.id, ControlRequest::State).await;
+    let Some(ControlResponse::State(peer_state)) = response else {
+        return Err(MissingReason::Unresponsive);
+    };
+
+    if peer_state.configured != local_state.configured {
+        return Err(MissingReason::ListMismatch(peer_state.configured));
     }
+    if peer_state.has_log {
+        return Err(MissingReason::HasLog);
+    }
+    Ok((peer, peer_state.accepted))
 }
 
 /// Phase two: proposes a new cluster and joins it if every voter accepts. Returns the voters that
@@ -232,6 +263,7 @@ async fn propose(
     local: &Identity,
     others: Vec<(Arc<Peer>, Option<NetworkId>)>,
 ) -> Result<Vec<(String, MissingReason)>, BootstrapError> {
+    // The cluster's ID records the highest feature level that all founders support.
     let local_member = links.local.member();
     let members = others.iter().filter_map(|(peer, _)| peer.voter.clone());
     let levels = others.iter().map(|(peer, _)| peer.level);
@@ -240,22 +272,20 @@ async fn propose(
         network: NetworkId::founded_at(level, links.context.random()),
         members: local_member.into_iter().chain(members).collect(),
     };
+
+    // Accept the proposal locally first, so that it is durable before any peer learns of it.
     let local_previous = local.proposal().map(|previous| previous.network);
     let local_proposal = proposal.clone();
     let accept = move |identity: &mut Identity| identity.accept(local_proposal, local_previous);
     if let Err(reason) = links.update_identity(accept).await? {
         return Ok(vec![(local.name.clone(), MissingReason::Rejected(reason))]);
     }
+
     let requests = others.into_iter().map(|(peer, previous)| {
         let proposal = proposal.clone();
         async move {
-            let reason = match send_request(
-                links,
-                peer.id,
-                ControlRequest::Propose { proposal, previous },
-            )
-            .await
-            {
+            let request = ControlRequest::Propose { proposal, previous };
+            let reason = match send_request(links, peer.id, request).await {
                 Some(ControlResponse::Accepted) => return None,
                 Some(ControlResponse::Rejected(reason)) => MissingReason::Rejected(reason),
                 _ => MissingReason::Unresponsive,
@@ -264,6 +294,7 @@ async fn propose(
         }
     });
     let missing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+
     if missing.is_empty() {
         let commit = move |identity: &mut Identity| identity.commit(proposal.network);
         links.update_identity(commit).await?;
@@ -278,12 +309,9 @@ pub(super) async fn send_request(
     request: ControlRequest,
 ) -> Option<ControlResponse> {
     let link = links.link(voter)?;
-    let response = timeout(
-        RESPONSE_TIMEOUT,
-        link.request(kind::CONTROL, request.encode()),
-    )
-    .await;
-    ControlResponse::decode(&response.ok()?.ok()?).ok()
+    let sending = link.request(kind::CONTROL, request.encode());
+    let response = timeout(RESPONSE_TIMEOUT, sending).await.ok()?.ok()?;
+    ControlResponse::decode(&response).ok()
 }
 
 /// Notifies an unjoined voter, or one that missed the bootstrap, that it is a member of this
@@ -308,6 +336,7 @@ pub(crate) async fn notify_removed(
     notify(links, voter, ControlRequest::Removed { members_at }).await
 }
 
+/// Sends a notice of a membership change, once the link to the voter has passed its checks.
 async fn notify(links: &Links, voter: NodeId, request: ControlRequest) -> Result<(), CallError> {
     let link = links.link(voter).ok_or(CallError::NoLink(voter))?;
 

@@ -88,7 +88,9 @@ pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
         peer.is_some_and(|peer| peer.network.is_none() && !is_bootstrapping(links, &peer))
     };
     let empty_count = names.iter().filter(has_empty_disk).count();
-    links.local.identity().borrow().network.is_some() && 2 * empty_count > names.len()
+
+    let has_joined = links.local.identity().borrow().network.is_some();
+    has_joined && 2 * empty_count > names.len()
 }
 
 /// Returns whether `peer` agreed to found this cluster and has yet to learn that the bootstrap
@@ -107,11 +109,13 @@ pub(crate) fn unjoined_advice(name: &str) -> String {
 
 /// Infers from an observer's links which voters block the bootstrap.
 pub(crate) fn observer_wait_reason(links: &Links) -> WaitReason {
+    // The observer knows of a bootstrap only if it reaches voters, and none of them has a cluster.
     let peers = links.peers();
-    let mut voters = peers.iter().filter(|peer| peer.is_voter()).peekable();
-    if voters.peek().is_none() || voters.any(|voter| voter.network.is_some()) {
+    let voters: Vec<_> = peers.iter().filter(|peer| peer.is_voter()).collect();
+    if voters.is_empty() || voters.iter().any(|voter| voter.network.is_some()) {
         return WaitReason::Nothing;
     }
+
     let configured = links.contacts.configured_names().into_iter();
     let missing: Vec<_> = configured
         .filter(|name| links.peer_named(name).is_none())
@@ -120,6 +124,7 @@ pub(crate) fn observer_wait_reason(links: &Links) -> WaitReason {
             (name, reason)
         })
         .collect();
+
     if missing.is_empty() {
         WaitReason::Nothing
     } else {
@@ -128,6 +133,8 @@ pub(crate) fn observer_wait_reason(links: &Links) -> WaitReason {
 }
 
 pub(super) fn not_linked_reason(links: &Links, voter: &str) -> MissingReason {
-    let error = links.link_error(voter);
-    error.map_or(MissingReason::NotLinked, MissingReason::Unreachable)
+    match links.link_error(voter) {
+        Some(error) => MissingReason::Unreachable(error),
+        None => MissingReason::NotLinked,
+    }
 }

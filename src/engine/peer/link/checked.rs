@@ -1,7 +1,8 @@
 //! A link that is safe to use.
 //!
-//! A registered link is authenticated, but two checks may still be running on it. `Links::checked`
-//! waits for both, and the layers above can reach a peer only through its result.
+//! A registered link is authenticated, but two checks may still be running on it: the vetting for a
+//! rolled-back disk, and an observer's check for a split brain. `Links::checked` waits for both,
+//! and the layers above can reach a peer only through its result.
 
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ use crate::engine::transport::TransportError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Requests,
-    /// A watch stream. An observer needs its first update to rule out a split brain, and must pass
-    /// each one to `confirm_members` before it trusts it.
+    /// A watch stream, which does not wait for the split-brain check because that check needs the
+    /// stream's first update. An observer must instead pass each update to `confirm_members` before
+    /// it trusts that update.
     Watch,
 }
 
@@ -34,7 +36,8 @@ impl CheckedLink {
         frame: Vec<u8>,
         is_heartbeat: bool,
     ) -> Result<Vec<u8>, CallError> {
-        // This cannot fail, because the semaphores are never closed.
+        // A heartbeat takes whichever kind of permit is free first. Acquiring cannot fail, because
+        // the semaphores are never closed.
         let _permit = tokio::select! {
             biased;
             permit = self.0.client_permits.acquire() => permit,

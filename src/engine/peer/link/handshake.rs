@@ -21,6 +21,10 @@ pub(crate) const HELLO_VERSION: u8 = 4;
 
 const REFUSAL_VERSION: u8 = 1;
 
+/// The first byte of the acceptor's response.
+const WELCOME_TAG: u8 = 0;
+const REFUSAL_TAG: u8 = 1;
+
 /// The largest handshake frame, which bounds what an unauthenticated peer can make a node read.
 pub(crate) const HELLO_BYTES_MAX: usize = 1_024;
 
@@ -82,6 +86,7 @@ impl Hello {
             Some(_) => ProofKind::Voter,
             None => ProofKind::Observer,
         };
+
         Some(Self {
             kind,
             proof: keys.prove(kind, ConnectionSide::Dialer, binding)?,
@@ -108,17 +113,21 @@ impl Hello {
         keys: &ProofKeys,
         binding: &ChannelBinding,
     ) -> Result<(Self, ProofKeys), Refusal> {
+        // A frame that is too short gets the same refusal as a wrong proof, because the dialer is
+        // not authenticated yet.
         let (kind, rest) = bytes.split_first().ok_or(Refusal::WrongSecret)?;
         let kind = ProofKind::from_u8(*kind).ok_or(Refusal::WrongSecret)?;
         let (proof, rest) = rest.split_first_chunk::<32>().ok_or(Refusal::WrongSecret)?;
         let (length, rest) = rest.split_first_chunk::<2>().ok_or(Refusal::WrongSecret)?;
         let length = usize::from(u16::from_le_bytes(*length));
         let (scope, body) = rest.split_at_checked(length).ok_or(Refusal::WrongSecret)?;
+
         let proof = Proof(*proof);
         let keys = keys.for_scope(scope);
         if !keys.verify(&proof, kind, ConnectionSide::Dialer, binding) {
             return Err(Refusal::WrongSecret);
         }
+
         let body = body
             .strip_suffix(&[kind::HELLO])
             .ok_or_else(|| Refusal::Malformed("the hello is not terminated".into()))?;
@@ -129,6 +138,7 @@ impl Hello {
             other => Refusal::Malformed(other.to_string()),
         })?;
         info.check(kind)?;
+
         let hello = Self {
             kind,
             proof,
@@ -141,9 +151,14 @@ impl Hello {
     /// Decodes the ticket's scope. `None` means that the dialer has the secret, which lets an
     /// observer do everything but vote.
     pub(crate) fn scope(&self) -> Result<Option<TicketScope>, Refusal> {
-        let scope = Some(&self.scope).filter(|scope| !scope.is_empty());
-        let scope = scope.map(|scope| TicketScope::decode(scope)).transpose();
-        scope.map_err(|error| Refusal::Malformed(error.to_string()))
+        if self.scope.is_empty() {
+            return Ok(None);
+        }
+
+        match TicketScope::decode(&self.scope) {
+            Ok(scope) => Ok(Some(scope)),
+            Err(error) => Err(Refusal::Malformed(error.to_string())),
+        }
     }
 }
 
@@ -181,20 +196,20 @@ impl Welcome {
     }
 }
 
-/// Encodes the acceptor's response: a 0 and the versioned welcome, or a 1 and the refusal.
+/// Encodes the acceptor's response: a tag, followed by the versioned welcome or refusal.
 pub(crate) fn encode_response(response: &Result<Welcome, Refusal>) -> Vec<u8> {
     let (tag, body) = match response {
-        Ok(welcome) => (0, codec::encode(HELLO_VERSION, welcome)),
-        Err(refusal) => (1, codec::encode(REFUSAL_VERSION, refusal)),
+        Ok(welcome) => (WELCOME_TAG, codec::encode(HELLO_VERSION, welcome)),
+        Err(refusal) => (REFUSAL_TAG, codec::encode(REFUSAL_VERSION, refusal)),
     };
     [&[tag], &body[..]].concat()
 }
 
 pub(crate) fn decode_response(bytes: &[u8]) -> Result<Result<Welcome, Refusal>, MalformedError> {
     let (tag, body) = bytes.split_first().ok_or(MalformedError::Empty)?;
-    match tag {
-        0 => codec::decode(HELLO_VERSION, body).map(Ok),
-        1 => codec::decode(REFUSAL_VERSION, body).map(Err),
+    match *tag {
+        WELCOME_TAG => codec::decode(HELLO_VERSION, body).map(Ok),
+        REFUSAL_TAG => codec::decode(REFUSAL_VERSION, body).map(Err),
         other => Err(MalformedError::Body(format!(
             "unknown response tag {other}"
         ))),

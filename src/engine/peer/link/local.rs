@@ -19,11 +19,13 @@ pub(crate) struct LocalNode {
     identity: watch::Sender<Identity>,
     /// Serializes changing and saving the identity.
     update_lock: Mutex<()>,
+
     /// A random number that identifies this process start.
     incarnation: u64,
     key: PeerKey,
     /// The highest feature level that this build supports.
     level: u32,
+
     /// `None` on an observer.
     voter: Option<LocalVoter>,
     /// Set once this voter has left the cluster permanently. It has no links from then on.
@@ -106,8 +108,9 @@ impl LocalNode {
         })
     }
 
-    /// Applies `change` to a copy of the identity. If that differs, a voter saves it, and then
-    /// `publish` must pass it to [`set_identity`](Self::set_identity). This blocks on the disk.
+    /// Applies `change` to a copy of the identity. If the copy then differs, a voter saves it, and
+    /// `publish` is called, which must pass it to [`set_identity`](Self::set_identity). This blocks
+    /// on the disk.
     pub(super) fn update_blocking<T>(
         &self,
         change: impl FnOnce(&mut Identity) -> T,

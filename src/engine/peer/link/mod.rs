@@ -45,14 +45,14 @@ pub(super) mod kind {
     pub(crate) const PING: u8 = 4;
 }
 
-/// Connection close codes. `Retirement::close_code` has the next two.
+/// Connection close codes. `Retirement::close_code` uses 5 and 6.
 pub(super) mod code {
     pub(crate) const REPLACED: u32 = 1;
     pub(crate) const REFUSED: u32 = 2;
     pub(crate) const SHUTDOWN: u32 = 3;
     /// This node has joined a cluster, so its handshake information is stale.
     pub(crate) const JOINED: u32 = 4;
-    /// The dialer remembers a later state of the acceptor's disk. `Retirement` has 5 and 6.
+    /// The dialer remembers a later state of the acceptor's disk.
     pub(crate) const STALE_DISK: u32 = 7;
 }
 
@@ -92,9 +92,11 @@ impl Peer {
         if !self.is_voter() || self.level >= required {
             return Ok(());
         }
-        let found = self.level as u8;
-        let supported = required as u8;
-        Err(Refusal::UnknownVersion { found, supported })
+
+        Err(Refusal::UnknownVersion {
+            found: self.level as u8,
+            supported: required as u8,
+        })
     }
 
     pub(super) fn name(&self) -> Option<&str> {
@@ -135,9 +137,11 @@ pub(super) struct Link {
     pub(super) dialer: NodeId,
     /// The cluster ID that this node advertised in the handshake.
     pub(super) advertised_network: Option<NetworkId>,
+
     pub(super) sync_tracker: Arc<SyncTracker>,
     /// Set once the link may carry requests and streams: see `rollback::vetting`.
     pub(super) vetted: SetOnce<()>,
+
     /// Bounds the memory that the peer can consume on this node.
     pub(super) budget: Arc<Budget>,
     /// Limits concurrent client requests, reserving the other streams for Raft. Otherwise requests
@@ -158,7 +162,7 @@ impl Link {
     }
 
     /// Returns whether both ends are voters of the cluster. Only such a link is vetted.
-    pub(super) fn joins_voters(&self) -> bool {
+    pub(super) fn is_between_voters(&self) -> bool {
         self.sync_tracker.is_tracking() && self.peer.network.is_some()
     }
 
@@ -182,15 +186,17 @@ impl Link {
     ) -> Result<Vec<u8>, TransportError> {
         self.sync_tracker.append_trailer(&mut frame);
         frame.push(kind);
+
         let reply_bytes_max = if self.peer.is_voter() {
             FRAME_BYTES_MAX
         } else {
             OBSERVER_REPLY_BYTES_MAX
         };
-        let reply = self
+        let mut reply = self
             .connection
-            .request(frame, reply_bytes_max + SYNCED_BYTES);
-        let mut reply = reply.await?;
+            .request(frame, reply_bytes_max + SYNCED_BYTES)
+            .await?;
+
         self.sync_tracker.strip_trailer(&mut reply)?;
         Ok(reply)
     }
@@ -198,10 +204,12 @@ impl Link {
     /// Opens a long-lived stream. Its first frame is empty apart from the trailer.
     pub(super) async fn open(&self) -> Result<FrameStream, TransportError> {
         let mut stream = self.connection.open().await?;
+
         let mut first_frame = Vec::with_capacity(TRAILER_BYTES_MAX);
         self.sync_tracker.append_trailer(&mut first_frame);
         first_frame.push(kind::STREAM);
         stream.sender.send(first_frame).await?;
+
         Ok(FrameStream::new(
             stream,
             self.sync_tracker.clone(),

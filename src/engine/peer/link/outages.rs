@@ -35,8 +35,10 @@ pub(crate) struct Outage {
     key_mismatch_since: Option<Instant>,
     /// Set if the voter belonged to another cluster when it last responded.
     network_mismatch: Option<Refusal>,
-    /// Why the voter has retired. It may have exited since, which would explain less.
+    /// Why the voter has retired. It takes precedence over `last_error`, because the voter may have
+    /// exited since, and a missing response would explain less.
     retirement: Option<Retirement>,
+    /// The errors that have been logged as warnings during this outage.
     logged: Vec<LinkError>,
 }
 
@@ -63,15 +65,17 @@ impl Outages {
                 retirement: None,
                 logged: Vec::new(),
             });
+
             // A ticket does not become valid again because the voter has become unreachable.
-            let is_ticket_over = matches!(
+            let has_ticket_ended = matches!(
                 outage.last_error,
                 LinkError::Refused(Refusal::Revoked { .. } | Refusal::Expired)
             );
-            if !is_ticket_over || error.permanent_refusal().is_some() {
+            if !has_ticket_ended || error.permanent_refusal().is_some() {
                 outage.last_error = error.clone();
             }
 
+            // These findings outlast later errors.
             if matches!(error, LinkError::KeyMismatch { .. }) {
                 outage.key_mismatch_since.get_or_insert_with(Instant::now);
             }
@@ -81,6 +85,7 @@ impl Outages {
             if let LinkError::Retired(cause) = error {
                 outage.retirement = Some(*cause);
             }
+
             let is_due = error.is_permanent() || outage.since.elapsed() >= WARN_DELAY;
             let is_new = outage.logged.len() < REASONS_MAX && !outage.logged.contains(error);
             should_warn = is_due && is_new;
@@ -94,8 +99,11 @@ impl Outages {
     /// Ends the outage of a voter that is linked again.
     pub(crate) fn clear(&self, name: &str) {
         let mut outage = None;
-        let remove = |outages: &mut BTreeMap<_, _>| outage = outages.remove(name);
-        self.by_voter.send_modify(remove);
+        self.by_voter.send_modify(|outages| {
+            outage = outages.remove(name);
+        });
+
+        // Warn of the end only if there was a warning of the outage.
         if outage.is_some_and(|outage| !outage.logged.is_empty()) {
             tracing::warn!(voter = name, "reconnected to a voter");
         }
@@ -104,8 +112,10 @@ impl Outages {
     pub(crate) fn last_error(&self, name: &str) -> Option<LinkError> {
         let outages = self.by_voter.borrow();
         let outage = outages.get(name)?;
-        let retired = outage.retirement.map(LinkError::Retired);
-        Some(retired.unwrap_or_else(|| outage.last_error.clone()))
+        match outage.retirement {
+            Some(cause) => Some(LinkError::Retired(cause)),
+            None => Some(outage.last_error.clone()),
+        }
     }
 
     pub(crate) fn retirement(&self, name: &str) -> Option<Retirement> {
@@ -116,31 +126,35 @@ impl Outages {
     /// linked, because an unresponsive one may still have its data.
     pub(crate) fn foreign_voters(&self) -> Vec<String> {
         let outages = self.by_voter.borrow();
-        let foreign = outages
+        outages
             .iter()
-            .filter(|(_, outage)| outage.network_mismatch.is_some());
-        foreign.map(|(name, _)| name.clone()).collect()
+            .filter(|(_, outage)| outage.network_mismatch.is_some())
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// Clears all recorded mismatches. An observer that adopts a cluster must check every voter
     /// again.
     pub(crate) fn clear_network_mismatches(&self) {
         self.by_voter.send_modify(|outages| {
-            let outages = outages.values_mut();
-            outages.for_each(|outage| outage.network_mismatch = None);
+            for outage in outages.values_mut() {
+                outage.network_mismatch = None;
+            }
         });
     }
 
     /// Returns the refusal of a voter that belongs to another cluster, if there is one.
     pub(crate) fn foreign_cluster_refusal(&self) -> Option<Refusal> {
         let outages = self.by_voter.borrow();
-        let mut mismatches = outages.values().map(|outage| &outage.network_mismatch);
-        mismatches.find_map(Clone::clone)
+        outages
+            .values()
+            .find_map(|outage| outage.network_mismatch.clone())
     }
 
     /// Returns one of the voters' errors if it is certain that they do not admit this node. That
     /// takes permanent refusals by `quorum` voters, or a refusal or the wrong key from all of
-    /// `voters`. The last refusal of a voter that `is_dialed` no longer may be out of date.
+    /// `voters`. A voter counts toward the quorum only if it `is_dialed`, because otherwise its
+    /// last refusal may be out of date.
     ///
     /// A wrong key proves less than a refusal, because it is also what a stale address presents.
     /// A node that `was_accepted` before therefore gives DNS time to catch up. Each redial records
@@ -156,9 +170,12 @@ impl Outages {
             let LinkError::KeyMismatch { addr } = &outage.last_error else {
                 return false;
             };
+
             let is_recent = |since: Instant| since.elapsed() < STALE_DNS_TIMEOUT;
             let is_host_name = addr.parse::<SocketAddr>().is_err();
-            !(was_accepted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent))
+            let may_be_stale_dns =
+                was_accepted && is_host_name && outage.key_mismatch_since.is_some_and(is_recent);
+            !may_be_stale_dns
         };
         let is_refusal = |outage: &&Outage| match outage.last_error.permanent_refusal() {
             // This is the other voter's fault. A voter whose own disk is refused retires instead.
@@ -167,8 +184,9 @@ impl Outages {
         };
 
         let outages = self.by_voter.borrow();
-        let current = outages.iter().filter(|(name, _)| is_dialed(name));
-        let refusals: Vec<&Outage> = current
+        let refusals: Vec<&Outage> = outages
+            .iter()
+            .filter(|(name, _)| is_dialed(name))
             .map(|(_, outage)| outage)
             .filter(is_refusal)
             .collect();
@@ -180,6 +198,7 @@ impl Outages {
         let proof = if refusals.len() >= quorum {
             refusals
         } else {
+            // The result is `None` as soon as one of the voters does not reject this node.
             voters.iter().map(rejecting).collect::<Option<_>>()?
         };
         Some(proof.first()?.last_error.clone())

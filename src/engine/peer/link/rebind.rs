@@ -22,14 +22,17 @@ pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
         match transport.rebind_due() {
             RebindDue::No => continue,
             RebindDue::WhenIdle if !is_idle(&links) => continue,
-            _ => {}
+            RebindDue::WhenIdle | RebindDue::Now => {}
         }
+
         let is_prepared = match links.handler() {
             Some(handler) => handler.prepare_rebind().await,
             None => true,
         };
+
         // Check again after the leadership transfer: the new leader may itself have just rebound.
-        if transport.rebind_due() == RebindDue::Now || is_prepared && is_idle(&links) {
+        let is_urgent = transport.rebind_due() == RebindDue::Now;
+        if is_urgent || (is_prepared && is_idle(&links)) {
             links.close_where(code::REPLACED, |_| {
                 Some("this voter is rebinding its socket".into())
             });

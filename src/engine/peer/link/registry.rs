@@ -43,18 +43,23 @@ pub(crate) struct Links {
     pub(crate) local: LocalNode,
     /// Every accepted set of keys. This node authenticates itself with the first.
     pub(crate) keys: Vec<ProofKeys>,
+
     pub(in crate::engine::peer) contacts: Contacts,
     pub(crate) outages: Outages,
     pub(crate) split_brain: SplitBrainGuard,
     /// Notified when every voter that is not linked should be dialed without delay.
     pub(in crate::engine::peer) redials: watch::Sender<()>,
+
     table: Mutex<LinkTable>,
     /// Incremented when a link to a voter is added or removed.
     changes_tx: watch::Sender<u64>,
+
     handler: OnceLock<Weak<dyn Handler>>,
     work_source: OnceLock<Weak<dyn WorkSource>>,
+
     /// The feature level that a voter must support to be linked.
     required_level: AtomicU32,
+
     /// The memory that observers can borrow beyond their own shares.
     pub(crate) observer_pool: Arc<BytePool>,
     /// The handshakes in progress: index 0 for unauthenticated peers, index 1 for holders of
@@ -134,16 +139,20 @@ impl Links {
         }
     }
 
-    /// Takes this voter out of the cluster permanently, and tells its peers why.
+    /// Takes this voter out of the cluster permanently, and sends its peers the cause.
     pub(crate) fn retire(&self, cause: Retirement) {
-        // Set it before taking the links, so that one that is added concurrently sees it.
-        if self.local.set_retired(cause) {
-            self.publish_diverged();
-            let links = self.take_all(&mut self.table());
-            for link in links {
-                link.connection
-                    .close(cause.close_code(), &cause.to_string());
-            }
+        // Record the retirement before taking the links, so that a link that is added concurrently
+        // is refused.
+        let is_first_retirement = self.local.set_retired(cause);
+        if !is_first_retirement {
+            return;
+        }
+        self.publish_diverged();
+
+        let links = self.take_all(&mut self.table());
+        for link in links {
+            link.connection
+                .close(cause.close_code(), &cause.to_string());
         }
     }
 
@@ -161,11 +170,11 @@ impl Links {
         let Some(handler) = self.handler() else {
             return;
         };
+
         self.close_where(code::REFUSED, |peer| {
             let ticket = peer.scope.as_ref()?.ticket_name();
-            handler
-                .is_revoked(ticket)?
-                .then(|| "the ticket was revoked".into())
+            let is_revoked = handler.is_revoked(ticket)?;
+            is_revoked.then(|| "the ticket was revoked".into())
         });
     }
 
@@ -173,8 +182,11 @@ impl Links {
     pub(crate) fn require_level(&self, level: u32) {
         // Store the level before scanning the table, so that a link added concurrently sees it.
         self.required_level.store(level, Ordering::SeqCst);
-        let refusal_reason = |peer: &Peer| Some(peer.check_level(level).err()?.to_string());
-        self.close_where(code::REFUSED, refusal_reason);
+
+        self.close_where(code::REFUSED, |peer| {
+            let refusal = peer.check_level(level).err()?;
+            Some(refusal.to_string())
+        });
     }
 
     /// Returns the feature level that this voter has applied, or 0 on an observer.
@@ -210,11 +222,10 @@ impl Links {
     /// Returns the linked voter with this name. If two disks claim the name, prefers the one that
     /// has joined a cluster.
     pub(crate) fn peer_named(&self, name: &str) -> Option<Arc<Peer>> {
-        let candidates = self
-            .peers()
+        self.peers()
             .into_iter()
-            .filter(|peer| peer.name() == Some(name));
-        candidates.max_by_key(|peer| peer.network.is_some())
+            .filter(|peer| peer.name() == Some(name))
+            .max_by_key(|peer| peer.network.is_some())
     }
 
     /// Returns the linked voters that have joined this node's cluster.
@@ -239,9 +250,14 @@ impl Links {
         if let Some(cause) = self.local.retirement() {
             return Some(LinkError::Retired(cause));
         }
-        let stalled = self.contacts.stalled_lookup(name);
-        let stalled = stalled.filter(|_| self.peer_named(name).is_none());
-        self.outages.last_error(name).or(stalled)
+
+        // A pending DNS lookup is no error if the voter is linked anyway, for example because it
+        // has dialed this node.
+        let stalled_lookup = match self.contacts.stalled_lookup(name) {
+            Some(error) if self.peer_named(name).is_none() => Some(error),
+            _ => None,
+        };
+        self.outages.last_error(name).or(stalled_lookup)
     }
 
     /// Records why the named voter is not linked.
@@ -255,12 +271,16 @@ impl Links {
 
     /// Updates the gauge of the voters that have diverged and were neither replaced nor removed.
     fn publish_diverged(&self) {
-        let names: BTreeSet<String> = self.voters().into_iter().map(|it| it.name).collect();
-        let causes = names.iter().map(|name| self.outages.retirement(name));
-        let causes = causes.chain([self.local.retirement()]);
-        let diverged = causes.filter(|cause| *cause == Some(Retirement::Diverged));
+        let names: BTreeSet<String> = self.voters().into_iter().map(|voter| voter.name).collect();
+
+        let diverged_count = names
+            .iter()
+            .map(|name| self.outages.retirement(name))
+            .chain([self.local.retirement()])
+            .filter(|cause| *cause == Some(Retirement::Diverged))
+            .count();
         let gauge = &self.config.metrics.diverged_voters;
-        gauge.set(diverged.count() as u64);
+        gauge.set(diverged_count as u64);
     }
 
     /// Returns the names of the configured voters, sorted.
@@ -321,8 +341,9 @@ impl Links {
         purpose: Purpose,
     ) -> Result<CheckedLink, TransportError> {
         // Between voters, either end may be an old copy until the other voters have been consulted.
-        // The waits are boxed, because this function is part of every request's future.
-        if link.joins_voters() && !link.vetted.initialized() {
+        // Both waits are boxed, because this function is part of every request's future, which
+        // would otherwise grow by their size.
+        if link.is_between_voters() && !link.vetted.initialized() {
             let vetted = Box::pin(async {
                 tokio::select! {
                     biased;
@@ -341,8 +362,8 @@ impl Links {
         Ok(CheckedLink(link))
     }
 
-    /// Returns the link to a voter once it has passed the checks. Fails immediately unless there is
-    /// one, and both its ends have joined the cluster.
+    /// Returns the link to a voter once it has passed the checks. Fails immediately if there is no
+    /// link, or if one of its ends has not joined the cluster.
     pub(crate) async fn voter_link(
         &self,
         to: NodeId,
@@ -397,14 +418,20 @@ impl Links {
 
     // Adding and removing links.
 
-    /// Registers an admitted link. After a simultaneous dial, both ends keep the link dialed by the
-    /// lower ID and serve the other for `LINGER_TIMEOUT`.
+    /// Registers an admitted link.
+    ///
+    /// If two voters dial each other simultaneously, they get two links. Both ends then keep the
+    /// link that the lower ID has dialed, and serve the other for `LINGER_TIMEOUT`.
     pub(in crate::engine::peer) fn add(&self, link: &Arc<Link>) -> Result<(), Refusal> {
         let id = link.peer.id;
         let is_voter = link.peer.is_voter();
         let mut table = self.table();
+
         self.check_in_table(&table, link)?;
         link.raise_limits();
+
+        // The new link replaces an older one, unless both lead to the same voter process and the
+        // older one wins the tie-break.
         let is_same_process =
             |old: &Arc<Link>| is_voter && old.peer.incarnation == link.peer.incarnation;
         let old = table.get(&id);
@@ -415,23 +442,30 @@ impl Links {
             table.insert(id, link.clone())
         };
         drop(table);
+
         if !is_redundant {
             self.config.metrics.record_link_opened(is_voter);
             tracing::debug!(peer = %link.peer, "linked");
         }
+
         if let Some(displaced) = displaced {
             if !is_redundant {
                 self.config.metrics.record_link_closed(is_voter);
             }
             // Only a duplicate link to the same voter process lingers. Requests to a dead process
             // are lost anyway, and an observer could accumulate lingering links.
-            let linger = LINGER_TIMEOUT * u32::from(is_same_process(&displaced));
+            let linger = if is_same_process(&displaced) {
+                LINGER_TIMEOUT
+            } else {
+                Duration::ZERO
+            };
             self.context.spawn(async move {
                 tokio::time::sleep(linger).await;
                 let connection = &displaced.connection;
                 connection.close(code::REPLACED, "replaced by another link");
             });
         }
+
         if let Some(name) = link.peer.name() {
             self.outages.clear(name);
             self.publish_diverged();
@@ -445,19 +479,24 @@ impl Links {
     fn check_in_table(&self, table: &LinkTable, link: &Link) -> Result<(), Refusal> {
         let identity = self.local.identity().borrow().clone();
         let network = identity.network;
+
         // This voter may have stopped, retired or joined a cluster during the handshake.
         let has_stopped = self.context.shutdown_token().is_cancelled();
         let has_left = has_stopped || self.local.retirement().is_some();
-        if has_left || (self.local.is_voter() && network != link.advertised_network) {
+        let is_advertisement_stale = self.local.is_voter() && network != link.advertised_network;
+        if has_left || is_advertisement_stale {
             return Err(Refusal::NotReady);
         }
+
         let level = self.required_level.load(Ordering::SeqCst);
         link.peer.check_level(level)?;
+
         if let (Some(ours), Some(theirs)) = (network, link.peer.network)
             && ours != theirs
         {
             return Err(Refusal::NetworkMismatch { ours, theirs });
         }
+
         if !self.local.is_voter() && network.is_none() {
             self.outages.clear_network_mismatches();
             // An observer stays with the first cluster that it reaches.
@@ -466,13 +505,25 @@ impl Links {
                 ..identity
             });
         }
+
+        self.check_observer_limit(table, &link.peer)
+    }
+
+    /// Refuses an observer if this voter already has as many as it may.
+    fn check_observer_limit(&self, table: &LinkTable, peer: &Peer) -> Result<(), Refusal> {
         // An observer that replaces its own link does not count against the limit.
-        let observers = table.values().filter(|other| !other.peer.is_voter());
+        if peer.is_voter() || table.contains_key(&peer.id) {
+            return Ok(());
+        }
+
         // Reserve room for operators, who must be able to revoke a ticket that uses up all links.
-        let reserved = usize::from(link.peer.is_operator()) * OPERATOR_LINKS_MAX;
-        let links_max = self.config.limits.observer_links_max + reserved;
-        let is_new = !table.contains_key(&link.peer.id);
-        if !link.peer.is_voter() && is_new && observers.count() >= links_max {
+        let mut links_max = self.config.limits.observer_links_max;
+        if peer.is_operator() {
+            links_max += OPERATOR_LINKS_MAX;
+        }
+
+        let observers = table.values().filter(|other| !other.peer.is_voter());
+        if observers.count() >= links_max {
             let links_max = u32::try_from(links_max).unwrap_or(u32::MAX);
             return Err(Refusal::TooManyObservers { links_max });
         }
@@ -486,8 +537,10 @@ impl Links {
         if !current.is_some_and(|current| Arc::ptr_eq(current, link)) {
             return false;
         }
+
         table.remove(&link.peer.id);
         drop(table);
+
         self.config.metrics.record_link_closed(link.peer.is_voter());
         self.notify_change(link.peer.is_voter());
         true
@@ -501,17 +554,21 @@ impl Links {
         }
     }
 
+    /// Unregisters all links and returns them. The caller closes them after releasing the table.
     fn take_all(&self, table: &mut LinkTable) -> Vec<Arc<Link>> {
         let links: Vec<_> = std::mem::take(table).into_values().collect();
         for link in &links {
             self.config.metrics.record_link_closed(link.peer.is_voter());
         }
+
         self.changes_tx.send_modify(|changes| *changes += 1);
         links
     }
 
-    /// Closes all links, sending `reason` to the peers, and then closes the transport. A node has
-    /// reported its stop before, so that the calls whose tasks this cancels find the cause.
+    /// Closes all links, sending `reason` to the peers, and then closes the transport.
+    ///
+    /// This cancels the node's tasks. The node reports its stop first, so that the calls that
+    /// depend on those tasks find the cause.
     pub(crate) async fn close(&self, reason: &str) {
         self.context.shutdown_token().cancel();
 

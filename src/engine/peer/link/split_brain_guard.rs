@@ -43,15 +43,16 @@ impl SplitBrainGuard {
     }
 
     /// Waits until the `evidence` shows one cluster, or has shown no second one within
-    /// `DISCOVERY_TIMEOUT`. It is checked again whenever the links or the members change.
+    /// `DISCOVERY_TIMEOUT`. The evidence is checked again whenever the links or the members change.
     pub(super) async fn confirm(
         &self,
         mut links: watch::Receiver<u64>,
         mut members: watch::Receiver<Vec<Contact>>,
         evidence: impl Fn() -> Evidence,
     ) {
-        // If a caller is canceled, the cell lets the next one continue. Keep the original start
-        // time, or callers with short timeouts would delay everyone queued behind them.
+        // One caller at a time runs the discovery, and if it is canceled, the cell lets the next
+        // one continue. The deadline counts from the first call, because otherwise callers with
+        // short timeouts would keep restarting it and delay all callers queued behind them.
         let started_at = self.discovery_started_at.get_or_init(Instant::now);
         let mut deadline = pin!(sleep_until(*started_at + DISCOVERY_TIMEOUT));
 
@@ -74,12 +75,12 @@ impl SplitBrainGuard {
     }
 
     /// Returns the refusal for observers if this voter currently accepts none.
-    pub(crate) fn refuses_observers(&self, outages: &Outages) -> Option<Refusal> {
+    pub(crate) fn refusal_for_observers(&self, outages: &Outages) -> Option<Refusal> {
         if !self.is_closed_to_observers.load(Ordering::SeqCst) {
             return None;
         }
-        outages
-            .foreign_cluster_refusal()
-            .or(Some(Refusal::NotReady))
+
+        let refusal = outages.foreign_cluster_refusal();
+        Some(refusal.unwrap_or(Refusal::NotReady))
     }
 }

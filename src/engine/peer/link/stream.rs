@@ -70,8 +70,10 @@ impl SyncTracker {
         };
         let synced = u64::from_le_bytes(*synced);
         frame.truncate(frame.len() - SYNCED_BYTES);
+
         // Frames on different streams can be reordered, so ignore a lower number. Observers send 0.
-        if synced > self.max_received.fetch_max(synced, Ordering::Relaxed)
+        let previous_max = self.max_received.fetch_max(synced, Ordering::Relaxed);
+        if synced > previous_max
             && let Some(store) = &self.store
         {
             store.record_peer_synced(self.peer, synced);
@@ -183,18 +185,18 @@ impl FrameReceiver {
     }
 
     fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Vec<u8>>, TransportError>> {
+        // The caller is done with the previous frame, so return its bytes to the budget.
         self.charge = None;
+
         let bytes_max = FRAME_BYTES_MAX + SYNCED_BYTES;
         let received = ready!(self.receiver.poll_recv(cx, bytes_max, Some(&self.budget)))?;
         let Some((mut frame, charge)) = received else {
             return Poll::Ready(Ok(None));
         };
         self.charge = charge;
-        Poll::Ready(
-            self.sync_tracker
-                .strip_trailer(&mut frame)
-                .map(|()| Some(frame)),
-        )
+
+        self.sync_tracker.strip_trailer(&mut frame)?;
+        Poll::Ready(Ok(Some(frame)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Refuses an old copy in the handshake, and tells it the record number that it lacks.
+//! Refuses an old copy in the handshake, and sends it the record number that it lacks.
 //!
 //! An acceptor sends the number in `Refusal::RolledBack`. A dialer has no further message in the
 //! handshake, so it sends the number as the reason for closing the connection.
@@ -31,14 +31,18 @@ pub(in crate::engine::peer) fn check_peer_disk(
     let is_same_process = old_link.is_some_and(|link| link.peer.incarnation == incarnation);
 
     if voter.synced < expected && !is_same_process {
-        let actual = voter.synced;
-        return Err(Refusal::RolledBack { actual, expected });
+        return Err(Refusal::RolledBack {
+            actual: voter.synced,
+            expected,
+        });
     }
     Ok(())
 }
 
-/// Closes a connection to a voter whose log lacks record `expected`, and tells it the number. It
-/// may never dial this voter, as a copy from before the cluster grew does not.
+/// Closes a connection to a voter whose log lacks record `expected`, and sends it that number.
+///
+/// The refused voter may have no other way to learn the number, because it may never dial this
+/// voter. A copy from before the cluster grew is an example.
 pub(in crate::engine::peer) fn refuse_stale_disk(connection: &dyn Connection, expected: u64) {
     connection.close(code::STALE_DISK, &format!("{STALE_DISK_REASON}{expected}"));
 }
@@ -46,14 +50,15 @@ pub(in crate::engine::peer) fn refuse_stale_disk(connection: &dyn Connection, ex
 /// Retires this voter if the peer has closed `link` by [`refuse_stale_disk`], and its own log
 /// confirms the refusal.
 pub(in crate::engine::peer) fn check_refusal(links: &Links, link: &Link, closed: &Closed) {
-    if link.joins_voters()
-        && closed.by_peer
-        && closed.code == Some(code::STALE_DISK)
-        && let Some(Ok(expected)) = closed
-            .reason
-            .strip_prefix(STALE_DISK_REASON)
-            .map(str::parse)
+    let is_refused_as_stale = closed.by_peer && closed.code == Some(code::STALE_DISK);
+    if !link.is_between_voters() || !is_refused_as_stale {
+        return;
+    }
+
+    if let Some(number) = closed.reason.strip_prefix(STALE_DISK_REASON)
+        && let Ok(expected) = number.parse()
     {
+        // This retires the voter if its log lacks the record.
         is_own_disk_current(links, expected);
     }
 }

@@ -17,8 +17,9 @@
 //! Invariant: a healthy disk is never taken for an old copy. A number was fsynced before it was
 //! first sent, and is only compared with one that was read from that disk's log afterward.
 //!
-//! Detection is best effort, because it needs a witness in reach. `raft::history` finds the voters
-//! that an undetected copy has misled. Document a further case rather than add a check.
+//! Detection is best effort, because it needs a witness that is reachable. `raft::history` finds
+//! the voters that an undetected copy has misled. If you find a further case that goes undetected,
+//! document it rather than add a check.
 
 mod handshake;
 mod own_disk;

@@ -1,5 +1,5 @@
-//! A voter's checks of its own disk against what a peer has reported. Only these retire it, because
-//! a peer's refusal alone may be a false alarm.
+//! A voter's checks of its own disk against what a peer has reported. A peer's refusal alone does
+//! not retire a voter, because it may be a false alarm.
 
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::retirement::Retirement;
@@ -10,6 +10,7 @@ pub(in crate::engine::peer) fn is_own_disk_current(links: &Links, expected: u64)
         .local
         .store()
         .is_none_or(|store| store.synced() >= expected);
+
     if !is_current {
         links.retire(Retirement::OldCopy);
     }
@@ -19,8 +20,10 @@ pub(in crate::engine::peer) fn is_own_disk_current(links: &Links, expected: u64)
 /// Retires this voter if it is its own quorum, but lacks the committed membership entry at `index`.
 ///
 /// A copy from before the cluster grew can write until its record number looks current, and may
-/// never hear from another leader. The check fails only if the cluster has two histories: a voter
-/// that can elect itself has every committed entry, and its log is read after the peer's.
+/// never receive a message from another leader.
+///
+/// The check fails only if the cluster has two histories, because a voter that can elect itself has
+/// every committed entry, and its log is read after the peer has reported `index`.
 pub(super) async fn check_own_membership(links: &Links, index: u64) {
     if let Some(store) = links.local.store()
         && store.members_index() != index

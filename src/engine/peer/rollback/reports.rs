@@ -13,9 +13,10 @@ const SYNC_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a report waits for its response before the next one may be sent.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pings the peer whenever this voter's log has grown and no other frame has reported it. Followers
-/// rarely talk to each other, and one with a stale number would form a quorum with a rolled-back
-/// disk.
+/// Pings the peer whenever this voter's log has grown and no other frame has reported it.
+///
+/// Followers rarely send each other anything. Without these reports, a follower would remember an
+/// outdated number, and could form a quorum with a rolled-back disk.
 pub(in crate::engine::peer) async fn run_sync_reports(link: Arc<Link>) {
     let report = async {
         loop {
@@ -26,6 +27,7 @@ pub(in crate::engine::peer) async fn run_sync_reports(link: Arc<Link>) {
             }
         }
     };
+
     tokio::select! {
         _ = link.connection.closed() => {}
         () = report => {}
