@@ -53,7 +53,8 @@ pub(crate) struct Budget {
     burst: Option<(Arc<BytePool>, Arc<BytePool>)>,
 }
 
-/// Bytes acquired from a [`Budget`], and released on drop.
+/// Bytes acquired from a [`Budget`], and released on drop. The first permit is from the peer's
+/// share or its burst limit. A burst also holds a second permit, from the shared pool.
 pub(crate) type Charge = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
 
 impl Budget {
@@ -82,8 +83,11 @@ impl Budget {
         if let Some(permit) = self.reserved.try_acquire(bytes) {
             return Some((permit, None));
         }
+
         let (burst, shared) = self.burst.as_ref()?;
-        Some((burst.try_acquire(bytes)?, Some(shared.try_acquire(bytes)?)))
+        let burst_permit = burst.try_acquire(bytes)?;
+        let shared_permit = shared.try_acquire(bytes)?;
+        Some((burst_permit, Some(shared_permit)))
     }
 }
 

@@ -45,6 +45,7 @@ impl FrameReader {
         if self.prefix_len < PREFIX_BYTES {
             return &mut self.prefix[self.prefix_len..];
         }
+
         if self.body_len == self.body.len() {
             // Double the buffer, but never beyond the announced length, which is what was charged.
             let growth = self.body_len.max(RESERVE_BYTES_MAX);
@@ -52,6 +53,7 @@ impl FrameReader {
             self.body.reserve_exact(length - self.body_len);
             self.body.resize(length, 0);
         }
+
         &mut self.body[self.body_len..]
     }
 
@@ -68,6 +70,8 @@ impl FrameReader {
             if self.prefix_len < PREFIX_BYTES {
                 return Ok(None);
             }
+
+            // The prefix has just become complete.
             let bytes = self.length();
             if bytes > bytes_max {
                 return Err(TransportError::FrameTooLarge { bytes, bytes_max });
@@ -79,9 +83,11 @@ impl FrameReader {
         } else {
             self.body_len += received;
         }
+
         if self.body_len < self.length() {
             return Ok(None);
         }
+
         let finished = std::mem::take(self);
         Ok(Some((finished.body, finished.charge)))
     }

@@ -1,7 +1,8 @@
 //! A bounded set of handshakes with unauthenticated peers, with oldest-first eviction.
 //!
-//! Starting another always succeeds. Peers that never finish their handshake (a slowloris attack)
-//! therefore cannot lock out honest ones, unless they arrive faster than a handshake completes.
+//! Starting another handshake always succeeds. Peers that never finish their handshake (a slowloris
+//! attack) therefore cannot lock out honest ones, unless they arrive faster than a handshake
+//! completes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,8 +21,14 @@ pub(crate) struct HandshakePool {
 #[derive(Default)]
 struct Occupants {
     last_id: u64,
-    /// Oldest first: when each handshake began, and the token that evicts its holder.
-    by_id: BTreeMap<u64, (Instant, CancellationToken)>,
+    /// IDs increase, so the oldest handshake comes first.
+    by_id: BTreeMap<u64, Occupant>,
+}
+
+struct Occupant {
+    acquired_at: Instant,
+    /// Canceled to evict the handshake.
+    evicted: CancellationToken,
 }
 
 impl HandshakePool {
@@ -41,13 +48,13 @@ impl HandshakePool {
         self.occupied().by_id.len()
     }
 
-    /// Returns the earliest time at which `acquire` evicts no holder within its `grace_period`.
+    /// Returns the earliest time at which `acquire` would evict no handshake that is younger than
+    /// `grace_period`.
     pub(crate) fn next_available_at(&self, grace_period: Duration) -> Instant {
         let occupied = self.occupied();
+        let is_full = occupied.by_id.len() >= self.max;
         match occupied.by_id.first_key_value() {
-            Some((_, (acquired_at, _))) if occupied.by_id.len() >= self.max => {
-                *acquired_at + grace_period
-            }
+            Some((_, oldest)) if is_full => oldest.acquired_at + grace_period,
             _ => Instant::now(),
         }
     }
@@ -57,13 +64,19 @@ impl HandshakePool {
         let evicted = CancellationToken::new();
         let mut occupied = self.occupied();
         if occupied.by_id.len() >= self.max
-            && let Some((_, (_, oldest))) = occupied.by_id.pop_first()
+            && let Some((_, oldest)) = occupied.by_id.pop_first()
         {
-            oldest.cancel();
+            oldest.evicted.cancel();
         }
+
         occupied.last_id += 1;
         let id = occupied.last_id;
-        occupied.by_id.insert(id, (Instant::now(), evicted.clone()));
+        let occupant = Occupant {
+            acquired_at: Instant::now(),
+            evicted: evicted.clone(),
+        };
+        occupied.by_id.insert(id, occupant);
+
         PendingHandshake {
             pool: self.clone(),
             id,

@@ -59,8 +59,8 @@ pub(crate) use testing::CuttableTransport as MultiTransport;
 /// machine, each may wait seconds for the CPU.
 pub(crate) const ACCEPTED_IDLE_TIMEOUT_MS: u64 = 10_000;
 
-/// The maximum number of concurrent inbound handshakes. A further one evicts the oldest, once that
-/// has had its grace period.
+/// The maximum number of concurrent inbound handshakes. A further handshake evicts the oldest, once
+/// the oldest has had its grace period.
 pub(crate) const HANDSHAKES_MAX: usize = 192;
 
 /// The number of accepted connections after which a transport should be rebound. iroh leaks about
@@ -96,10 +96,12 @@ pub(crate) struct LinkConfig {
     pub(crate) idle_timeout_ms: u64,
     /// A handshake that takes longer fails.
     pub(crate) handshake_timeout_ms: u64,
+
     /// The peer's initial limits, until [`Connection::set_allowance`] raises them.
     pub(crate) allowance: Allowance,
     /// The limit on unacknowledged outbound bytes, across all streams of a connection.
     pub(crate) send_window_bytes: u32,
+
     /// See [`RebindDue`].
     pub(crate) accepted_max: usize,
 }

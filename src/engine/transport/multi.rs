@@ -33,6 +33,7 @@ impl MultiTransport {
             accept_count: AtomicUsize::new(0),
         };
         let addrs = [&[first], others].concat();
+
         if let Some(url) = relay {
             // A relay delivers to one connection per key, so all sockets share one endpoint.
             let endpoint_config = EndpointConfig {
@@ -41,10 +42,11 @@ impl MultiTransport {
                 link: config,
                 relay: Some(Arc::new(Relay::new(url).await?)),
             };
-            this.sockets
-                .push(IrohTransport::bind_endpoint(endpoint_config).await?);
+            let socket = IrohTransport::bind_endpoint(endpoint_config).await?;
+            this.sockets.push(socket);
             return Ok(this);
         }
+
         for addr in addrs {
             match IrohTransport::bind(seed, addr, config).await {
                 Ok(socket) => this.sockets.push(socket),
@@ -62,6 +64,9 @@ impl MultiTransport {
         if let [only] = self.sockets.as_slice() {
             return only;
         }
+
+        // Tuples compare in order, so the address family matters most, then the source address that
+        // the OS would choose, and then whether both or neither are loopback addresses.
         let source = source_addr_for(remote);
         let suitability = |socket: &&IrohTransport| {
             let ip = socket.local_addr().ip();
@@ -82,6 +87,7 @@ fn source_addr_for(remote: SocketAddr) -> Option<IpAddr> {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
+
     let socket = UdpSocket::bind((wildcard, 0)).ok()?;
     socket.connect(remote).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -111,10 +117,13 @@ impl Transport for MultiTransport {
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {
         Box::pin(async {
             let mut accepts: Vec<_> = self.sockets.iter().map(Transport::accept).collect();
+
             // `select_all` favors the first ready future, so rotate the order for fairness.
             let first_socket = self.accept_count.fetch_add(1, Ordering::Relaxed) % accepts.len();
             accepts.rotate_left(first_socket);
-            select_all(accepts).await.0
+
+            let (connection, _, _) = select_all(accepts).await;
+            connection
         })
     }
 

@@ -13,10 +13,11 @@ use noq::udp::UdpSocketState;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
-/// A long header with a version that is reserved for this purpose, and the length of an ID.
+/// The start of every probe: a long header, a version that is reserved for forcing a negotiation,
+/// and the length of the connection ID that follows.
 const HEAD: [u8; 6] = [0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
 
-/// Longer than the response, so that a probe amplifies nothing.
+/// The size of a small probe. It is longer than the response, so that a probe amplifies nothing.
 const SMALL_BYTES: usize = 64;
 
 /// The UDP payload of a handshake's packets.
@@ -25,7 +26,7 @@ const LARGE_BYTES: usize = 1_200;
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const ROUNDS: usize = 8;
 
-/// So many responses to small packets, without one to a large packet, are not random loss.
+/// This many responses to small packets, without one to a large packet, are not random loss.
 const SMALL_RESPONSES_MIN: usize = 6;
 
 /// A socket with a new source port.
@@ -47,6 +48,7 @@ impl Probe {
         for _ in 0..ROUNDS {
             self.send(LARGE_BYTES).await;
             self.send(SMALL_BYTES).await;
+
             let round_end = Instant::now() + ROUND_INTERVAL;
             if timeout_at(round_end, self.receive()).await.is_ok() {
                 return true;
@@ -61,11 +63,16 @@ impl Probe {
         for _ in 0..ROUNDS {
             self.send(LARGE_BYTES).await;
             self.send(SMALL_BYTES).await;
+
             let round_end = Instant::now() + ROUND_INTERVAL;
             while let Ok(bytes) = timeout_at(round_end, self.receive()).await {
+                if bytes == LARGE_BYTES {
+                    return false;
+                }
+
                 small_responses += 1;
-                if bytes == LARGE_BYTES || small_responses >= SMALL_RESPONSES_MIN {
-                    return bytes != LARGE_BYTES;
+                if small_responses >= SMALL_RESPONSES_MIN {
+                    return true;
                 }
             }
         }
@@ -76,6 +83,7 @@ impl Probe {
     async fn send(&self, bytes: usize) {
         let mut packet = [&HEAD[..], &(bytes as u64).to_be_bytes()].concat();
         packet.resize(bytes, 0);
+
         // A packet that cannot be sent counts as lost.
         let _ = self.socket.send_to(&packet, self.remote).await;
     }
@@ -83,11 +91,16 @@ impl Probe {
     /// Waits for a response, and returns the size of the packet that caused it.
     async fn receive(&self) -> usize {
         let mut response = [0; SMALL_BYTES];
-        // Only Windows reports an error here, once for each packet to a closed port.
+
         loop {
-            if let Ok((length, _)) = self.socket.recv_from(&mut response).await
-                && let [_, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, high, low, ..] = response[..length]
-            {
+            // Only Windows reports an error here, once for each packet to a closed port.
+            let Ok((length, _)) = self.socket.recv_from(&mut response).await else {
+                continue;
+            };
+
+            // A version negotiation has a byte of flags, the version 0 in four bytes, an empty
+            // destination ID, and then the length 8 and the probe's ID, which is its size.
+            if let [_, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, high, low, ..] = response[..length] {
                 return u16::from_be_bytes([high, low]).into();
             }
         }

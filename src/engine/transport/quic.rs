@@ -45,10 +45,12 @@ pub(crate) struct IrohTransport {
     /// concurrent `close` also waits for the socket.
     acceptor: AsyncMutex<Option<AbortOnDropHandle<()>>>,
     connections: Arc<OpenConnections>,
+
     local_key: PeerKey,
     /// The first of `local_addrs`.
     local_addr: SocketAddr,
     local_addrs: Vec<SocketAddr>,
+
     config: LinkConfig,
     relay: Option<Arc<Relay>>,
     spare_ports: Option<SparePorts>,
@@ -77,7 +79,9 @@ impl IrohTransport {
         let addr = endpoint_config.addrs[0];
         let bind_error = |reason: String| TransportError::Bind { addr, reason };
         let endpoint = endpoint_config.bind().await.map_err(bind_error)?;
-        // Port 0 is resolved, so that a rebind keeps the port.
+
+        // Keep the addresses as they were bound, with port 0 resolved, so that a rebind keeps the
+        // port. The sort puts the first requested address first again.
         endpoint_config.addrs = endpoint.bound_sockets();
         endpoint_config
             .addrs
@@ -86,6 +90,7 @@ impl IrohTransport {
             endpoint.close().await;
             return Err(bind_error("the socket has no address".into()));
         };
+
         let (accepted_tx, accepted_rx) = mpsc::channel(HANDSHAKES_MAX);
         let connections = Arc::new(OpenConnections::default());
         let current = Arc::new(CurrentEndpoint::new(endpoint.clone()));
@@ -97,6 +102,7 @@ impl IrohTransport {
             accepted_tx,
         );
         let acceptor = AbortOnDropHandle::new(tokio::spawn(acceptor_loop.boxed()));
+
         Ok(Self {
             current,
             acceptor: AsyncMutex::new(Some(acceptor)),
@@ -111,6 +117,8 @@ impl IrohTransport {
         })
     }
 
+    /// Dials `peer` at `addr` and through the relay, if there is one. If the transport's own port
+    /// gets no response, a handshake from a spare port races it: see `spare_ports`.
     async fn connect(
         &self,
         peer: PeerKey,
@@ -123,6 +131,7 @@ impl IrohTransport {
             let reason = format!("this node is bound to {} only", self.local_addr);
             return Err(unreachable(addr, reason));
         }
+
         let id = PublicKey::from_bytes(&peer.0).map_err(|err| {
             let reason = format!("{err:#}");
             TransportError::Handshake { peer, addr, reason }
@@ -130,6 +139,7 @@ impl IrohTransport {
         let direct = tries_udp.then_some(TransportAddr::Ip(addr));
         let relayed = self.relay.as_deref().map(Relay::addr);
         let remote = EndpointAddr::from_parts(id, direct.into_iter().chain(relayed));
+
         // Bound the wait for a rebind, because the local address may be gone for a long time.
         let bind_timeout = Duration::from_millis(CLOSE_TIMEOUT_MS);
         let _ = tokio::time::timeout(bind_timeout, self.current.wait_until_bound()).await;
@@ -143,7 +153,9 @@ impl IrohTransport {
                 )
             }
         })?;
+
         let handshake_timeout = Duration::from_millis(self.config.handshake_timeout_ms);
+        // Set once the remote has responded to a probe from a spare port.
         let is_port_open = AtomicBool::new(false);
         let from_own_port = async {
             let result = self.handshake(&endpoint, &remote, addr).await;
@@ -153,6 +165,7 @@ impl IrohTransport {
             }
             result
         };
+
         tokio::select! {
             biased;
             connection = from_own_port => match connection {
@@ -166,6 +179,8 @@ impl IrohTransport {
             }
             () = tokio::time::sleep(handshake_timeout) => {}
         }
+
+        // No handshake has completed in time, so explain why as far as possible.
         Err(match &self.relay {
             Some(relay) => relay.dial_error(&endpoint, tries_udp),
             None if is_port_open.load(Relaxed) => {
@@ -180,7 +195,8 @@ impl IrohTransport {
         })
     }
 
-    /// Returns `None` if this attempt says nothing about the remote.
+    /// Dials from a spare port once the remote has responded to a probe, and sets `is_port_open` at
+    /// that point. Returns `None` if this attempt says nothing about the remote.
     async fn connect_from_spare_port(
         &self,
         remote: &EndpointAddr,
@@ -190,7 +206,9 @@ impl IrohTransport {
         let spare_ports = self.spare_ports.as_ref()?;
         let probe = spare_ports.wait_for_response(addr).await?;
         is_port_open.store(true, Relaxed);
+
         let (endpoint, guard) = spare_ports.bind().await?;
+
         tokio::select! {
             biased;
             Ok(connection) = self.handshake(&endpoint, remote, addr) => {
@@ -210,6 +228,7 @@ impl IrohTransport {
         }
     }
 
+    /// Runs one QUIC handshake from `endpoint`.
     async fn handshake(
         &self,
         endpoint: &Endpoint,
@@ -219,12 +238,14 @@ impl IrohTransport {
         let peer = PeerKey(*remote.id.as_bytes());
         let options = quic_config(&self.config, self.config.idle_timeout_ms);
         let options = ConnectOptions::new().with_transport_config(options);
+
         let connecting = async {
             let connecting = endpoint.connect_with_opts(remote.clone(), ALPN, options);
             Ok::<_, ConnectError>(connecting.await?.await?)
         };
         let connection = connecting.await;
         let connection = connection.map_err(|err| dial_error(peer, addr, err))?;
+
         // Defense in depth: the handshake has already verified the key.
         if connection.remote_id() != remote.id {
             connection.close(VarInt::from_u32(0), b"wrong key");
@@ -286,22 +307,31 @@ impl Transport for IrohTransport {
             let mut acceptor = self.acceptor.lock().await;
             let endpoint = self.current.get();
             self.current.set(EndpointState::Closed);
+
             let spare_ports_closed = self.spare_ports.as_ref().map(SparePorts::close);
-            let (is_closed, _) = tokio::join!(
+            let (has_closed_in_time, _) = tokio::join!(
                 OptionFuture::from(endpoint.map(close_endpoint)),
                 OptionFuture::from(spare_ports_closed),
             );
+
             if let Some(acceptor) = acceptor.take() {
                 acceptor.abort();
                 // An error means that the task was aborted or panicked. Either way it has ended.
                 let _ = acceptor.await;
             }
             self.connections.release();
-            let release_timeout = Duration::from_millis(RELEASE_TIMEOUT_MS);
-            let is_released = is_closed != Some(false)
-                && tokio::time::timeout(release_timeout, self.wait_for_socket_release())
+
+            // If the endpoint is still closing, there is no point in waiting for its socket.
+            let is_still_closing = has_closed_in_time == Some(false);
+            let is_released = if is_still_closing {
+                false
+            } else {
+                let release_timeout = Duration::from_millis(RELEASE_TIMEOUT_MS);
+                let released = self.wait_for_socket_release();
+                tokio::time::timeout(release_timeout, released)
                     .await
-                    .is_ok();
+                    .is_ok()
+            };
             if !is_released {
                 tracing::debug!(addr = %self.local_addr, "the socket closes in the background");
             }
@@ -340,6 +370,7 @@ fn transport_closed(addr: SocketAddr) -> TransportError {
     unreachable(addr, "this transport is closed")
 }
 
+/// Classifies iroh's error for a failed dial.
 fn dial_error(peer: PeerKey, addr: SocketAddr, err: ConnectError) -> TransportError {
     let reason = format!("{err:#}");
     match err {

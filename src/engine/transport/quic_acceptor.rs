@@ -44,12 +44,14 @@ impl OpenConnections {
         remote_addr: Option<SocketAddr>,
     ) -> Arc<QuicConnection> {
         let connection = Arc::new(QuicConnection::new(connection, remote_addr, None));
+
         let mut connections = lock(&self.0);
         connections.retain(|weak| weak.strong_count() > 0);
         connections.push(Arc::downgrade(&connection));
         connection
     }
 
+    /// Makes every live connection drop its reference to the socket.
     pub(super) fn release(&self) {
         let connections = std::mem::take(&mut *lock(&self.0));
         for connection in connections.iter().filter_map(Weak::upgrade) {
@@ -72,6 +74,7 @@ pub(super) async fn run_acceptor(
 ) {
     let handshake_timeout = Duration::from_millis(endpoint_config.link.handshake_timeout_ms);
     let addr = endpoint_config.addrs[0];
+
     loop {
         let accepting = run_handshakes(
             &endpoint,
@@ -102,6 +105,7 @@ pub(super) async fn run_acceptor(
                 connections.release();
             }
         }
+
         let mut backoff = REBIND_BACKOFF;
         endpoint = loop {
             match endpoint_config.bind().await {
@@ -113,6 +117,7 @@ pub(super) async fn run_acceptor(
                 return;
             }
         };
+
         tracing::info!(%addr, "rebound the socket");
         current.accepted.store(0, Ordering::Relaxed);
         current.set(EndpointState::Open(endpoint.clone()));
@@ -139,7 +144,10 @@ async fn run_handshakes(
 ) {
     let mut handshakes = FuturesUnordered::new();
     let pool = HandshakePool::new(HANDSHAKES_MAX);
+
     loop {
+        // While the pool is full, leave new dialers waiting until the oldest handshake has had its
+        // grace period.
         let next = async {
             sleep_until(pool.next_available_at(HANDSHAKE_GRACE_PERIOD)).await;
             endpoint.accept().await
@@ -149,12 +157,18 @@ async fn run_handshakes(
             Some(()) = handshakes.next(), if !handshakes.is_empty() => continue,
             incoming = next => incoming,
         };
-        let Some(incoming) = incoming else { return };
+        let Some(incoming) = incoming else {
+            return;
+        };
+
+        // Under load, a dialer must first prove that it receives packets at its source address, so
+        // that packets with forged addresses cannot fill the pool.
         if pool.len() >= UNVALIDATED_HANDSHAKES_MAX && !incoming.remote_addr_validated() {
             // Fails only for a validated address, which this is not.
             let _ = incoming.retry();
             continue;
         }
+
         let remote_addr = match incoming.remote_addr() {
             iroh::endpoint::IncomingAddr::Ip(addr) => Some(addr),
             _ => None,
@@ -165,16 +179,17 @@ async fn run_handshakes(
                 match tokio::time::timeout(handshake_timeout, incoming).await {
                     Ok(Ok(connection)) => {
                         accepted.fetch_add(1, Ordering::Relaxed);
+
                         // An error means that the transport was dropped, which also drops the
                         // connection.
-                        let _ = accepted_tx
-                            .send(connections.add(connection, remote_addr))
-                            .await;
+                        let connection = connections.add(connection, remote_addr);
+                        let _ = accepted_tx.send(connection).await;
                     }
                     Ok(Err(err)) => tracing::debug!(?remote_addr, "handshake failed: {err:#}"),
                     Err(_) => tracing::debug!(?remote_addr, "handshake timed out"),
                 }
             };
+
             if pending.run_until_evicted(handshake).await.is_none() {
                 tracing::debug!(?remote_addr, "handshake evicted by a newer one");
             }

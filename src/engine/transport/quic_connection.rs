@@ -69,6 +69,7 @@ impl QuicConnection {
         Ok((QuicSender::new(send), QuicReceiver::new(recv)))
     }
 
+    /// Sends a request on a new stream, and reads its reply.
     async fn exchange(
         &self,
         frame: Vec<u8>,
@@ -76,6 +77,7 @@ impl QuicConnection {
     ) -> Result<Vec<u8>, TransportError> {
         // Dropping this future before the reply arrives resets the stream.
         let (mut sender, mut receiver) = self.open_stream().await?;
+
         let exchange = async {
             sender.send(frame).await?;
             sender.send_fin();
@@ -89,14 +91,17 @@ impl QuicConnection {
             }
             err => err,
         })?;
+
         sender.finish();
         Ok(reply)
     }
 
     /// Replaces QUIC's generic "locally closed" with the reason that was passed to `close`.
     fn prefer_local_reason(&self, closed: Closed) -> Closed {
-        let local = self.local_close.get().filter(|_| !closed.by_peer);
-        local.cloned().unwrap_or(closed)
+        match self.local_close.get() {
+            Some(local) if !closed.by_peer => local.clone(),
+            _ => closed,
+        }
     }
 }
 
@@ -158,7 +163,9 @@ impl Connection for QuicConnection {
         let Ok(connection) = self.connection() else {
             return;
         };
-        // QUIC would overwrite the peer's reason, which may tell this voter to retire.
+
+        // Do not close a connection that has already ended. QUIC would overwrite the peer's reason,
+        // from which this voter may have to learn that it must retire.
         if connection.close_reason().is_none() {
             // If a concurrent local close has set it first, that one wins.
             let _ = self.local_close.set(Closed::locally(code, reason));

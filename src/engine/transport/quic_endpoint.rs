@@ -141,6 +141,7 @@ impl EndpointConfig {
             .transport_config(quic_config(&self.link, ACCEPTED_IDLE_TIMEOUT_MS))
             // Without this the IPv6 wildcard is bound next to an IPv4 address.
             .clear_ip_transports();
+
         if let Some(relay) = &self.relay {
             builder = relay.configure(builder);
         }
@@ -148,6 +149,7 @@ impl EndpointConfig {
             let result = builder.bind_addr_with_opts(addr, self.bind_options(addr));
             builder = result.map_err(|err| format!("{err:#}"))?;
         }
+
         let result = builder.bind().await;
         result.map(Endpoint::from).map_err(|err| format!("{err:#}"))
     }
@@ -155,15 +157,18 @@ impl EndpointConfig {
     /// Selects one socket of each address family for dialing, preferably not a loopback socket. The
     /// others only accept.
     fn bind_options(&self, addr: SocketAddr) -> BindOpts {
-        let family = self
+        let dialing_addr = self
             .addrs
             .iter()
-            .filter(|other| other.is_ipv4() == addr.is_ipv4());
-        if family.min_by_key(|other| other.ip().is_loopback()) == Some(&addr) {
-            BindOpts::default()
-        } else {
-            BindOpts::default().set_prefix_len(if addr.is_ipv4() { 32 } else { 128 })
+            .filter(|other| other.is_ipv4() == addr.is_ipv4())
+            .min_by_key(|other| other.ip().is_loopback());
+        if dialing_addr == Some(&addr) {
+            return BindOpts::default();
         }
+
+        // iroh routes by prefix, and a prefix of full length covers only the address itself.
+        let full_prefix_len = if addr.is_ipv4() { 32 } else { 128 };
+        BindOpts::default().set_prefix_len(full_prefix_len)
     }
 
     /// Monitors the relay, if there is one, until the future is dropped.
@@ -182,6 +187,7 @@ pub(super) fn quic_config(config: &LinkConfig, idle_timeout_ms_min: u64) -> Quic
     let idle_timeout_ms = idle_timeout_ms_min.max(config.idle_timeout_ms);
     let idle = u32::try_from(idle_timeout_ms).unwrap_or(u32::MAX);
     let window = VarInt::from_u32(config.allowance.receive_window_bytes);
+
     // `ack_frequency_config` stays unset, because noq-proto 1.4 panics when its frame does not fit
     // into a packet, and 1.6 still does not check for room.
     QuicTransportConfig::builder()

@@ -26,20 +26,24 @@ impl QuicSender {
 
     pub(super) async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         let prefix = prefix(frame.len())?;
-        // A partial frame corrupts the stream, so move it into a guard that resets it if this
-        // future is dropped.
+
+        // A partial frame corrupts the stream, so move the stream into a guard that resets it if
+        // this future is dropped.
         let mut guard = Self(self.0.take());
         let send = guard.0.as_mut().ok_or(TransportError::Reset)?;
+
         // A vectored write sends a small frame in one packet, without copying the body.
         let mut chunks = [prefix.to_vec().into(), frame.into()];
         let mut remaining = &mut chunks[..];
         while !remaining.is_empty() {
+            // Try the write alone first, because it usually completes without waiting.
             if let Poll::Ready(written) = poll!(pin!(send.write_many_chunks(&mut remaining))) {
                 written.map_err(write_error)?;
                 continue;
             }
-            // Also wait for STOP_SENDING, because iroh may never wake a writer that is blocked on
-            // flow control when the peer stops the stream.
+
+            // The write is blocked on flow control. Also wait for STOP_SENDING, because iroh may
+            // never wake a blocked writer when the peer stops the stream.
             let stop_signal = send.stopped();
             tokio::select! {
                 written = send.write_many_chunks(&mut remaining) => written.map_err(write_error)?,
@@ -51,6 +55,7 @@ impl QuicSender {
                 }),
             };
         }
+
         self.0 = guard.0.take();
         Ok(())
     }
@@ -108,6 +113,7 @@ impl QuicReceiver {
                 0 => return Poll::Ready(Ok(None)),
                 bytes => self.reader.advance(bytes, bytes_max, budget)?,
             };
+
             if frame.is_some() {
                 return Poll::Ready(Ok(frame));
             }
@@ -179,6 +185,7 @@ pub(super) fn closed_with_transport() -> Closed {
     Closed::locally(0, "this transport is closed")
 }
 
+/// Converts QUIC's reason for the end of a connection.
 pub(super) fn to_closed(err: ConnectionError) -> Closed {
     match err {
         ConnectionError::ApplicationClosed(close) => Closed {

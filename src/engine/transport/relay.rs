@@ -38,13 +38,14 @@ pub struct RelayUrl(Url);
 impl FromStr for RelayUrl {
     type Err = String;
 
-    /// Refuses the parts that iroh would ignore. The error omits the text, which may hold a
-    /// password.
+    /// Parses the URL, and refuses the parts that iroh would ignore. The error omits the text,
+    /// which may hold a password.
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = |reason: &str| {
             format!("invalid relay URL: {reason}; use https://HOST[:PORT] or http://HOST[:PORT]")
         };
         let url = Url::parse(text).map_err(|error| invalid(&error.to_string()))?;
+
         if !matches!(url.scheme(), "http" | "https") {
             Err(invalid("unsupported scheme"))
         } else if !url.username().is_empty() || url.password().is_some() {
@@ -80,12 +81,13 @@ impl Relay {
     pub(super) async fn new(url: RelayUrl) -> Result<Self, TransportError> {
         let proxy =
             proxy_for(&url.0, |name| std::env::var(name).ok()).map_err(TransportError::Relay)?;
+
         let mut roots = CaTlsConfig::embedded();
-        if proxy
+        let uses_tls = proxy
             .iter()
             .chain([&url.0])
-            .any(|url| url.scheme() == "https")
-        {
+            .any(|url| url.scheme() == "https");
+        if uses_tls {
             let native_certs =
                 tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
             let native_certs =
@@ -95,6 +97,7 @@ impl Relay {
             }
             roots = roots.with_extra_roots(native_certs.certs);
         }
+
         Ok(Self {
             url,
             proxy,
@@ -108,8 +111,8 @@ impl Relay {
         TransportAddr::Relay(self.url.0.clone().into())
     }
 
-    /// Leaves out QUIC address discovery, whose probes would have to time out wherever UDP is
-    /// blocked.
+    /// Returns iroh's settings for the relay. They leave out QUIC address discovery, whose probes
+    /// would have to time out wherever UDP is blocked.
     fn config(&self) -> RelayConfig {
         RelayConfig::new(self.url.0.clone().into(), None)
     }
@@ -118,6 +121,7 @@ impl Relay {
         // iroh stays connected only to a relay that has responded to this probe.
         let mut probes = NetReportConfig::minimal();
         probes.https_probes = true;
+
         let builder = builder
             .relay_mode(RelayMode::Custom(self.config().into()))
             .net_report_config(probes)
@@ -136,6 +140,7 @@ impl Relay {
         } else {
             "no usable UDP address"
         };
+
         let url = &self.url;
         TransportError::Relay(if is_connected(endpoint) {
             format!(
@@ -157,14 +162,18 @@ impl Relay {
         let mut backoff = PROBE_BACKOFF;
         loop {
             let delay = backoff.next_delay();
+
             if timeout(delay, endpoint.online()).await.is_ok() {
-                if lock(&self.error).take().is_some() {
+                let previous_error = lock(&self.error).take();
+                if previous_error.is_some() {
                     tracing::warn!(relay = %self.url, "connected to the relay again");
                 }
                 wait_for_disconnect(endpoint).await;
                 backoff = PROBE_BACKOFF;
                 continue;
             }
+
+            // iroh has not connected in time, so find out whether the relay is reachable.
             match self.probe(endpoint).await {
                 Ok(()) => {
                     // Any change of its list of relays makes iroh probe them.
@@ -181,7 +190,8 @@ impl Relay {
         }
     }
 
-    /// Connects with a throwaway key, because a relay delivers to the newest connection of a key.
+    /// Tests whether the relay accepts a connection. It uses a throwaway key, because a relay
+    /// delivers to the newest connection of a key, and would stop delivering to the endpoint.
     async fn probe(&self, endpoint: &Endpoint) -> Result<(), String> {
         let key = SecretKey::from_bytes(&rand::random());
         let mut client = ClientBuilder::new(self.url.0.clone(), key, self.resolver.clone())
@@ -189,8 +199,10 @@ impl Relay {
         if let Some(proxy) = &self.proxy {
             client = client.proxy_url(proxy.clone());
         }
+
         match timeout(PROBE_TIMEOUT, client.connect()).await {
-            Ok(result) => result.map(drop).map_err(|error| format!("{error:#}")),
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => Err(format!("{error:#}")),
             Err(_) => Err("timed out".into()),
         }
     }
@@ -210,28 +222,32 @@ async fn wait_for_disconnect(endpoint: &Endpoint) {
     }
 }
 
-/// Selects the proxy by the relay's scheme. iroh's `proxy_from_env` ignores that and `NO_PROXY`.
+/// Selects the proxy by the relay's scheme, and honors `NO_PROXY`. iroh's `proxy_from_env` does
+/// neither.
 fn proxy_for(relay: &Url, env_var: impl Fn(&str) -> Option<String>) -> Result<Option<Url>, String> {
     let either_case = |name: &str| {
         let values = [name.to_uppercase(), name.into()].map(|name| env_var(&name));
         values.into_iter().flatten().find(|value| !value.is_empty())
     };
+
     let name = format!("{}_proxy", relay.scheme());
     let Some(mut proxy) = either_case(&name) else {
         return Ok(None);
     };
+
     // The matcher only evaluates `NO_PROXY`, so any proxy address will do.
-    let matcher = Matcher::builder().all("http://proxy");
-    let matcher = matcher
+    let matcher = Matcher::builder()
+        .all("http://proxy")
         .no(either_case("no_proxy").unwrap_or_default())
         .build_lossy();
-    if relay
+    let is_exempt = relay
         .as_str()
         .parse()
-        .is_ok_and(|uri| matcher.intercept(&uri).is_none())
-    {
+        .is_ok_and(|uri| matcher.intercept(&uri).is_none());
+    if is_exempt {
         return Ok(None);
     }
+
     if !proxy.contains("://") {
         proxy.insert_str(0, "http://");
     }

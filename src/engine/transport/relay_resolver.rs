@@ -22,15 +22,18 @@ type Records<T> = BoxFuture<'static, Result<BoxIter<T>, DnsError>>;
 pub(super) struct SystemResolver(Arc<Mutex<BTreeMap<String, Lookup>>>);
 
 impl SystemResolver {
+    /// Returns the pending lookup of `host`, or starts one.
     fn lookup(&self, host: String) -> Lookup {
         let mut lookups = lock(&self.0);
         let is_pending = |lookup: &&Lookup| Lookup::clone(lookup).now_or_never().is_none();
         if let Some(pending) = lookups.get(&host).filter(is_pending) {
             return pending.clone();
         }
+
         let (tx, rx) = oneshot::channel();
         let lookup = rx.shared();
         lookups.insert(host.clone(), lookup.clone());
+
         // Use a detached thread, because a shutdown of tokio's blocking pool would wait for a
         // lookup that hangs. If the thread cannot start, the dropped sender fails the lookup.
         let _ = std::thread::Builder::new().spawn(move || {
@@ -41,13 +44,14 @@ impl SystemResolver {
         lookup
     }
 
+    /// Resolves `host`, and keeps the addresses that `select` accepts.
     fn records<T: 'static>(&self, host: String, select: fn(IpAddr) -> Option<T>) -> Records<T> {
         let lookup = self.lookup(host);
         Box::pin(async move {
-            match lookup
+            let result = lookup
                 .await
-                .unwrap_or_else(|_| Err("cannot start a thread".into()))
-            {
+                .unwrap_or_else(|_| Err("cannot start a thread".into()));
+            match result {
                 Ok(ips) => Ok(Box::new(ips.into_iter().filter_map(select)) as BoxIter<T>),
                 Err(error) => Err(DnsError::Resolve {
                     source: error.into(),

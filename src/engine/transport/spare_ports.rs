@@ -2,11 +2,12 @@
 //!
 //! A NAT gateway or a stateful firewall can hold a wrong entry for a pair of ports, for example one
 //! that it created while its rules were reloaded. Every redial refreshes that entry, so it never
-//! expires. TCP escapes because each connection has a new port, whereas QUIC's share one.
+//! expires. TCP avoids this because each connection has a new port, whereas all QUIC connections of
+//! an endpoint share one.
 //!
-//! The own port is always tried too, because a firewall may admit no other. An endpoint is bound
-//! only after a [`Probe`] has had a response, so a dead peer costs one socket per dial. Each spare
-//! endpoint carries one outbound connection, and is closed with it.
+//! The transport's own port is always tried too, because a firewall may admit no other. An endpoint
+//! is bound only after a [`Probe`] has had a response, so a dead peer costs one socket per dial.
+//! Each spare endpoint carries one outbound connection, and is closed with it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,10 +27,15 @@ pub(super) struct SparePorts {
 }
 
 impl SparePorts {
-    /// Returns `None` with a relay, which gets past a wrong entry by itself.
+    /// Prepares spare ports on the first address of the transport's `own` endpoint. Returns `None`
+    /// if there is a relay, which gets past a wrong entry by itself.
     pub(super) fn beside(own: &EndpointConfig) -> Option<Self> {
+        if own.relay.is_some() {
+            return None;
+        }
+
         let addrs = vec![SocketAddr::new(own.addrs[0].ip(), 0)];
-        own.relay.is_none().then(|| Self {
+        Some(Self {
             config: EndpointConfig {
                 addrs,
                 ..own.clone()
@@ -39,12 +45,15 @@ impl SparePorts {
         })
     }
 
-    /// Waits for the own port's head start, and then until `remote` responds to a new port. Returns
-    /// `None` if no socket is available.
+    /// Gives the transport's own port a head start, and then waits until `remote` responds to a new
+    /// port. Returns `None` if no socket is available.
     pub(super) async fn wait_for_response(&self, remote: SocketAddr) -> Option<Probe> {
-        // An attempt that gets no response ends after the idle timeout.
-        sleep(Duration::from_millis(self.config.link.idle_timeout_ms / 3)).await;
-        // Each probe has another port, because its own entry may be wrong too.
+        // An attempt that gets no response ends after the idle timeout, so the head start is a
+        // fraction of that.
+        let head_start = Duration::from_millis(self.config.link.idle_timeout_ms / 3);
+        sleep(head_start).await;
+
+        // Each probe has another port, because the gateway's entry for a probe may be wrong too.
         loop {
             let probe = Probe::bind(self.config.addrs[0].ip(), remote).await.ok()?;
             if probe.gets_response().await {
@@ -57,16 +66,20 @@ impl SparePorts {
     pub(super) async fn bind(&self) -> Option<(Endpoint, DropGuard)> {
         let endpoint = self.config.bind().await.ok()?;
         let released = self.closed.child_token();
-        let handle = (endpoint.clone(), released.clone().drop_guard());
+        let caller_endpoint = endpoint.clone();
+        let guard = released.clone().drop_guard();
+
         self.closing.spawn(async move {
-            // A peer dials every address at which it has seen this node. A refusal here would end
-            // its dial, which the own port may still accept.
+            // A peer dials every address at which it has seen this node, including this one. Ignore
+            // it, because a refusal would end a dial that the transport's own port may still
+            // accept.
             while let Some(Some(incoming)) = released.run_until_cancelled(endpoint.accept()).await {
                 incoming.ignore();
             }
             close_endpoint(endpoint).await;
         });
-        Some(handle)
+
+        Some((caller_endpoint, guard))
     }
 
     /// Closes every spare endpoint, notifying its peer.

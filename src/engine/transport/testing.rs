@@ -44,6 +44,7 @@ impl CuttableTransport {
         connections.retain(|weak| weak.strong_count() > 0);
         connections.push(Arc::downgrade(connection));
         drop(connections);
+
         // The peer may have been blocked during the handshake.
         if self.is_blocked(connection.remote_key()) {
             connection.close(0, REASON);
@@ -105,11 +106,13 @@ impl Transport for CuttableTransport {
             lock(&self.blocked).remove(&peer);
             return;
         }
+
         lock(&self.blocked).insert(peer);
         let connections: Vec<_> = lock(&self.connections)
             .iter()
             .filter_map(Weak::upgrade)
             .collect();
+
         for connection in connections {
             if connection.remote_key() == peer {
                 connection.close(0, REASON);
