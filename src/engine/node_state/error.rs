@@ -28,7 +28,7 @@ pub enum OfflineCause {
     /// A new cluster has not committed the feature level that the request needs. The text says what
     /// it is waiting for.
     Bootstrapping(Arc<str>),
-    /// The voters reject this node or this request for this reason, and will do so again.
+    /// The voters reject this node or this request for the given reason, and will do so again.
     Refused(Arc<str>),
 }
 
@@ -48,8 +48,9 @@ impl MaybeOffline for RequestError {
 }
 
 /// Implements `From<RequestError>` for a public error type that has variants of the same names.
-/// Released enums cannot gain a variant or a field, so their `Offline` has no cause, and the second
-/// argument names the variant for `QueueFull`.
+///
+/// Released enums cannot gain a variant or a field, so their `Offline` has no cause. The optional
+/// second argument names the variant that stands for `QueueFull`, which is `Offline` by default.
 macro_rules! impl_from_request_error {
     ($error:ty) => {
         $crate::engine::node_state::impl_from_request_error!($error, Offline);

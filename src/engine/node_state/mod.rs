@@ -18,17 +18,17 @@
 //! |---|---|---|---|
 //! | `Serving` | `true` | runs | runs |
 //! | `Joining`, `NoQuorum` | waits | fails at the timeout | waits for a quorum |
-//! | `Refused` | waits | fails, at the timeout at the latest | `wait` and `acquire` keep waiting; the others fail when their current request has |
+//! | `Refused` | waits | fails, at the timeout at the latest | `wait` and `acquire` keep waiting; the others fail when their current request fails |
 //! | `Stopped` | `false` | fails immediately, also if it was waiting | fails immediately |
 //!
 //! A call needs no quorum if this node already has its result, such as the value of a decided cell
 //! or the success of a task. Only `write` always does.
 //!
 //! While `Draining`, `ready()` is `false`. The node still tracks its [`Service`], and calls follow
-//! the row for that, except that new work fails with `NetworkDown` unless [`State::accepts_work`]
-//! admits it. A lock is refused before its first request. A reservation, an initializer or an action
-//! is refused when its call has found that there is no result yet. Reads, writes and claims are not
-//! work: they are over after one request.
+//! the row for that service, except that new work fails with `NetworkDown` unless
+//! [`State::accepts_work`] admits it. A lock is refused before its first request. A reservation, an
+//! initializer or an action is refused when its call has found that there is no result yet. Reads,
+//! writes and claims do not count as work, because they are over after one request.
 //!
 //! # The error that the caller sees
 //!
@@ -76,7 +76,8 @@ pub(crate) enum State {
     /// `shutdown` was called. Work that has begun still needs the cluster, so the service is
     /// tracked as before.
     Draining(DrainStep, Service),
-    /// This is final. The node's tasks are canceled, and handles keep only the values they have.
+    /// This state is final. The node's tasks are canceled, and handles keep only the values that
+    /// they already have.
     Stopped(StopCause),
 }
 
@@ -105,9 +106,10 @@ pub(crate) enum Service {
 pub(crate) enum Route {
     /// This voter is connected to the leader and to a quorum.
     Direct,
-    /// The voter to which this node subscribes is.
+    /// The voter to which this node subscribes is connected to the leader and to a quorum.
     Subscription,
-    /// Neither is, but some voter has forwarded the last probe to the leader: see `client::probe`.
+    /// The subscription has no quorum, but some voter has forwarded the last probe to the leader:
+    /// see `client::probe`.
     Probe,
 }
 
@@ -142,7 +144,8 @@ pub(crate) enum StopCause {
 /// What a part of the node has observed.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The voter that this node subscribes to has a leader and a quorum, or (`None`) it has not.
+    /// The voter that this node subscribes to has a leader and a quorum. `None` means that it lacks
+    /// one of them.
     Subscription(Option<Route>),
     /// A probe has ended, with or without a response from the leader.
     Probe {
@@ -239,8 +242,8 @@ impl State {
         }
     }
 
-    /// Returns the error of a request whose time runs out in this state. What the request met
-    /// earlier does not matter, because the caller needs to know whether a retry can help now.
+    /// Returns the error of a request whose time runs out in this state. Earlier failures of the
+    /// request do not matter, because the caller needs to know whether a retry can help now.
     pub(crate) fn timeout_error(&self, is_overloaded: bool) -> RequestError {
         let cause = match self.service() {
             None => return RequestError::NetworkDown,
@@ -259,7 +262,8 @@ pub(crate) struct StateCell {
     /// Its lock also serializes the reports.
     observations: Mutex<Observations>,
     state: watch::Sender<State>,
-    /// Every state so far, with its start. A receiver may miss a brief one.
+    /// Every state so far, with the time at which it began. A receiver of `state` may miss a brief
+    /// one.
     #[cfg(test)]
     pub(crate) history: Mutex<Vec<(tokio::time::Instant, State)>>,
 }
@@ -319,7 +323,7 @@ impl StateCell {
         true
     }
 
-    /// Writes the one line that every stop leaves.
+    /// Logs the one line that every stop produces, at a level that suits its cause.
     fn log_stop(&self, cause: &StopCause) {
         let reason = cause.to_string();
         let local = &self.links.local;
@@ -330,7 +334,7 @@ impl StateCell {
         } else if local.is_voter() {
             tracing::info!(reason, "this node is stopping");
         } else {
-            // Observers come and go, as each call of `once` is one.
+            // Observers stop all the time, because each run of `once` is one.
             tracing::debug!(reason, "this node is stopping");
         }
     }
@@ -373,9 +377,13 @@ impl StateCell {
     pub(crate) async fn wait_for_quorum(&self) -> Result<(), RequestError> {
         let is_settled =
             |state: &State| state.has_quorum() || state.refusal().is_some() || state.has_stopped();
-        match self.wait_until(is_settled).await {
-            state if state.has_quorum() => Ok(()),
-            state => Err(state.timeout_error(false)),
+        let state = self.wait_until(is_settled).await;
+
+        if state.has_quorum() {
+            Ok(())
+        } else {
+            let is_overloaded = false;
+            Err(state.timeout_error(is_overloaded))
         }
     }
 
@@ -396,8 +404,9 @@ impl Observations {
     fn record(&mut self, event: &Event) {
         let is_subscribed = matches!(self.route, Some(Route::Direct | Route::Subscription));
 
-        // A subscription with a quorum is current, so it takes precedence over any probe. One
-        // without a quorum says nothing about the other voters, which the probes also try.
+        // A subscription with a quorum is current, so it takes precedence over any probe. A
+        // subscription without a quorum says nothing about the other voters, which the probes also
+        // try, so it does not end a route that a probe has found.
         match event {
             Event::Subscription(Some(route)) => self.route = Some(*route),
             Event::Subscription(None) if is_subscribed => self.route = None,

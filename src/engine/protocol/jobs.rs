@@ -57,7 +57,7 @@ pub struct JobWorkers {
     /// `false` shortly after an election or an outage, when some workers may not have reported yet.
     pub(crate) is_complete: bool,
     pub(crate) count: u32,
-    /// The programs that they allow: see `JobRules::programs_allowed`.
+    /// The programs that the workers allow: see `JobRules::programs_allowed`.
     pub(crate) programs: Vec<String>,
     /// Milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
@@ -159,6 +159,7 @@ impl JobsQuery {
         if !group.is_jobs() {
             return Err("there are no jobs in this group");
         }
+
         match self {
             Self::WorkerHeartbeat { worker, programs } => {
                 if JobWorkers::is_within_limits(programs) {

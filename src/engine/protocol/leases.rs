@@ -33,33 +33,39 @@ pub enum LeasesResponse {
     },
 }
 
-/// What the ID of a lease's claim tells the leader, in its first bytes. The state machine and
-/// earlier releases only compare IDs, so a hint needs no feature level. A random ID that happens to
-/// look like one is at worst delayed, or refused near the limit of reservations.
+/// A hint for the leader, encoded in the first bytes of the ID of a lease's claim.
+///
+/// The state machine and earlier releases only compare IDs, so a hint needs no feature level. If a
+/// random ID happens to look like a hint, its claim is at worst delayed, or refused near the limit
+/// of reservations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClaimHint {
     None,
-    /// If the lease is held, the sender comes back when it is released.
+    /// If the lease is held, the sender retries when it is released.
     Waits,
+    /// The lease is the reservation of a slot.
     Reserves(Reserver),
 }
 
-/// The reservations that share an allowance near their limit.
+/// A class of reservations that share one allowance when the cluster is near its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reserver {
-    /// Inside how many initializers and actions they are made.
+    /// The number of initializers and actions inside which the reservations are nested.
     pub(crate) depth: u8,
-    /// The start of their map's group ID, or zeros for all cells.
+    /// The first bytes of their map's group ID, or zeros for all cells.
     map: [u8; 4],
 }
 
 impl ClaimHint {
     pub(crate) fn of_reservation(group: GroupId, depth: u8) -> Self {
-        let map = group.as_bytes().first_chunk().filter(|_| !group.is_cell());
-        let map = map.copied().unwrap_or_default();
+        let map = match group.as_bytes().first_chunk::<4>() {
+            Some(prefix) if !group.is_cell() => *prefix,
+            _ => [0; 4],
+        };
         Self::Reserves(Reserver { depth, map })
     }
 
+    /// Decodes the hint in a claim's ID.
     pub(crate) fn of(claim: ClaimId) -> Self {
         match claim.0 {
             [b'w', b'a', b'i', b't', ..] => Self::Waits,
@@ -71,8 +77,8 @@ impl ClaimHint {
         }
     }
 
-    /// Returns an ID with this hint. At least 64 random bits remain, and an ID must differ only
-    /// from the others of its lease.
+    /// Returns an ID with this hint. At least 64 random bits remain, which suffices because an ID
+    /// must differ only from the other IDs of its lease.
     pub(crate) fn claim_id(self, mut random: [u8; 16]) -> ClaimId {
         match self {
             Self::None => {}

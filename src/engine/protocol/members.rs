@@ -29,12 +29,11 @@ impl fmt::Display for MembersRequest {
         match self {
             Self::List => f.write_str("list the members"),
             Self::Set(voters) => {
-                let list = voters.iter().map(|(name, addr)| format!("{name}={addr}"));
-                write!(
-                    f,
-                    "set the voters to {:?}",
-                    list.collect::<Vec<_>>().join(",")
-                )
+                let list: Vec<_> = voters
+                    .iter()
+                    .map(|(name, addr)| format!("{name}={addr}"))
+                    .collect();
+                write!(f, "set the voters to {:?}", list.join(","))
             }
             Self::Replace(name) => write!(f, "replace the voter {name:?}"),
             Self::Levels => f.write_str("list the levels"),
@@ -46,9 +45,10 @@ impl fmt::Display for MembersRequest {
 impl MembersRequest {
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         match self {
-            Self::Set(voters) => VoterList::new(voters.iter().cloned().collect())
-                .map(drop)
-                .map_err(|_| "the voter list is invalid"),
+            Self::Set(voters) => match VoterList::new(voters.iter().cloned().collect()) {
+                Ok(_) => Ok(()),
+                Err(_) => Err("the voter list is invalid"),
+            },
             Self::List | Self::Replace(_) | Self::Levels | Self::RaiseLevel => Ok(()),
         }
     }
@@ -78,10 +78,13 @@ impl Levels {
         let is_unchanged = match self.common() {
             Some(common) => common == founding_level,
             None => {
+                // The lowest level is unknown while a member is not connected, so only a rollback
+                // of a connected member can be ruled out.
                 let mut connected = self.members.iter().filter_map(|(_, level)| *level);
                 connected.all(|level| level >= founding_level)
             }
         };
+
         self.network < founding_level && is_unchanged
     }
 }

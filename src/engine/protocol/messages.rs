@@ -124,37 +124,41 @@ impl RequestBody {
     /// decoded command.
     pub(crate) fn validate(&self) -> Result<Option<Command>, &'static str> {
         match self {
-            // The log would reject the entry, which would stop this voter.
-            Self::Commit(bytes) if bytes.len() > ENTRY_BYTES_MAX => {
-                return Err("the command is too large");
-            }
-            Self::Commit(bytes) => {
-                let command = Command::decode(bytes).map_err(|_| "the command is malformed")?;
-                match &command.op {
-                    Op::Task(step) => tasks::validate_proposal(step),
-                    Op::JobStep(step) => jobs::validate_proposal(step),
-                    Op::Level(_) => Err("only the leader may raise the feature level"),
-                    Op::Expiring(step) if step.as_claim().is_none() => {
-                        Err("only the leader may expire entries")
-                    }
-                    _ => command.check(),
-                }?;
-                return Ok(Some(command));
-            }
-            Self::Tasks { group, query } => query.validate(*group),
-            Self::Jobs { group, query } => query.validate(*group),
+            Self::Commit(bytes) => return validate_command(bytes).map(Some),
+            Self::Tasks { group, query } => query.validate(*group)?,
+            Self::Jobs { group, query } => query.validate(*group)?,
             Self::Leases { group, .. } if !group.is_leases() => {
-                Err("there are no leases in this group")
+                return Err("there are no leases in this group");
             }
-            Self::Members(request) => request.validate(),
+            Self::Members(request) => request.validate()?,
             Self::ReadIndex
             | Self::Read { .. }
             | Self::Clock
             | Self::Leases { .. }
-            | Self::ExpireIfDue(_) => Ok(()),
-        }?;
+            | Self::ExpireIfDue(_) => {}
+        }
         Ok(None)
     }
+}
+
+/// Decodes a command from another node, and rejects one that a well-behaved node would never send.
+fn validate_command(bytes: &[u8]) -> Result<Command, &'static str> {
+    // The log would reject the entry, which would stop this voter.
+    if bytes.len() > ENTRY_BYTES_MAX {
+        return Err("the command is too large");
+    }
+
+    let command = Command::decode(bytes).map_err(|_| "the command is malformed")?;
+    match &command.op {
+        Op::Task(step) => tasks::validate_proposal(step)?,
+        Op::JobStep(step) => jobs::validate_proposal(step)?,
+        Op::Level(_) => return Err("only the leader may raise the feature level"),
+        Op::Expiring(step) if step.as_claim().is_none() => {
+            return Err("only the leader may expire entries");
+        }
+        _ => command.check()?,
+    }
+    Ok(command)
 }
 
 /// The consistency that a read requires.

@@ -99,6 +99,7 @@ impl TasksQuery {
         if !group.is_tasks() {
             return Err("there are no tasks in this group");
         }
+
         match self {
             Self::Report { process, .. } if process.command.len() > Process::COMMAND_BYTES_MAX => {
                 Err("a reported command line may be at most 256 bytes")
