@@ -23,9 +23,9 @@ pub const MARKER_ENV: &str = "ONCE_WORK_ID";
 /// survives renaming the binary, and releases that do not know the signal do not have it.
 pub const SUPERVISOR_THREAD: &str = "once-supervisor";
 
-/// Asks a nested `once` to stop all of its work. SIGTERM cannot say that, because `once` forwards
-/// it to the command alone. This signal is ignored by default, so a `once` that is not nested does
-/// not catch it.
+/// Makes a nested `once` stop all of its work. SIGTERM cannot do that, because `once` forwards it
+/// to the command alone. This signal is ignored by default, so a `once` that is not nested does not
+/// catch it.
 pub const STOP_WORK_SIGNAL: Signal = Signal::SIGURG;
 
 /// The soft limits on file locks that mark an exemption: an arbitrary base, plus the ID of the
@@ -36,18 +36,21 @@ pub const STOP_WORK_SIGNAL: Signal = Signal::SIGURG;
 /// with its title, and ssh-agent makes it unreadable.
 const EXEMPT_LIMITS: Range<u64> = 0x6f00_0000..0x7000_0000;
 
+/// How often a process in the middle of an `exec` is read again.
 const LOADING_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns the value of [`MARKER_ENV`] with which a process was started, if it may be read. Waits
 /// until `deadline` for a process in the middle of an `exec`, as an orphan often is when its
 /// command has just exited. The read itself blocks if the process hangs in the kernel.
 pub(super) fn read_marker(pid: Pid, deadline: Instant) -> io::Result<Option<Vec<u8>>> {
-    // An `exec` that begins and ends during a read cuts it short unnoticed, so two must agree.
+    // An `exec` that begins and ends during a read truncates it without any sign. The marker
+    // therefore counts as missing only if two reads in a row do not find it.
     let mut was_missing = false;
     loop {
         let Some(environment) = read_file(format_args!("{pid}/environ"))? else {
             return Ok(None);
         };
+
         let mut variables = environment.split(|byte| *byte == 0);
         let marker = variables.find_map(|variable| {
             variable
@@ -59,7 +62,7 @@ pub(super) fn read_marker(pid: Pid, deadline: Instant) -> io::Result<Option<Vec<
         }
 
         let is_loading =
-            environment.is_empty() && Entry::read(pid)?.is_some_and(|it| it.is_loading);
+            environment.is_empty() && Entry::read(pid)?.is_some_and(|entry| entry.is_loading);
         if is_loading && Instant::now() < deadline {
             was_missing = false;
             sleep(LOADING_INTERVAL);

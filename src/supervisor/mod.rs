@@ -56,7 +56,7 @@ pub enum LookError {
     /// A file could not be read, for example because no descriptor is free.
     #[error("cannot read /proc: {0}; check the limits on open files and memory")]
     Unreadable(#[source] Arc<io::Error>),
-    /// The time for it has passed.
+    /// The deadline of the walk or search has passed.
     #[error("reading /proc takes too long; look for a process that hangs in the kernel")]
     TimedOut,
 }
@@ -87,15 +87,16 @@ impl Work {
     /// Tracks the only command of a subreaper. Call it before the command is spawned, to exclude
     /// earlier children, such as the `tee` in `exec once run ... > >(tee log)`.
     pub fn adopted(has_children: bool) -> Result<Self, LookError> {
-        let without = |unrelated| Self::new(Orphans::Adopted { unrelated }, None);
-
-        let earlier = without(BTreeSet::new()).tree;
+        // Whatever a tree without a command finds now is unrelated to the command.
+        let unrelated = BTreeSet::new();
+        let earlier = Tree::new(Orphans::Adopted { unrelated }, None);
         if has_children {
             earlier.walk(None)?;
             earlier.search(None)?;
         }
-        let earlier = earlier.known().into_iter();
-        Ok(without(earlier.map(|entry| entry.process).collect()))
+
+        let unrelated = earlier.known().iter().map(|entry| entry.process).collect();
+        Ok(Self::new(Orphans::Adopted { unrelated }, None))
     }
 
     /// Tracks an unreaped command that has its own session, and `marker` in [`MARKER_ENV`].
@@ -135,7 +136,8 @@ impl Work {
         let work = Self::new(orphans, None);
         work.tree.add_candidates(host, None)?;
 
-        // The session's ID may have been reused, unless a part of the work is still in it.
+        // The command's session identifies further processes, but its ID may have been reused. It
+        // is trusted only if a marked process is still in it, or the command itself still exists.
         if let Some(leader) = command
             && (work.tree.has_member_in(leader.pid)
                 || Entry::read(leader.pid)?.is_some_and(|entry| entry.process == leader))
@@ -144,8 +146,12 @@ impl Work {
             work.tree.add_candidates(host, None)?;
         }
 
-        let includes_this = work.tree.known().iter().any(|it| it.pid() == Pid::this());
-        Ok((!includes_this).then_some(work))
+        let known = work.tree.known();
+        let includes_this_process = known.iter().any(|entry| entry.pid() == Pid::this());
+        if includes_this_process {
+            return Ok(None);
+        }
+        Ok(Some(work))
     }
 
     /// Sets the command's ID after it is spawned, or clears it when it is reaped.
@@ -180,7 +186,8 @@ impl Work {
     /// Kills what a walk finds, for callers that can neither wait nor search. Orphans may remain.
     pub fn kill_promptly(&self) {
         let _ = self.tree.walk(None);
-        self.stop.kill_known(&self.tree, true);
+        let spares_supervisors = true;
+        self.stop.kill_known(&self.tree, spares_supervisors);
     }
 
     /// Returns the processes that a stop has signaled, parents first.
@@ -201,18 +208,21 @@ impl Work {
         let mut seen = BTreeSet::new();
 
         for _ in 0..SUSPEND_ROUNDS_MAX {
-            let look = self.tree.walk(None).and_then(|()| self.tree.search(None));
+            let scan = self.tree.walk(None).and_then(|()| self.tree.search(None));
 
-            // What is stopped already is continued by the one that stopped it.
-            // `sudo` relays a suspension between its two processes, and repeats it after `fg` if
-            // they are stopped in the middle of that.
+            // Two kinds of process are left alone. One that is already stopped will be continued by
+            // whatever stopped it. `sudo` relays a suspension between its two processes, and
+            // repeats it after `fg` if they are stopped in the middle of that.
             let mut new = self.tree.known();
-            new.retain(|it| !it.is_stopped && it.name != "sudo" && seen.insert(it.process));
-            if new.is_empty() && look.is_ok() {
+            new.retain(|entry| {
+                !entry.is_stopped && entry.name != "sudo" && !seen.contains(&entry.process)
+            });
+            if new.is_empty() && scan.is_ok() {
                 break;
             }
 
             for entry in new {
+                seen.insert(entry.process);
                 signal_process(entry.process, Signal::SIGSTOP);
                 suspended.push(entry.process);
             }
@@ -232,8 +242,8 @@ impl Work {
     }
 }
 
-/// Signals a process unless it has exited, in which case its ID may have been reused. If that
-/// cannot be read, it is skipped too.
+/// Signals a process unless it has exited, in which case its ID may have been reused. A process
+/// whose state cannot be read is skipped too.
 fn signal_process(process: Process, signal: Signal) {
     if process.is_running().unwrap_or(false) {
         let _ = kill(process.pid, signal);

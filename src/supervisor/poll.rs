@@ -11,7 +11,8 @@ use super::tree::Tree;
 /// it has written the last lines of its input.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The wait for the work's end polls with a backoff, because a worker may have a thousand.
+/// The wait for the work's end polls with a backoff, because a worker may wait for a thousand
+/// commands concurrently.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
@@ -29,10 +30,11 @@ pub(super) fn settle_blocking(
     let mut poll = Poll::new(tree);
     loop {
         let is_late = Instant::now() >= deadline;
-        let look = tree.walk(None);
-        let look = look.and_then(|()| poll.search_if_needed(Some(search_deadline)));
+        let scan = tree
+            .walk(None)
+            .and_then(|()| poll.search_if_needed(Some(search_deadline)));
 
-        let is_done = is_settled(&tree.known()) && look.is_ok();
+        let is_done = is_settled(&tree.known()) && scan.is_ok();
         if is_late && !is_done {
             return false;
         }
@@ -50,7 +52,10 @@ pub(super) struct Poll<'a> {
     tree: &'a Tree,
     interval: Duration,
     is_search_due: bool,
+
+    /// Whether the previous round found no process in the command's session.
     was_session_vacant: bool,
+    /// Whether the previous round found nothing to wait for.
     was_done: bool,
 }
 
@@ -82,7 +87,7 @@ impl<'a> Poll<'a> {
             self.is_search_due = false;
         }
 
-        // The ID of an empty session is free for reuse.
+        // The ID of an empty session is free for reuse, so forget it once two rounds agree.
         let is_vacant = is_session_vacant();
         if is_vacant && self.was_session_vacant {
             tree.set_command(None);
@@ -91,15 +96,21 @@ impl<'a> Poll<'a> {
         Ok(())
     }
 
-    /// Returns `true` if this round and the last were done. If this one was not, sleeps until the
-    /// next, but not beyond `deadline`.
+    /// Returns `true` if both this round and the previous one were done. If this round was not,
+    /// sleeps until the next, but not beyond `deadline`.
     pub(super) fn confirm_or_pause(&mut self, is_done: bool, deadline: Option<Instant>) -> bool {
         let is_confirmed = is_done && self.was_done;
         self.was_done = is_done;
 
         if !is_done {
-            let remaining = deadline.map(|at| at.saturating_duration_since(Instant::now()));
-            sleep(self.interval.min(remaining.unwrap_or(Duration::MAX)));
+            let pause = match deadline {
+                Some(deadline) => {
+                    let remaining = deadline.saturating_duration_since(Instant::now());
+                    self.interval.min(remaining)
+                }
+                None => self.interval,
+            };
+            sleep(pause);
             self.interval = POLL_INTERVAL_MAX.min(self.interval * 2);
         }
         is_confirmed

@@ -1,7 +1,8 @@
 //! Reads single processes from `/proc`. See proc_pid_stat(5) and proc_tid_children(5).
 //!
 //! Invariant: a read that fails is an error, and never stands for a process that has exited. No
-//! function holds more than one descriptor, so all work in a process that is close to its limit.
+//! function holds more than one descriptor, so they all still work in a process that is close to
+//! its limit.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -16,6 +17,18 @@ use nix::unistd::{Pid, getpgid, getpid, getsid};
 /// Enough for most files to be read in one call.
 const READ_BYTES: usize = 8 * 1024;
 
+/// The fields of `/proc/PID/stat`, numbered from 1 as in proc_pid_stat(5).
+mod stat_field {
+    pub(super) const STATE: usize = 3;
+    pub(super) const PARENT: usize = 4;
+    pub(super) const GROUP: usize = 5;
+    pub(super) const SESSION: usize = 6;
+    pub(super) const THREAD_COUNT: usize = 20;
+    pub(super) const START_TIME: usize = 22;
+    pub(super) const VIRTUAL_SIZE: usize = 23;
+    pub(super) const CODE_START: usize = 26;
+}
+
 /// Identifies a process even if its ID is reused. Processes are ordered by creation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
@@ -28,17 +41,24 @@ impl Process {
     /// Returns the process with this ID, even if it is a zombie, or `None` if `/proc` does not show
     /// it or cannot be read.
     pub(crate) fn of(pid: Pid) -> Option<Self> {
-        Some(Entry::read_stat(pid).ok()??.process)
+        let entry = Entry::read_stat(pid).ok().flatten()?;
+        Some(entry.process)
     }
 
     /// Returns a value that is ordered after all existing processes and before all future ones.
     /// Clock ticks are too coarse for that, so it is the identity of a new thread.
     pub fn now() -> Option<Self> {
-        let thread = std::thread::Builder::new().spawn(|| Entry::read_stat("thread-self"));
-        Some(thread.ok()?.join().ok()?.ok()??.process)
+        let thread = std::thread::Builder::new()
+            .spawn(|| Entry::read_stat("thread-self"))
+            .ok()?;
+        let stat = thread.join().ok()?;
+
+        let entry = stat.ok().flatten()?;
+        Some(entry.process)
     }
 
-    /// Returns whether the process runs. If its ID belongs to a hidden one, that is taken for it.
+    /// Returns whether the process runs. If a hidden process has its ID, that is assumed to be the
+    /// same process.
     pub(crate) fn is_running(self) -> io::Result<bool> {
         Ok(Entry::read(self.pid)?.is_some_and(|entry| entry.is_running_as(self)))
     }
@@ -47,18 +67,19 @@ impl Process {
 /// A process as it was last seen. It is displayed with its name and ID.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Its identity.
+    /// The identity of the process.
     pub process: Process,
     pub(super) parent: Pid,
     pub(super) group: Pid,
     pub(super) session: Pid,
     pub(super) name: String,
+
     pub(super) is_stopped: bool,
     pub(super) has_exited: bool,
-    /// It is in the middle of an `exec`, and has no environment yet.
+    /// Whether the process is in the middle of an `exec`, and has no environment yet.
     pub(super) is_loading: bool,
-    /// It exists, but `/proc` does not show it. With `hidepid`, that applies to setuid programs and
-    /// ssh-agent even for their parent.
+    /// Whether the process exists although `/proc` does not show it. With `hidepid`, that applies
+    /// to setuid programs and ssh-agent even for their parent.
     pub(super) is_hidden: bool,
 }
 
@@ -91,30 +112,42 @@ impl Entry {
     }
 
     fn parse(stat: &str) -> Option<Self> {
+        // The name is in parentheses and may itself contain them, so it ends at the last one.
         let (pid, rest) = stat.split_once(" (")?;
         let (name, rest) = rest.rsplit_once(") ")?;
+
+        // The state is the first field after the name.
         let fields: Vec<&str> = rest.split(' ').collect();
-        let field = |number: usize| fields.get(number - 3).copied();
+        let field = |number: usize| fields.get(number - stat_field::STATE).copied();
         let id = |text: &str| text.parse().ok().map(Pid::from_raw);
+
+        // A process whose main thread has ended shows as a zombie while its other threads run.
+        let state = field(stat_field::STATE)?;
+        let is_zombie = matches!(state, "Z" | "X");
+        let has_exited = is_zombie && matches!(field(stat_field::THREAD_COUNT)?, "0" | "1");
+
+        // During an `exec`, a process has memory but no code. The kernel sets the address of the
+        // code after that of the environment, so a process with code has its environment too.
+        let has_memory = field(stat_field::VIRTUAL_SIZE)? != "0";
+        let is_loading = has_memory && field(stat_field::CODE_START)? == "0";
 
         Some(Self {
             process: Process {
-                started_at: field(22)?.parse().ok()?,
+                started_at: field(stat_field::START_TIME)?.parse().ok()?,
                 pid: id(pid)?,
             },
-            parent: id(field(4)?)?,
-            group: id(field(5)?)?,
-            session: id(field(6)?)?,
+            parent: id(field(stat_field::PARENT)?)?,
+            group: id(field(stat_field::GROUP)?)?,
+            session: id(field(stat_field::SESSION)?)?,
             name: name.into(),
-            is_stopped: field(3)? == "T",
-            // A process whose main thread has ended shows as a zombie while its other threads run.
-            has_exited: matches!(field(3)?, "Z" | "X") && matches!(field(20)?, "0" | "1"),
-            // It has memory, but no code: `exec` sets that address after the environment's.
-            is_loading: field(23)? != "0" && field(26)? == "0",
+            is_stopped: state == "T",
+            has_exited,
+            is_loading,
             is_hidden: false,
         })
     }
 
+    /// Returns the entry for a process that exists, but that `/proc` does not show.
     pub(super) fn hidden(pid: Pid) -> Self {
         Self {
             process: Process { started_at: 0, pid },
@@ -205,9 +238,9 @@ pub(super) fn read_file(path: fmt::Arguments<'_>) -> io::Result<Option<Vec<u8>>>
         return Ok(None);
     }
 
-    // `fs::read` would begin with a few bytes, because these files report no size. The kernel
-    // resumes a list of children by position, so each further read skips one if an earlier one has
-    // exited.
+    // `fs::read` would begin with a few bytes, because these files report no size. A list of
+    // children should be read in one call, because the kernel resumes it by position: a further
+    // read skips a child if an earlier child has exited meanwhile.
     let read = || {
         let mut bytes = Vec::with_capacity(READ_BYTES);
         File::open(format!("/proc/{path}"))?.read_to_end(&mut bytes)?;
@@ -233,8 +266,8 @@ fn read_ids(dir: &str) -> io::Result<Vec<Pid>> {
     Ok(unless_absent(read())?.unwrap_or_default())
 }
 
-/// Separates the errors that describe the file or its process from those that describe the reader,
-/// such as `EMFILE` and `ENOMEM`.
+/// Turns an error that describes the file or its process into `None`. An error that describes the
+/// reader, such as `EMFILE` or `ENOMEM`, remains an error.
 pub(crate) fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -21,8 +21,8 @@ use super::marks::read_marker;
 use super::procfs::{self, Entry};
 use crate::sync::lock;
 
-/// How long one search waits for processes in the middle of an `exec`. It must not wait for an
-/// unrelated one that hangs there.
+/// How long one search waits for processes in the middle of an `exec`. The wait is bounded because
+/// an unrelated process may hang there.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(1);
 
 const INIT: Pid = Pid::from_raw(1);
@@ -37,6 +37,7 @@ pub(super) struct Query {
 }
 
 impl Query {
+    /// Widens this query, so that its result also serves `other`.
     fn cover(&mut self, other: Self) {
         self.started_at = self.started_at.min(other.started_at);
         self.needs_markers |= other.needs_markers;
@@ -59,6 +60,7 @@ type SharedResult = OnceLock<Result<Arc<Candidates>, LookError>>;
 struct Queue {
     /// The search that has been requested, and has not begun.
     next: Option<(Query, Arc<SharedResult>)>,
+    /// Whether a thread is running `serve`.
     is_served: bool,
 }
 
@@ -96,9 +98,10 @@ pub(super) fn search_blocking(
         }
     }
 
-    let timeout = deadline.map_or(Duration::MAX, |deadline| {
-        deadline.saturating_duration_since(Instant::now())
-    });
+    let timeout = match deadline {
+        Some(deadline) => deadline.saturating_duration_since(Instant::now()),
+        None => Duration::MAX,
+    };
     let waited = FINISHED.wait_timeout_while(queue, timeout, |_| result.get().is_none());
     drop(waited.unwrap_or_else(PoisonError::into_inner));
     result.get().cloned().unwrap_or(Err(LookError::TimedOut))
@@ -129,9 +132,9 @@ fn search(query: Query) -> io::Result<Candidates> {
         None => procfs::all_pids()?,
     };
 
-    // A command's processes are in its session or in one that they have created, and no older
-    // process can join those. One old process therefore rules out its whole session, and the others
-    // in it cost a system call each instead of a file.
+    // A command's processes are in its session or in one that they have created, and no process
+    // that is older than the command can join those sessions. One old process therefore rules out
+    // its whole session, and each of the others in it costs one system call instead of a file read.
     let mut old_sessions = BTreeSet::new();
     let mut candidates = Vec::new();
     let deadline = Instant::now() + LOADING_TIMEOUT;
@@ -139,6 +142,7 @@ fn search(query: Query) -> io::Result<Candidates> {
         if getsid(Some(pid)).is_ok_and(|session| old_sessions.contains(&session)) {
             continue;
         }
+
         let Some(entry) = Entry::read(pid)?.filter(|entry| !entry.has_exited) else {
             continue;
         };
@@ -168,6 +172,8 @@ fn children_of_ancestors() -> io::Result<Option<Vec<Pid>>> {
     let mut children = Vec::new();
     let mut visited = BTreeSet::new();
     let mut ancestor = Pid::this();
+
+    // The loop ends after PID 1, because a parent of 0 is replaced by PID 1, which was visited.
     while visited.insert(ancestor) {
         let parent = match Entry::read(ancestor)? {
             Some(entry) if !entry.is_hidden => entry.parent,

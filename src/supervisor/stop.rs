@@ -1,11 +1,11 @@
 //! Ends a command's processes. A stop has three phases:
 //!
 //! 1. Until the deadline, each process that is older than the stop gets one SIGTERM, as soon as it
-//!    is found. Younger ones are part of the cleanup. A nested `once` is asked to stop its own
-//!    descendants instead, so that they are not signaled twice.
+//!    is found. Younger ones are part of the cleanup. A nested `once` gets [`STOP_WORK_SIGNAL`]
+//!    instead and stops its own descendants, so that they are not signaled twice.
 //! 2. From the deadline on, all get SIGKILL except a nested `once`, which does none of the work,
 //!    and has yet to record its outcome and release its lock.
-//! 3. [`RECORD_TIMEOUT`] later, that gets SIGKILL too.
+//! 3. [`RECORD_TIMEOUT`] later, a nested `once` gets SIGKILL too.
 //!
 //! A walk or search is abandoned when the next phase begins, so it delays no SIGKILL. The first
 //! SIGTERM does follow a walk, because a parent that dies takes the path to its children with it.
@@ -28,7 +28,8 @@ use crate::sync::lock;
 /// How long a nested `once` may outlive its killed work.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bounds the list of ended processes, which one that cannot be killed could extend forever.
+/// Bounds the list of ended processes, which a process that cannot be killed could extend forever
+/// by starting children.
 const KILLED_LISTED_MAX: usize = 1024;
 
 /// The progress of a stop. Several threads may drive it, each with its own deadline.
@@ -45,7 +46,8 @@ pub(super) struct Stop {
 }
 
 struct Beginning {
-    /// Later processes were started during the stop. If it is unknown, none was.
+    /// Processes that are ordered after this one were started during the stop. If it is unknown,
+    /// all processes count as older than the stop.
     boundary: Option<Process>,
     /// The command or process group that got SIGTERM first.
     target: Option<Pid>,
@@ -60,9 +62,14 @@ impl Stop {
         mut has_more: impl FnMut() -> bool,
     ) {
         let record_deadline = deadline + RECORD_TIMEOUT;
-        let signal = || match Instant::now() {
-            now if now < deadline => self.ask_to_end(tree),
-            now => self.kill_known(tree, now < record_deadline),
+        let signal_known = || {
+            let now = Instant::now();
+            if now < deadline {
+                self.request_termination(tree);
+            } else {
+                let spares_supervisors = now < record_deadline;
+                self.kill_known(tree, spares_supervisors);
+            }
         };
 
         let mut poll = Poll::new(tree);
@@ -70,20 +77,21 @@ impl Stop {
             let now = Instant::now();
             let next_phase = [deadline, record_deadline].into_iter().find(|at| now < *at);
             if now >= deadline {
-                signal();
+                signal_known();
                 // An orphan that was started during the grace period must not escape.
                 poll.demand_search();
             }
 
-            let mut look = tree.walk(next_phase);
-            signal();
-            if look.is_ok() {
-                look = poll.search_if_needed(next_phase);
-                signal();
+            // Signal after each step, so that no signal to a known process waits for the search.
+            let mut scan = tree.walk(next_phase);
+            signal_known();
+            if scan.is_ok() {
+                scan = poll.search_if_needed(next_phase);
+                signal_known();
             }
 
-            let is_done = !has_more() && look.is_ok() && tree.is_empty();
-            *lock(&self.error) = look.err();
+            let is_done = !has_more() && scan.is_ok() && tree.is_empty();
+            *lock(&self.error) = scan.err();
             if poll.confirm_or_pause(is_done, next_phase) {
                 return;
             }
@@ -99,36 +107,43 @@ impl Stop {
         let error = match lock(&self.error).clone() {
             Some(error @ LookError::Unreadable(_)) => Some(error),
             // With no process to wait for, the stop is waiting for a search.
-            _ => members.is_empty().then_some(LookError::TimedOut),
+            _ if members.is_empty() => Some(LookError::TimedOut),
+            _ => None,
         };
         if let Some(error) = error {
             return Some(format!("cannot tell whether a command has ended: {error}"));
         }
 
-        let unkillable = members.into_iter().filter(|it| !it.is_supervisor);
-        let unkillable: Vec<Entry> = unkillable.map(|it| it.entry).collect();
-        (!unkillable.is_empty()).then(|| {
-            format!(
-                "waiting for processes of a command that cannot be killed, because they run as \
-                 another user or hang in the kernel: end {}",
-                describe(&unkillable)
-            )
-        })
+        let unkillable: Vec<Entry> = members
+            .into_iter()
+            .filter(|member| !member.is_supervisor)
+            .map(|member| member.entry)
+            .collect();
+        if unkillable.is_empty() {
+            return None;
+        }
+
+        Some(format!(
+            "waiting for processes of a command that cannot be killed, because they run as \
+             another user or hang in the kernel: end {}",
+            describe(&unkillable)
+        ))
     }
 
     /// Sends the first signal to the known processes that have not had it. Parents come first, so
     /// that a shell cannot start its next command when the current one dies.
-    fn ask_to_end(&self, tree: &Tree) {
+    fn request_termination(&self, tree: &Tree) {
         let members = tree.members();
         let beginning = self.beginning.get_or_init(|| {
             let boundary = Process::now();
             let target = target_without_supervisor(tree, &members);
             if let Some(target) = target {
-                ask(target, Signal::SIGTERM);
+                signal_and_continue(target, Signal::SIGTERM);
             }
             Beginning { boundary, target }
         });
 
+        // This collects each nested `once` and its descendants, which it signals itself.
         let mut supervised = BTreeSet::new();
         for Member {
             entry,
@@ -139,11 +154,18 @@ impl Stop {
                 supervised.insert(entry.pid());
             }
 
-            let is_cleanup = beginning.boundary.is_some_and(|it| entry.process > it);
+            let is_cleanup = beginning
+                .boundary
+                .is_some_and(|boundary| entry.process > boundary);
             if is_cleanup || lock(&self.ended).contains_key(&entry.process) {
                 continue;
             }
-            if beginning.target.is_some_and(|it| reaches(it, entry)) {
+
+            // The first SIGTERM, to the command or its process group, has covered this process.
+            if beginning
+                .target
+                .is_some_and(|target| reaches(target, entry))
+            {
                 self.note_ended(entry);
                 continue;
             }
@@ -164,34 +186,42 @@ impl Stop {
             } else {
                 Signal::SIGTERM
             };
-            if self.note_ended(entry) {
-                ask(entry.pid(), signal);
+            let is_first_signal = self.note_ended(entry);
+            if is_first_signal {
+                signal_and_continue(entry.pid(), signal);
             }
         }
     }
 
-    /// Sends SIGKILL to the known processes. A nested `once` that is spared is asked to stop
-    /// afterward, because it could otherwise resume suspended work.
+    /// Sends SIGKILL to the known processes. A nested `once` that is spared gets
+    /// [`STOP_WORK_SIGNAL`] only afterward, because it could otherwise resume suspended work.
     pub(super) fn kill_known(&self, tree: &Tree, spares_supervisors: bool) {
         let (spared, doomed): (Vec<Member>, Vec<Member>) = tree
             .members()
             .into_iter()
             .partition(|member| spares_supervisors && member.is_supervisor);
 
-        if let Some(target) = target_without_supervisor(tree, &spared)
-            && !self.is_target_killed.swap(true, Ordering::SeqCst)
-        {
-            let _ = kill(target, Signal::SIGKILL);
+        if let Some(target) = target_without_supervisor(tree, &spared) {
+            let was_killed = self.is_target_killed.swap(true, Ordering::SeqCst);
+            if !was_killed {
+                let _ = kill(target, Signal::SIGKILL);
+            }
         }
+
         for Member { entry, .. } in &doomed {
             signal_process(entry.process, Signal::SIGKILL);
             if lock(&self.ended).len() < KILLED_LISTED_MAX {
                 self.note_ended(entry);
             }
         }
+
         for Member { entry, .. } in &spared {
-            if entry.process.is_running().unwrap_or(false) && self.note_ended(entry) {
-                ask(entry.pid(), STOP_WORK_SIGNAL);
+            if !entry.process.is_running().unwrap_or(false) {
+                continue;
+            }
+            let is_first_signal = self.note_ended(entry);
+            if is_first_signal {
+                signal_and_continue(entry.pid(), STOP_WORK_SIGNAL);
             }
         }
 
@@ -201,7 +231,7 @@ impl Stop {
         }
     }
 
-    /// Returns whether the process was not yet listed as ended.
+    /// Lists the process as ended. Returns whether it was not listed before.
     fn note_ended(&self, entry: &Entry) -> bool {
         let mut ended = lock(&self.ended);
         ended.insert(entry.process, entry.clone()).is_none()
@@ -213,12 +243,15 @@ impl Stop {
 fn target_without_supervisor(tree: &Tree, members: &[Member]) -> Option<Pid> {
     let target = tree.target()?;
     let is_hit = |member: &Member| member.is_supervisor && reaches(target, &member.entry);
-    (!members.iter().any(is_hit)).then_some(target)
+    if members.iter().any(is_hit) {
+        return None;
+    }
+    Some(target)
 }
 
-/// Sends a signal that a process must handle, which a stopped one does only when it continues. A
-/// process of another user is skipped.
-fn ask(target: Pid, signal: Signal) {
+/// Sends a signal that a process must handle, followed by SIGCONT, because a stopped process
+/// handles signals only when it continues. A process of another user is skipped.
+fn signal_and_continue(target: Pid, signal: Signal) {
     let _ = kill(target, signal);
     let _ = kill(target, Signal::SIGCONT);
 }

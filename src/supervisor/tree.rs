@@ -31,14 +31,16 @@ pub(super) struct Tree {
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) entry: Entry,
-    /// It is a nested `once`, which stops its own descendants.
+    /// Whether the process is a nested `once`, which stops its own descendants.
     pub(super) is_supervisor: bool,
 }
 
+/// How the orphans of a command are recognized.
 pub(super) enum Orphans {
-    /// They are children of this process, but not among those that it had before.
+    /// Orphans become children of this process. The `unrelated` processes existed before the
+    /// command.
     Adopted { unrelated: BTreeSet<Process> },
-    /// They are in the command's session or have its marker, and `query` finds them.
+    /// Orphans are in the command's session or have its marker, and `query` finds them.
     Marked { marker: String, query: Query },
 }
 
@@ -81,12 +83,15 @@ impl Tree {
     }
 
     pub(super) fn known(&self) -> Vec<Entry> {
-        self.members().into_iter().map(|it| it.entry).collect()
+        self.members()
+            .into_iter()
+            .map(|member| member.entry)
+            .collect()
     }
 
     pub(super) fn has_member_in(&self, session: Pid) -> bool {
         let known = lock(&self.known);
-        known.values().any(|it| it.entry.session == session)
+        known.values().any(|member| member.entry.session == session)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -102,29 +107,39 @@ impl Tree {
             return Ok(());
         }
 
+        // The walk starts from the known processes that are still running. For one that has become
+        // hidden, the old entry says more than the new one.
         let mut roots = Vec::new();
         for old in self.known() {
             check_deadline(deadline)?;
             match Entry::read(old.pid())? {
                 Some(entry) if entry.is_hidden => roots.push(old),
                 Some(entry) if entry.is_running_as(old.process) => roots.push(entry),
-                _ => drop(lock(&self.known).remove(&old.pid())),
+                _ => {
+                    lock(&self.known).remove(&old.pid());
+                }
             }
         }
 
+        // It also starts from the command, and from the orphans that this process has adopted.
         if let Some(command) = command {
             roots.extend(Entry::read(command)?.filter(|entry| self.is_root(entry, None)));
         }
         if let Orphans::Adopted { .. } = self.orphans {
             let this = Pid::this();
             let children = read_children(this, &procfs::threads(this)?, deadline)?;
-            roots.extend(children.into_iter().filter(|it| self.is_root(it, None)));
+            roots.extend(
+                children
+                    .into_iter()
+                    .filter(|child| self.is_root(child, None)),
+            );
         }
 
         self.add_trees(roots, deadline)
     }
 
-    /// Without `/proc`, one entry stands for the command or its process group.
+    /// Replaces a walk if there is no `/proc`. One entry then stands for the command or its process
+    /// group.
     fn probe_without_proc(&self, command: Option<Pid>) {
         let exists = self.target().is_some_and(|id| kill(id, None).is_ok());
 
@@ -170,8 +185,14 @@ impl Tree {
         let mut roots = Vec::new();
         for Candidate { entry, marker } in &candidates.0 {
             let belongs = self.is_root(entry, marker.as_deref()) || pids.contains(&entry.parent);
+
             // The candidate may have exited since the search, and its ID may have been reused.
-            if belongs && entry.process.is_running()? && pids.insert(entry.pid()) {
+            if !belongs || !entry.process.is_running()? {
+                continue;
+            }
+
+            let is_new = pids.insert(entry.pid());
+            if is_new {
                 roots.push(entry.clone());
             }
         }
@@ -229,6 +250,7 @@ impl Tree {
     }
 }
 
+/// Reads the entries of the children of `parent`, which has these threads.
 fn read_children(
     parent: Pid,
     threads: &[Pid],
@@ -237,7 +259,9 @@ fn read_children(
     let mut children = Vec::new();
     for pid in procfs::children(parent, threads)? {
         check_deadline(deadline)?;
-        // With another parent, it is an orphan by now, or the ID has been reused.
+
+        // A process that has another parent by now has been orphaned, or its ID has been reused. A
+        // hidden process shows no parent, so the kernel's list is trusted.
         match Entry::read(pid)? {
             Some(child) if child.is_hidden => children.push(Entry { parent, ..child }),
             Some(child) if child.parent == parent => children.push(child),
