@@ -28,7 +28,7 @@ pub(super) struct ClusterLevel {
     reported: watch::Sender<u32>,
     /// When this node first found the level too low.
     too_low_since: OnceLock<Instant>,
-    /// Whether the log has named the voters that the bootstrap waits for.
+    /// Set once the log has named the voters that the bootstrap waits for.
     warning: OnceLock<()>,
 }
 
@@ -38,7 +38,8 @@ pub(crate) fn known_level(client: &Client) -> u32 {
     reported.max(client.links.required_level())
 }
 
-/// Returns whether the cluster has reached `level`, or an error if that is still open at `deadline`.
+/// Returns whether the cluster has reached `level`, or an error if that is still undecided at
+/// `deadline`.
 pub(crate) async fn has_level(
     client: &Arc<Client>,
     level: u32,
@@ -56,6 +57,7 @@ pub(crate) async fn has_level(
     .await
 }
 
+/// Polls the leader until the cluster has reached `level`, or is known to stay below it.
 async fn poll_level(
     client: &Arc<Client>,
     level: u32,
@@ -73,21 +75,24 @@ async fn poll_level(
         let too_low_since = || client.level.too_low_since.get_or_init(Instant::now);
         let is_overdue = is_too_low && too_low_since().elapsed() >= BOOTSTRAP_TIMEOUT;
 
-        let pending = levels
-            .ok()
-            .filter(|levels| will_reach(client, levels, level));
-        let pending = pending.as_ref().map(describe_bootstrap);
-        match &pending {
-            None if is_overdue => return Ok(false),
-            Some(reason) if is_overdue && client.level.warning.set(()).is_ok() => {
+        // A level that is too low is final only if no bootstrap is about to raise it.
+        let pending_bootstrap = match &levels {
+            Ok(levels) if will_reach(client, levels, level) => Some(describe_bootstrap(levels)),
+            _ => None,
+        };
+        if is_overdue {
+            let Some(reason) = &pending_bootstrap else {
+                return Ok(false);
+            };
+            let is_first_warning = client.level.warning.set(()).is_ok();
+            if is_first_warning {
                 tracing::warn!(reason, "expiring maps are not available yet");
             }
-            _ => {}
         }
 
         sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
         if Instant::now() >= deadline {
-            return Err(match (client.timeout_error(), pending) {
+            return Err(match (client.timeout_error(), pending_bootstrap) {
                 (RequestError::Offline(OfflineCause::NoResponse), Some(reason)) => {
                     RequestError::Offline(OfflineCause::Bootstrapping(reason.into()))
                 }
@@ -97,6 +102,7 @@ async fn poll_level(
     }
 }
 
+/// Requests the feature levels from the leader, and caches the cluster's level.
 async fn request_levels(client: &Arc<Client>, deadline: Instant) -> Result<Levels, RequestError> {
     let request = RequestBody::Members(MembersRequest::Levels);
     let levels = Levels::from_response(client.request(request, deadline).await?)?;
@@ -116,6 +122,7 @@ fn will_reach(client: &Client, levels: &Levels, level: u32) -> bool {
     founding_level.is_some_and(|founding| founding >= level && levels.awaits_bootstrap(founding))
 }
 
+/// Describes what the bootstrap is waiting for.
 fn describe_bootstrap(levels: &Levels) -> String {
     let missing = levels.members.iter().filter(|(_, level)| level.is_none());
     let missing: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();

@@ -1,4 +1,4 @@
-//! Coordinates the callers of one node that want the same thing of a lease namespace.
+//! Coordinates the callers of one node that contend for the same leases of a namespace.
 //!
 //! Neither mechanism affects who holds a lease, which only the leader decides. A *line* lets few of
 //! many callers contend at a time. A *pending release* keeps a caller from mistaking this node's
@@ -21,18 +21,24 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Contention {
-    lines: Mutex<WeakMap<Line>>,
+    lines: Mutex<WeakMap<CallerLine>>,
     releases: Mutex<WeakMap<DoneGuard>>,
 }
 
-struct Line {
+/// The callers that contend under one name, in FIFO order.
+///
+/// A program may stop polling a future without dropping it. Such a caller would keep its place at
+/// the front indefinitely, so the callers behind it probe whether it still runs.
+struct CallerLine {
+    /// Has one permit for each caller that may contend at a time.
     front: Semaphore,
+    /// Wakes the callers at the front, which respond by clearing `probed_at`.
     probe: Notify,
     /// When the oldest probe without a response was made.
     probed_at: Mutex<Option<Instant>>,
 }
 
-impl Line {
+impl CallerLine {
     fn has_stalled(&self) -> bool {
         lock(&self.probed_at).is_some_and(|at| at.elapsed() >= PROBE_INTERVAL)
     }
@@ -45,6 +51,7 @@ impl Line {
         }
     }
 
+    /// Responds to probes for as long as it is polled. Never returns.
     async fn respond_to_probes<T>(&self) -> T {
         loop {
             let probed = self.probe.notified();
@@ -53,12 +60,14 @@ impl Line {
         }
     }
 
+    /// Probes the front of the line until a probe has had no response for `PROBE_INTERVAL`.
     async fn wait_until_stalled(&self) {
         loop {
             sleep(PROBE_INTERVAL).await;
             if self.has_stalled() {
                 return;
             }
+
             lock(&self.probed_at).get_or_insert_with(Instant::now);
             self.probe.notify_waiters();
         }
@@ -70,6 +79,7 @@ pub(crate) struct PendingRelease {
     _shared: Arc<DoneGuard>,
 }
 
+/// Cancels `done` when the last [`PendingRelease`] of a lease is dropped.
 struct DoneGuard {
     done: CancellationToken,
     _cancel_on_drop: DropGuard,
@@ -105,8 +115,9 @@ impl Contention {
         Some(line.run_at_front(contend).await)
     }
 
-    fn line(&self, name: &str, width: usize) -> Arc<Line> {
-        let new_line = || Line {
+    /// Returns the line called `name`, or a new one if there is none or it has stalled.
+    fn line(&self, name: &str, width: usize) -> Arc<CallerLine> {
+        let new_line = || CallerLine {
             front: Semaphore::new(width),
             probe: Notify::new(),
             probed_at: Mutex::default(),
@@ -128,20 +139,23 @@ impl Contention {
                 _cancel_on_drop,
             }
         };
+
         let _shared = lock(&self.releases).get_or_insert(name, |_| true, new_guard);
         PendingRelease { _shared }
     }
 
-    /// Returns a token that is canceled when the lease `name` has no abandoned claim, if it has
-    /// one.
+    /// Returns a token that is canceled once all abandoned claims of the lease `name` are gone, or
+    /// `None` if it has no such claim.
     pub(crate) fn pending_releases(&self, name: &str) -> Option<CancellationToken> {
         Some(lock(&self.releases).get(name)?.done.clone())
     }
 }
 
-/// A map whose entries last as long as they are used. Dead ones are removed when it has doubled.
+/// A map whose entries last as long as they are used. Dead entries are removed whenever the map has
+/// doubled in size.
 struct WeakMap<T> {
     entries: HashMap<String, Weak<T>>,
+    /// The number of entries after dead ones were last removed.
     purged_len: usize,
 }
 
@@ -159,6 +173,7 @@ impl<T> WeakMap<T> {
         self.entries.get(name)?.upgrade()
     }
 
+    /// Returns the live entry called `name` if it `is_usable`, and otherwise inserts a new one.
     fn get_or_insert(
         &mut self,
         name: &str,
@@ -168,11 +183,13 @@ impl<T> WeakMap<T> {
         if let Some(entry) = self.get(name).filter(|entry| is_usable(entry)) {
             return entry;
         }
+
         if self.entries.len() > 2 * self.purged_len {
             self.entries.retain(|_, entry| entry.strong_count() > 0);
             self.purged_len = self.entries.len();
             self.entries.shrink_to(2 * self.purged_len + 8);
         }
+
         let entry = Arc::new(new());
         self.entries.insert(name.into(), Arc::downgrade(&entry));
         entry

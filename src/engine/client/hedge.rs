@@ -1,8 +1,8 @@
 //! Decides when a request that is late at one voter is also sent to the next.
 //!
-//! A dead voter must be left quickly, and QUIC is slow to detect one, so a late request pings it. A
-//! voter that is merely busy must not be left, because the copy would only add load on the same
-//! leader. Late requests come in bursts, so they share their pings.
+//! A request must move on from a dead voter quickly, and QUIC is slow to detect one, so a late
+//! request pings the voter. It must stay with a voter that is merely busy, because the copy would
+//! only add load on the same leader. Late requests come in bursts, so they share their pings.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,12 +21,14 @@ use crate::sync::lock;
 /// How long to wait for a response before pinging the voter to check that it is alive.
 pub(super) const PING_DELAY: Duration = Duration::from_millis(150);
 
+/// How long a voter may take to respond to a ping before the request is hedged.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) struct Hedging {
     links: Arc<Links>,
     /// The voter that last served a command, and when.
     last_commit: Mutex<Option<(NodeId, Instant)>>,
+    /// The latest ping of each voter.
     pings: Mutex<BTreeMap<NodeId, Ping>>,
 }
 
@@ -54,6 +56,7 @@ impl Hedging {
         if voter == self.links.local.id() {
             return sleep(STEP_TIMEOUT).await;
         }
+
         let mut waiting_since = sent_at;
         loop {
             let ping_at = waiting_since + PING_DELAY + body.transfer_time();
@@ -61,10 +64,14 @@ impl Hedging {
             if self.has_responded_since(voter, waiting_since).await {
                 sleep_until(ping_at + STEP_TIMEOUT).await;
             }
-            // Commands are served in order, so this one's turn will come while others complete.
+
+            // Commands are served in order, so this one's turn will come as long as the voter
+            // keeps completing others. In that case, start the wait over.
             match (body, *lock(&self.last_commit)) {
-                (RequestBody::Commit(_), Some((by, at))) if by == voter && at > waiting_since => {
-                    waiting_since = at;
+                (RequestBody::Commit(_), Some((served_by, served_at)))
+                    if served_by == voter && served_at > waiting_since =>
+                {
+                    waiting_since = served_at;
                 }
                 _ => return,
             }
@@ -78,16 +85,20 @@ impl Hedging {
         result.is_ok_and(|has_responded| *has_responded == Some(true))
     }
 
+    /// Returns the result of a ping that was sent after `since`, and sends one if there is none.
     fn ping(&self, voter: NodeId, since: Instant) -> watch::Receiver<Option<bool>> {
         let mut pings = lock(&self.pings);
         if let Some(ping) = pings.get(&voter).filter(|ping| ping.sent_at > since) {
             return ping.result.clone();
         }
+
         let (tx, rx) = watch::channel(None);
-        let (sent_at, result) = (Instant::now(), rx.clone());
+        let sent_at = Instant::now();
+        let result = rx.clone();
         pings.retain(|_, ping| sent_at - ping.sent_at < STEP_TIMEOUT);
         pings.insert(voter, Ping { sent_at, result });
         drop(pings);
+
         let links = self.links.clone();
         self.links.context.spawn(async move {
             let ping = timeout(PING_TIMEOUT, is_responsive(&links, voter).boxed()).await;

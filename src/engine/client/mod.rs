@@ -79,29 +79,37 @@ use crate::sync::lock;
 /// The backoff between rounds over all voters. A new connection cuts it short.
 const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
 
-/// How much longer that backoff is for a node that has no quorum and many requests.
+/// The factor by which `ROUND_BACKOFF` grows while this node has no quorum and requests wait for
+/// admission.
 const OUTAGE_BACKOFF_FACTOR: u32 = 8;
 
 /// The timeout of a request's first attempt. It doubles after each attempt that runs into it, so
 /// that a slow cluster completes the request eventually.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a refused request waits before it fails, unless its deadline comes first.
+/// How long a refused request waits before it fails, unless its deadline comes first. The wait
+/// keeps callers that retry `Offline` from spinning.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
+/// The client of one node, which all of its handles share.
 pub struct Client {
     links: Arc<Links>,
     state: Arc<StateCell>,
+
     admission: Arc<Admission>,
     requests: Arc<RequestQueue>,
     hedging: Hedging,
+
     /// The local server, if this node is a voter.
     server: Option<Arc<Server>>,
     views: Arc<Views>,
+
     /// The last known leader.
     leader: Mutex<Option<NodeId>>,
+    /// Why a voter last refused a request of this node.
     last_refusal: Mutex<Option<String>>,
     level: ClusterLevel,
+
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
 }
@@ -122,6 +130,7 @@ impl Client {
             server.is_some(),
             metrics.clone(),
         );
+
         let client = Arc::new(Self {
             hedging: Hedging::new(links.clone()),
             requests: requests.unwrap_or_else(|| RequestQueue::new(links.clone())),
@@ -141,6 +150,7 @@ impl Client {
             metrics,
             type_checks: TypeChecks::default(),
         });
+
         let subscriber = Subscriber {
             client: client.clone(),
             failed_rounds: 0,
@@ -161,9 +171,12 @@ impl Client {
     ) -> ViewGuard {
         let scope = self.links.access().scope();
         let denied = scope.and_then(|scope| authorize_key(&key, scope).err());
-        if let Some(denied) = denied.filter(|_| interest == Interest::Updates) {
+        if interest == Interest::Updates
+            && let Some(denied) = denied
+        {
             tracing::warn!(group = ?key.group, "this node may not watch a group: {denied}");
         }
+
         self.views.open(key, name, denied, interest)
     }
 
@@ -219,7 +232,8 @@ impl Client {
         let admitted = self.admission.run(Lane::Commit, rank, deadline, send);
         let output = in_runtime(pin!(admitted)).await?;
 
-        // Even a command that has timed out must be repeated or undone.
+        // The command was sent, so the call's next requests count as begun work. That holds even
+        // if the command has timed out, because it must then be repeated or undone.
         Call::set_begun(true);
         Ok(output)
     }
@@ -232,20 +246,26 @@ impl Client {
         mut permit: Permit,
     ) -> Result<Response, RequestError> {
         self.metrics.proposals.increment();
+
         let mut command = Command { group, op };
         if level::required_for(&command) > known_level(self).max(level::INITIAL) {
             // Downgrade the command, because the leader may run an older release.
             command = level::downgrade(command, self.min_voter_level());
         }
+
         tracing::debug!(?group, %command, "proposed");
+
+        // Sending consumes the command, so describe it now if the log will need that.
         let is_logged = tracing::enabled!(tracing::Level::DEBUG);
         let description = if is_logged {
             command.to_string()
         } else {
             String::new()
         };
+
         let response = write::write(self, command, &permit).await;
         permit.record(&response);
+
         match &response {
             Ok(response) => {
                 self.metrics.proposals_committed.increment();
@@ -262,6 +282,7 @@ impl Client {
             }
             Err(_) => {}
         }
+
         response
     }
 
@@ -302,31 +323,45 @@ impl Client {
         body: RequestBody,
         deadline: Instant,
     ) -> Result<Response, RequestError> {
-        // The command is decoded only to authorize it. The voters report validation errors.
-        let scope = self.links.access().scope();
-        let command = scope.and_then(|_| body.validate().ok()?);
+        // The command is decoded only to authorize it against a ticket. The voters report
+        // validation errors.
+        let has_ticket = self.links.access().scope().is_some();
+        let command = if has_ticket {
+            body.validate().ok().flatten()
+        } else {
+            None
+        };
         self.authorize(&body, command.as_ref())?;
-        if let Some(response) = self.server.as_ref().and_then(|it| it.read_in_memory(&body)) {
+
+        if let Some(server) = &self.server
+            && let Some(response) = server.read_in_memory(&body)
+        {
             return Ok(response);
         }
+
         let client = self.clone();
         let Some(lane) = self.lane_of(&body) else {
             let send = async move { client.send_until(&body, None, deadline, || false).await };
             return boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
         };
+
         let rank = Rank::of_query(&body);
         let send = move |mut permit: Permit| async move {
             let response = client.send(&body, None, &permit).await;
             permit.record(&response);
             response
         };
+
         let admitted = self.admission.run(lane, rank, deadline, send);
         let response = in_runtime(pin!(admitted)).await.flatten();
+
+        // After a response, the call's next requests count as begun work. After a failure, they
+        // wait as new work again.
         Call::set_begun(response.is_ok());
         response
     }
 
-    /// Returns the lane in which a request needs admission, if it does.
+    /// Returns the lane in which a request needs admission, or `None` if it is exempt.
     fn lane_of(&self, body: &RequestBody) -> Option<Lane> {
         let is_leader = |server: &Arc<Server>| server.raft().is_some_and(|raft| raft.is_leader());
         match body {
@@ -334,6 +369,7 @@ impl Client {
             RequestBody::Members(MembersRequest::Levels) => Some(Lane::Remote),
             // Probes and operators must get through, and make few requests.
             RequestBody::ReadIndex | RequestBody::Clock | RequestBody::Members(_) => None,
+            // A stale read needs no quorum. On a voter it is local, and therefore exempt.
             RequestBody::Read { as_of, .. } if *as_of != AsOf::Now => {
                 (!self.is_voter()).then_some(Lane::Stale)
             }
@@ -376,8 +412,10 @@ impl Client {
 
     /// Checks that this node's ticket, if it has one, permits writing to a cell or map.
     pub(crate) fn authorize_write(&self, group: GroupId) -> Result<(), Denied> {
-        let scope = self.links.access().scope();
-        scope.map_or(Ok(()), |scope| scope.allows(Permission::Run, group))
+        match self.links.access().scope() {
+            Some(scope) => scope.allows(Permission::Run, group),
+            None => Ok(()),
+        }
     }
 
     /// Checks a request against this node's ticket. `command` is the decoded command of a commit.
@@ -398,6 +436,7 @@ impl Client {
         self.send_until(body, first, permit.deadline, || permit.is_abandoned())
     }
 
+    /// Sends a request with retries, and fails it at `deadline`.
     async fn send_until(
         &self,
         body: &RequestBody,
@@ -412,12 +451,13 @@ impl Client {
 
     /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
     async fn wait_for_next_round(&self, body: &RequestBody, backoff: Duration) {
-        // This request makes the leader dial voters. If those connections cut the backoff short,
-        // two concurrent changes would keep each other retrying in a busy loop.
+        // A membership change makes the leader dial voters. If those connections cut the backoff
+        // short, two concurrent changes would keep each other retrying in a busy loop.
         if matches!(body, RequestBody::Members(MembersRequest::Set(_))) {
             sleep(backoff).await;
         } else if !self.state.get().has_quorum() && self.admission.has_backlog() {
-            // A whole window of requests is retrying through an outage.
+            // A whole window of requests is retrying through an outage, so each retries less
+            // often until the quorum is back.
             let recovered = self.state.wait_until(State::has_quorum);
             let _ = timeout(OUTAGE_BACKOFF_FACTOR * backoff, recovered).await;
         } else {
@@ -439,30 +479,40 @@ impl Client {
         let mut pending_voters = BTreeSet::new();
         let mut backoff = ROUND_BACKOFF;
         let mut attempt_timeout = first_attempt_timeout(body);
-        let (round, mut begun) = match first {
+
+        // An attempt that `write` has already sent becomes the first of the first round.
+        let (round, mut already_sent) = match first {
             Some(attempt) => (attempt.round, Some((attempt.sent_at, attempt.response))),
             None => (self.candidate_voters(body).await?, None),
         };
         let mut round = round.into_iter();
+
         loop {
-            if begun.is_none() && is_abandoned() {
+            if already_sent.is_none() && is_abandoned() {
                 return Err(RequestError::NO_RESPONSE);
             }
+
             // Skip voters that still have an attempt in flight. `None` ends the round.
             let next = round.find(|voter| pending_voters.insert(*voter));
-            let (sent_at, pending) = begun.take().unzip();
+            let (sent_at, sent_response) = already_sent.take().unzip();
             let sent_at = sent_at.unwrap_or_else(Instant::now);
-            in_flight.extend(next.map(|voter| async move {
-                let deadline = deadline.min(sent_at + attempt_timeout);
-                let response = match pending {
-                    Some(pending) => response_by(deadline, pending).await,
-                    None => {
-                        response_by(deadline, self.send_to_voter(voter, body, None, deadline)).await
-                    }
-                };
-                let exceeded_timeout = (Instant::now() >= deadline).then_some(attempt_timeout);
-                (voter, response, exceeded_timeout)
-            }));
+            if let Some(voter) = next {
+                in_flight.push(async move {
+                    let deadline = deadline.min(sent_at + attempt_timeout);
+                    let response = match sent_response {
+                        Some(pending) => response_by(deadline, pending).await,
+                        None => {
+                            response_by(deadline, self.send_to_voter(voter, body, None, deadline))
+                                .await
+                        }
+                    };
+                    let exceeded_timeout = (Instant::now() >= deadline).then_some(attempt_timeout);
+                    (voter, response, exceeded_timeout)
+                });
+            }
+
+            // Wait until any attempt ends or another is due. Within a round, that is when this
+            // voter is late. After its last voter, it is when the backoff has passed.
             let next_attempt_due = async {
                 match next {
                     Some(voter) => self.hedging.wait(voter, body, sent_at).await,
@@ -475,7 +525,9 @@ impl Client {
             let (voter, response) = tokio::select! {
                 Some((voter, response, exceeded_timeout)) = in_flight.next() => {
                     pending_voters.remove(&voter);
-                    attempt_timeout = attempt_timeout.max(2 * exceeded_timeout.unwrap_or_default());
+                    if let Some(exceeded) = exceeded_timeout {
+                        attempt_timeout = attempt_timeout.max(2 * exceeded);
+                    }
                     (voter, response)
                 }
                 () = next_attempt_due => {
@@ -485,6 +537,7 @@ impl Client {
                     continue;
                 }
             };
+
             match response {
                 Response::Redirect { leader } => *lock(&self.leader) = leader,
                 Response::Indeterminate => {
@@ -517,14 +570,16 @@ impl Client {
         self.hedging.record_commit(voter);
     }
 
-    /// Reports a refusal, then waits. Most public errors can only express it as `Offline`, which
-    /// callers retry without a backoff of their own because it normally takes the write timeout.
+    /// Reports a refusal, then waits. Most public errors can express a refusal only as `Offline`.
+    /// Callers retry that without a backoff of their own, because it normally arrives only after
+    /// the write timeout.
     async fn back_off_after_refusal(&self, body: &RequestBody, reason: &str, deadline: Instant) {
         // A leader of an older release refuses newer requests, and their senders have a fallback.
         if body.min_level() > level::INITIAL {
             tracing::debug!(reason, "a voter refused a request of a newer release");
             return;
         }
+
         self.report_refusal(reason.into());
 
         // End in time, or the caller would get a timeout instead of the reason.
@@ -558,10 +613,14 @@ impl Client {
         if self.forwards_to_leader(body) {
             return Ok(vec![local_id]);
         }
+
         if self.server.is_none() {
             wait_for_voter_link(&self.links).await;
         }
+
         let mut voters = self.links.linked_voters();
+
+        // A voter of an older release would not understand a newer request.
         if body.min_level() > level::INITIAL && !voters.is_empty() {
             let level = |voter| self.links.peer(voter).map_or(0, |peer| peer.level);
             voters.retain(|voter| level(*voter) >= body.min_level());
@@ -570,11 +629,13 @@ impl Client {
                 return Err(RequestError::NO_RESPONSE);
             }
         }
+
         let leader = *lock(&self.leader);
         voters.sort_by_key(|voter| Some(*voter) != leader);
         if self.server.is_some() {
             voters.insert(0, local_id);
         }
+
         Ok(voters)
     }
 
@@ -586,19 +647,16 @@ impl Client {
         command: Option<Command>,
         deadline: Instant,
     ) -> Response {
-        let local = self
-            .server
-            .as_ref()
-            .filter(|_| voter == self.links.local.id());
-        match (local, command) {
-            (Some(server), Some(decoded)) => {
+        let is_local = self.is_voter() && voter == self.links.local.id();
+        match (&self.server, command) {
+            (Some(server), Some(decoded)) if is_local => {
                 server
                     .handle_command(body.clone(), decoded, deadline)
                     .boxed()
                     .await
             }
-            (Some(server), None) => server.handle(body.clone(), deadline).boxed().await,
-            (None, decoded) => {
+            (Some(server), None) if is_local => server.handle(body.clone(), deadline).boxed().await,
+            (_, decoded) => {
                 let request = Request::new(body.clone(), HOPS_MAX, deadline);
                 let proposal = decoded.as_ref().and_then(|it| it.op.proposal());
                 self.requests.send(voter, &request, proposal).await
@@ -640,8 +698,9 @@ impl Client {
         self.server.as_ref()?.backup().await
     }
 
-    /// Opens a backup stream to a random voter. Returns `None` if no voter accepts one now. A voter
-    /// may accept the stream and still have no backup to send.
+    /// Opens a backup stream to a random voter, preferring one that is not in `tried`. Returns
+    /// `None` if no voter accepts a stream now. A voter may accept the stream and still have no
+    /// backup to send.
     pub(crate) async fn open_backup(
         &self,
         tried: &[NodeId],
@@ -649,6 +708,7 @@ impl Client {
         if let Some(scope) = self.links.access().scope() {
             scope.allows_everywhere(Permission::Admin)?;
         }
+
         // An observer dials its voters one after another, so the next may not be connected yet.
         let mut changes = self.links.changes();
         let has_untried = || {
@@ -657,25 +717,31 @@ impl Client {
         };
         let connecting = async { while !has_untried() && changes.changed().await.is_ok() {} };
         let _ = timeout(FIRST_ATTEMPT_TIMEOUT, connecting).await;
+
         let mut voters = self.links.linked_voters();
         voters.sort_by_cached_key(|voter| (tried.contains(voter), self.links.context.random()));
+
         for voter in voters {
             let open = async {
                 let mut stream = self.links.open(voter).await.ok()?;
-                let sent = stream.send(StreamKind::Backup.encode()).await;
-                sent.ok().map(|()| stream)
+                stream.send(StreamKind::Backup.encode()).await.ok()?;
+                Some(stream)
             };
             if let Ok(Some(stream)) = timeout(STEP_TIMEOUT, open).await {
                 return Ok(Some((voter, stream)));
             }
         }
+
         Ok(None)
     }
 
     /// Returns the last leader that this observer knows of. Returns `None` on a voter, whose Raft
     /// status is more accurate.
     pub(crate) fn last_known_leader(&self) -> Option<NodeId> {
-        lock(&self.leader).filter(|_| self.server.is_none())
+        if self.is_voter() {
+            return None;
+        }
+        *lock(&self.leader)
     }
 }
 
@@ -685,6 +751,7 @@ fn first_attempt_timeout(body: &RequestBody) -> Duration {
     FIRST_ATTEMPT_TIMEOUT + (u32::from(HOPS_MAX) + 2) * body.transfer_time()
 }
 
+/// Waits for an attempt's response. If `deadline` passes first, the outcome is unknown.
 async fn response_by(deadline: Instant, response: impl Future<Output = Response>) -> Response {
     let response = timeout_at(deadline, response).await;
     response.unwrap_or(Response::Indeterminate)

@@ -32,7 +32,8 @@ impl OwnWrites {
 
     pub(super) fn insert(&mut self, key: WatchKey, state: KeyState) {
         match self.states.entry(key) {
-            // The record cannot differ: every reply about a cell has it, and none about a map does.
+            // Only the version can differ, because every reply about a cell has the same record,
+            // and no reply about a map has one.
             Entry::Occupied(mut cached) => {
                 cached.get_mut().version = state.version.max(cached.get().version);
             }
@@ -42,10 +43,13 @@ impl OwnWrites {
                 vacant.insert(state);
             }
         }
+
         while (self.order.len() > ENTRIES_MAX || self.value_bytes > VALUE_BYTES_MAX)
             && let Some(oldest) = self.order.pop_front()
         {
-            self.value_bytes -= self.states.remove(&oldest).as_ref().map_or(0, value_bytes);
+            if let Some(evicted) = self.states.remove(&oldest) {
+                self.value_bytes -= value_bytes(&evicted);
+            }
         }
     }
 }

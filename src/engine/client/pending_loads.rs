@@ -49,6 +49,8 @@ pub(super) struct PendingLoads {
     /// Set when a wait has timed out and no load has finished since. Later callers then skip the
     /// wait.
     is_stalled: AtomicBool,
+
+    /// Pairs with `condvar`, on which blocking callers wait for their `LoadFlag`.
     lock: Mutex<()>,
     condvar: Condvar,
 }
@@ -56,6 +58,7 @@ pub(super) struct PendingLoads {
 #[derive(Default)]
 struct LoadQueue {
     loads: VecDeque<Load>,
+    /// The number of workers that have been spawned and have not yet found the queue empty.
     threads: usize,
 }
 
@@ -73,11 +76,14 @@ impl PendingLoads {
         }
     }
 
-    /// Returns the next load. If there is none, the calling thread stops counting.
+    /// Returns the next load. If there is none, the calling worker is removed from the count of
+    /// threads, and must end.
     fn next(&self) -> Option<Load> {
         let mut queue = lock(&self.queue);
         let load = queue.loads.pop_front();
-        queue.threads -= usize::from(load.is_none());
+        if load.is_none() {
+            queue.threads -= 1;
+        }
         load
     }
 
@@ -86,8 +92,11 @@ impl PendingLoads {
         if self.is_stalled.load(Ordering::Relaxed) {
             return;
         }
-        let is_loading = |(): &mut ()| is_loading.is_set();
-        let waited = (self.condvar).wait_timeout_while(lock(&self.lock), LOAD_TIMEOUT, is_loading);
+
+        let keeps_waiting = |(): &mut ()| is_loading.is_set();
+        let waited = self
+            .condvar
+            .wait_timeout_while(lock(&self.lock), LOAD_TIMEOUT, keeps_waiting);
         if waited.is_ok_and(|(_, result)| result.timed_out()) {
             self.is_stalled.store(true, Ordering::Relaxed);
         }
@@ -98,18 +107,21 @@ impl PendingLoads {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
+    /// Clears `is_loading`, and wakes both its blocking and its async waiters.
     pub(super) fn finish(&self, is_loading: &LoadFlag) {
         // Clear the flag under the lock, so that a blocking waiter cannot miss the notification.
         let guard = lock(&self.lock);
         is_loading.is_set.store(false, Ordering::Release);
         drop(guard);
+
         self.is_stalled.store(false, Ordering::Relaxed);
         self.condvar.notify_all();
         is_loading.cleared.notify_waiters();
     }
 }
 
-/// One of the threads. If it never runs, it drops the queued loads, which releases their waiters.
+/// Runs queued loads on one thread. A worker that is dropped without running drops those loads
+/// instead, which releases their waiters.
 struct Worker(Option<Arc<PendingLoads>>);
 
 impl Worker {
@@ -117,13 +129,18 @@ impl Worker {
         while let Some(load) = self.0.as_ref().and_then(|loads| loads.next()) {
             load();
         }
+
+        // This worker no longer counts as a thread, so `Drop` must not take further loads.
         self.0 = None;
     }
 }
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        while self.0.as_ref().and_then(|loads| loads.next()).is_some() {}
+        let Some(loads) = &self.0 else { return };
+        while let Some(load) = loads.next() {
+            drop(load);
+        }
     }
 }
 

@@ -12,15 +12,18 @@ use tokio::time::sleep;
 use super::Client;
 use crate::engine::server::Server;
 
-/// Longer than an election at the default timing, which therefore costs no reads.
+/// The delay before each reload. It is longer than an election at the default timing, so an
+/// election causes no reads.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps each step short, because a shutdown cannot cancel one.
+/// The maximum number of keys in one step on a blocking thread. Steps must be short, because a
+/// shutdown cannot cancel one.
 const STEP_KEYS_MAX: usize = 256;
 
 /// Runs for the lifetime of a voter. Returns immediately on an observer.
 pub(super) async fn run_reloads(client: Arc<Client>) {
     let Some(server) = &client.server else { return };
+
     let mut reloaded_at = None;
     loop {
         client
@@ -28,9 +31,11 @@ pub(super) async fn run_reloads(client: Arc<Client>) {
             .wait_until(|state| !state.has_subscription())
             .await;
         sleep(RELOAD_INTERVAL).await;
+
         let Ok(applied) = server.state.applied() else {
             return;
         };
+
         // A view that is opened later loads this state itself, so each state needs one pass.
         if !client.state.get().has_subscription() && applied.at != reloaded_at {
             reloaded_at = applied.at;
@@ -39,6 +44,7 @@ pub(super) async fn run_reloads(client: Arc<Client>) {
     }
 }
 
+/// Merges this voter's state into every view that has no record yet.
 async fn reload(client: &Client, server: &Server) {
     for keys in client.views.undecided_keys().chunks(STEP_KEYS_MAX) {
         let views = keys.iter().filter_map(|key| client.views.get(key));

@@ -24,8 +24,9 @@ const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// How long to stay with a voter that has no leader. It is longer than a normal election.
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// Moving to another voter subscribes to all keys again. Once every voter has been tried in vain,
-/// the timeout therefore grows by this much for each key, up to the maximum.
+/// Moving to another voter subscribes to all keys again, which is expensive. Once every voter has
+/// been tried without success, the timeout therefore grows by this much for each key, up to
+/// `FAILOVER_TIMEOUT_MAX`.
 const FAILOVER_TIMEOUT_PER_KEY: Duration = Duration::from_millis(1);
 const FAILOVER_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 
@@ -37,6 +38,7 @@ const SUBSCRIBE_INTERVAL: Duration = Duration::from_millis(5);
 /// free capacity.
 const RESUBSCRIBE_BACKOFF: Duration = Duration::from_millis(5_000);
 
+/// The background task that holds this node's subscriptions.
 pub(super) struct Subscriber {
     pub(super) client: Arc<Client>,
     /// The rounds over all voters that have ended since a source was last usable.
@@ -50,6 +52,7 @@ enum Source {
 }
 
 impl Source {
+    /// Waits for the next update. Returns `None` if the source has ended.
     async fn next(&mut self) -> Option<WatchUpdate> {
         match self {
             Self::Local(session) => session.next().await,
@@ -60,6 +63,7 @@ impl Source {
         }
     }
 
+    /// Changes the subscribed keys. Returns `None` if the source has ended.
     async fn update_subscriptions(
         &mut self,
         added: Vec<WatchKey>,
@@ -71,18 +75,14 @@ impl Source {
                 session.add(added);
             }
             Self::Remote(stream) => {
-                let to_frames = |keys: Vec<WatchKey>,
-                                 to_request: fn(
-                    AtMost<WatchKey, FRAME_KEYS_MAX>,
-                ) -> WatchRequest| {
-                    let chunks = keys.chunks(FRAME_KEYS_MAX);
-                    chunks
-                        .map(|chunk| to_request(AtMost::new(chunk.to_vec())))
-                        .collect::<Vec<_>>()
-                };
-                let frames = to_frames(removed, WatchRequest::Remove).into_iter();
-                for frame in frames.chain(to_frames(added, WatchRequest::Add)) {
-                    stream.send(frame.encode()).await.ok()?;
+                // A key that was closed and reopened may be in both lists, so remove first.
+                for chunk in removed.chunks(FRAME_KEYS_MAX) {
+                    let request = WatchRequest::Remove(AtMost::new(chunk.to_vec()));
+                    stream.send(request.encode()).await.ok()?;
+                }
+                for chunk in added.chunks(FRAME_KEYS_MAX) {
+                    let request = WatchRequest::Add(AtMost::new(chunk.to_vec()));
+                    stream.send(request.encode()).await.ok()?;
                 }
             }
         }
@@ -103,6 +103,7 @@ impl Subscriber {
             } else {
                 wait_for_voter_link(&self.client.links).await;
             }
+
             for voter in self.voters() {
                 if let Ok(link) = self.client.links.voter_link(voter, Purpose::Watch).await
                     && let Ok(mut stream) = link.open().await
@@ -112,6 +113,7 @@ impl Subscriber {
                     self.subscribe(Source::Remote(stream)).await;
                 }
             }
+
             self.failed_rounds = self.failed_rounds.saturating_add(1);
             let mut links = self.client.links.changes();
             // A new connection may lead to a voter that can reach a quorum.
@@ -133,6 +135,7 @@ impl Subscriber {
         let keys = self.client.views.reset_subscriptions();
         type_conflicts::check_empty_cells(&self.client, &keys);
         let key_count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
+
         if source
             .update_subscriptions(keys, Vec::new())
             .await
@@ -140,6 +143,7 @@ impl Subscriber {
         {
             self.receive_updates(&mut source, key_count).await;
         }
+
         if let Source::Remote(..) = source {
             self.client.views.set_all_offline();
             self.client.state.report(Event::Subscription(None));
@@ -153,15 +157,23 @@ impl Subscriber {
         let mut has_warned = false;
         let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
+
         let is_local = matches!(source, Source::Local(..));
         let route = if is_local {
             Route::Direct
         } else {
             Route::Subscription
         };
-        let local_recovered =
-            wait_for_local_server(self.client.server.clone().filter(|_| !is_local));
+
+        // A voter returns to its own server as soon as that has caught up.
+        let local_server = if is_local {
+            None
+        } else {
+            self.client.server.clone()
+        };
+        let local_recovered = wait_for_local_server(local_server);
         tokio::pin!(local_recovered);
+
         loop {
             let sleep_until_set = async |at: Option<Instant>| match at {
                 Some(at) => tokio::time::sleep_until(at).await,
@@ -170,36 +182,41 @@ impl Subscriber {
             tokio::select! {
                 update = source.next() => {
                     let update = update?;
+
                     // A voter learns the membership from its own log instead.
                     let is_observer = self.client.server.is_none();
                     if is_observer && !confirm_members(&self.client.links, &update.voters).await {
                         return None;
                     }
+
                     if !update.reaches_quorum {
                         self.client.views.set_all_offline();
                     }
                     let has_quorum = update.reaches_quorum && update.leader.is_some();
                     self.client.state.report(Event::Subscription(has_quorum.then_some(route)));
+
                     // A local source is usable as long as it reaches the leader, even without a
                     // quorum.
                     let is_usable = has_quorum || (is_local && update.leader.is_some());
                     if is_usable {
                         self.failed_rounds = 0;
+                        failover_at = None;
+                    } else if failover_at.is_none() {
+                        failover_at = Some(Instant::now() + self.failover_timeout(key_count));
                     }
-                    let timeout = self.failover_timeout(key_count);
-                    let deadline = failover_at.unwrap_or_else(|| Instant::now() + timeout);
-                    failover_at = (!is_usable).then_some(deadline);
+
                     if update.refused > 0 {
-                        resubscribe_at = resubscribe_at.or(Some(Instant::now() + RESUBSCRIBE_BACKOFF));
+                        resubscribe_at.get_or_insert_with(|| Instant::now() + RESUBSCRIBE_BACKOFF);
+                        if !has_warned {
+                            has_warned = true;
+                            tracing::warn!(
+                                "subscription limit reached: drop some handles, or raise \
+                                 `subscriptions_per_observer_max` and `subscriptions_max` on all \
+                                 voters"
+                            );
+                        }
                     }
-                    if update.refused > 0 && !has_warned {
-                        has_warned = true;
-                        tracing::warn!(
-                            "subscription limit reached: drop some handles, or raise \
-                             `subscriptions_per_observer_max` and `subscriptions_max` on all \
-                             voters"
-                        );
-                    }
+
                     *lock(&self.client.leader) = update.leader;
                     self.client.views.apply_update(&update);
                 }
@@ -210,7 +227,8 @@ impl Subscriber {
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
                 () = sleep_until_set(resubscribe_at) => {
-                    source.update_subscriptions(self.client.views.offline_keys(), Vec::new()).await?;
+                    let offline = self.client.views.offline_keys();
+                    source.update_subscriptions(offline, Vec::new()).await?;
                     resubscribe_at = None;
                 }
                 () = &mut local_recovered => return None,
@@ -219,8 +237,10 @@ impl Subscriber {
         }
     }
 
+    /// Returns how long to stay with a source that is not usable.
     fn failover_timeout(&self, key_count: u32) -> Duration {
-        // The first round may have begun at its last voter.
+        // The first round may have been usable until its last voter, so only the second one shows
+        // that all voters have failed.
         let keys = if self.failed_rounds > 1 { key_count } else { 0 };
         (FAILOVER_TIMEOUT + keys * FAILOVER_TIMEOUT_PER_KEY).min(FAILOVER_TIMEOUT_MAX)
     }

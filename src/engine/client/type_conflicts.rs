@@ -24,10 +24,12 @@ use crate::engine::state_machine::{CellName, Command, Op, Proposal, SlotKey, Wat
 use crate::id::{GroupId, GroupKind, StoreId, Version};
 use crate::sync::lock;
 
-/// Checks per batch. With `BATCH_INTERVAL` this allows 100 checks a second, so a node that decides
-/// cells faster checks only a sample.
+/// The number of checks per batch. With `BATCH_INTERVAL` this allows 100 checks a second, so a node
+/// that decides cells faster checks only a sample.
 const BATCH_CHECKS: usize = 10;
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The maximum number of queued checks. Further ones are skipped.
 const QUEUED_MAX: usize = 256;
 
 /// How many maps a node remembers having checked.
@@ -46,6 +48,7 @@ pub(super) fn check_empty_cells(client: &Arc<Client>, keys: &[WatchKey]) {
     if cells.is_empty() {
         return;
     }
+
     let task_client = client.clone();
     client.links.context.spawn(async move {
         sleep(EMPTY_CELL_CHECK_DELAY).await;
@@ -58,9 +61,11 @@ pub(super) fn check_empty_cells(client: &Arc<Client>, keys: &[WatchKey]) {
 }
 
 async fn check_empty_cell(client: &Arc<Client>, view: &View) {
-    let Some(name) = view.name.as_ref().filter(|_| view.record().is_none()) else {
+    let Some(name) = &view.name else { return };
+    if view.record().is_some() {
         return;
-    };
+    }
+
     let as_of = AsOf::AtLeast(Version::ZERO);
     let query = StateQuery::OtherTypes(name.clone());
     let response = client
@@ -69,8 +74,10 @@ async fn check_empty_cell(client: &Arc<Client>, view: &View) {
     let Ok(Response::OtherTypes(types)) = response else {
         return;
     };
-    // Another check may have finished meanwhile.
-    if view.other_types.set(types).is_ok() && view.record().is_none() {
+
+    // Another check may have finished meanwhile, or the cell may have been decided.
+    let is_first_result = view.other_types.set(types).is_ok();
+    if is_first_result && view.record().is_none() {
         warn_about_cell(name, view.other_types());
     }
 }
@@ -104,7 +111,7 @@ pub(crate) struct TypeChecks(Mutex<TypeCheckQueue>);
 struct TypeCheckQueue {
     checks: VecDeque<TypeCheck>,
     has_worker: bool,
-    /// Each map with whether the check was for a write.
+    /// The maps that have been checked, each with whether the check was for a write.
     checked_maps: BTreeSet<(GroupId, bool)>,
 }
 
@@ -118,19 +125,30 @@ impl TypeChecks {
         make_check: F,
     ) -> Option<BoxFuture<'static, ()>> {
         let mut queue = lock(&client.type_checks.0);
+
         if queue.checked_maps.len() == MAPS_MAX {
             queue.checked_maps.clear();
         }
-        if queue.checks.len() == QUEUED_MAX
-            || !group.is_cell() && !queue.checked_maps.insert((group, is_write))
-        {
+
+        if queue.checks.len() == QUEUED_MAX {
             return None;
         }
+        if !group.is_cell() {
+            let is_first_check = queue.checked_maps.insert((group, is_write));
+            if !is_first_check {
+                return None;
+            }
+        }
         queue.checks.push_back(make_check());
-        let has_worker = std::mem::replace(&mut queue.has_worker, true);
-        (!has_worker).then(|| run_checks(client.clone()).boxed())
+
+        if queue.has_worker {
+            return None;
+        }
+        queue.has_worker = true;
+        Some(run_checks(client.clone()).boxed())
     }
 
+    /// Takes the next checks. An empty batch also records that the worker ends.
     fn next_batch(&self) -> Vec<TypeCheck> {
         let mut queue = lock(&self.0);
         let count = queue.checks.len().min(BATCH_CHECKS);
@@ -147,6 +165,7 @@ async fn run_checks(client: Arc<Client>) {
         let batch = client.type_checks.next_batch();
         let is_idle = batch.is_empty();
         join_all(batch.into_iter().map(|check| run_check(&client, check))).await;
+
         if is_last || is_idle {
             return;
         }
@@ -163,11 +182,15 @@ async fn run_check(client: &Arc<Client>, check: TypeCheck) {
             let Ok(Response::OtherTypes(types)) = response else {
                 return;
             };
+
+            // Do not repeat the warning from the check of the empty cell.
             let view = client.views.get(&WatchKey::for_group(name.group()));
             if view.as_ref().is_none_or(|view| view.other_types() != types) {
                 warn_about_cell(&name, &types);
             }
-            view.inspect(|view| _ = view.other_types.set(types));
+            if let Some(view) = view {
+                let _ = view.other_types.set(types);
+            }
         }
         TypeCheck::MapKind(store_id, kind) => check_map_kind(client, &store_id, kind).await,
         TypeCheck::Map(store_id, kind, proposal) => {
@@ -177,6 +200,7 @@ async fn run_check(client: &Arc<Client>, check: TypeCheck) {
                 proposal,
                 name: None,
             };
+
             // Bypass `Client::propose`, so that the metrics do not count this as a proposal of the
             // application.
             let group = GroupId::map_types();
@@ -184,10 +208,11 @@ async fn run_check(client: &Arc<Client>, check: TypeCheck) {
                 RequestBody::Commit(Command { group, op }.encode()),
                 deadline,
             );
+
+            // The slot is write-once, so the reply has the type name of the map's first writer.
             if let Ok(Response::Committed { reply, .. }) = response.await
-                && let Some(first) = reply
-                    .record
-                    .filter(|first| first.proposal.value != type_name)
+                && let Some(first) = reply.record
+                && first.proposal.value != type_name
             {
                 tracing::warn!(
                     store_id = store_id.to_string(),
@@ -213,22 +238,21 @@ fn type_slot(store_id: &StoreId, is_expiring: bool) -> SlotKey {
 async fn check_map_kind(client: &Arc<Client>, store_id: &StoreId, kind: GroupKind) {
     let first_written_at = async |is_expiring| {
         let key = WatchKey::new(GroupId::map_types(), type_slot(store_id, is_expiring));
-        let (as_of, deadline) = (
-            AsOf::AtLeast(Version::ZERO),
-            Instant::now() + QUORUM_TIMEOUT,
-        );
+        let as_of = AsOf::AtLeast(Version::ZERO);
+        let deadline = Instant::now() + QUORUM_TIMEOUT;
         let response = client.read(as_of, StateQuery::Key(key), deadline).await;
         let state = KeyState::from_response(response.ok()?).ok()?;
         Some(state.record?.version)
     };
+
     let is_expiring = kind == GroupKind::ExpiringMap;
     let Some(other) = first_written_at(!is_expiring).await else {
         return;
     };
-    if first_written_at(is_expiring)
-        .await
-        .is_none_or(|own| other < own)
-    {
+    let own = first_written_at(is_expiring).await;
+
+    let is_other_kind_older = own.is_none_or(|own| other < own);
+    if is_other_kind_older {
         let (other_kind, constructors) = if is_expiring {
             ("a permanent", "writer or reader")
         } else {

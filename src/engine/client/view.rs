@@ -1,4 +1,4 @@
-//! This node's cached state of one watch key, with notifications for those who wait on it.
+//! This node's cached state of one watch key, with notifications for the callers that wait on it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +29,7 @@ pub(crate) struct ViewContext {
     /// The keys that have become awaited since the subscriber last checked.
     pub(super) newly_awaited: std::sync::Mutex<BTreeSet<WatchKey>>,
     pub(super) pending_loads: Arc<PendingLoads>,
+    /// Shows whether calls wait for admission, which delays new subscriptions.
     pub(super) admission: Option<Arc<Admission>>,
 }
 
@@ -40,21 +41,26 @@ pub struct View {
     /// The cell's name, for operators. `None` if the key is not a cell or the name is too long to
     /// store.
     pub(crate) name: Option<CellName>,
+
     context: Arc<ViewContext>,
     this: Weak<Self>,
+
     initial_load: Once,
     /// Whether another thread is still loading the initial state from disk.
     is_loading: LoadFlag,
+
     record: OnceLock<Arc<Record>>,
     version: watch::Sender<Version>,
     online: watch::Sender<bool>,
     /// The other type names under which cells with the same store ID were decided, once checked.
     pub(super) other_types: OnceLock<Vec<String>>,
+
     /// Whether a caller has waited for updates of this key.
     is_awaited: AtomicBool,
     /// Set if this node's ticket does not permit watching the key, in which case no update ever
     /// arrives.
     pub(crate) denied: Option<Denied>,
+
     /// Held by the one caller on this node that may run an initializer for this slot. It is
     /// allocated on first use, which most views never see.
     pub(crate) initializing: LazyLock<Arc<Mutex<()>>>,
@@ -91,6 +97,7 @@ impl View {
     /// thread for up to a second if the state is only on disk and the view is not online.
     pub(crate) fn load_blocking(&self) {
         self.initial_load.call_once(|| self.start_load());
+
         // An online view has already received everything that the disk could add.
         if self.is_loading.is_set() && !self.is_online() {
             self.context.pending_loads.wait_blocking(&self.is_loading);
@@ -108,10 +115,12 @@ impl View {
         let Some(server) = &self.context.server else {
             return;
         };
+
         match server.key_state_in_memory(&self.key) {
             Ok(Some(state)) => self.observe(&state),
             Ok(None) => {
                 self.is_loading.set();
+                // The load owns the guard, so the flag is cleared even if the load never runs.
                 let load = LoadGuard(self.this.clone());
                 let loads = &self.context.pending_loads;
                 loads.push(&server.blocking, Box::new(move || load.run()));
@@ -145,6 +154,7 @@ impl View {
     /// Waits until the record is known.
     pub async fn wait_for_record(&self) -> &Arc<Record> {
         self.load().await;
+
         // Subscribe before checking, so that no update is missed in between.
         let mut versions = self.versions();
         loop {
@@ -174,6 +184,8 @@ impl View {
     /// a version that a handle has returned.
     pub(crate) fn cached_version(&self) -> Version {
         self.initial_load.call_once(|| self.start_load());
+
+        // `observe` sets the record before the version, so the record may be ahead.
         let published = *self.version.borrow();
         let decided = self.record.get().map(|record| record.version);
         published.max(decided.unwrap_or(Version::ZERO))
@@ -181,7 +193,8 @@ impl View {
 
     /// Marks the key as awaited, which makes this node subscribe to it without delay.
     pub(crate) fn mark_awaited(&self) {
-        if !self.is_awaited.swap(true, Ordering::Relaxed) {
+        let was_awaited = self.is_awaited.swap(true, Ordering::Relaxed);
+        if !was_awaited {
             lock(&self.context.newly_awaited).insert(self.key.clone());
             self.context.wake_subscriber.notify_one();
         }
@@ -234,13 +247,17 @@ impl View {
     /// Merges committed state into the view. The record is set before the version, so that a handle
     /// woken by the version finds the value.
     pub(crate) fn observe(&self, state: &KeyState) {
-        let incoming = state.record.clone();
-        let is_new_record = incoming.is_some_and(|record| self.record.set(record).is_ok());
+        let is_new_record = match &state.record {
+            Some(record) => self.record.set(record.clone()).is_ok(),
+            None => false,
+        };
+
         let decided = self
             .record
             .get()
             .map_or(Version::ZERO, |record| record.version);
         let version = state.version.max(decided);
+
         self.version.send_if_modified(|current| {
             let has_advanced = *current < version;
             *current = version.max(*current);

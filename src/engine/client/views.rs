@@ -19,13 +19,13 @@ use crate::sync::lock;
 /// Most claims finish sooner and cost the voters only a write.
 const SUBSCRIBE_DELAY: Duration = Duration::from_millis(100);
 
-/// The same while calls wait for admission. Otherwise each of them would cost the voters a
-/// subscription, however few they can serve.
+/// Replaces `SUBSCRIBE_DELAY` while calls wait for admission. Otherwise each waiting call would
+/// cost the voters a subscription, however few calls they can serve.
 const SUBSCRIBE_DELAY_UNDER_LOAD: Duration = Duration::from_secs(10);
 
 /// The sentinel version of a view whose voter cannot report changes of a single lease (before
-/// 0.1.2) or task (before 0.1.3). It accepts the subscription, mistakes the name for an empty slot
-/// at version zero, and never sends an update.
+/// 0.1.2) or task (before 0.1.3). Such a voter accepts the subscription, mistakes the name for an
+/// empty slot at version zero, and never sends an update.
 pub(crate) const NAME_UNWATCHABLE: Version = Version::new(u64::MAX);
 
 pub(super) struct Views {
@@ -37,36 +37,47 @@ pub(super) struct Views {
 #[derive(Default)]
 struct ViewTable {
     views: BTreeMap<WatchKey, ViewEntry>,
+
     /// The keys that are subscribed after a delay, by when their first handle was opened.
     delayed: BTreeMap<Opening, WatchKey>,
+    /// The number in the latest [`Opening`].
     openings: u64,
     /// Keys that are still subscribed but have no handle.
     removed: BTreeSet<WatchKey>,
+
     /// When the subscriber next checks for changes on its own. `None` if it waits to be woken.
     wake_at: Option<Instant>,
+
     own_writes: OwnWrites,
 }
 
-/// When a view was opened, and a number that makes that unique.
+/// When a view got its first guard that wants updates, and a sequence number that breaks ties.
 type Opening = (Instant, u64);
 
 struct ViewEntry {
     view: Arc<View>,
+    /// The number of guards of this view.
     ref_count: usize,
     /// How many of those guards want updates.
     subscribers: usize,
     opening: Opening,
+    /// Whether the key has been handed to the `Subscriber`.
     is_subscribed: bool,
 }
 
 impl ViewTable {
     /// Marks a key as subscribed. Returns `false` if it already was, or has no subscriber.
     fn mark_subscribed(&mut self, key: &WatchKey) -> bool {
-        let Some(entry) = self.views.get_mut(key).filter(|it| it.subscribers > 0) else {
+        let Some(entry) = self.views.get_mut(key) else {
             return false;
         };
+        if entry.subscribers == 0 {
+            return false;
+        }
+
         self.delayed.remove(&entry.opening);
-        !std::mem::replace(&mut entry.is_subscribed, true)
+        let was_subscribed = std::mem::replace(&mut entry.is_subscribed, true);
+        !was_subscribed
     }
 
     /// Returns when the oldest delayed key was opened.
@@ -136,6 +147,7 @@ impl Views {
             own_writes,
             ..
         } = &mut *table;
+
         let entry = views.entry(key.clone()).or_insert_with(|| {
             let view = View::new(key, name, denied, self.context.clone());
             if let Some(written) = own_writes.get(&view.key) {
@@ -149,8 +161,12 @@ impl Views {
                 is_subscribed: false,
             }
         });
+
         entry.ref_count += 1;
         let view = entry.view.clone();
+
+        // The first guard that wants updates starts the delay before the subscription. The view
+        // may be older than that, if `Interest::Local` guards have kept it alive.
         let wants_updates = interest == Interest::Updates;
         if wants_updates && entry.subscribers == 0 {
             *openings += 1;
@@ -160,13 +176,17 @@ impl Views {
                 delayed.insert(entry.opening, view.key.clone());
             }
         }
-        entry.subscribers += usize::from(wants_updates);
-        // Otherwise the subscriber wakes up soon enough on its own.
+        if wants_updates {
+            entry.subscribers += 1;
+        }
+
+        // A subscriber that has a timer running wakes up soon enough on its own.
         let must_wake = wants_updates && table.wake_at.is_none();
         drop(table);
         if must_wake {
             self.context.wake_subscriber.notify_one();
         }
+
         ViewGuard {
             interest,
             views: Arc::downgrade(self),
@@ -180,26 +200,37 @@ impl Views {
         let view = table.views.get(&key).map(|entry| entry.view.clone());
         table.own_writes.insert(key, state.clone());
         drop(table);
-        view.inspect(|view| view.observe(&state));
+
+        if let Some(view) = view {
+            view.observe(&state);
+        }
     }
 
+    /// Accounts for a dropped guard. The subscription ends with the last guard that wants updates,
+    /// and the view is removed with the last guard of any kind.
     fn release(&self, key: &WatchKey, interest: Interest) {
         let mut table = self.table();
         let Some(entry) = table.views.get_mut(key) else {
             return;
         };
         entry.ref_count -= 1;
-        entry.subscribers -= usize::from(interest == Interest::Updates);
+        if interest == Interest::Updates {
+            entry.subscribers -= 1;
+        }
+
         if entry.subscribers > 0 {
             return;
         }
-        let (opening, was_subscribed) = (entry.opening, std::mem::take(&mut entry.is_subscribed));
+
+        let opening = entry.opening;
+        let was_subscribed = std::mem::take(&mut entry.is_subscribed);
         if entry.view.is_awaited() {
             lock(&self.context.newly_awaited).remove(key);
         }
         if entry.ref_count == 0 {
             table.views.remove(key);
         }
+
         table.delayed.remove(&opening);
         if was_subscribed {
             table.removed.insert(key.clone());
@@ -220,6 +251,7 @@ impl Views {
         if Instant::now() < at {
             sleep_until(at).await;
         }
+
         loop {
             let delay = self.subscribe_delay();
             let changes_at = {
@@ -227,16 +259,21 @@ impl Views {
                 if !table.removed.is_empty() || !lock(&self.context.newly_awaited).is_empty() {
                     return;
                 }
-                // Check again after the short delay, because the load may have ended.
+
+                // Under load the delay is long. Check again after the short one, because the load
+                // may have ended by then.
                 let recheck_at = Instant::now() + SUBSCRIBE_DELAY;
                 let due = table.oldest_opening().map(|opened_at| opened_at + delay);
                 table.wake_at = due.map(|due| due.min(recheck_at));
                 table.wake_at
             };
+
             match changes_at {
                 Some(due) if due <= Instant::now() => return,
                 // A key that becomes awaited ends the wait early.
-                Some(due) => drop(timeout_at(due, self.context.wake_subscriber.notified()).await),
+                Some(due) => {
+                    let _ = timeout_at(due, self.context.wake_subscriber.notified()).await;
+                }
                 None => self.context.wake_subscriber.notified().await,
             }
         }
@@ -246,11 +283,16 @@ impl Views {
     pub(super) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
         let delay = self.subscribe_delay();
         let mut table = self.table();
+
+        // Awaited keys are due immediately, and the others once their delay has passed.
         let mut due = Vec::from_iter(std::mem::take(&mut *lock(&self.context.newly_awaited)));
         let now = Instant::now();
         while table.oldest_opening().is_some_and(|at| at + delay <= now) {
-            due.extend(table.delayed.pop_first().map(|(_, key)| key));
+            if let Some((_, key)) = table.delayed.pop_first() {
+                due.push(key);
+            }
         }
+
         due.retain(|key| table.mark_subscribed(key));
         let removed = std::mem::take(&mut table.removed);
         (due, removed.into_iter().collect())
@@ -262,12 +304,18 @@ impl Views {
         let mut table = self.table();
         table.delayed.clear();
         table.removed.clear();
-        let wanted = table.views.iter_mut().filter_map(|(key, entry)| {
+
+        let mut keys = Vec::new();
+        for (key, entry) in &mut table.views {
             let is_due = entry.view.is_awaited() || !entry.view.is_subscribed_on_demand();
-            entry.is_subscribed |= is_due && entry.subscribers > 0;
-            entry.is_subscribed.then(|| key.clone())
-        });
-        wanted.collect()
+            if is_due && entry.subscribers > 0 {
+                entry.is_subscribed = true;
+            }
+            if entry.is_subscribed {
+                keys.push(key.clone());
+            }
+        }
+        keys
     }
 
     pub(super) fn get(&self, key: &WatchKey) -> Option<Arc<View>> {
@@ -308,12 +356,14 @@ impl Views {
         self.for_each(|view| view.set_online(false));
     }
 
+    /// Merges an update from the watch into the views that still exist.
     pub(super) fn apply_update(&self, update: &WatchUpdate) {
         for key_update in update.keys.iter() {
             let Some(view) = self.get(&key_update.key) else {
                 continue;
             };
             view.observe(&key_update.state);
+
             // Version zero for a name is taken as the sign of an older voter: see
             // `NAME_UNWATCHABLE`.
             if key_update.state.version == Version::ZERO && view.key.name().is_some() {
@@ -322,6 +372,7 @@ impl Views {
                     record: None,
                 });
             }
+
             if key_update.is_current && update.reaches_quorum {
                 view.set_online(true);
             }

@@ -1,8 +1,8 @@
 //! Sends a command, on any node: first one attempt, with one timer and no retry state.
 //!
-//! Nearly every write commits at the first voter before a hedge is due. Any other is handed to the
-//! retry loop with its attempt still in flight, so a slow cluster receives no duplicate, and a dead
-//! voter is detected no later.
+//! Nearly every write commits at the first voter before a hedge is due. Any other write is handed
+//! to the retry loop with its attempt still in flight, so a slow cluster receives no duplicate,
+//! and a dead voter is detected no later.
 //!
 //! Without this first attempt, 64 or 256 remote clients commit 11% fewer claims
 //! (`peers --baseline`).
@@ -35,17 +35,23 @@ pub(super) async fn write(
     command: Command,
     permit: &Permit,
 ) -> Result<Response, RequestError> {
-    let (body, deadline) = (&RequestBody::Commit(command.encode()), permit.deadline);
+    let body = &RequestBody::Commit(command.encode());
+    let deadline = permit.deadline;
     client.authorize(body, Some(&command))?;
-    // This is pending until a voter is linked.
+
+    // `candidate_voters` is pending until a voter is connected. Leave that wait to the retry loop.
     let round = client.candidate_voters(body).now_or_never();
     let round = round.and_then(Result::ok).unwrap_or_default();
     let Some(&voter) = round.first() else {
         return client.send(body, None, permit).await;
     };
+
     let sent_at = Instant::now();
     let attempt_deadline = deadline.min(sent_at + first_attempt_timeout(body));
     let mut in_flight = pin!(client.send_to_voter(voter, body, Some(command), attempt_deadline));
+
+    // Wait only until the retry loop would ping the voter. That loop takes over an attempt that
+    // has failed or is still in flight.
     let response = match timeout_at(deadline.min(sent_at + PING_DELAY), &mut in_flight).await {
         Ok(
             failed @ (Response::Redirect { .. }
@@ -58,6 +64,7 @@ pub(super) async fn write(
         }
         Err(_) => in_flight.boxed(),
     };
+
     let attempt = FirstAttempt {
         round,
         sent_at,

@@ -14,24 +14,28 @@ use crate::engine::protocol::RequestBody;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::LeaseStep;
 
-/// So many concurrent calls of one initializer or action count as work that has begun. Any more are
-/// a burst, which waits as it would at the top level.
+/// This many concurrent calls of one initializer or action count as work that has begun. Any more
+/// are a burst, which waits as it would at the top level.
 const NESTED_CALLS_MAX: usize = 8;
 
 tokio::task_local! {
     static CURRENT: Call;
 }
 
+/// The state of a library call that may make several requests.
 pub(crate) struct Call {
     /// The priority of the first request, or `None` in a user's closure, between its calls.
     first: Option<Priority>,
     started_at: Instant,
+    /// Whether the call's next request continues work that was admitted earlier.
     has_begun: AtomicBool,
     /// The innermost initializer or action around this call.
     closure: Option<Arc<Closure>>,
 }
 
+/// A running initializer or action of the user.
 struct Closure {
+    /// The number of initializers and actions that are nested here, including this one.
     depth: u8,
     /// The calls inside it whose first request has not ended.
     starting: AtomicUsize,
@@ -62,7 +66,7 @@ impl Call {
         Self::scope(None, Some(Arc::new(closure)), future)
     }
 
-    /// Returns inside how many initializers and actions the caller is.
+    /// Returns the number of initializers and actions that enclose the caller.
     pub(crate) fn depth() -> u8 {
         Self::closure().map_or(0, |closure| closure.depth)
     }
@@ -72,9 +76,12 @@ impl Call {
         Self::set_begun(false);
     }
 
+    /// Records whether the current call's next request counts as begun work. It has no effect
+    /// outside a call of several requests.
     pub(in crate::engine::client) fn set_begun(has_begun: bool) {
         let _ = CURRENT.try_with(|call| {
-            (call.has_begun).store(has_begun && call.first.is_some(), Relaxed);
+            let has_begun = has_begun && call.first.is_some();
+            call.has_begun.store(has_begun, Relaxed);
         });
     }
 
@@ -119,8 +126,10 @@ pub(in crate::engine::client) struct Rank {
 }
 
 impl Rank {
+    /// Ranks a command.
     pub(in crate::engine::client) fn of_op(op: &Op) -> Self {
         let mut rank = match op {
+            // Every lease step but an acquisition ends work that was admitted earlier.
             Op::Lease(command) if !matches!(command.step, LeaseStep::Acquire(_)) => {
                 Self::fixed(Priority::Begun)
             }
@@ -132,6 +141,7 @@ impl Rank {
         rank
     }
 
+    /// Ranks a request that is not a command.
     pub(in crate::engine::client) fn of_query(body: &RequestBody) -> Self {
         if body.is_heartbeat() {
             return Self::fixed(Priority::Heartbeat);
@@ -148,6 +158,9 @@ impl Rank {
             let Some(closure) = &call.closure else {
                 return Self::fixed(call.first.unwrap_or(Priority::Single));
             };
+
+            // A nested call is part of its closure's work, which has begun, unless the closure
+            // starts too many calls concurrently. `Drop` reverses this increment.
             let is_burst = closure.starting.fetch_add(1, Relaxed) >= NESTED_CALLS_MAX;
             Self {
                 priority: if is_burst {

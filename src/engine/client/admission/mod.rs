@@ -50,15 +50,15 @@ use crate::sync::lock;
 /// The capacity of each queue: a few seconds of work for a cluster on ordinary hardware.
 const QUEUED_MAX: usize = 100_000;
 
-/// The shortest delay of a refusal. Programs retry `Offline` without a backoff of their own, and
-/// would otherwise never yield.
+/// The shortest delay before a call fails because its queue is full. Programs retry `Offline`
+/// without a backoff of their own, and would otherwise never yield.
 const REFUSAL_DELAY_MS: u64 = 10;
 
 /// How long past its deadline a caller waits for the node's task, which normally enforces that
 /// deadline but cannot if the node's runtime is stuck.
 const TASK_MARGIN: Duration = Duration::from_secs(1);
 
-/// A longer wait for admission shows in the status.
+/// A wait for admission of at least this long shows in the status as overload.
 const OVERLOAD_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a refusal shows in the status, and how often one is logged.
@@ -77,10 +77,13 @@ struct State {
     queued_max: usize,
     /// Whether a thread is in `dispatch`, and will see any change before it returns.
     is_dispatching: bool,
+
     last_refusal_at: Option<Instant>,
     last_warning_at: Option<Instant>,
 }
 
+/// A request that waits for admission.
+///
 /// Never drop one under the lock: it may own a lease or a node, whose `Drop` makes requests.
 struct QueuedRequest {
     value_bytes: usize,
@@ -89,15 +92,18 @@ struct QueuedRequest {
     start: Box<dyn FnOnce(Permit) -> BoxFuture<'static, ()> + Send>,
 }
 
-/// The right to have one request in flight.
+/// The right to have one request in flight. Dropping it starts the next queued requests.
 pub(crate) struct Permit {
     admission: Arc<Admission>,
     lane: Lane,
     priority: Priority,
+    /// How many commands the request counts as in the window.
     weight: usize,
+
     queued_at: Instant,
     admitted_at: Instant,
     pub(super) deadline: Instant,
+
     caller_has_left: Arc<AtomicBool>,
     has_response: bool,
 }
@@ -117,14 +123,20 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = lock(&self.admission.state);
-        let (admitted_at, now) = (self.admitted_at, Instant::now());
-        // The queue has taken all of the request's time, or much of it.
+        let now = Instant::now();
+
+        // A timeout is a sign of overload if the queue took all of the request's time, or much of
+        // it.
+        let admitted_at = self.admitted_at;
         let has_waited =
             self.deadline <= admitted_at || admitted_at - self.queued_at >= OVERLOAD_WAIT;
-        if has_waited && !self.has_response && now >= self.deadline {
-            (self.admission).record_expiry(&mut state, self.lane, self.queued_at);
+        let has_timed_out = !self.has_response && now >= self.deadline;
+        if has_waited && has_timed_out {
+            self.admission
+                .record_expiry(&mut state, self.lane, self.queued_at);
         }
-        (state.scheduler).release(
+
+        state.scheduler.release(
             self.lane,
             self.priority,
             self.weight,
@@ -145,6 +157,7 @@ impl Admission {
     ) -> Arc<Self> {
         let scheduler = Scheduler::new(is_voter);
         metrics.admission_window.set(scheduler.window() as u64);
+
         let state = State {
             scheduler,
             queued_max: QUEUED_MAX,
@@ -165,7 +178,7 @@ impl Admission {
     /// context.
     ///
     /// An error means that `send` was not called, or that the node's runtime has stopped. If this
-    /// future is dropped after `send` was called, that continues and its output is dropped.
+    /// future is dropped after `send` was called, the request continues and its output is dropped.
     pub(super) async fn run<T, F>(
         self: &Arc<Self>,
         lane: Lane,
@@ -177,23 +190,35 @@ impl Admission {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let (now, priority, span) = (Instant::now(), rank.priority, Span::current());
+        let now = Instant::now();
+        let priority = rank.priority;
+        let span = Span::current();
+
         let (tx, rx) = oneshot::channel();
         let start = move |permit| {
-            let sending = send(permit).map(|output| _ = tx.send(output));
+            let sending = send(permit).map(|output| {
+                // The caller may have left.
+                let _ = tx.send(output);
+            });
             sending.instrument(span).boxed()
         };
+
         let mut caller = Caller {
             admission: self,
             has_left: Arc::default(),
             waiting_since: Some(Call::started_at().unwrap_or(now)),
         };
         let caller_has_left = caller.has_left.clone();
+
         let admitted_weight = {
             let scheduler = &mut lock(&self.state).scheduler;
-            let is_admitted = scheduler.try_admit(lane, priority, now);
-            is_admitted.then(|| scheduler.weigh(lane, rank.value_bytes, now))
+            if scheduler.try_admit(lane, priority, now) {
+                Some(scheduler.weigh(lane, rank.value_bytes, now))
+            } else {
+                None
+            }
         };
+
         let output = if let Some(weight) = admitted_weight {
             let permit = self.permit(lane, priority, weight, deadline, caller_has_left);
             self.runner.run(start(permit));
@@ -207,12 +232,15 @@ impl Admission {
             };
             self.run_queued(lane, priority, request, rx).boxed().await
         };
+
+        // The caller has stayed to the end, so its wait is no evidence of a timeout of its own.
         caller.waiting_since = None;
         output
     }
 
     /// Runs a request that needs no admission on the node's thread, until this future is dropped.
-    /// It may hold one of a link's streams or of the disk's threads, which other callers need.
+    /// The request does not outlive its caller, because it may hold one of a link's streams or one
+    /// of the disk threads, which other callers need.
     pub(super) async fn run_exempt<T: Send + 'static>(
         &self,
         deadline: Instant,
@@ -227,6 +255,7 @@ impl Admission {
             };
             let _ = tx.send(output);
         };
+
         self.runner.run(task.in_current_span().boxed());
         self.receive(rx, deadline).await
     }
@@ -240,7 +269,9 @@ impl Admission {
         if let Ok(Ok(output)) = timeout_at(deadline + TASK_MARGIN, output).await {
             return Ok(output);
         }
-        // A runtime that is gone drops each task immediately, and callers retry without a backoff.
+
+        // Fail no sooner than the deadline, unless the node shuts down. A runtime that is gone
+        // drops each task immediately, and callers retry without a backoff.
         let shutdown = self.context.shutdown_token();
         Box::pin(shutdown.run_until_cancelled(sleep_until(deadline))).await;
         Err(self.timeout_error())
@@ -267,16 +298,23 @@ impl Admission {
                 _ => self.timeout_error(),
             });
         };
+
         let queued_at = entry.position.0;
         let mut deadline = queued_at + timeout;
         loop {
             if let Ok(output) = timeout_at(deadline, &mut output).await {
                 return output.map_err(|_| self.timeout_error());
             }
+
             let mut state = lock(&self.state);
-            if !(state.scheduler.queue(lane, priority)).contains(entry.position) {
+            let is_queued = state
+                .scheduler
+                .queue(lane, priority)
+                .contains(entry.position);
+            if !is_queued {
                 break;
             }
+
             deadline = state.timer_start(lane, priority, queued_at) + timeout;
             if deadline <= Instant::now() {
                 self.record_expiry(&mut state, lane, queued_at);
@@ -284,15 +322,16 @@ impl Admission {
                 return Err(self.timeout_error());
             }
         }
+
         // The request has started, with a deadline that is at most this far away.
         let output = timeout_at(Instant::now() + timeout + TASK_MARGIN, output).await;
-        output
-            .ok()
-            .and_then(Result::ok)
-            .ok_or_else(|| self.timeout_error())
+        match output {
+            Ok(Ok(output)) => Ok(output),
+            _ => Err(self.timeout_error()),
+        }
     }
 
-    /// Returns `None` if the queue is full.
+    /// Queues a request until the returned entry is dropped. Returns `None` if the queue is full.
     fn enqueue(
         self: &Arc<Self>,
         lane: Lane,
@@ -305,7 +344,10 @@ impl Admission {
             drop(state);
             return None;
         }
-        let position = (state.scheduler).push(lane, priority, request, Instant::now());
+
+        let position = state
+            .scheduler
+            .push(lane, priority, request, Instant::now());
         self.dispatch(state);
         Some(QueueEntry {
             admission: self,
@@ -325,15 +367,18 @@ impl Admission {
         if state.is_dispatching {
             return;
         }
+
         loop {
             let now = Instant::now();
             let Some(next) = state.scheduler.pop(now) else {
                 break;
             };
+
             let request = next.entry;
             let timer_start = state.timer_start(next.lane, next.priority, next.queued_at);
             let deadline = timer_start + request.timeout;
             let weight = state.scheduler.weigh(next.lane, request.value_bytes, now);
+
             state.is_dispatching = true;
             drop(state);
             let caller_has_left = request.caller_has_left;
@@ -343,11 +388,15 @@ impl Admission {
             if deadline > now {
                 self.runner.run((request.start)(permit));
             } else {
-                drop((request.start, permit));
+                // The request has expired in the queue, so it is never sent.
+                drop(request.start);
+                drop(permit);
             }
+
             state = lock(&self.state);
             state.is_dispatching = false;
         }
+
         self.publish(&state);
     }
 
@@ -373,8 +422,10 @@ impl Admission {
         }
     }
 
+    /// Updates the metrics of the queue and the window.
     fn publish(&self, state: &State) {
-        let (metrics, scheduler) = (&self.metrics, &state.scheduler);
+        let metrics = &self.metrics;
+        let scheduler = &state.scheduler;
         for (gauge, value) in [
             (&metrics.admission_queued, scheduler.queued()),
             (&metrics.admission_window, scheduler.window()),
@@ -388,7 +439,9 @@ impl Admission {
     /// Counts a request that has timed out in its queue as refused, unless an outage is to blame.
     fn record_expiry(&self, state: &mut State, lane: Lane, queued_at: Instant) {
         let last_response_at = state.scheduler.last_response_at(lane);
-        if last_response_at.is_some_and(|at| at > queued_at && at.elapsed() < OVERLOAD_WAIT) {
+        let is_lane_progressing =
+            last_response_at.is_some_and(|at| at > queued_at && at.elapsed() < OVERLOAD_WAIT);
+        if is_lane_progressing {
             self.record_refusal(state);
         }
     }
@@ -396,6 +449,7 @@ impl Admission {
     fn record_refusal(&self, state: &mut State) {
         self.metrics.refused_overload.increment();
         state.last_refusal_at = Some(Instant::now());
+
         if !is_recent(state.last_warning_at) {
             state.last_warning_at = state.last_refusal_at;
             tracing::warn!(
@@ -426,13 +480,19 @@ impl Admission {
         let state = lock(&self.state);
         let longest_wait = state.scheduler.longest_wait(Instant::now());
         let has_refused = is_recent(state.last_refusal_at);
-        (has_refused || longest_wait >= OVERLOAD_WAIT).then(|| {
-            format!(
-                "this node makes calls faster than the cluster serves them: {} wait for admission{}",
-                state.scheduler.queued(),
-                if has_refused { ", and others were refused" } else { "" },
-            )
-        })
+        if !has_refused && longest_wait < OVERLOAD_WAIT {
+            return None;
+        }
+
+        Some(format!(
+            "this node makes calls faster than the cluster serves them: {} wait for admission{}",
+            state.scheduler.queued(),
+            if has_refused {
+                ", and others were refused"
+            } else {
+                ""
+            },
+        ))
     }
 
     #[cfg(test)]
@@ -468,18 +528,22 @@ impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.admission.state);
         let now = Instant::now();
-        let request = (state.scheduler).remove(self.lane, self.priority, self.position, now);
+        let request = state
+            .scheduler
+            .remove(self.lane, self.priority, self.position, now);
         self.admission.publish(&state);
+
+        // The request must not be dropped under the lock: see `QueuedRequest`.
         drop(state);
         drop(request);
     }
 }
 
-/// Tells a request, and the queues, that its caller has left.
+/// Notifies a request and the queues when its caller leaves.
 struct Caller<'a> {
     admission: &'a Admission,
     has_left: Arc<AtomicBool>,
-    /// When the call began, until the request has ended.
+    /// When the call began. `None` once the request has ended.
     waiting_since: Option<Instant>,
 }
 
@@ -488,7 +552,8 @@ impl Drop for Caller<'_> {
         self.has_left.store(true, Ordering::Relaxed);
         if let Some(since) = self.waiting_since {
             let now = Instant::now();
-            (lock(&self.admission.state).scheduler).record_departure(now - since, now);
+            let mut state = lock(&self.admission.state);
+            state.scheduler.record_departure(now - since, now);
         }
     }
 }

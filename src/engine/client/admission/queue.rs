@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A request is skipped once it has waited for the inferred timeout divided by this. The remainder
-/// is for the rest of its call.
+/// A request is skipped once it has waited for the inferred timeout divided by this. The remaining
+/// time is left for the rest of its call.
 const TIMEOUT_DIVISOR: u32 = 5;
 
-/// How long after a caller has left the queue becomes FIFO again.
+/// How long the queue uses an inferred timeout. After that it is FIFO again.
 const INFERRED_TIMEOUT_TTL: Duration = Duration::from_secs(1);
 
-/// The time of arrival, and a number that makes it unique.
+/// The time of arrival, and a sequence number that breaks ties.
 pub(super) type Position = (Instant, u64);
 
 pub(super) struct Queue<T> {
@@ -78,7 +78,8 @@ impl<T> Queue<T> {
     pub(super) fn record_departure(&mut self, waited: Duration, now: Instant) {
         // Only a timeout that is close to the wait at the head is evidence about the others.
         let longest_wait = self.longest_wait(now);
-        if !self.is_empty() && (longest_wait / 2..=2 * longest_wait).contains(&waited) {
+        let is_near_head = (longest_wait / 2..=2 * longest_wait).contains(&waited);
+        if !self.is_empty() && is_near_head {
             self.inferred_timeout = Some((now, waited));
         }
     }
@@ -96,6 +97,8 @@ impl<T> Queue<T> {
         let Some(cutoff) = cutoff else {
             return self.pop_oldest();
         };
+
+        // Entries that arrived before the cutoff have too little time left.
         match self.entries.range((cutoff, 0)..).next() {
             Some((&position, _)) => self.entries.remove_entry(&position),
             None => self.entries.pop_last(),

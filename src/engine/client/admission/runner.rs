@@ -1,9 +1,9 @@
-//! Runs a node's requests on its own thread, all in one lasting task.
+//! Runs a node's requests on its own thread, all in one long-lived task.
 //!
 //! The node must own a request, because its caller may be canceled or no longer polled. A task for
 //! each would cost more than the request does. tokio would also take those tasks from other threads
-//! one at a time, and send each request in its own packet. Here all that have arrived run before
-//! the connection's driver does.
+//! one at a time, and send each request in its own packet. Here, all requests that have arrived run
+//! before the connection's driver does.
 //!
 //! With a task for each request, 256 remote clients commit 18% fewer claims (`peers --baseline`).
 
@@ -21,7 +21,8 @@ use crate::engine::context::Context;
 
 type Request = BoxFuture<'static, ()>;
 
-/// The channel needs no bound of its own, because admission limits the requests.
+/// The sending end of the task's queue. The channel needs no bound of its own, because admission
+/// limits the requests.
 pub(super) struct Runner(UnboundedSender<Request>);
 
 impl Runner {

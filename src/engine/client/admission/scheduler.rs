@@ -12,14 +12,15 @@ use super::queue::{Position, Queue};
 use super::window::Window;
 use crate::engine::peer::{HEARTBEAT_STREAMS, client_requests_max};
 
-/// It must exceed the requests of any one call, or the turns alone would overload the node.
+/// How often new work is passed over before it gets a turn. It must exceed the number of requests
+/// in any one call, or the turns alone would overload the node.
 const PASSED_OVER_MAX: u32 = 16;
 
 /// A lane that has had no response for this long holds back no other lane, so that reads continue
 /// without a quorum.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Highest first.
+/// The priority of a request, highest first. A higher priority therefore compares as less.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
     /// Keeps a lease or an attempt alive.
@@ -56,10 +57,12 @@ pub(in crate::engine::client) enum Lane {
 
 const LANES: [Lane; 4] = [Lane::Commit, Lane::Remote, Lane::Local, Lane::Stale];
 
+/// The queues of all lanes, with entries of type `T`, and the counts of requests in flight.
 pub(super) struct Scheduler<T> {
     lanes: [LaneState<T>; LANES.len()],
     window: Window,
     is_voter: bool,
+    /// The total number of entries in all queues.
     queued: usize,
 }
 
@@ -69,8 +72,10 @@ struct LaneState<T> {
     /// How many of those are heartbeats.
     heartbeats: usize,
     last_response_at: Option<Instant>,
-    /// By priority, as is `passed_over`.
+
+    /// One queue for each priority.
     queues: [Queue<T>; Priority::ALL.len()],
+    /// For each priority, how often its queue has been passed over since it was last served.
     passed_over: [u32; Priority::ALL.len()],
 }
 
@@ -167,14 +172,18 @@ impl<T> Scheduler<T> {
         if self.queued == 0 {
             return None;
         }
+
         let mut lanes = LANES.into_iter();
         let (lane, priority) = lanes.find_map(|lane| Some((lane, self.next_in(lane, now)?)))?;
+
+        // Only new work is skipped when its caller has little time left: see `Queue::pop`.
         let queue = &mut self.lanes[lane as usize].queues[priority as usize];
         let ((queued_at, _), entry) = if priority.is_new_work() {
             queue.pop(now)?
         } else {
             queue.pop_oldest()?
         };
+
         self.queued -= 1;
         self.occupy(lane, priority, now);
         self.count_turn(lane, priority);
@@ -189,6 +198,7 @@ impl<T> Scheduler<T> {
     /// Charges a request that has just been admitted for the `bytes` of its value. Returns its
     /// weight.
     pub(super) fn weigh(&mut self, lane: Lane, bytes: usize, now: Instant) -> usize {
+        // Admission has already counted the request as one.
         let weight = self.window.weight(bytes);
         if weight > 1 {
             self.add_in_flight(lane, weight - 1, now);
@@ -207,15 +217,20 @@ impl<T> Scheduler<T> {
         now: Instant,
     ) {
         let state = &mut self.lanes[lane as usize];
-        // The window should grow only if it is what holds calls back. Requiring a full lane would
-        // miss calls that wait for it in the lane of their first query before they commit, so
-        // a quarter of the window counts as use.
+
+        // The window should grow only if it is what holds calls back. A full lane would be too
+        // strict a test, because a call that reads before it commits waits in the lane of its
+        // query. A quarter of the window in flight therefore suffices.
         let is_limiting = self.queued > 0 && 4 * state.in_flight >= self.window.size();
+
         state.in_flight -= weight;
-        state.heartbeats -= usize::from(priority == Priority::Heartbeat);
+        if priority == Priority::Heartbeat {
+            state.heartbeats -= 1;
+        }
         if has_response {
             state.last_response_at = Some(now);
         }
+
         match lane {
             Lane::Commit if has_response => {
                 self.window
@@ -226,6 +241,7 @@ impl<T> Scheduler<T> {
         }
     }
 
+    /// Returns the total weight that `lane` may have in flight.
     fn limit(&self, lane: Lane) -> usize {
         let needs_stream = lane == Lane::Remote || (lane == Lane::Stale && !self.is_voter);
         if needs_stream {
@@ -234,6 +250,8 @@ impl<T> Scheduler<T> {
         self.window.size()
     }
 
+    /// Returns whether `lane` can take another request of this priority.
+    ///
     /// Heartbeats have a reserve of their own, because a lane stays far above its limit while the
     /// window shrinks under requests that have stalled.
     fn has_room(&self, lane: Lane, priority: Priority) -> bool {
@@ -242,8 +260,11 @@ impl<T> Scheduler<T> {
         has_reserve || state.in_flight < self.limit(lane)
     }
 
+    /// Counts an admitted request as in flight, with a weight of one.
     fn occupy(&mut self, lane: Lane, priority: Priority, now: Instant) {
-        self.lanes[lane as usize].heartbeats += usize::from(priority == Priority::Heartbeat);
+        if priority == Priority::Heartbeat {
+            self.lanes[lane as usize].heartbeats += 1;
+        }
         self.add_in_flight(lane, 1, now);
     }
 
@@ -270,24 +291,32 @@ impl<T> Scheduler<T> {
         if highest == Priority::Heartbeat {
             return Some(highest);
         }
-        let has_turn = |it: &Priority| state.passed_over[*it as usize] >= PASSED_OVER_MAX;
+
+        let is_owed_turn = |it: &Priority| state.passed_over[*it as usize] >= PASSED_OVER_MAX;
+        if let Some(owed) = waiting.find(is_owed_turn) {
+            return Some(owed);
+        }
+
         let holds_back = |other: &LaneState<T>| {
             let has_begun_work =
                 other.has_queued(Priority::Heartbeat) || other.has_queued(Priority::Begun);
             has_begun_work && other.is_progressing(now)
         };
         let may_start = !highest.is_new_work() || !self.lanes.iter().any(holds_back);
-        waiting.find(has_turn).or(may_start.then_some(highest))
+        may_start.then_some(highest)
     }
 
-    /// Records that the new work below `priority` was passed over.
+    /// Records that `priority` has had a turn in `lane`, and that the new work below it was passed
+    /// over.
     fn count_turn(&mut self, lane: Lane, priority: Priority) {
         self.lanes[lane as usize].passed_over[priority as usize] = 0;
+
         for (other, state) in LANES.into_iter().zip(&mut self.lanes) {
             // New work competes only within its lane.
             if other != lane && priority.is_new_work() {
                 continue;
             }
+
             for lower in Priority::ALL {
                 if lower > priority && lower.is_new_work() && state.has_queued(lower) {
                     let count = &mut state.passed_over[lower as usize];

@@ -22,19 +22,22 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+/// The size of a new window, and of one that has hardly been used for a period.
 const INITIAL: f32 = 128.0;
 
-/// Every node keeps this much, so a busy node cannot starve the others.
+/// Every node keeps at least this window, so a busy node cannot starve the others.
 const MIN: f32 = 16.0;
 const MAX: f32 = 8_192.0;
 
 /// The bytes of a value that count as one more command.
 const BYTES_PER_COMMAND: usize = 1_024;
 
-/// Far below the timeouts of requests and leases, and above a busy machine's scheduling delays.
+/// A response within this time is never late. It is far below the timeouts of requests and leases,
+/// and above a busy machine's scheduling delays.
 const LATENCY_TARGET: Duration = Duration::from_millis(250);
 
-/// A write can take twice the baseline without any overload, by just missing an fsync.
+/// A response is late only if it takes more than this multiple of the baseline. A write can take
+/// twice the baseline without any overload, by just missing an fsync.
 const BASELINE_FACTOR: f32 = 2.5;
 
 /// The window grows only while the latency is below this share of the limit. Commands are committed
@@ -42,7 +45,8 @@ const BASELINE_FACTOR: f32 = 2.5;
 /// overshoot.
 const GROWTH_SHARE: f32 = 0.75;
 
-/// So many requests in flight are a light load. The smallest window permits them, in three lanes.
+/// Up to this many requests in flight are a light load. The smallest window permits that many,
+/// spread over three lanes.
 const LIGHT_LOAD_MAX: usize = 3 * MIN as usize;
 
 /// The typical latency includes other nodes' queues, so it can raise the limit only this far.
@@ -53,15 +57,20 @@ const PERIOD: Duration = Duration::from_secs(5);
 
 pub(super) struct Window {
     size: f32,
-    /// No response has been late since the window was last unused. It then quadruples, so that a
-    /// burst on a long link needs few round trips.
+    /// Whether no response has been late since the window was last unused. The window then
+    /// quadruples per round trip, so that a burst on a long link needs few round trips.
     is_starting: bool,
+
     period_started_at: Instant,
     /// The most requests in flight in this period.
     peak: usize,
+    /// The lowest latency in this period.
     lowest_latency: Option<Duration>,
+    /// The lowest latency in the last earlier period that had a response.
     previous_lowest_latency: Option<Duration>,
-    /// A moving average, which decays while the load is not light.
+
+    /// A moving average of the latency under light load. It decays with each period, so that it
+    /// fades while the load is heavy.
     typical_latency: Duration,
     last_heavy_load_at: Option<Instant>,
 }
@@ -94,22 +103,33 @@ impl Window {
     pub(super) fn on_admitted(&mut self, in_flight: usize, now: Instant) {
         let elapsed = now - self.period_started_at;
         if elapsed >= PERIOD {
-            // Only the part of the window that was used shows what the cluster can serve, so keep
-            // at most twice that. After an idle period, start over.
-            let used = if elapsed < 2 * PERIOD { self.peak } else { 0 };
-            self.size = self.size.min(2.0 * used as f32);
-            if used < MIN as usize {
-                (self.size, self.is_starting) = (INITIAL, true);
-            }
-            self.typical_latency -= self.typical_latency / 8;
-            self.previous_lowest_latency =
-                (self.lowest_latency.take()).or(self.previous_lowest_latency);
-            (self.period_started_at, self.peak) = (now, 0);
+            self.start_period(elapsed, now);
         }
+
         self.peak = self.peak.max(in_flight);
         if in_flight > LIGHT_LOAD_MAX {
             self.last_heavy_load_at = Some(now);
         }
+    }
+
+    /// Ends a period that has lasted for `elapsed`, and starts the next.
+    fn start_period(&mut self, elapsed: Duration, now: Instant) {
+        // Only the part of the window that was used shows what the cluster can serve, so keep at
+        // most twice that. After an idle period, start over.
+        let used = if elapsed < 2 * PERIOD { self.peak } else { 0 };
+        self.size = self.size.min(2.0 * used as f32);
+        if used < MIN as usize {
+            self.size = INITIAL;
+            self.is_starting = true;
+        }
+
+        self.typical_latency -= self.typical_latency / 8;
+        if let Some(lowest) = self.lowest_latency.take() {
+            self.previous_lowest_latency = Some(lowest);
+        }
+
+        self.period_started_at = now;
+        self.peak = 0;
     }
 
     /// Records a response. `is_limiting` is whether calls are waiting for this window.
@@ -125,10 +145,12 @@ impl Window {
         is_limiting: bool,
     ) {
         let latency = now - sent_at;
-        if self.last_heavy_load_at.is_none_or(|at| at < sent_at) {
+        let had_light_load = self.last_heavy_load_at.is_none_or(|at| at < sent_at);
+        if had_light_load {
             self.typical_latency = (15 * self.typical_latency + latency) / 16;
         }
         self.lowest_latency = Some(self.lowest_latency.map_or(latency, |it| it.min(latency)));
+
         let limit = self.latency_limit();
         if latency > limit {
             self.shrink(weight);
@@ -151,6 +173,7 @@ impl Window {
         self.is_starting = false;
     }
 
+    /// Returns the latency above which a response is late.
     fn latency_limit(&self) -> Duration {
         let recent = [self.lowest_latency, self.previous_lowest_latency];
         let baseline = recent.into_iter().flatten().min().unwrap_or_default();
