@@ -33,24 +33,31 @@ pub(super) async fn run_disk_stall_monitor(server: Weak<Server>) {
     let mut last_synced = 0;
     let mut last_progress_at = Instant::now();
     let mut transferred_leadership = false;
+
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(server) = server.upgrade() else {
             return;
         };
         let Some(raft) = server.raft() else { continue };
+
         let synced = raft.synced_sequence();
         let is_stalled =
             synced == last_synced && has_full_queue(raft, &server.limits) && raft.is_leader();
         if !is_stalled {
-            (last_synced, last_progress_at) = (synced, Instant::now());
-            if std::mem::take(&mut transferred_leadership) {
+            last_synced = synced;
+            last_progress_at = Instant::now();
+
+            // The stall is over, so publish the real contact in place of the empty one below.
+            if transferred_leadership {
+                transferred_leadership = false;
                 let contact =
                     LeaderContact::new(&raft.status().borrow(), server.local_id, &server.links);
                 server.leader_contact.send_replace(contact);
             }
         } else if transferred_leadership {
-            // The core is blocked on the disk and cannot report that it is no longer the leader.
+            // The Raft core is blocked on the disk and cannot report that it is no longer the
+            // leader. Publish an empty contact, so that requests go to other voters.
             server.leader_contact.send_replace(LeaderContact::default());
         } else if last_progress_at.elapsed() >= DISK_STALL_TIMEOUT {
             transferred_leadership = raft.transfer_leadership().await;

@@ -40,6 +40,7 @@ pub(crate) enum BackupPiece {
     },
 }
 
+/// The first piece of a backup, which identifies its cluster and its position in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct BackupHead {
     pub(crate) network_name: String,
@@ -89,10 +90,12 @@ impl BackupPages {
         if self.has_ended {
             return Ok(None);
         }
+
         let Some(page_request) = self.page_request.take() else {
             self.page_request = Some(PageRequest::default());
             return Ok(Some(BackupPiece::Head(self.head.clone())));
         };
+
         match self.reader.next_page(&page_request, PAGE_BYTES)? {
             Some(page) => {
                 self.pages += 1;
@@ -133,17 +136,22 @@ pub(super) async fn serve(server: &Server, to: &Peer, stream: FrameStream) {
 /// has no state or no quorum responds.
 pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, StorageError>> {
     timeout(PIECE_TIMEOUT, server.read_barrier()).await.ok()??;
+
     // Reading a corrupt page would stop this voter before it could send the receiver the error.
     if let Err(corruption) = server.raft()?.verify_rows().await {
         return Some(Err(corruption));
     }
+
     let reader = server.raft()?.read_stored().await?;
     let identity = server.links.local.identity().borrow().clone();
     BackupPages::new(reader, &identity, server.clock.now_ms()).transpose()
 }
 
+/// Sends all pieces of a backup, or as many as can be read and then the reason for the failure.
+/// Returns `None` if the stream was left unfinished.
 async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()> {
     let _permit = server.backups.0.clone().try_acquire_owned().ok()?;
+
     let mut spooled = match start_backup(server).await? {
         Ok(mut backup) => {
             // Spool to disk: a slow receiver would hold the read transaction open, and redb could
@@ -154,9 +162,10 @@ async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()>
         }
         Err(error) => Err(error.to_string()),
     };
-    for n in 0.. {
+
+    for index in 0.. {
         let frame = match &mut spooled {
-            Ok(frames) => frames.frame(n).await.map_err(|error| error.to_string()),
+            Ok(frames) => frames.frame(index).await.map_err(|error| error.to_string()),
             Err(error) => Err(error.clone()),
         };
         let (piece, is_refused) = match frame {
@@ -165,16 +174,20 @@ async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()>
             Err(reason) => {
                 tracing::error!(error = %reason, "cannot send a backup");
                 // Nodes at feature level 1 cannot decode `Refused`.
-                (to.level > level::INITIAL).then_some(())?;
+                if to.level <= level::INITIAL {
+                    return None;
+                }
                 (BackupPiece::Refused { reason }.encode(), true)
             }
         };
+
         let sent = timeout(PIECE_TIMEOUT, stream.send(piece)).await;
         sent.ok()?.ok()?;
         if is_refused {
             break;
         }
     }
+
     stream.finish();
     Some(())
 }

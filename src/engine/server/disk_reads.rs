@@ -52,6 +52,7 @@ impl DiskReads {
             let rows = RowsInMemory(&rows);
             read_one_update(&keys, |key| reads::key_state(&rows, key)).is_ok()
         });
+
         if !is_in_memory {
             let read =
                 move |rows: &StateReader| read_one_update(&keys, |key| reads::key_state(rows, key));
@@ -59,7 +60,8 @@ impl DiskReads {
         }
     }
 
-    /// Prefetches the rows of a request to the leader, if it is a listing.
+    /// Prefetches the rows of a request to the leader, if it is a listing. The results are
+    /// discarded, because the read only has to fill redb's cache.
     pub(super) async fn prefetch_listing(&self, body: &RequestBody) {
         match *body {
             RequestBody::Tasks {
@@ -129,6 +131,7 @@ impl DiskReads {
         read: impl FnOnce(&StateReader) -> Result<T, StorageError> + Send + 'static,
     ) -> Option<T> {
         let permit = self.thread_permits.clone().acquire_owned().await.ok()?;
+
         let state = self.state.clone();
         let work = move || {
             // The thread stays occupied even if the request has timed out.

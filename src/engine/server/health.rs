@@ -32,6 +32,7 @@ pub(crate) struct HealthRequest {
     pub(crate) probe: bool,
 }
 
+/// The report that a voter returns for a [`HealthRequest`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct HealthReport {
     /// The applied index when the request arrived, so that a probe's wait does not distort it.
@@ -49,9 +50,11 @@ pub(crate) struct HealthReport {
 
 versioned!(FRAME: HealthRequest, HealthReport);
 
+/// Requests a [`FullHealthReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FullHealthRequest(pub(crate) HealthRequest);
 
+/// A [`HealthReport`] with the fields that release 0.1.3 added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FullHealthReport {
     pub(crate) base: HealthReport,
@@ -71,6 +74,7 @@ pub(crate) async fn full_health_report(
     let base = health_report(server, request).await;
     let voter = server.voter.get();
     let verification = voter.and_then(|voter| voter.raft.last_verification());
+
     FullHealthReport {
         base,
         verified_ms_ago: verification.map(|last| last.at.elapsed().as_millis() as u64),
@@ -89,6 +93,7 @@ async fn health_report(server: &Server, request: HealthRequest) -> HealthReport 
             ..HealthReport::default()
         };
     };
+
     let mut has_failed_probe = false;
     if request.probe {
         let (_, synced) = tokio::join!(
@@ -97,6 +102,7 @@ async fn health_report(server: &Server, request: HealthRequest) -> HealthReport 
         );
         has_failed_probe = synced != Ok(true);
     }
+
     let micros = |time: Duration| time.as_micros().try_into().unwrap_or(u64::MAX);
     HealthReport {
         applied,
@@ -114,10 +120,12 @@ fn applied_index(server: &Server) -> u64 {
     applied.map_or(0, |at| at.index)
 }
 
+/// Responds to either kind of health request, or with an empty frame if it is malformed.
 pub(super) async fn handle_request(server: &Server, frame: &[u8]) -> Vec<u8> {
     if let Ok(FullHealthRequest(request)) = FullHealthRequest::decode(frame) {
         return full_health_report(server, request).await.encode();
     }
+
     let Ok(request) = HealthRequest::decode(frame) else {
         server.metrics.refused_malformed.increment();
         return Vec::new();

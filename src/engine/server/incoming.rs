@@ -40,7 +40,7 @@ impl Handler for Server {
                 (Some(&(health::FRAME | health::FULL_FRAME)), _) => {
                     health::handle_request(&self, &frame).await
                 }
-                // The sender cannot decode an empty frame and retries.
+                // The sender cannot decode an empty frame, and therefore retries.
                 _ => Vec::new(),
             }
         }
@@ -53,16 +53,22 @@ impl Handler for Server {
         mut stream: FrameStream,
     ) -> BoxFuture<'static, ()> {
         async move {
+            // The first frame names the kind of stream.
             let Ok(Some(kind)) = stream.recv().await else {
                 return;
             };
+
             match (StreamKind::decode(&kind), self.raft().cloned()) {
                 (Ok(StreamKind::Appends), Some(raft)) if from.is_voter() => {
                     raft.serve_appends(stream).await;
                 }
                 (Ok(StreamKind::Watch), _) => {
-                    let keys_max = self.limits.subscriptions_per_observer_max;
-                    let keys_max = (!from.is_voter()).then_some(keys_max);
+                    // Only observers have a limit on their subscriptions.
+                    let keys_max = if from.is_voter() {
+                        None
+                    } else {
+                        Some(self.limits.subscriptions_per_observer_max)
+                    };
                     let session = WatchSession::new(self.clone(), keys_max);
                     self.watch_streams
                         .serve(from.id, serve_watch(&self, &from, session, stream))
@@ -100,10 +106,13 @@ impl Handler for Server {
             if self.backups.any_in_use() {
                 return false;
             }
+
             let Some(raft) = self.raft().filter(|raft| raft.is_leader()) else {
                 return true;
             };
             raft.transfer_leadership().await;
+
+            // A sole voter has no successor, so it rebinds as the leader.
             !raft.is_leader() || self.voters().len() == 1
         }
         .boxed()
@@ -116,6 +125,7 @@ fn is_valid_key(key: &WatchKey) -> bool {
     key.slot.len() <= SLOT_BYTES_MAX
 }
 
+/// Returns whether the peer has the cluster secret or an admin ticket for the whole cluster.
 fn may_backup(observer: &Peer) -> bool {
     let scope = observer.scope.as_ref();
     scope.is_none_or(|scope| scope.allows_everywhere(Permission::Admin).is_ok())
@@ -147,6 +157,7 @@ async fn serve_watch(server: &Server, from: &Peer, mut session: WatchSession, st
                 None => return,
             },
         };
+
         let mut send = pin!(timeout(SEND_TIMEOUT, tx.send(update.encode())));
         // Keep receiving while the send is pending. The peer may send all its subscriptions before
         // it reads, and both sides would deadlock on flow control.
@@ -156,11 +167,14 @@ async fn serve_watch(server: &Server, from: &Peer, mut session: WatchSession, st
                     Ok(Ok(())) => break,
                     _ => return,
                 },
-                frame = rx.recv() => if handle_watch_request(server, from, &mut session, frame).is_none() {
-                    return;
-                },
+                frame = rx.recv() => {
+                    if handle_watch_request(server, from, &mut session, frame).is_none() {
+                        return;
+                    }
+                }
             }
         }
+
         server.metrics.updates_pushed.add(update.keys.len() as u64);
     }
 }

@@ -9,6 +9,7 @@ use crate::engine::raft::{Raft, RaftStatus};
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
 
+/// What this voter can currently reach, as seen from Raft's status and its connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LeaderContact {
     /// The leader, if this voter is connected to it and therefore receives commits.
@@ -41,9 +42,11 @@ pub(super) async fn run_contact_monitor(
     let mut status = raft.status();
     let mut changes = links.changes();
     let mut last_leader = None;
+
     loop {
         changes.mark_unchanged();
         let current = status.borrow_and_update().clone();
+
         if current.leader.is_some() && current.leader != last_leader {
             metrics.leader_changes.increment();
             // A new or lagging voter can learn of a leader before the membership that names it.
@@ -60,8 +63,10 @@ pub(super) async fn run_contact_monitor(
             );
             last_leader = current.leader;
         }
+
         let contact = LeaderContact::new(&current, local_id, &links);
         contact_tx.send_if_modified(|published| std::mem::replace(published, contact) != contact);
+
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
             changed = changes.changed() => if changed.is_err() { return },

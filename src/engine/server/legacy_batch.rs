@@ -31,6 +31,7 @@ pub(super) async fn handle_batch(server: &Server, from: &Peer, message: &[u8]) -
         server.metrics.refused_malformed.increment();
         return Vec::new();
     };
+
     // Allow only commits. Other requests can wait for a long time, while the finished responses
     // occupy memory.
     let is_allowed = |body: &RequestBody| matches!(body, RequestBody::Commit(_));
@@ -49,11 +50,13 @@ struct ResponseBudget {
 }
 
 impl ResponseBudget {
+    /// Returns `response` and charges it to the budget, or `Indeterminate` if it does not fit.
     fn fit(&self, response: Vec<u8>) -> Vec<u8> {
         let used = self.bytes.fetch_add(response.len(), Ordering::Relaxed);
         if used == 0 || used + response.len() <= BATCH_RESPONSE_BYTES_MAX {
             return response;
         }
+
         self.bytes.fetch_sub(response.len(), Ordering::Relaxed);
         // The command has committed, so the client's retry gets the same response.
         Response::Indeterminate.encode()

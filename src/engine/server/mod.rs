@@ -80,7 +80,7 @@ use crate::metrics::NodeMetrics;
 
 /// How long a healthy voter may take for a step that needs no quorum. It is the delay before a
 /// request is hedged, and bounds short waits such as a clock reading. A client's attempt stays open
-/// for longer: see `FIRST_ATTEMPT_TIMEOUT`.
+/// for longer: see the client's `FIRST_ATTEMPT_TIMEOUT`.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// The deadline of the requests that a node makes on its own behalf and that need a quorum. It
@@ -101,23 +101,29 @@ pub struct Server {
     local_id: NodeId,
     links: Arc<Links>,
     requests: Arc<RequestQueue>,
+
     pub(crate) state: VoterState,
     /// Runs work that may block on the disk.
     pub(crate) blocking: BlockingPool,
     disk_reads: DiskReads,
+
     /// The round-trip time to the nearest quorum, as last measured.
     pub(crate) round_trip: Mutex<Option<Duration>>,
     /// Empty until this voter has joined a cluster.
     voter: OnceLock<RunningVoter>,
+
     watches: Watches,
     watch_streams: PeerStreams,
     request_streams: PeerStreams,
     backups: BackupPermits,
+
     leader_contact: Arc<tokio::sync::watch::Sender<LeaderContact>>,
     /// Signals that a task of any namespace may have changed.
     task_changes: tokio::sync::watch::Sender<()>,
     sweep: SweepSignals,
+    /// Limits how many first uses of tickets are being recorded concurrently.
     ticket_record_permits: Arc<Semaphore>,
+
     limits: Limits,
     metrics: Arc<NodeMetrics>,
     clock: Clock,
@@ -126,6 +132,7 @@ pub struct Server {
     pub(crate) rate: service_rate::ServiceRate,
 }
 
+/// The parts of a server that exist only once its voter has joined a cluster.
 struct RunningVoter {
     leader: Leader,
     raft: Arc<Raft>,
@@ -171,6 +178,7 @@ impl Server {
             #[cfg(test)]
             rate: Default::default(),
         };
+
         server.sync_feature_level();
         Arc::new(server)
     }
@@ -191,6 +199,7 @@ impl Server {
             let this = this.upgrade();
             async move { this?.request_read_index().await }
         });
+
         let leader = Leader {
             local_id: self.local_id,
             raft: raft.clone(),
@@ -202,6 +211,7 @@ impl Server {
             clock: ClusterClock::new(self.clock.clone()),
             job_rules: self.job_rules.clone(),
         };
+
         let voter = RunningVoter {
             leader,
             raft: raft.clone(),
@@ -211,21 +221,16 @@ impl Server {
             self.voter.set(voter).is_ok(),
             "a voter joins a cluster only once"
         );
-        self.links.context.spawn(read_task);
-        self.links
-            .context
-            .spawn(leader::cluster_clock::run_clock_sync(Arc::downgrade(self)));
-        self.links
-            .context
-            .spawn(leader::liveness_monitor::run_liveness_monitor(
-                Arc::downgrade(self),
-            ));
-        self.links
-            .context
-            .spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
-        self.links
-            .context
-            .spawn(expiry::run_sweep(Arc::downgrade(self)));
+
+        let context = &self.links.context;
+        context.spawn(read_task);
+        context.spawn(leader::cluster_clock::run_clock_sync(Arc::downgrade(self)));
+        context.spawn(leader::liveness_monitor::run_liveness_monitor(
+            Arc::downgrade(self),
+        ));
+        context.spawn(backpressure::run_disk_stall_monitor(Arc::downgrade(self)));
+        context.spawn(expiry::run_sweep(Arc::downgrade(self)));
+
         let links = self.links.clone();
         let contact = self.leader_contact.clone();
         let contact_task = leader_contact::run_contact_monitor(
@@ -235,12 +240,12 @@ impl Server {
             contact,
             self.metrics.clone(),
         );
-        self.links.context.spawn(contact_task);
+        context.spawn(contact_task);
+
+        // This also runs after a restart, because the bootstrap may have been interrupted.
         let network = self.links.local.identity().borrow().network;
         if let Some(level) = network.and_then(|id| id.founding_level()) {
-            self.links
-                .context
-                .spawn(leader::members::finish_bootstrap(self.clone(), level));
+            context.spawn(leader::members::finish_bootstrap(self.clone(), level));
         }
     }
 
@@ -250,12 +255,11 @@ impl Server {
 
     /// Returns the voters in this voter's latest membership.
     fn voters(&self) -> Vec<Member> {
-        let members = self
-            .raft()
-            .map(|raft| raft.status().borrow().members.clone());
-        members.map_or(Vec::new(), |members| {
-            members.target_voters().cloned().collect()
-        })
+        let Some(raft) = self.raft() else {
+            return Vec::new();
+        };
+        let members = raft.status().borrow().members.clone();
+        members.target_voters().cloned().collect()
     }
 
     pub(crate) fn requests(&self) -> &Arc<RequestQueue> {
@@ -287,6 +291,8 @@ impl Server {
             return None;
         };
         body.validate().ok()?;
+
+        // Give up if this voter has not applied `version` yet, or if a row is only on disk.
         self.wait_until_applied(version.as_u64()).now_or_never()??;
         reads::execute(&RowsInMemory(&self.state.read().ok()?), query.clone()).ok()
     }
@@ -302,30 +308,37 @@ impl Server {
         let Some(voter) = self.voter.get() else {
             return Response::Redirect { leader: None };
         };
+
         // A handle has validated its slot write, and doing so again would hash the value twice.
         if !command.op.is_slot_write()
             && let Err(reason) = body.validate()
         {
             return Response::refused(reason);
         }
+
         let request = ValidatedRequest::local(body, Some(command), deadline);
         Route::new(self, voter)
             .serve(request, pending::<()>())
             .await
     }
 
+    /// Serves clock readings and reads on this voter, and routes all other requests to the leader.
     async fn dispatch(&self, validated: ValidatedRequest) -> Response {
         if let RequestBody::Clock = validated.body {
             return Response::Clock(self.clock.now_ms());
         }
+
         let Some(voter) = self.voter.get() else {
             return Response::Redirect { leader: None };
         };
+
         let RequestBody::Read { as_of, query } = validated.body else {
             let expiry = sleep_until(validated.deadline);
             return Route::new(self, voter).serve(validated, expiry).await;
         };
-        // A voter's own reads mostly run on their caller's thread.
+
+        // Only reads of other nodes use the simulated CPU, because a voter's own reads mostly run
+        // on their caller's thread.
         #[cfg(test)]
         if validated.from.is_some() {
             self.rate.serve().await;
@@ -335,6 +348,8 @@ impl Server {
             .await
     }
 
+    /// Catches up as far as `as_of` requires, and then executes the query. If either step fails or
+    /// misses the deadline, the client is redirected to another voter.
     async fn read(
         &self,
         voter: &RunningVoter,
@@ -352,6 +367,7 @@ impl Server {
         if !matches!(timeout_at(deadline, caught_up).await, Ok(Some(()))) {
             return redirect;
         }
+
         // A voter whose disk fails is about to stop.
         let response = timeout_at(deadline, self.disk_reads.execute(query)).await;
         response.ok().flatten().unwrap_or(redirect)
@@ -383,9 +399,11 @@ impl Server {
     #[cfg(any(test, feature = "cli"))]
     pub async fn has_caught_up(&self, grace: Duration) -> bool {
         let started_at = Instant::now();
+
         let Ok(Some(index)) = timeout(QUORUM_TIMEOUT, self.read_index()).await else {
             return false;
         };
+
         let applied = timeout(grace + started_at.elapsed(), self.wait_until_applied(index)).await;
         applied == Ok(Some(()))
     }
@@ -458,6 +476,7 @@ impl Server {
         Err(reason)
     }
 
+    /// Validates a decoded request, caps its timeout and hops, and enforces the sender's ticket.
     fn validate(&self, from: &Peer, request: Request) -> Result<ValidatedRequest, String> {
         let request_timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX);
         let mut validated = ValidatedRequest {
@@ -468,6 +487,7 @@ impl Server {
             from: Some(from.id),
             ticket: request.ticket,
         };
+
         // Only a peer with the secret may forward on behalf of a ticket. A ticket holder always
         // acts under its own.
         if let Some(scope) = &from.scope {
@@ -477,6 +497,7 @@ impl Server {
                 return Err(reason);
             }
         }
+
         if let Some(command) = &validated.command {
             self.metrics.proposals_of_others.increment();
             let peer = from.id;
@@ -492,26 +513,26 @@ impl ApplyListener for Server {
         let decisions = changes.iter().filter(|change| change.decided.is_some());
         self.metrics.decisions.add(decisions.count() as u64);
         self.metrics.commands_applied.add(changes.len() as u64);
+
         self.watches.on_applied(changes);
         self.sweep.on_applied(changes);
-        if changes.iter().any(|change| change.group.is_tasks()) {
+
+        let affects_tasks = changes.iter().any(|change| change.group.is_tasks());
+        if affects_tasks {
             self.task_changes.send_replace(());
         }
-        if changes
-            .iter()
-            .any(|change| change.group == tickets::group())
-        {
+
+        let affects = |group: GroupId| changes.iter().any(|change| change.group == group);
+        if affects(tickets::group()) {
             self.links.close_revoked();
         }
-        if changes
-            .iter()
-            .any(|change| change.group == GroupId::NETWORK)
-        {
+        if affects(GroupId::NETWORK) {
             self.sync_feature_level();
         }
     }
 
     fn on_snapshot_installed(&self) {
+        // A snapshot may have changed any key, task, ticket or the feature level.
         self.watches.invalidate_all();
         self.task_changes.send_replace(());
         self.links.close_revoked();

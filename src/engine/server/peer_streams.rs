@@ -35,6 +35,7 @@ impl PeerStreams {
                 old.cancel();
             }
         }
+
         let guard = StreamGuard {
             registry: self,
             node,
@@ -47,6 +48,7 @@ impl PeerStreams {
 impl Drop for StreamGuard<'_> {
     fn drop(&mut self) {
         let mut streams = self.registry.lock();
+        // If this stream was replaced, the entry belongs to its successor.
         if !self.replaced.is_cancelled() {
             streams.remove(&self.node);
         }

@@ -32,7 +32,7 @@ pub(crate) fn authorize_request(
         }
         RequestBody::Jobs { group, .. } => scope.allows(Permission::Admin, *group),
         RequestBody::Leases { group, .. } => scope.allows(Permission::Run, *group),
-        // It only hastens what the leader would do anyway.
+        // This request only hastens what the leader would do anyway, so reading the key suffices.
         RequestBody::ExpireIfDue(key) => authorize_key(key, scope),
         RequestBody::Read { query, .. } => match query {
             StateQuery::Key(key) | StateQuery::Entry(key) => authorize_key(key, scope),
@@ -69,11 +69,16 @@ pub(super) fn enforce_scope(
 ) -> Result<(), String> {
     let authorization = authorize_request(&request.body, request.command.as_ref(), scope);
     authorization.map_err(|denied| denied.to_string())?;
+
     let name = scope.ticket_name();
     let check_session = |session: &SessionId| {
-        let reason = || "these leases belong to another node".to_string();
-        (session.node == node).then_some(()).ok_or_else(reason)
+        if session.node == node {
+            Ok(())
+        } else {
+            Err("these leases belong to another node".to_string())
+        }
     };
+
     match &request.body {
         RequestBody::Leases {
             query: LeasesQuery::Renew(session),
@@ -86,6 +91,7 @@ pub(super) fn enforce_scope(
         ) => tracing::info!(target: super::AUDIT_TARGET, "{change} by {name:?}"),
         _ => {}
     }
+
     let Some(command) = &mut request.command else {
         return Ok(());
     };
@@ -101,6 +107,8 @@ pub(super) fn enforce_scope(
         }
         _ => return Ok(()),
     }
+
+    // Only an operator command gets here. Its sender has changed, so encode it again.
     request.body = RequestBody::Commit(command.encode());
     Ok(())
 }
@@ -110,6 +118,7 @@ pub(crate) fn authorize_key(key: &WatchKey, scope: &TicketScope) -> Result<(), D
     authorize_group(scope, Permission::Read, key.group)
 }
 
+/// Checks a permission for `group`. The ticket registry needs an admin ticket for any access.
 fn authorize_group(
     scope: &TicketScope,
     required: Permission,

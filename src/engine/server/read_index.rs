@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-/// Capacity of the queue. Further reads wait to enter it.
+/// The capacity of the queue. Further reads wait to enter it.
 const QUEUED_READS_MAX: usize = 4_096;
 
 /// How long new reads queue behind a request in flight before they get a request of their own.
@@ -24,6 +24,7 @@ const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 type IndexSender = oneshot::Sender<Option<u64>>;
 
+/// The handle through which reads get their index from the loop.
 pub(super) struct ReadLoop(mpsc::Sender<IndexSender>);
 
 impl ReadLoop {
@@ -55,6 +56,7 @@ where
     let mut batches: BTreeMap<u64, Vec<IndexSender>> = BTreeMap::new();
     let mut last_sequence = 0;
     let mut hedge_at = Instant::now();
+
     loop {
         let is_idle = batches.is_empty();
         let next_batch = async {
@@ -65,6 +67,7 @@ where
             queue.recv_many(&mut batch, QUEUED_READS_MAX).await;
             batch
         };
+
         tokio::select! {
             biased;
             Some((sequence, index)) = in_flight.next() => {
@@ -79,9 +82,12 @@ where
                 }
             }
             batch = next_batch => {
+
+                // `recv_many` returns nothing only if the handle has been dropped.
                 if batch.is_empty() {
                     return;
                 }
+
                 last_sequence += 1;
                 hedge_at = Instant::now() + HEDGE_DELAY;
                 batches.insert(last_sequence, batch);

@@ -50,6 +50,7 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
         }
         StateQuery::Leases { group, from } => {
             let (mut leases, next) = lease_page(rows, group, from)?;
+
             // Redact the claim IDs, because anyone who knows one can release its lease.
             for held in leases
                 .iter_mut()
@@ -57,6 +58,7 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
             {
                 held.claim = ClaimId::default();
             }
+
             Response::Leases(LeasesResponse::Page {
                 version: slots::version(rows, group)?,
                 leases,
@@ -72,20 +74,31 @@ type LeasePage = (Vec<(LeaseName, LeaseRow)>, Option<LeaseName>);
 /// Returns the page of leases that starts at `from`.
 ///
 /// The protocol has no query for one lease, so every release reads the page that starts at its
-/// name. Such a page therefore ends after that name. A listing starts at the empty name, and gets a
-/// short page only between two full ones, because the cursor of a short page is no valid name.
+/// name. If `from` is a valid name, the page therefore holds at most that one lease.
+///
+/// A listing starts at the empty name, which is not valid, and so gets a full page. It gets a short
+/// page only between two full ones, because the cursor of a short page is not a valid name either.
 fn lease_page<R: Rows>(rows: &R, group: GroupId, from: LeaseName) -> Result<LeasePage, R::Error> {
     if lease::check_lease_name(&from).is_err() {
         return lease::page(rows, group, &from);
     }
+
+    // This is the first string that sorts after `from`.
     let next = format!("{from}\0");
-    let row = Some(lease::get(rows, group, &from)?).filter(|row| row.held.is_some());
-    Ok((Vec::from_iter(row.map(|row| (from, row))), Some(next)))
+    let row = lease::get(rows, group, &from)?;
+    let leases = if row.held.is_some() {
+        vec![(from, row)]
+    } else {
+        Vec::new()
+    };
+    Ok((leases, Some(next)))
 }
 
 /// Reads the version of a watch key, and its record if it is a permanently decided cell or slot.
 pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R::Error> {
     let WatchKey { group, slot } = key;
+
+    // A single lease or task has only a version.
     if let Some(name) = key.name() {
         let version = if group.is_leases() {
             lease::get(rows, *group, name)?.changed
@@ -97,6 +110,8 @@ pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R
             record: None,
         });
     }
+
+    // An empty slot stands for the whole group: a cell, a map or a namespace.
     let (version, record) = match (slot.is_empty(), group.is_cell()) {
         (true, true) => slots::cell(rows, *group)?,
         (true, false) => (slots::version(rows, *group)?, None),

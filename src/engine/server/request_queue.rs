@@ -27,6 +27,7 @@ const FRAME_BYTES: usize = 1_200;
 
 type ResponseSender = oneshot::Sender<Vec<u8>>;
 
+/// Sends requests to voters, with one queue and one batching stream for each.
 pub(crate) struct RequestQueue {
     links: Arc<Links>,
     /// The queue of each voter to which a stream is open.
@@ -71,21 +72,25 @@ impl RequestQueue {
         let is_small =
             matches!(request.body, RequestBody::Commit(_)) && frame.len() <= SMALL_BYTES_MAX;
         let supports_streams = |peer: Arc<Peer>| peer.level > level::INITIAL;
+
         let response = if is_small && self.links.peer(to).is_some_and(supports_streams) {
             let (tx, rx) = oneshot::channel();
             self.enqueue(to, frame, tx);
             rx.await.ok()
         } else {
-            // Boxed, like every rare and large branch of a write: see `route.rs`.
-            // A ReadIndex stands for all of a voter's reads, so it must not wait behind them either.
+            // A ReadIndex stands for all of a voter's reads, so like a heartbeat it must not wait
+            // behind other requests.
             let is_heartbeat =
                 request.body.is_heartbeat() || request.body == RequestBody::ReadIndex;
             let call = async {
                 let link = self.links.voter_link(to, Purpose::Requests).await?;
                 link.call_for_client(frame, is_heartbeat).await
             };
+
+            // This is boxed like every rare and large branch of a write: see `route.rs`.
             call.boxed().await.ok()
         };
+
         // The voter may have executed the request even though no response arrived.
         let response = response.and_then(|bytes| Response::decode(&bytes).ok());
         expand_response(
@@ -95,6 +100,7 @@ impl RequestQueue {
         )
     }
 
+    /// Queues a request for the stream to `to`, and starts that stream if there is none.
     fn enqueue(self: &Arc<Self>, to: NodeId, frame: Vec<u8>, response_tx: ResponseSender) {
         let mut new_stream = None;
         let mut voters = lock(&self.voters);
@@ -107,6 +113,7 @@ impl RequestQueue {
             });
             queue
         });
+
         // Push while holding both locks, or the stream could end in between and lose the request.
         lock(&queue.requests).push(frame, response_tx);
         queue.changed.notify_one();
@@ -135,6 +142,7 @@ impl RequestStream {
         if stream.send(StreamKind::Requests.encode()).await.is_err() {
             return;
         }
+
         let (tx, rx) = stream.split();
         // Send and receive concurrently. Otherwise both peers can block on flow control and
         // deadlock.
@@ -203,17 +211,21 @@ impl VoterQueue {
 
 impl QueuedRequests {
     fn push(&mut self, frame: Vec<u8>, response_tx: ResponseSender) {
-        // Admission bounds the live requests. This bounds the others if the voter is unresponsive.
+        // Admission bounds the live requests, but canceled ones would pile up while the voter is
+        // unresponsive. The threshold grows with the live requests, which keeps this scan rare.
         if self.waiting.len() >= IN_FLIGHT_MAX + 2 * self.waiting_after_purge {
             self.waiting.retain(|(_, tx)| !tx.is_closed());
             self.waiting_after_purge = self.waiting.len();
         }
+
         self.waiting.push_back((frame, response_tx));
     }
 
+    /// Moves waiting requests into flight, as many as the frame and the in-flight limit allow.
     fn take_batch(&mut self) -> Vec<(u64, Vec<u8>)> {
         let mut batch = Vec::new();
         let mut bytes = 0;
+
         while batch.len() < ITEMS_MAX && bytes < FRAME_BYTES && self.in_flight.len() < IN_FLIGHT_MAX
         {
             let Some((frame, response_tx)) = self.waiting.pop_front() else {
@@ -223,6 +235,7 @@ impl QueuedRequests {
             if response_tx.is_closed() {
                 continue;
             }
+
             self.last_id += 1;
             bytes += frame.len();
             self.in_flight.insert(self.last_id, response_tx);
@@ -240,6 +253,7 @@ fn expand_response(response: Response, request: &Request, proposal: Option<&Prop
     else {
         return response;
     };
+
     let decoded = || Command::decode(bytes).ok()?.op.proposal().cloned();
     match proposal.cloned().or_else(decoded) {
         Some(proposal) => {

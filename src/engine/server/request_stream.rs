@@ -22,7 +22,7 @@ use crate::engine::protocol::{RequestBody, Response};
 /// The target size of a response frame. Only a single response may exceed it.
 const RESPONSE_FRAME_BYTES: usize = 1024 * 1024;
 
-/// The largest response that fits into a frame.
+/// The largest response that fits into a frame, with a margin for the frame's own encoding.
 const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 
 /// How long a node may take to read one response frame, which this voter buffers meanwhile.
@@ -33,9 +33,13 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
     let Some(voter) = server.voter.get() else {
         return;
     };
+
     let (mut tx, mut rx) = stream.split();
     let mut frames = SelectAll::new();
-    let (mut in_flight, mut ready) = (0, VecDeque::new());
+    // `in_flight` counts the requests that were received and whose responses are not yet sent.
+    let mut in_flight = 0;
+    let mut ready = VecDeque::new();
+
     loop {
         tokio::select! {
             biased;
@@ -46,20 +50,27 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
                     server.metrics.refused_malformed.increment();
                     return;
                 };
+
                 // Release a voter's memory charge immediately. Its commands must not block its Raft
                 // messages, which are needed to commit them.
-                let charge = rx.take_charge().filter(|_| !from.is_voter());
+                let mut charge = rx.take_charge();
+                if from.is_voter() {
+                    charge = None;
+                }
+
                 in_flight += requests.len();
                 let route = Route::new(server, voter);
                 frames.push(serve_frame(server, route, from, requests.into_vec(), charge));
             }
         }
+
         // Collect all finished responses, so that commands that committed together share a frame.
         // tokio's cooperative budget would split the batch. This loop admits no new request.
         while let Some(Some(responses)) = unconstrained(frames.next()).now_or_never() {
             ready.extend(responses);
         }
         in_flight -= ready.len();
+
         while !ready.is_empty() {
             let frame = next_frame(&mut ready);
             let sending = async {
@@ -87,8 +98,12 @@ fn serve_frame<'a>(
     requests: Vec<(u64, Vec<u8>)>,
     charge: impl Send,
 ) -> impl Stream<Item = Vec<(u64, Response)>> + Unpin {
-    let (mut responses, mut outstanding) = (Vec::new(), Vec::with_capacity(requests.len()));
-    let (mut running, mut deadline) = (FuturesUnordered::new(), Instant::now());
+    let mut responses = Vec::new();
+    // The request ID of each command that was started, until it has a response.
+    let mut outstanding = Vec::with_capacity(requests.len());
+    let mut running = FuturesUnordered::new();
+    let mut deadline = Instant::now();
+
     // The commands of an observer all have one ticket, so they are checked once.
     let mut checked_ticket = None;
     for (id, bytes) in requests {
@@ -101,6 +116,7 @@ fn serve_frame<'a>(
             }
             Ok(request)
         });
+
         match checked {
             Ok(request) => {
                 deadline = deadline.max(request.deadline);
@@ -111,30 +127,37 @@ fn serve_frame<'a>(
             Err(refusal) => responses.push((id, refusal)),
         }
     }
+
     let mut expired = Box::pin(route.expired(sleep_until(deadline)));
     poll_fn(move |cx| {
+        // Mentioning the charge moves it into the stream.
         let _held = &charge;
+
         while let Poll::Ready(Some((index, response))) = running.poll_next_unpin(cx) {
-            responses.extend(
-                outstanding[index]
-                    .take()
-                    .zip(Some(compact_response(response))),
-            );
+            if let Some(id) = outstanding[index].take() {
+                responses.push((id, compact_response(response)));
+            }
         }
+
+        // After the deadline or a leader change, the unfinished commands may still commit.
         if !running.is_empty() && expired.poll_unpin(cx).is_ready() {
             running.clear();
             let ids = outstanding.drain(..).flatten();
             responses.extend(ids.map(|id| (id, Response::Indeterminate)));
         }
-        match (responses.is_empty(), running.is_empty()) {
-            (false, _) => Poll::Ready(Some(std::mem::take(&mut responses))),
-            (true, true) => Poll::Ready(None),
-            (true, false) => Poll::Pending,
+
+        if !responses.is_empty() {
+            Poll::Ready(Some(std::mem::take(&mut responses)))
+        } else if running.is_empty() {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
         }
     })
 }
 
-/// Omits the record from the response if the sender's own proposal won.
+/// Omits the record from the response if the sender's own proposal won. That is the case if the
+/// record has the version of this very command.
 fn compact_response(response: Response) -> Response {
     match response {
         Response::Committed { reply, leader }
@@ -154,23 +177,27 @@ fn compact_response(response: Response) -> Response {
 fn next_frame(ready: &mut VecDeque<(u64, Response)>) -> Vec<u8> {
     let mut responses = Vec::new();
     let mut bytes = 0;
+
     while let Some((id, response)) = ready.pop_front() {
         let mut frame = response.encode();
         if frame.len() > RESPONSE_BYTES_MAX {
             frame = Response::refused("the response is too large").encode();
         }
+
         if !responses.is_empty() && bytes + frame.len() > RESPONSE_FRAME_BYTES {
             // It is encoded again for the next frame, which is acceptable because large responses
             // are rare.
             ready.push_front((id, response));
             break;
         }
+
         bytes += frame.len();
         responses.push((id, frame));
         if responses.len() == ITEMS_MAX {
             break;
         }
     }
+
     NumberedFrames(AtMost::new(responses)).encode()
 }
 

@@ -77,11 +77,12 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Handles a request that has a route to itself, until `timeout` resolves.
+    /// Checks and handles a request that shares its route with no other, until `timeout` resolves.
     pub(super) async fn serve(self, request: ValidatedRequest, timeout: impl Future) -> Response {
         if let Err(refusal) = self.check(request.command.is_some(), request.ticket.as_deref()) {
             return refusal;
         }
+
         tokio::select! {
             biased;
             response = self.handle(request) => response,
@@ -89,7 +90,8 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// Makes the leader's checks of a command or a query that was sent with `ticket`.
+    /// Checks a command or a query that was sent with `ticket` against the leader's backpressure
+    /// and revocations. Returns the response if it must not be handled.
     pub(super) fn check(self, is_command: bool, ticket: Option<&str>) -> Result<(), Response> {
         let server = self.server;
         if is_command && backpressure::is_overloaded(&self.voter.raft, &server.limits) {
@@ -97,12 +99,16 @@ impl<'a> Route<'a> {
             // The backlog may clear, so let the client retry until its deadline.
             return Err(Response::Redirect { leader: None });
         }
-        // The voter that admitted the ticket's holder may not have applied its revocation yet.
-        let ticket = ticket.filter(|_| self.is_local());
-        match ticket.map(|name| tickets::is_revoked(&server.state, name)) {
-            None | Some(Ok(false)) => Ok(()),
-            Some(Ok(true)) => Err(Response::refused("the ticket was revoked")),
-            Some(Err(_)) => Err(Response::Redirect { leader: None }),
+
+        // The leader checks the ticket again, because the voter that admitted its holder may not
+        // have applied the revocation yet.
+        match ticket {
+            Some(name) if self.is_local() => match tickets::is_revoked(&server.state, name) {
+                Ok(false) => Ok(()),
+                Ok(true) => Err(Response::refused("the ticket was revoked")),
+                Err(_) => Err(Response::Redirect { leader: None }),
+            },
+            _ => Ok(()),
         }
     }
 
@@ -111,9 +117,11 @@ impl<'a> Route<'a> {
     pub(super) async fn handle(self, request: ValidatedRequest) -> Response {
         #[cfg(test)]
         self.server.rate.serve().await;
+
         if !self.is_local() {
             return self.forward(request).boxed().await;
         }
+
         let leader = &self.voter.leader;
         let result = match (&request.body, &request.command) {
             (RequestBody::Commit(bytes), Some(command)) if is_ready_slot_write(leader, command) => {
@@ -127,6 +135,7 @@ impl<'a> Route<'a> {
                 prefetched.boxed().await
             }
         };
+
         result.unwrap_or_else(|error| match error {
             LeaderError::Indeterminate => Response::Indeterminate,
             // A voter whose storage failed is about to stop, and another one can serve the request.
@@ -134,8 +143,8 @@ impl<'a> Route<'a> {
         })
     }
 
-    /// Waits for `timeout`, or until the leader changes: an election finishes before QUIC detects
-    /// a killed leader. The outcome of an unfinished request is then unknown.
+    /// Waits for `timeout`, or until the leader changes, because an election finishes before QUIC
+    /// detects a killed leader. The outcome of an unfinished request is then unknown.
     pub(super) async fn expired(self, timeout: impl Future) {
         let mut contact = self.server.leader_contact();
         tokio::select! {
@@ -145,10 +154,13 @@ impl<'a> Route<'a> {
         }
     }
 
+    /// Returns whether this voter is the leader.
     fn is_local(self) -> bool {
         self.leader == Some(self.server.local_id)
     }
 
+    /// Sends the request to the leader. If this voter is not connected to one, it tries each other
+    /// voter in turn until one does not redirect.
     async fn forward(self, request: ValidatedRequest) -> Response {
         let server = self.server;
         let raft_leader = self.voter.raft.status().borrow().leader;
@@ -158,26 +170,25 @@ impl<'a> Route<'a> {
         let Some(hops_left) = request.hops_left.checked_sub(1) else {
             return response;
         };
-        let others = || {
-            let mut voters = server.links.linked_voters();
-            voters.retain(|id| Some(*id) != request.from);
-            voters
+
+        let candidates = match self.leader {
+            Some(leader) => vec![leader],
+            None => {
+                let mut voters = server.links.linked_voters();
+                voters.retain(|id| Some(*id) != request.from);
+                voters
+            }
         };
-        for next in self.leader.map_or_else(others, |id| vec![id]) {
+        let proposal = request.command.as_ref().and_then(|it| it.op.proposal());
+        for next in candidates {
             let mut forwarded = Request::new(request.body.clone(), hops_left, request.deadline);
             forwarded.ticket.clone_from(&request.ticket);
-            response = server
-                .requests
-                .send(
-                    next,
-                    &forwarded,
-                    request.command.as_ref().and_then(|it| it.op.proposal()),
-                )
-                .await;
+            response = server.requests.send(next, &forwarded, proposal).await;
             if !matches!(response, Response::Redirect { .. }) {
                 return response;
             }
         }
+
         if self.leader.is_none() {
             // Wait for an election, or the client would retry in a tight loop until it finishes.
             sleep_until(request.deadline.min(Instant::now() + STEP_TIMEOUT)).await;
@@ -187,20 +198,22 @@ impl<'a> Route<'a> {
 }
 
 /// Dispatches a request, and withholds the response to a heartbeat if the term has changed
-/// meanwhile. A confirmation of leadership is valid only for its own term: the next one does not
-/// know which sessions have expired, and may still commit their end.
+/// meanwhile. A confirmation of leadership is valid only for its own term. In the next term, the
+/// leader does not know which sessions had expired, although it may still commit their end.
 async fn dispatch_in_term(
     leader: &Leader,
     validated: ValidatedRequest,
 ) -> Result<Response, LeaderError> {
     let term = validated.body.is_heartbeat().then(|| leader.term());
     let response = dispatch(leader, validated).await?;
+
     if term.is_some_and(|term| term != leader.term()) {
         return Err(LeaderError::NotLeader);
     }
     Ok(response)
 }
 
+/// Passes a request to the leader's handler for its kind.
 async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Response, LeaderError> {
     Ok(match validated.body {
         RequestBody::Commit(bytes) => {
@@ -228,10 +241,12 @@ async fn dispatch(leader: &Leader, validated: ValidatedRequest) -> Result<Respon
                 .boxed()
                 .await;
         }
+        // `Server::dispatch` serves these on any voter, so they are never routed.
         RequestBody::Read { .. } | RequestBody::Clock => return Err(LeaderError::NotLeader),
     })
 }
 
+/// Commits a command on the leader. `bytes` is its encoding.
 async fn commit(
     leader: &Leader,
     bytes: Arc<[u8]>,
@@ -243,11 +258,13 @@ async fn commit(
         let reason = "this needs a higher feature level: run `once upgrade --finalize`";
         return Ok(Response::refused(reason));
     }
+
     if command.is_operator_action() {
         // Log before committing, because this future may be canceled while the command still
         // commits.
         tracing::info!(target: super::AUDIT_TARGET, ?group, "{command}");
     }
+
     match command.op {
         Op::Task(step) => TaskLeader(leader).commit(group, step).boxed().await,
         Op::JobStep(step) => JobLeader(leader).commit(group, step).boxed().await,
@@ -267,7 +284,8 @@ fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
     }
 }
 
-/// Commits a command that needs nothing from the leader's state. `bytes` is its encoding.
+/// Commits a command that needs nothing from the leader's state. `bytes` is its encoding, which is
+/// logged unchanged unless the command needs a timestamp for an expiring map.
 async fn write(
     leader: &Leader,
     command: &Command,

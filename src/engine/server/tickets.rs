@@ -59,21 +59,24 @@ fn has_slot(state: &VoterState, slot: &SlotKey) -> Result<bool, StorageError> {
     Ok(slots::record(&state.read()?, group(), slot)?.is_some())
 }
 
-/// Returns whether a ticket is revoked. An error means that this voter is stopping and cannot tell,
-/// so it must neither accept the ticket nor refuse it permanently.
+/// Returns whether a ticket is revoked. An error means that this voter is stopping and cannot read
+/// its state, so it must neither accept the ticket nor refuse it permanently.
 pub(super) fn is_revoked(state: &VoterState, ticket: &str) -> Result<bool, StorageError> {
     has_slot(state, &revoked_slot(ticket))
 }
 
 /// Records the first use of a ticket, so that operators find it.
 pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
+    // A voter that cannot read its state is stopping, and records nothing.
     if has_slot(&server.state, &used_slot(scope.ticket_name())).unwrap_or(true) {
         return;
     }
+
     // Without a quorum these tasks would pile up. A skipped ticket is recorded at its next use.
     let Ok(permit) = server.ticket_record_permits.clone().try_acquire_owned() else {
         return;
     };
+
     let this = server.clone();
     let scope = scope.clone();
     server.links.context.spawn(async move {
@@ -83,12 +86,17 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
             let reader = this.state.read();
             let count = reader.and_then(|rows| slots::count(&rows, group()));
             let is_recorded = has_slot(&this.state, &used_slot(scope.ticket_name()));
-            if is_recorded.unwrap_or(true) || !matches!(count, Ok(..TICKETS_MAX)) {
+            let has_room = matches!(count, Ok(..TICKETS_MAX));
+            if is_recorded.unwrap_or(true) || !has_room {
                 break;
             }
+
             let is_leader = this.leader_contact.borrow().leader == Some(this.local_id);
-            if (is_leader || check >= FOLLOWER_WAIT_CHECKS) && commit_use(&this, &scope).await {
-                break;
+            if is_leader || check >= FOLLOWER_WAIT_CHECKS {
+                let is_committed = commit_use(&this, &scope).await;
+                if is_committed {
+                    break;
+                }
             }
             sleep(CHECK_INTERVAL).await;
         }
@@ -96,6 +104,7 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
     });
 }
 
+/// Proposes the record of a ticket's first use. Returns whether it has committed.
 async fn commit_use(server: &Server, scope: &TicketScope) -> bool {
     let value = scope.encode();
     let random = server.links.context.random();
@@ -108,6 +117,7 @@ async fn commit_use(server: &Server, scope: &TicketScope) -> bool {
         },
         name: None,
     };
+
     let command = Command { group: group(), op };
     let body = RequestBody::Commit(command.encode());
     let response = server.handle(body, Instant::now() + QUORUM_TIMEOUT).await;

@@ -29,6 +29,7 @@ where
     if first.wait.is_none() && !first.is_behind {
         return Ok(None);
     }
+
     read_barrier().await?;
     let wait = check().await?.wait;
     Ok(wait.map(|wait| wait.as_millis().try_into().unwrap_or(u64::MAX)))

@@ -38,12 +38,13 @@ pub(crate) const SKEW_MS_MAX: u64 = 60_000;
 pub(crate) struct ClusterClock {
     clock: Clock,
     last_sample: Mutex<Option<ClockSample>>,
-    /// The last readings, and the voters of which they are a quorum.
+    /// The last clock readings, and the set of voters from whose quorum they were taken.
     last_readings: Mutex<Option<(QuorumReadings, Vec<NodeId>)>>,
     /// Notified when the local clock has jumped since the last comparison.
     jumped: Arc<Notify>,
 }
 
+/// The result of one comparison of the clocks.
 #[derive(Clone, Copy)]
 struct ClockSample {
     /// When the clocks were compared.
@@ -79,13 +80,21 @@ impl ClusterClock {
     pub(crate) fn now_ms(&self) -> Option<u64> {
         let local = self.clock.now_ms();
         let sample = self.sample()?;
+
+        // A jump is how far the wall clock has diverged from the monotonic one since the sample.
         let jump_ms = local.abs_diff(sample.local_ms + sample.elapsed_ms());
         if jump_ms > SKEW_TOLERANCE_MS {
             self.jumped.notify_one();
         }
+
         let expected = sample.now_ms();
-        let is_local_right = local.abs_diff(expected) <= SKEW_TOLERANCE_MS;
-        (jump_ms <= SKEW_MS_MAX).then_some(if is_local_right { local } else { expected })
+        if jump_ms > SKEW_MS_MAX {
+            None
+        } else if local.abs_diff(expected) <= SKEW_TOLERANCE_MS {
+            Some(local)
+        } else {
+            Some(expected)
+        }
     }
 
     /// Returns how far the local clock is ahead of the quorum's, once they have been compared.
@@ -114,9 +123,12 @@ impl ClusterClock {
     /// Returns their median.
     fn record_offsets(&self, offsets_ms: Vec<i64>) -> i64 {
         let local = self.clock.now_ms();
+
+        // The previous sample breaks a tie between two clocks, unless it was uncertain itself.
         let trusted = self.sample().filter(|sample| sample.uncertainty_ms == 0);
         let previous_ms = trusted.map(|sample| offset(sample.now_ms(), local));
         let (median_ms, uncertainty_ms) = median_offset(offsets_ms, previous_ms);
+
         let sample = ClockSample {
             at: Instant::now(),
             local_ms: local,
@@ -138,6 +150,7 @@ impl ClockSample {
     }
 }
 
+/// Returns how many milliseconds `remote` is ahead of `local`.
 fn offset(remote: u64, local: u64) -> i64 {
     i64::try_from(i128::from(remote) - i128::from(local)).unwrap_or(i64::MAX)
 }
@@ -153,10 +166,12 @@ fn median_offset(mut offsets_ms: Vec<i64>, previous_ms: Option<i64>) -> (i64, u6
     let Some(&late) = offsets_ms.get(middle) else {
         return (0, 0);
     };
-    let early = match offsets_ms.len() % 2 {
-        0 => offsets_ms[middle - 1],
-        _ => late,
+    let early = if offsets_ms.len().is_multiple_of(2) {
+        offsets_ms[middle - 1]
+    } else {
+        late
     };
+
     match previous_ms {
         Some(previous) if previous.abs_diff(late) < previous.abs_diff(early) => (late, 0),
         None if early.abs_diff(late) > SKEW_TOLERANCE_MS => (early, early.abs_diff(late)),
@@ -173,21 +188,31 @@ pub(crate) async fn run_clock_sync(server: Weak<Server>) {
         let mut contact = this.leader_contact();
         contact.mark_unchanged();
         let measured_ms = sync_clock(&this).await;
-        let cluster_clock = this.voter.get().map(|voter| &voter.leader.clock);
-        let jumped =
-            cluster_clock.map_or_else(Arc::default, |cluster_clock| cluster_clock.jumped.clone());
+
+        let jumped = match this.voter.get() {
+            Some(voter) => voter.leader.clock.jumped.clone(),
+            None => Arc::default(),
+        };
         if let Some(ahead_ms) = measured_ms {
             let seconds = ahead_ms.unsigned_abs() / 1_000;
             this.metrics.clock_skew_seconds.set(seconds);
         }
+
+        // Do not keep the server alive during the wait.
         drop(this);
+
         if let Some(ahead_ms) = measured_ms
             && ahead_ms.abs_diff(reported_ms) > SKEW_TOLERANCE_MS
         {
             reported_ms = ahead_ms;
             log_skew(ahead_ms);
         }
-        let delay = measured_ms.map_or(SYNC_BACKOFF, |_| SYNC_INTERVAL);
+
+        let delay = if measured_ms.is_some() {
+            SYNC_INTERVAL
+        } else {
+            SYNC_BACKOFF
+        };
         tokio::select! {
             () = sleep(delay) => {}
             () = jumped.notified(), if measured_ms.is_some() => {}
@@ -196,6 +221,7 @@ pub(crate) async fn run_clock_sync(server: Weak<Server>) {
     }
 }
 
+/// Logs a change of the skew. `ahead_ms` is how far the cluster time is ahead of the local clock.
 fn log_skew(ahead_ms: i64) {
     let seconds = ahead_ms.unsigned_abs() / 1_000;
     if ahead_ms.unsigned_abs() <= SKEW_TOLERANCE_MS {
@@ -221,20 +247,31 @@ async fn sync_clock(server: &Server) -> Option<i64> {
     let voters: Vec<NodeId> = members.target_voters().map(|member| member.id).collect();
     let others = voters.iter().filter(|id| **id != server.local_id);
     let cluster_clock = &voter.leader.clock;
-    // A quorum of the previous voters may have been a single clock.
+
+    // Discard the readings if the voters have changed, because a quorum of the previous voters may
+    // have been a single clock.
     lock(&cluster_clock.last_readings).take_if(|(_, previous)| *previous != voters);
+
     let local = ClockReading::local(server.clock.now_ms());
     let measurements = join_all(others.map(|id| measure_offset(server, *id))).await;
     let (mut offsets_ms, mut readings): (Vec<_>, Vec<_>) =
         measurements.into_iter().flatten().unzip();
-    readings.extend(voters.contains(&server.local_id).then_some(local));
+    if voters.contains(&server.local_id) {
+        readings.push(local);
+    }
+    // The local clock has no offset from itself.
     offsets_ms.push(0);
+
     let is_quorum = !voters.is_empty() && offsets_ms.len() > voters.len() / 2;
     if readings.len() > voters.len() / 2 {
         let readings = QuorumReadings::new(local, readings);
         *lock(&cluster_clock.last_readings) = Some((readings, voters));
     }
-    is_quorum.then(|| cluster_clock.record_offsets(offsets_ms))
+
+    if !is_quorum {
+        return None;
+    }
+    Some(cluster_clock.record_offsets(offsets_ms))
 }
 
 /// Measures how far another voter's clock is ahead, assuming symmetric latency (Cristian's
@@ -242,20 +279,24 @@ async fn sync_clock(server: &Server) -> Option<i64> {
 async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockReading)> {
     let requests: &Arc<RequestQueue> = &server.requests;
     let request = Request::new(RequestBody::Clock, 0, Instant::now() + STEP_TIMEOUT);
+
     let sent_ms = server.clock.now_ms();
     let sent_at = Instant::now();
     let response = timeout(STEP_TIMEOUT, requests.send(voter, &request, None)).await;
     let received_at = Instant::now();
     let round_trip = received_at - sent_at;
+
     // `timeout` still returns a response that arrived while this process was stopped. The whole
     // pause would count as latency, and prolong every TTL until the next comparison.
     if round_trip > STEP_TIMEOUT {
         return None;
     }
+
     let one_way_ms = round_trip.as_millis() as u64 / 2;
     let Ok(Response::Clock(time_ms)) = response else {
         return None;
     };
+
     let reading = ClockReading {
         time_ms,
         sent_at,

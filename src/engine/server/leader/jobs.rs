@@ -24,9 +24,11 @@ use crate::id::{GroupId, Version};
 /// The backoff for a claim while too many executions of the job are running.
 const CONCURRENCY_BACKOFF: Duration = Duration::from_millis(1_000);
 
+/// Handles job commands and queries on the leader.
 pub(crate) struct JobLeader<'a>(pub(crate) &'a Leader);
 
 impl JobLeader<'_> {
+    /// Logs a command, unless one of the leader's checks already has the response to it.
     pub(crate) async fn commit(
         &self,
         group: GroupId,
@@ -38,44 +40,29 @@ impl JobLeader<'_> {
         if let Some(response) = self.reject_notification_claim(group, &command)? {
             return Ok(response);
         }
-        let rules = &self.0.job_rules;
-        if command
-            .step
-            .programs()
-            .any(|program| !rules.allows(program))
-        {
-            // A previous leader with other rules may already have committed this command.
-            self.0.confirm_leadership().await?;
-            let rows = self.0.rows()?;
-            let spec = command.step.spec();
-            let is_applied = match command.step {
-                JobStep::Create(_) | JobStep::CreateWith(..) => {
-                    job::get_by_creation_id(&rows, group, command.id)?.is_some()
-                }
-                _ => job::get(&rows, group, command.job)?
-                    .is_some_and(|job| spec.is_some_and(|spec| *job.spec == *spec)),
-            };
-            if !is_applied {
-                let at = state_machine::version(&rows, group)?;
-                let reply = refusal_reply(at, JobRefusal::CommandsNotAllowed, None);
-                return Ok(self.0.committed(reply));
-            }
+        if let Some(reply) = self.reject_forbidden_program(group, &command).await? {
+            return Ok(self.0.committed(reply));
         }
+
         if let Some(reply) = self.reject_taken_tick(group, &command)? {
             return Ok(self.0.committed(reply));
         }
         if let Some(reply) = self.reject_outdated(group, &command).await? {
             return Ok(self.0.committed(reply));
         }
+
         if let JobStep::Claim { slot, .. } = command.step {
             let check = || self.check_claim(group, &command, slot);
             if let Some(wait_ms) = claims::decide(check, || self.0.confirm_leadership()).await? {
                 return Ok(Response::Jobs(JobsResponse::RetryAfter { wait_ms }));
             }
         }
+
         self.write(group, command).await
     }
 
+    /// Ends the job's overdue attempts and completes a pending stop, then returns whether the claim
+    /// must wait.
     async fn check_claim(
         &self,
         group: GroupId,
@@ -105,12 +92,16 @@ impl JobLeader<'_> {
             JobStep::ClaimFailureReport { slot } => (Op::JobStep(command.clone()), Some(*slot)),
             _ => return Ok(None),
         };
+
         self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
         let at = state_machine::version(&rows, group)?;
+
         if level::get(&rows)? < level::required_for(&Command { group, op }) {
             return Ok(Some(refusal_reply(at, JobRefusal::NotFinalized, None)));
         }
+
+        // Only the claim of a failure report has a slot, and needs the second check.
         let Some(slot) = slot else { return Ok(None) };
         let mut command = command.clone();
         command.at_ms = self.0.now_ms()?;
@@ -121,8 +112,44 @@ impl JobLeader<'_> {
             .map(|refusal| refusal_reply(at, refusal, None)))
     }
 
-    /// Responds to a claim of a notification that would be refused, so that it is not logged: all
-    /// workers race for each notification.
+    /// Rejects a command that names a program which this leader's job rules do not allow, unless
+    /// the command has already been applied.
+    async fn reject_forbidden_program(
+        &self,
+        group: GroupId,
+        command: &job::JobCommand,
+    ) -> Result<Option<Reply>, LeaderError> {
+        let rules = &self.0.job_rules;
+        let is_allowed = command.step.programs().all(|program| rules.allows(program));
+        if is_allowed {
+            return Ok(None);
+        }
+
+        // A previous leader with other rules may already have committed this command.
+        self.0.confirm_leadership().await?;
+        let rows = self.0.rows()?;
+        let spec = command.step.spec();
+        let is_applied = match command.step {
+            JobStep::Create(_) | JobStep::CreateWith(..) => {
+                job::get_by_creation_id(&rows, group, command.id)?.is_some()
+            }
+            _ => job::get(&rows, group, command.job)?
+                .is_some_and(|job| spec.is_some_and(|spec| *job.spec == *spec)),
+        };
+        if is_applied {
+            return Ok(None);
+        }
+
+        let at = state_machine::version(&rows, group)?;
+        Ok(Some(refusal_reply(
+            at,
+            JobRefusal::CommandsNotAllowed,
+            None,
+        )))
+    }
+
+    /// Responds to a claim of a notification that would be refused, without logging it. All workers
+    /// race for each notification, so most claims lose.
     fn reject_notification_claim(
         &self,
         group: GroupId,
@@ -134,6 +161,7 @@ impl JobLeader<'_> {
         let NotifyStep::Claim { attempt } = notify.step else {
             return Ok(None);
         };
+
         let rows = self.0.rows()?;
         let mut stamped = command.clone();
         stamped.at_ms = self.0.now_ms()?;
@@ -148,12 +176,15 @@ impl JobLeader<'_> {
         })
     }
 
+    /// Stamps a command with the cluster time and commits it. A step that changes an execution also
+    /// counts as a heartbeat of that execution.
     async fn write(
         &self,
         group: GroupId,
         mut command: job::JobCommand,
     ) -> Result<Response, LeaderError> {
         command.at_ms = self.0.now_ms()?;
+
         let slot = match &command.step {
             JobStep::Claim { slot, .. }
             | JobStep::Finish { slot, .. }
@@ -163,17 +194,24 @@ impl JobLeader<'_> {
             | JobStep::Abandon { slot } => Some(*slot),
             _ => None,
         };
+
         let id = command.id;
         let op = Op::JobStep(command);
         let reply = self.0.write(Command { group, op }).await?;
-        if let (Some(slot), Some(job_reply)) = (slot, &reply.job)
+
+        if let Some(slot) = slot
+            && let Some(job_reply) = &reply.job
             && let Some(job) = &job_reply.job
             && let Some(execution) = job.execution(slot)
-            // A repeated claim changes nothing, but proves that its worker is alive.
-            && (job.changed == reply.version || (execution.end.is_none() && execution.claim == id))
         {
-            self.record_heartbeat(group, job, execution);
+            // A repeated claim changes nothing, but proves that its worker is alive.
+            let has_changed = job.changed == reply.version;
+            let holds_execution = execution.end.is_none() && execution.claim == id;
+            if has_changed || holds_execution {
+                self.record_heartbeat(group, job, execution);
+            }
         }
+
         Ok(self.0.committed(reply))
     }
 
@@ -192,14 +230,17 @@ impl JobLeader<'_> {
         else {
             return Ok(None);
         };
+
         let rows = self.0.rows()?;
         let job = job::get(&rows, group, command.job)?.filter(|job| tick <= job.last_tick);
         let Some(job) = job else { return Ok(None) };
+
         // The winner's repeated claim goes through the log, which confirms it.
         let existing = job.execution(slot);
         if existing.is_some_and(|existing| existing.claim == command.id) {
             return Ok(None);
         }
+
         let at = state_machine::version(&rows, group)?;
         Ok(Some(refusal_reply(at, JobRefusal::Ended, Some(job))))
     }
@@ -218,8 +259,11 @@ impl JobLeader<'_> {
         ) {
             return Ok(None);
         }
+
         self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
+
+        // A retry of a command that has been applied is not outdated by its own change.
         let is_outdated = |job: &Arc<JobRow>| {
             job.changed > command.read_version && !job.operations.contains(&command.id)
         };
@@ -228,8 +272,8 @@ impl JobLeader<'_> {
         Ok(job.map(|job| refusal_reply(at, JobRefusal::Changed, Some(job))))
     }
 
-    /// Returns how long a claim must still wait: after a failed attempt, or while so many
-    /// executions are running that the job would lose track of one.
+    /// Returns how long a claim must still wait. It waits after a failed attempt, and while another
+    /// execution would make the job lose track of a running one.
     fn backoff(
         &self,
         group: GroupId,
@@ -239,16 +283,24 @@ impl JobLeader<'_> {
         let Some(job) = job::get(&self.0.rows()?, group, claim.job)? else {
             return Ok(None);
         };
+
         if job.execution(slot).is_none() && !job.has_room_for(&claim.by) {
             return Ok(Some(CONCURRENCY_BACKOFF));
         }
-        let existing = job.execution(slot);
-        let failed = existing.filter(|it| job.phase(it) == ExecutionPhase::Waiting);
-        let Some((failed, end)) = failed.and_then(|failed| Some((failed, failed.end.as_ref()?)))
-        else {
+
+        let Some(failed) = job.execution(slot) else {
             return Ok(None);
         };
+        if job.phase(failed) != ExecutionPhase::Waiting {
+            return Ok(None);
+        }
+        let Some(end) = &failed.end else {
+            return Ok(None);
+        };
+
+        // The failure may request a longer delay than the policy has.
         let requested_ms = match end.result {
+            // An expired attempt has already waited for the liveness timeout.
             ExecutionResult::Expired => return Ok(None),
             ExecutionResult::Failed {
                 retry: Retry::After { delay_ms },
@@ -258,6 +310,7 @@ impl JobLeader<'_> {
         };
         let policy_ms = job.spec.policy.backoff_ms(failed.attempt);
         let backoff = Duration::from_millis(policy_ms.max(requested_ms));
+
         let attempt = attempt_ref(group, &job, failed);
         let (elapsed, _) = self.0.liveness.raw_heartbeat_age(self.0.term(), attempt);
         let ended_ms = failed.at_ms.saturating_add(end.duration_ms);
@@ -287,11 +340,13 @@ impl JobLeader<'_> {
         let Some(job) = job::get(&self.0.rows()?, group, id)? else {
             return Ok(());
         };
+
         let is_candidate =
             |execution: &&ExecutionRow| execution.end.is_none() && execution.claim != requester;
         let running = job.active_executions().filter(is_candidate);
         let overdue =
             running.filter(|running| self.heartbeat_age(group, &job, running) >= LIVENESS_TIMEOUT);
+
         for ExecutionRow { slot, claim, .. } in overdue {
             let slot = *slot;
             let command = job::JobCommand {
@@ -311,6 +366,7 @@ impl JobLeader<'_> {
         Ok(())
     }
 
+    /// Serves a query linearizably.
     pub(crate) async fn handle_query(
         &self,
         group: GroupId,
@@ -344,6 +400,7 @@ impl JobLeader<'_> {
                     let is_running = execution.end.is_none() && execution.claim == claim;
                     is_running.then_some((row, execution))
                 });
+
                 if let Some((row, execution)) = running {
                     self.record_heartbeat(group, row, execution);
                 }
@@ -357,7 +414,9 @@ impl JobLeader<'_> {
             JobsQuery::History => {
                 let rows = self.0.rows()?;
                 let mut history = task::history(&rows, group)?;
+
                 for entry in &mut history {
+                    // The history names each job by its ID. Show its name instead if it has one.
                     let job = match entry.task.parse() {
                         Ok(id) => job::get(&rows, group, id)?,
                         Err(_) => None,
@@ -388,6 +447,8 @@ impl JobLeader<'_> {
         })
     }
 
+    /// Returns a page of the queued notifications, or no page if the cluster's feature level has no
+    /// queue for them.
     fn notifications(
         &self,
         group: GroupId,
@@ -398,6 +459,7 @@ impl JobLeader<'_> {
         if level::get(&rows)? < job::QUEUE_LEVEL {
             return Ok(JobsResponse::Notifications(None));
         }
+
         let (queued, next) = job::notifications(&rows, group, from, to)?;
         let now_ms = self.0.now_ms()?;
         Ok(JobsResponse::Notifications(Some(NotificationPage {
@@ -407,9 +469,11 @@ impl JobLeader<'_> {
         })))
     }
 
+    /// Returns a job after ending its overdue attempts and completing a pending stop.
     async fn get(&self, group: GroupId, id: JobId) -> Result<JobsResponse, LeaderError> {
         self.expire_overdue(group, id, ClaimId::default()).await?;
         stop::complete(self, group, id).await?;
+
         let rows = self.0.rows()?;
         let job = job::get(&rows, group, id)?;
         Ok(JobsResponse::Job {
@@ -424,6 +488,7 @@ impl JobLeader<'_> {
         Ok(self.0.liveness.workers(self.0.term(), group, now_ms))
     }
 
+    /// Adds the heartbeat age of each running execution to a job's row.
     fn with_liveness(&self, group: GroupId, job: Arc<JobRow>) -> ObservedJob {
         let running = job
             .executions
@@ -440,6 +505,7 @@ impl JobLeader<'_> {
     }
 }
 
+/// Builds the reply for a refused command that is not logged. `at` is the namespace's version.
 fn refusal_reply(at: Version, refusal: JobRefusal, job: Option<Arc<JobRow>>) -> Reply {
     let refusal = Some(refusal);
     Reply {

@@ -2,12 +2,12 @@
 //! win every race, and each loser would log a command.
 //!
 //! The leader remembers which nodes it has turned away. When the lease is free, it delays every
-//! other node's request until those ahead have had time to come back. This is only ever a delay, so
+//! other node's request until those ahead have had time to retry. This is only ever a delay, so
 //! no guarantee depends on it, and a new leader simply starts new lines.
 //!
-//! The leader gets no notice if a waiter gives up, so it cannot tell that from a distant node until
-//! the node is back. A call that is still waiting repeats its claim ID, and gets more time for its
-//! next turn. Any other ID is a new call, which starts with the shortest time.
+//! The leader is not notified if a waiter gives up, so it cannot distinguish that from a distant
+//! node until the node retries. A call that is still waiting repeats its claim ID, and gets more
+//! time for its next turn. Any other ID is a new call, which starts with the shortest time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,30 +21,33 @@ use crate::engine::state_machine::task::ClaimId;
 use crate::id::{GroupId, NodeId};
 use crate::sync::lock;
 
-/// How long a node may take to notice a release and come back. It doubles each time that one call
-/// is late, up to the maximum, so that a distant node gets its turns too.
+/// How long a node may take to notice a release and retry. It doubles each time that one call is
+/// late, up to the maximum, so that a distant node gets its turns too.
 const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 const TURN_TIMEOUT_MAX: Duration = Duration::from_millis(1_600);
 
-/// A live waiter repeats its request sooner than this.
+/// How long a waiter keeps its place without a request. A live one repeats its request sooner.
 const WAITER_TTL: Duration = Duration::from_secs(20);
 
-/// Beyond these bounds, nodes race.
+/// The maximum number of lines, and of waiters in each. Beyond these bounds, nodes race.
 const LINES_MAX: usize = 4_096;
 const WAITERS_MAX: usize = 128;
 
 pub(super) type LeaseKey = (GroupId, LeaseName);
 
 #[derive(Default)]
-pub(crate) struct LeaseTurns(Mutex<BTreeMap<LeaseKey, Line>>);
+pub(crate) struct LeaseTurns(Mutex<BTreeMap<LeaseKey, WaiterLine>>);
 
+/// The nodes that wait for one lease.
 #[derive(Default)]
-struct Line {
+struct WaiterLine {
+    /// In the order in which they were first turned away.
     waiters: Vec<Waiter>,
     /// When a request first found the lease free.
     free_since: Option<Instant>,
-    /// When a request was let through, unless it has ended.
+    /// When the request that may take the lease was let through, if it is still in progress.
     granting_since: Option<Instant>,
+    /// Notified when that request ends.
     granted: Arc<Notify>,
 }
 
@@ -58,16 +61,22 @@ struct Waiter {
     is_absent: bool,
 }
 
-impl Line {
+impl WaiterLine {
     /// Returns until when `node` must leave the free lease to others.
     fn blocked_until(&mut self, node: NodeId, now: Instant) -> Instant {
         let free_since = *self.free_since.get_or_insert(now);
+
+        // Each waiter ahead has until its own timeout. The timeouts run concurrently.
         let ahead = self.waiters.iter().take_while(|it| it.node != node);
-        let turns = (ahead.filter(|it| !it.is_absent)).map(|it| free_since + it.turn_timeout);
-        let grant = self.granting_since.map(|since| since + TURN_TIMEOUT_MAX);
-        turns.chain(grant).max().unwrap_or(now)
+        let present = ahead.filter(|it| !it.is_absent);
+        let turn_ends = present.map(|it| free_since + it.turn_timeout);
+
+        // A request that was let through also blocks the others, for a bounded time.
+        let grant_end = self.granting_since.map(|since| since + TURN_TIMEOUT_MAX);
+        turn_ends.chain(grant_end).max().unwrap_or(now)
     }
 
+    /// Removes the waiters that have exceeded `WAITER_TTL`, and returns whether any remain.
     fn has_live_waiter(&mut self) -> bool {
         self.waiters.retain(|it| it.seen_at.elapsed() < WAITER_TTL);
         !self.waiters.is_empty()
@@ -79,8 +88,10 @@ pub(super) struct Turn<'a> {
     turns: &'a LeaseTurns,
     key: &'a LeaseKey,
     node: NodeId,
-    /// Whether the others wait for this request, which is `false` if it has waited for another.
+    /// Whether this request was let through, so that the others wait for it. It is `false` if the
+    /// wait ended because another node's turn did.
     is_granting: bool,
+    /// Set by the caller if the request has acquired the lease.
     pub(super) has_acquired: bool,
 }
 
@@ -92,24 +103,33 @@ impl LeaseTurns {
         key: &'a LeaseKey,
         node: NodeId,
     ) -> Option<Turn<'a>> {
-        lock(&self.0).get(key)?;
+        if !lock(&self.0).contains_key(key) {
+            return None;
+        }
+
         let is_granting = loop {
             let (until, granted) = {
-                let (mut lines, now) = (lock(&self.0), Instant::now());
+                let mut lines = lock(&self.0);
+                let now = Instant::now();
                 let Some(line) = lines.get_mut(key) else {
                     break false;
                 };
+
                 let until = line.blocked_until(node, now);
                 if until <= now {
                     line.granting_since = Some(now);
                     break true;
                 }
+
+                // Register under the lock, so that the end of another turn cannot be missed.
                 (until, line.granted.clone().notified_owned())
             };
-            if timeout_at(until, granted).await.is_ok() {
+            let has_other_turn_ended = timeout_at(until, granted).await.is_ok();
+            if has_other_turn_ended {
                 break false;
             }
         };
+
         Some(Turn {
             turns: self,
             key,
@@ -119,7 +139,7 @@ impl LeaseTurns {
         })
     }
 
-    /// Records that `node` was turned away and will come back.
+    /// Records that `node` was turned away and will retry.
     pub(super) fn record_waiter(&self, key: LeaseKey, node: NodeId, claim: ClaimId) {
         let mut lines = lock(&self.0);
         if lines.len() >= LINES_MAX && !lines.contains_key(&key) {
@@ -153,22 +173,30 @@ impl LeaseTurns {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let (mut lines, node) = (lock(&self.turns.0), self.node);
-        let Some(line) =
-            (lines.get_mut(self.key)).filter(|_| self.is_granting || self.has_acquired)
-        else {
+        if !self.is_granting && !self.has_acquired {
+            return;
+        }
+        let mut lines = lock(&self.turns.0);
+        let Some(line) = lines.get_mut(self.key) else {
             return;
         };
-        (line.free_since, line.granting_since) = (None, None);
+
+        line.free_since = None;
+        line.granting_since = None;
         line.granted.notify_waiters();
+
+        // The waiters ahead of this node have missed their turn. Each is skipped until it retries,
+        // and then gets twice as long.
         if self.has_acquired {
+            let node = self.node;
             let ahead = line.waiters.iter_mut().take_while(|it| it.node != node);
             for late in ahead.filter(|it| !it.is_absent) {
-                (late.is_absent, late.turn_timeout) =
-                    (true, TURN_TIMEOUT_MAX.min(2 * late.turn_timeout));
+                late.is_absent = true;
+                late.turn_timeout = TURN_TIMEOUT_MAX.min(2 * late.turn_timeout);
             }
             line.waiters.retain(|it| it.node != node);
         }
+
         if !line.has_live_waiter() {
             lines.remove(self.key);
         }

@@ -14,9 +14,11 @@ use crate::engine::state_machine::lease::{self, Acquire, LeaseState, LeaseStep, 
 use crate::engine::state_machine::{self, Command, Op};
 use crate::id::GroupId;
 
+/// Handles lease commands and renewals on the leader.
 pub(crate) struct LeaseLeader<'a>(pub(crate) &'a Leader);
 
 impl LeaseLeader<'_> {
+    /// Commits a lease command. Only an acquisition is checked first.
     pub(crate) async fn commit(
         &self,
         group: GroupId,
@@ -28,6 +30,7 @@ impl LeaseLeader<'_> {
             let response = self.acquire(group, session, request, command).await;
             return response.map(Response::Leases);
         }
+
         let op = Op::Lease(command);
         let reply = self.0.write(Command { group, op }).await?;
         Ok(self.0.committed(reply))
@@ -53,8 +56,13 @@ impl LeaseLeader<'_> {
                 return Ok(LeasesResponse::Renewed(false));
             }
         }
-        let (turns, key) = (&self.0.lease_turns, (group, request.name.clone()));
+
+        let turns = &self.0.lease_turns;
+        let key = (group, request.name.clone());
         let mut response = self.evaluate(group, session, &request)?;
+
+        // Leave a free lease to the nodes that have waited longer. One of them may take it
+        // meanwhile, so evaluate the request again after the wait.
         let mut turn = None;
         if has_state(&response, LeaseState::Free) {
             turn = turns.wait_for_turn(&key, session.node).await;
@@ -62,20 +70,27 @@ impl LeaseLeader<'_> {
         if turn.is_some() {
             response = self.evaluate(group, session, &request)?;
         }
-        // After `Changed`, the client retries with the version in the response.
+
+        // A response that the lease is held or acquired is final, and so needs a current state.
+        // `Free` is decided by the log below, and after `Changed` the client retries with the
+        // version in the response.
         if !has_state(&response, LeaseState::Free) && !has_state(&response, LeaseState::Changed) {
             // This voter may have been deposed, or may not have applied everything that its
             // predecessor acknowledged.
             self.0.confirm_leadership().await?;
             response = self.evaluate(group, session, &request)?;
         }
+
         if has_state(&response, LeaseState::Free) {
             self.propose_acquisition(group, &request, command).await?;
             response = self.evaluate(group, session, &request)?;
         }
+
+        // End the turn here, which lets the other nodes' requests continue.
         if let Some(mut ended) = turn {
             ended.has_acquired = is_acquired(&response);
         }
+
         if !is_acquired(&response) && ClaimHint::of(request.claim) == ClaimHint::Waits {
             turns.record_waiter(key.clone(), session.node, request.claim);
         }
@@ -90,18 +105,25 @@ impl LeaseLeader<'_> {
         request: &Acquire,
         command: lease::LeaseCommand,
     ) -> Result<(), LeaderError> {
-        let mut _writing = None;
-        if let ClaimHint::Reserves(reserver) = ClaimHint::of(request.claim) {
-            let quota = &self.0.reservation_quota;
-            _writing = quota.charge(&self.0.rows()?, group, &request.name, reserver)?;
-            if _writing.is_none() {
-                return Ok(());
+        // The charge is held until the write has ended, after which the lease counts as held.
+        let _charge = match ClaimHint::of(request.claim) {
+            ClaimHint::Reserves(reserver) => {
+                let quota = &self.0.reservation_quota;
+                let charge = quota.charge(&self.0.rows()?, group, &request.name, reserver)?;
+                if charge.is_none() {
+                    return Ok(());
+                }
+                charge
             }
-        }
+            ClaimHint::None | ClaimHint::Waits => None,
+        };
+
         let op = Op::Lease(command);
-        self.0.write(Command { group, op }).await.map(drop)
+        self.0.write(Command { group, op }).await?;
+        Ok(())
     }
 
+    /// Returns the state of the lease for `request`, according to this voter's applied state.
     fn evaluate(
         &self,
         group: GroupId,
@@ -116,15 +138,18 @@ impl LeaseLeader<'_> {
         })
     }
 
+    /// Renews a session, and responds with whether it still holds its leases.
     pub(crate) async fn handle_query(
         &self,
         group: GroupId,
         query: LeasesQuery,
     ) -> Result<LeasesResponse, LeaderError> {
         let LeasesQuery::Renew(session) = query;
+
         // Any later leader is elected after this confirmation, and then grants the session a full
         // TTL. `dispatch_in_term` discards the response if the term has changed by then.
         self.0.confirm_term().await?;
+
         // The order matters: an ending session is marked expired first, and its row is deleted
         // later.
         let is_alive = self.0.liveness.renew_session(self.0.term(), group, session);
@@ -140,14 +165,17 @@ impl LeaseLeader<'_> {
         if expired.is_empty() {
             return Ok(());
         }
+
         // Append nothing without a quorum, or the log would grow with every check.
         let confirmed = timeout(QUORUM_TIMEOUT, self.0.confirm_leadership()).await;
         confirmed.unwrap_or(Err(LeaderError::NotLeader))?;
+
         for (group, session) in expired {
             let step = LeaseStep::End;
             let op = Op::Lease(lease::LeaseCommand { session, step });
             tracing::info!(?group, node = %session.node, "session expired; releasing its leases");
             let command = Payload(Command { group, op }.encode());
+
             // Append only in this term: the session may since have renewed with another leader.
             let appended = timeout(QUORUM_TIMEOUT, self.0.raft.append_in_term(term, command));
             appended.await.map_err(|_| LeaderError::Indeterminate)?;
@@ -160,7 +188,8 @@ impl LeaseLeader<'_> {
         &self,
         term: u64,
     ) -> Result<Vec<(GroupId, SessionId)>, LeaderError> {
-        let (mut expired, mut cursor) = (Vec::new(), Vec::new());
+        let mut expired = Vec::new();
+        let mut cursor = Vec::new();
         loop {
             let (sessions, next) = lease::sessions(&self.0.rows()?, cursor)?;
             expired.extend(self.0.liveness.check_sessions(term, sessions));
@@ -168,6 +197,7 @@ impl LeaseLeader<'_> {
             cursor = next;
             tokio::task::yield_now().await;
         }
+
         self.0.liveness.forget_unchecked_sessions(term);
         Ok(expired)
     }

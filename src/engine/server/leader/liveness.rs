@@ -2,7 +2,7 @@
 //! lease sessions. The state is in memory, uses the monotonic clock and is never logged.
 //!
 //! Invariant: heartbeats count for one term only. Clients may have reported to another leader in
-//! between, so a new leader grants everyone a full timeout.
+//! between, so a new leader grants every client a full timeout.
 //!
 //! A timeout has three meanings. A lease is released permanently. An at-least-once attempt may be
 //! retried. An at-most-once attempt is abandoned, but its late outcome still counts.
@@ -34,8 +34,9 @@ const WORKER_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(HEARTBEAT_INTER
 /// retry their heartbeats every few seconds.
 const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
-/// Every running attempt is tracked, so the stored tasks and jobs bound their number. From this
-/// many executors on, those older than `EXECUTOR_TTL` are evicted whenever the table has doubled.
+/// Every running attempt is tracked, so the stored tasks and jobs bound their number. Once there
+/// are this many executors, those without a heartbeat for `EXECUTOR_TTL` are evicted whenever the
+/// table has doubled.
 const EXECUTORS_BEFORE_EVICTION: usize = 65_536;
 
 const EXECUTOR_TTL: Duration = Duration::from_secs(60);
@@ -44,7 +45,7 @@ const EXECUTOR_TTL: Duration = Duration::from_secs(60);
 const WORKERS_MAX: usize = 4_096;
 
 /// The maximum number of tracked sessions that are not stored, because they are about to acquire
-/// their first lease or have ended. Every stored session is tracked besides.
+/// their first lease or have ended. Stored sessions are always tracked and do not count.
 const UNSTORED_SESSIONS_MAX: usize = 65_536;
 
 /// Identifies the attempt that an executor runs, of either a task or a job execution.
@@ -60,6 +61,7 @@ pub(crate) struct AttemptRef {
 #[derive(Default)]
 pub(crate) struct LivenessTracker(Mutex<TermLiveness>);
 
+/// Everything that the leader has learned about its clients in one term.
 #[derive(Default)]
 struct TermLiveness {
     term: u64,
@@ -68,10 +70,14 @@ struct TermLiveness {
     elected: Option<(Instant, Version)>,
     /// The latest period with a quorum. It carries over between terms.
     quorum_period: Option<QuorumPeriod>,
+
     executors: BTreeMap<(GroupId, String), ExecutorLiveness>,
+    /// The number of executors that remained after the last eviction.
     executors_after_eviction: usize,
+
     workers: BTreeMap<(GroupId, String), WorkerLiveness>,
     has_warned_of_workers: bool,
+
     sessions: BTreeMap<(GroupId, SessionId), TrackedSession>,
     /// The number of stored sessions at the last check.
     stored_sessions: usize,
@@ -85,6 +91,7 @@ struct QuorumPeriod {
 }
 
 struct ExecutorLiveness {
+    /// The version of the attempt to which this entry belongs.
     changed: Version,
     last_heartbeat: Instant,
     /// The executor's process, if it has reported one.
@@ -98,7 +105,7 @@ struct WorkerLiveness {
 
 struct TrackedSession {
     liveness: SessionLiveness,
-    /// Whether the check in progress has found it stored.
+    /// Whether the check in progress has found this session among the stored ones.
     is_checked: bool,
 }
 
@@ -136,6 +143,7 @@ impl LivenessTracker {
         (state.term == term).then_some(state)
     }
 
+    /// Discards the heartbeats of earlier terms if `term` is new.
     pub(super) fn observe_term(&self, term: u64) {
         drop(self.in_term(term));
     }
@@ -165,14 +173,15 @@ impl LivenessTracker {
         attempt: AttemptRef,
     ) -> (Duration, Option<Process>) {
         let now = Instant::now();
-        let mut state = self.in_term(term);
-        let executor = state
-            .as_mut()
-            .and_then(|state| state.executor(attempt, now));
-        executor.map_or((Duration::ZERO, None), |executor| {
-            let age = now.saturating_duration_since(executor.last_heartbeat);
-            (age, executor.process.clone())
-        })
+        let Some(mut state) = self.in_term(term) else {
+            return (Duration::ZERO, None);
+        };
+        let Some(executor) = state.executor(attempt, now) else {
+            return (Duration::ZERO, None);
+        };
+
+        let age = now.saturating_duration_since(executor.last_heartbeat);
+        (age, executor.process.clone())
     }
 
     /// Returns the time since the executor's last heartbeat, capped at how long this leader has had
@@ -199,7 +208,9 @@ impl LivenessTracker {
             && let Some(executor) = state.executor(attempt, now)
         {
             executor.last_heartbeat = now;
-            executor.process = process.or(executor.process.take());
+            if process.is_some() {
+                executor.process = process;
+            }
         }
     }
 
@@ -214,10 +225,12 @@ impl LivenessTracker {
         let Some(mut state) = self.in_term(term) else {
             return;
         };
+
         let workers = &mut state.workers;
         if workers.len() >= WORKERS_MAX {
             workers.retain(|_, entry| entry.last_heartbeat.elapsed() < LIVENESS_TIMEOUT);
         }
+
         let key = (group, worker);
         let last_heartbeat = Instant::now();
         if workers.len() < WORKERS_MAX || workers.contains_key(&key) {
@@ -228,7 +241,8 @@ impl LivenessTracker {
                     programs,
                 },
             );
-        } else if !std::mem::replace(&mut state.has_warned_of_workers, true) {
+        } else if !state.has_warned_of_workers {
+            state.has_warned_of_workers = true;
             tracing::warn!(
                 "more than {WORKERS_MAX} job workers are running; the others run jobs, but the \
                  status of a job does not count them"
@@ -247,17 +261,21 @@ impl LivenessTracker {
         let Some(state) = self.in_term(term) else {
             return summary;
         };
+
         let in_group = state.workers.range((group, String::new())..);
         let in_group = in_group.take_while(|((other, _), _)| *other == group);
-        for (_, worker) in
-            in_group.filter(|(_, worker)| worker.last_heartbeat.elapsed() < LIVENESS_TIMEOUT)
-        {
+        let live =
+            in_group.filter(|(_, worker)| worker.last_heartbeat.elapsed() < LIVENESS_TIMEOUT);
+        for (_, worker) in live {
             summary.count += 1;
             summary.programs.extend(worker.programs.iter().cloned());
         }
+
         summary.programs.sort_unstable();
         summary.programs.dedup();
         summary.programs.truncate(JobWorkers::PROGRAMS_MAX);
+
+        // After an election or an outage, a live worker may not have sent a heartbeat yet.
         let is_past_discovery = |since: Instant| since.elapsed() >= WORKER_DISCOVERY_TIMEOUT;
         summary.is_complete = state.term_started_at.is_some_and(is_past_discovery)
             && state.time_with_quorum() >= WORKER_DISCOVERY_TIMEOUT;
@@ -270,21 +288,26 @@ impl LivenessTracker {
             // A later term has begun, which grants the session a full TTL.
             return true;
         };
+
         // A session that does not fit gets a full TTL from the first check that finds it stored.
         let has_capacity = state.sessions.len() < state.stored_sessions + UNSTORED_SESSIONS_MAX;
         let key = (group, session);
         match state.sessions.get_mut(&key).map(|it| &mut it.liveness) {
             Some(SessionLiveness::Expired(_)) => return false,
             Some(SessionLiveness::Alive(at)) => *at = Instant::now(),
-            None if has_capacity => drop(state.sessions.insert(key, TrackedSession::alive())),
+            None if has_capacity => {
+                state.sessions.insert(key, TrackedSession::alive());
+            }
             None => {}
         }
         true
     }
 
     /// Returns those of `sessions` that have sent no heartbeat within their TTL, which is in
-    /// milliseconds. A check passes every stored session, in any number of calls, and ends with
-    /// `forget_unchecked_sessions`.
+    /// milliseconds.
+    ///
+    /// A check is a mark-and-sweep pass. It marks every stored session in any number of calls to
+    /// this method, and ends with `forget_unchecked_sessions`.
     pub(super) fn check_sessions(
         &self,
         term: u64,
@@ -293,6 +316,7 @@ impl LivenessTracker {
         let Some(mut state) = self.in_term(term) else {
             return Vec::new();
         };
+
         let now = Instant::now();
         let mut expired = Vec::new();
         for (group, session, ttl_ms) in sessions {
@@ -300,11 +324,13 @@ impl LivenessTracker {
             let tracked = state.sessions.entry(key);
             let tracked = tracked.or_insert_with(TrackedSession::alive);
             tracked.is_checked = true;
+
             if let SessionLiveness::Alive(at) = tracked.liveness
                 && now - at >= Duration::from_millis(ttl_ms)
             {
                 tracked.liveness = SessionLiveness::Expired(now);
             }
+
             if matches!(tracked.liveness, SessionLiveness::Expired(_)) {
                 expired.push(key);
             }
@@ -317,6 +343,7 @@ impl LivenessTracker {
         let Some(mut state) = self.in_term(term) else {
             return;
         };
+
         let now = Instant::now();
         // Remember expired sessions after their rows are gone, for the longest possible TTL: their
         // owners may not have noticed yet and must not be able to renew.
@@ -324,46 +351,49 @@ impl LivenessTracker {
             SessionLiveness::Expired(since) => now - since < Duration::from_millis(TTL_MS_MAX),
             SessionLiveness::Alive(_) => false,
         };
+
         let mut tombstones = 0;
         state.sessions.retain(|_, tracked| {
-            if std::mem::take(&mut tracked.is_checked) {
+            let is_stored = std::mem::take(&mut tracked.is_checked);
+            if is_stored {
                 return true;
             }
+
             let is_kept = tombstones < UNSTORED_SESSIONS_MAX && needs_tombstone(tracked.liveness);
-            tombstones += usize::from(is_kept);
+            if is_kept {
+                tombstones += 1;
+            }
             is_kept
         });
+
         state.stored_sessions = state.sessions.len() - tombstones;
     }
 }
 
 impl TermLiveness {
+    /// Extends the current period with a quorum to `at`, or starts a new one after an outage.
     fn record_quorum_ack(&mut self, at: Instant) {
-        let period = self
-            .quorum_period
-            .filter(|period| at - period.last_ack < OUTAGE_MIN);
-        let QuorumPeriod {
-            started_at,
-            last_ack,
-        } = period.unwrap_or(QuorumPeriod {
-            started_at: at,
-            last_ack: at,
-        });
-        let last_ack = last_ack.max(at);
-        self.quorum_period = Some(QuorumPeriod {
-            started_at,
-            last_ack,
-        });
+        let period = match self.quorum_period {
+            Some(period) if at - period.last_ack < OUTAGE_MIN => QuorumPeriod {
+                started_at: period.started_at,
+                last_ack: period.last_ack.max(at),
+            },
+            _ => QuorumPeriod {
+                started_at: at,
+                last_ack: at,
+            },
+        };
+        self.quorum_period = Some(period);
     }
 
     /// Returns how long this leader has had a quorum without an outage or a stall. No heartbeat
-    /// could arrive before that, so earlier time must not count against anyone.
+    /// could arrive before that, so earlier time must not count against any client.
     fn time_with_quorum(&self) -> Duration {
         let now = Instant::now();
-        let period = self
-            .quorum_period
-            .filter(|period| now - period.last_ack < OUTAGE_MIN);
-        period.map_or(Duration::ZERO, |period| now - period.started_at)
+        match self.quorum_period {
+            Some(period) if now - period.last_ack < OUTAGE_MIN => now - period.started_at,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns the entry for an attempt's executor, creating it if necessary. A new entry's timeout
@@ -376,6 +406,7 @@ impl TermLiveness {
             self.executors.remove(&key);
             return None;
         }
+
         let eviction_len = EXECUTORS_BEFORE_EVICTION.max(2 * self.executors_after_eviction);
         if self.executors.len() >= eviction_len && !self.executors.contains_key(&key) {
             let is_fresh = |last: Instant| now.saturating_duration_since(last) < EXECUTOR_TTL;
@@ -383,17 +414,22 @@ impl TermLiveness {
                 .retain(|_, executor| is_fresh(executor.last_heartbeat));
             self.executors_after_eviction = self.executors.len();
         }
+
         let new_entry = |last_heartbeat| ExecutorLiveness {
             changed,
             last_heartbeat,
             process: None,
         };
-        let elected = self.elected.filter(|(_, applied)| changed <= *applied);
-        let initial_heartbeat = elected.map_or(now, |(at, _)| at);
+        let initial_heartbeat = match self.elected {
+            Some((elected_at, applied)) if changed <= applied => elected_at,
+            _ => now,
+        };
         let executor = self
             .executors
             .entry(key)
             .or_insert_with(|| new_entry(initial_heartbeat));
+
+        // Each change of the attempt restarts its timeout.
         if executor.changed != changed {
             *executor = new_entry(now);
         }

@@ -25,13 +25,16 @@ pub(crate) async fn run_liveness_monitor(server: Weak<Server>) {
     let Some(mut status) = status else {
         return;
     };
+
     loop {
         let term = status.borrow_and_update().term;
         let Some(server) = server.upgrade() else {
             return;
         };
+
         if let Some(RunningVoter { leader, raft, .. }) = server.voter.get() {
             leader.liveness.observe_term(term);
+
             // An unreadable state stops this voter, so the error can be ignored here.
             if raft.is_leader()
                 && let Ok(applied) = server.state.applied()
@@ -41,10 +44,13 @@ pub(crate) async fn run_liveness_monitor(server: Weak<Server>) {
                 if let Some(at) = raft.last_quorum_ack() {
                     leader.liveness.record_quorum_ack(at);
                 }
+
                 // A failure is retried at the next check.
                 let _ = LeaseLeader(leader).end_expired_sessions().await;
             }
         }
+
+        // Do not keep the server alive during the wait.
         drop(server);
         tokio::select! {
             () = sleep(EXPIRY_CHECK_INTERVAL) => {}

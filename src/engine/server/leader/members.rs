@@ -25,15 +25,17 @@ use crate::id::{GroupId, NodeId};
 /// client's timeout for one attempt.
 const CHANGE_STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long a follower leaves the end of the bootstrap to its leader, which may run a release that
-/// does not finish it.
+/// How long a follower waits for its leader to finish the bootstrap. After that the follower
+/// requests it, because the leader may run a release that does not do so on its own.
 const FOLLOWER_BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
-/// The bounds of the delay between attempts to finish the bootstrap. It is a tenth of the time so
-/// far, because a voter may be missing for days.
+/// The bounds of the delay between attempts to finish the bootstrap. The delay is a tenth of the
+/// time since the start, because a voter may be missing for days.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
+/// Serves a membership request. A change that outlasts `CHANGE_STEP_TIMEOUT` is reported as not
+/// caught up, and continues with the client's next request.
 pub(crate) async fn handle_request(
     leader: &Leader,
     request: MembersRequest,
@@ -47,6 +49,7 @@ pub(crate) async fn handle_request(
         MembersRequest::Levels => return levels(leader).await.map(Response::Levels),
         MembersRequest::RaiseLevel => return raise_level(leader).await.map(Response::Levels),
     };
+
     let result = match result {
         // On slow links and disks, the two commits of a change outlast one request. That is
         // progress as long as a quorum responds, and the client's next request continues from
@@ -57,6 +60,7 @@ pub(crate) async fn handle_request(
         Err(ChangeError::Write(error)) => return Err(error.into()),
         result => result,
     };
+
     // Confirm leadership, because only the current leader's verdict on a change is valid.
     leader.confirm_leadership().await?;
     Ok(match result {
@@ -77,6 +81,7 @@ async fn levels(leader: &Leader) -> Result<Levels, LeaderError> {
         };
         (member.name.clone(), level)
     });
+
     Ok(Levels {
         members: members.collect(),
         network: level::get(&leader.rows()?)?,
@@ -113,27 +118,32 @@ fn level_of_founders(leader: &Leader, levels: &Levels) -> Option<u32> {
 }
 
 /// Raises the cluster to `level`, which all its founders supported, so that its operator has no
-/// upgrade to finalize. Every voter runs this after each start, because any of them may be the only
-/// one left that knows to.
+/// upgrade to finalize. Every voter runs this after each start, because the voter that began
+/// the bootstrap may have stopped, and a leader of an older release does not finish it.
 pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
     let request = |request| {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
         server.handle(RequestBody::Members(request), deadline)
     };
+
     let started_at = Instant::now();
     loop {
         sleep((started_at.elapsed() / 10).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX)).await;
         if server.links.required_level() >= level {
             return;
         }
+
         let is_leader = server.raft().is_some_and(|raft| raft.is_leader());
         if !is_leader && started_at.elapsed() < FOLLOWER_BOOTSTRAP_DELAY {
             continue;
         }
+
         let Response::Levels(levels) = request(MembersRequest::Levels).await else {
             continue;
         };
 
+        // Stop if the level is reached, or if the voters have been upgraded or rolled back since
+        // the bootstrap, in which case their operator decides.
         let are_all_connected = levels.common().is_some();
         if levels.network >= level || (are_all_connected && !levels.awaits_bootstrap(level)) {
             return;
@@ -152,13 +162,15 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
     let members = leader.raft.status().borrow().members.clone();
     let linked = members.nodes.keys().copied();
     let linked = linked.filter(|id| leader.links.is_linked(*id));
+
     let pings = linked.map(async |id| (id, is_responsive(&leader.links, id).await));
     let pings = join_all(pings).await.into_iter();
     let unresponsive = pings.filter(|(_, has_responded)| !has_responded);
     unresponsive.map(|(id, _)| id).collect()
 }
 
-/// Describes why a connected member lags, if it does.
+/// Describes why a connected member lags, if it does. `lag` is `None` for a member that keeps up,
+/// and `Some(None)` for one that has not reported its position yet.
 fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Option<String> {
     if let Some(free_mib) = leader.raft.lacks_space_for(member) {
         let name = leader.links.local.identity().borrow().name.clone();
@@ -168,6 +180,7 @@ fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Opti
              minute"
         ));
     }
+
     Some(match lag? {
         Some(lag) => format!("{CATCHING_UP}: {lag} entries of the log are missing; wait"),
         None => format!("{CATCHING_UP}; wait"),
@@ -180,13 +193,17 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
     let status = leader.raft.status().borrow().clone();
     let links = &leader.links;
     let members = &status.members;
+
+    // These voters are connected, but their data directory belongs to no cluster yet.
     let peers = links.peers();
     let mut unjoined: Vec<_> = peers
         .iter()
         .filter(|peer| peer.network.is_none() && !members.nodes.contains_key(&peer.id))
         .filter_map(|peer| peer.voter.clone())
         .collect();
+
     let lags = leader.raft.lagging_members();
+
     let mut statuses = Vec::new();
     for member in members.nodes.values() {
         let is_unresponsive = unresponsive.contains(&member.id);
@@ -195,21 +212,25 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
         let replacement = unjoined
             .iter()
             .position(|replacement| replacement.name == member.name);
-        let error = match replacement
-            .filter(|_| !is_up)
-            .map(|at| unjoined.swap_remove(at))
-        {
-            _ if is_up => lag_error(leader, member.id, lags.get(&member.id)),
-            Some(_) => Some(format!(
+
+        let error = if is_up {
+            lag_error(leader, member.id, lags.get(&member.id))
+        } else if let Some(index) = replacement {
+            // An empty disk runs under this member's name. It is reported here, and not listed
+            // separately.
+            unjoined.swap_remove(index);
+            Some(format!(
                 "its data directory is empty; {}",
                 unjoined_advice(&member.name)
-            )),
-            None => match links.link_error(&member.name) {
+            ))
+        } else {
+            match links.link_error(&member.name) {
                 Some(error) => Some(error.to_string()),
                 None if is_unresponsive => Some("it does not answer".into()),
                 None => Some("not linked".into()),
-            },
+            }
         };
+
         statuses.push(MemberStatus {
             name: member.name.clone(),
             node_id: member.id,
@@ -224,6 +245,7 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
             error,
         });
     }
+
     statuses.extend(unjoined.into_iter().map(|voter| MemberStatus {
         error: Some("no member yet: name it in `once members set`".into()),
         name: voter.name,
@@ -231,6 +253,7 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
         addr: voter.addr,
         role: MemberRole::Guest,
     }));
+
     let is_waiting = |role| matches!(role, MemberRole::Learner | MemberRole::Guest);
     statuses.sort_by(|a, b| {
         let key = |member: &MemberStatus| (is_waiting(member.role), member.name.clone());

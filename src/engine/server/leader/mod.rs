@@ -36,9 +36,11 @@ pub(crate) struct Leader {
     pub(super) raft: Arc<Raft>,
     pub(super) links: Arc<Links>,
     pub(super) state: VoterState,
+
     pub(super) liveness: LivenessTracker,
     pub(super) lease_turns: LeaseTurns,
     pub(super) reservation_quota: ReservationQuota,
+
     pub(super) clock: ClusterClock,
     pub(super) job_rules: JobRules,
 }
@@ -77,6 +79,7 @@ impl Leader {
             self.confirm_leadership().await?;
             command = level::downgrade(command, level::get(&self.rows()?)?);
         }
+
         Ok(self.raft.write(Payload(command.encode())).await?)
     }
 
@@ -87,9 +90,11 @@ impl Leader {
             let level = level::get(&self.rows()?)?;
             Ok(level::required_for(&level::downgrade(command.clone(), level)) <= level)
         };
+
         if level::required_for(command) == level::INITIAL || is_supported()? {
             return Ok(true);
         }
+
         // Catch up and check again, because a previous leader may have raised the feature level.
         self.confirm_leadership().await?;
         is_supported()
@@ -104,6 +109,7 @@ impl Leader {
     /// is applied. Returns the read index.
     pub(super) async fn confirm_leadership(&self) -> Result<Version, LeaderError> {
         let index = self.raft.read_index().await.ok_or(LeaderError::NotLeader)?;
+
         // `None` means that this voter is stopping.
         self.raft
             .wait_until_applied(index)
@@ -113,15 +119,20 @@ impl Leader {
     }
 
     /// Confirms leadership for a heartbeat, which must not wait until other clients' commands are
-    /// applied. The state then reflects every command that any leader has acknowledged: this one
-    /// applies before it responds, and the others' entries precede those of its term.
+    /// applied.
+    ///
+    /// It suffices that this leader has applied any entry of its own term. The state then reflects
+    /// every command that any leader has acknowledged, because this leader applies a command before
+    /// it responds, and the entries of earlier leaders precede those of its term.
     pub(super) async fn confirm_term(&self) -> Result<(), LeaderError> {
         let term = self.term();
         let index = self.raft.read_index().await.ok_or(LeaderError::NotLeader)?;
+
         let applied_term = self.state.applied()?.at.map(|at| at.term);
         if applied_term == Some(term) && self.term() == term {
             return Ok(());
         }
+
         let applied = self.raft.wait_until_applied(index).await;
         applied.ok_or(LeaderError::NotLeader)
     }
@@ -142,9 +153,9 @@ impl Leader {
     /// Returns what remains of the backoff after an attempt that ended at `ended_ms`, or `None` if
     /// it has passed.
     ///
-    /// `elapsed` is monotonic but restarts with each leader, which alone would restart a long
-    /// backoff after every election. The cluster clock covers that case, discounted by the maximum
-    /// skew between two leaders.
+    /// `elapsed` is monotonic but restarts with each leader, so on its own it would restart a long
+    /// backoff after every election. The cluster clock covers that case. Its elapsed time is
+    /// reduced by the maximum skew between two leaders, so that the backoff never ends early.
     pub(super) fn remaining_backoff(
         &self,
         backoff: Duration,

@@ -1,5 +1,5 @@
-//! Decides when a task may be claimed, retried or expired. The same rules apply in
-//! a cluster and on a single machine, through `TaskBackend`.
+//! Decides when a task may be claimed, retried or expired. The same rules apply in a cluster and
+//! on a single machine, through `TaskBackend`.
 
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ pub trait TaskBackend {
     /// Returns the ID of the node that decides.
     fn local_id(&self) -> NodeId;
 
+    /// Returns a snapshot of the applied state.
     fn rows(&self) -> Result<impl Rows<Error = StorageError>, LeaderError>;
 
     /// Waits until `rows` reflects everything committed before the call.
@@ -32,6 +33,7 @@ pub trait TaskBackend {
         self.read_barrier().map_ok(drop)
     }
 
+    /// Commits and applies a command.
     fn write(&self, command: Command) -> impl Future<Output = Result<Reply, LeaderError>> + Send;
 
     /// Returns the time in milliseconds since the Unix epoch.
@@ -69,9 +71,11 @@ pub trait TaskBackend {
     );
 }
 
+/// Handles task commands and queries on a backend.
 pub struct TaskLeader<'a, B>(pub &'a B);
 
 impl<B: TaskBackend> TaskLeader<'_, B> {
+    /// Commits a command, unless it is a claim that must still wait for a backoff.
     pub async fn commit(
         &self,
         group: GroupId,
@@ -83,6 +87,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
                 return Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms }));
             }
         }
+
         let reply = self.write(group, command).await?;
         let leader = self.0.local_id();
         Ok(Response::Committed { reply, leader })
@@ -99,6 +104,8 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         Ok(ClaimCheck { wait, is_behind })
     }
 
+    /// Stamps a command with the time and commits it. A step that changes the task also counts as a
+    /// heartbeat of its executor.
     async fn write(
         &self,
         group: GroupId,
@@ -117,19 +124,22 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         } else {
             self.0.now_ms()?
         };
+
         let name = command.task.clone();
         let id = command.id;
         let op = Op::Task(command);
         let reply = self.0.write(Command { group, op }).await?;
-        // A repeated claim changes nothing, but proves that its executor is alive.
-        if let Some(task) = reply
-            .task
-            .as_ref()
-            .and_then(|task_reply| task_reply.task.as_ref())
-            && (task.changed == reply.version || task.running_claim() == Some(id))
+
+        if let Some(task_reply) = &reply.task
+            && let Some(task) = &task_reply.task
         {
-            self.0.record_heartbeat(group, &name, task, None);
+            // A repeated claim changes nothing, but proves that its executor is alive.
+            let has_changed = task.changed == reply.version;
+            if has_changed || task.running_claim() == Some(id) {
+                self.0.record_heartbeat(group, &name, task, None);
+            }
         }
+
         Ok(reply)
     }
 
@@ -147,6 +157,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         let Some(task) = task::get(&self.0.rows()?, group, name)? else {
             return Ok(());
         };
+
         let (id, step) = match (task.running_claim(), task.spec.policy) {
             (Some(claim), Policy::AtLeastOnce { .. })
                 if self.0.heartbeat_age(group, name, &task).0 >= LIVENESS_TIMEOUT =>
@@ -156,6 +167,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
             _ if task.is_expired(self.0.now_ms()?) => (ClaimId([0; 16]), TaskStep::RemoveIfExpired),
             _ => return Ok(()),
         };
+
         let command = task::TaskCommand {
             task: name.clone(),
             id,
@@ -164,9 +176,11 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
             at_ms: 0,
             step,
         };
-        self.write(group, command).await.map(drop)
+        self.write(group, command).await?;
+        Ok(())
     }
 
+    /// Serves a query after the barrier that its kind needs.
     pub async fn handle_query(
         &self,
         group: GroupId,
@@ -177,6 +191,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         } else {
             self.0.read_barrier().await?;
         }
+
         Ok(match query {
             TasksQuery::Get { task: name } => {
                 self.expire_overdue(group, &name).await?;
@@ -191,6 +206,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
                 let rows = self.0.rows()?;
                 let now_ms = self.0.now_ms()?;
                 let (page, next) = task::page(&rows, group, &from)?;
+
                 // An expired task keeps its row until it is requested by name.
                 let unexpired = page
                     .into_iter()
@@ -199,6 +215,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
                     let observed = self.with_liveness(group, &name, task);
                     (name, observed)
                 });
+
                 TasksResponse::Page {
                     tasks: observed.collect(),
                     next,
@@ -219,6 +236,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         })
     }
 
+    /// Records a heartbeat if `claim` still runs the task, and responds with whether it does.
     fn renew(
         &self,
         group: GroupId,
@@ -228,12 +246,14 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
     ) -> Result<TasksResponse, LeaderError> {
         let task = task::get(&self.0.rows()?, group, name)?;
         let task = task.filter(|task| task.running_claim() == Some(claim));
+
         if let Some(task) = &task {
             self.0.record_heartbeat(group, name, task, process);
         }
         Ok(TasksResponse::Renewed(task.is_some()))
     }
 
+    /// Adds the executor's heartbeat age and process to a task's row.
     fn with_liveness(&self, group: GroupId, name: &TaskName, task: TaskRow) -> ObservedTask {
         let (age, process) = match task.running_claim() {
             Some(_) => self.0.heartbeat_age(group, name, &task),
@@ -294,13 +314,16 @@ impl TaskBackend for Leader {
         name: &str,
         task: &TaskRow,
     ) -> Result<Option<Duration>, LeaderError> {
-        let last = task.attempt.as_ref();
-        let Some((last, end)) = last.and_then(|last| Some((last, last.end.as_ref()?))) else {
+        let Some(last) = &task.attempt else {
+            return Ok(None);
+        };
+        let Some(end) = &last.end else {
             return Ok(None);
         };
         if !matches!(end.result, AttemptResult::Ended(_)) {
             return Ok(None);
         }
+
         let backoff = Duration::from_millis(task.spec.policy.backoff_ms(last.number));
         let attempt = attempt_ref(group, name, task);
         let (elapsed, _) = self.liveness.raw_heartbeat_age(self.term(), attempt);

@@ -48,12 +48,14 @@ impl ClockReading {
         }
     }
 
+    /// Returns the earliest time that the voter's clock can show at `now`.
     fn earliest_ms(&self, now: Instant) -> u64 {
         let elapsed_ms = (now - self.received_at).as_millis() as u64;
         self.time_ms.saturating_add(elapsed_ms)
     }
 
-    /// Adds a millisecond each for the truncated reading and the truncated duration.
+    /// Returns the latest time that the voter's clock can show at `now`. This adds a millisecond
+    /// each for the truncated reading and the truncated duration.
     fn latest_ms(&self, now: Instant) -> u64 {
         let elapsed_ms = (now - self.sent_at).as_millis() as u64;
         self.time_ms.saturating_add(elapsed_ms + 2)
@@ -63,8 +65,11 @@ impl ClockReading {
 /// The readings that determine the bounds until the clocks are compared again.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct QuorumReadings {
+    /// The leader's own reading, which reveals a later jump of its clock.
     local: ClockReading,
+    /// The reading that gives the lower bound.
     early: ClockReading,
+    /// The reading that gives the upper bound.
     late: ClockReading,
 }
 
@@ -75,8 +80,10 @@ impl QuorumReadings {
         let now = Instant::now();
         readings.sort_by_key(|reading| reading.earliest_ms(now));
         let early = readings[(readings.len() - 1) / 2];
+
         readings.sort_by_key(|reading| reading.latest_ms(now));
         let late = readings[readings.len() / 2];
+
         Self { local, early, late }
     }
 
@@ -84,11 +91,16 @@ impl QuorumReadings {
     /// so far that the clocks must be compared again.
     pub(super) fn bounds(&self, local_ms: u64) -> Option<TimeBounds> {
         let now = Instant::now();
+
         // If the wall clock has advanced more than the monotonic one, either the machine was
         // suspended and that time has really passed, or the clock was set forward and it has not.
         // Adding the difference to the upper bound alone keeps both bounds true in either case.
         let missed_ms = local_ms.saturating_sub(self.local.latest_ms(now));
-        (missed_ms <= JUMP_MS_MAX).then(|| TimeBounds {
+        if missed_ms > JUMP_MS_MAX {
+            return None;
+        }
+
+        Some(TimeBounds {
             earliest_ms: self.early.earliest_ms(now),
             latest_ms: self.late.latest_ms(now).saturating_add(missed_ms),
         })

@@ -19,6 +19,7 @@ use crate::engine::state_machine::WatchKey;
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
 
+/// The subscriptions of all subscribers of one voter.
 pub(crate) struct Watches {
     subscribers: Mutex<BTreeMap<WatchKey, Vec<Arc<Feed>>>>,
     /// The total `weight` of all observers' keys. Modified only under the `subscribers` lock.
@@ -74,10 +75,15 @@ impl Watches {
     pub(crate) fn add(&self, feed: &Arc<Feed>, keys: Vec<WatchKey>) -> usize {
         let mut subscribers = lock(&self.subscribers);
         let mut refused = 0;
+
         for key in keys {
             let mut state = lock(&feed.state);
-            let is_new = !state.current.remove(&key) && !state.unconfirmed.contains(&key);
+
+            // A key that was current is taken out here, and becomes unconfirmed below.
+            let was_current = state.current.remove(&key);
+            let is_new = !was_current && !state.unconfirmed.contains(&key);
             let weight = weight(&key);
+
             if is_new && let Some(keys_max) = feed.keys_max {
                 let observer_weight = self.observer_weight.load(Relaxed) + weight;
                 if state.weight + weight > keys_max || observer_weight > self.observer_weight_max {
@@ -86,6 +92,7 @@ impl Watches {
                 }
                 self.observer_weight.store(observer_weight, Relaxed);
             }
+
             state.unconfirmed.insert(key.clone());
             if is_new {
                 state.weight += weight;
@@ -94,24 +101,30 @@ impl Watches {
                 self.metrics.subscriptions.add(1);
             }
         }
+
         feed.changed.notify_one();
         refused
     }
 
+    /// Unsubscribes `feed` from `keys`, ignoring those that it does not watch.
     pub(crate) fn remove(&self, feed: &Arc<Feed>, keys: Vec<WatchKey>) {
         let mut subscribers = lock(&self.subscribers);
         for key in keys {
             let mut state = lock(&feed.state);
-            if !state.current.remove(&key) && !state.unconfirmed.remove(&key) {
+            let was_watched = state.current.remove(&key) || state.unconfirmed.remove(&key);
+            if !was_watched {
                 continue;
             }
+
             state.changed.remove(&key);
             state.weight -= weight(&key);
             drop(state);
+
             if feed.keys_max.is_some() {
                 self.observer_weight.fetch_sub(weight(&key), Relaxed);
             }
             self.metrics.subscriptions.sub(1);
+
             if let Some(feeds) = subscribers.get_mut(&key) {
                 feeds.retain(|other| !Arc::ptr_eq(other, feed));
                 if feeds.is_empty() {
@@ -134,11 +147,13 @@ impl Watches {
         if subscribers.is_empty() {
             return;
         }
+
         let notify = |key: WatchKey| {
             for feed in subscribers.get(&key).into_iter().flatten() {
                 feed.mark_changed(key.clone());
             }
         };
+
         for AppliedChange {
             group,
             decided,
@@ -146,6 +161,8 @@ impl Watches {
         } in changes
         {
             notify(WatchKey::for_group(*group));
+
+            // The empty slot is the key of the group itself, which was notified above.
             if let Some(slot) = decided.as_ref().filter(|slot| !slot.is_empty()) {
                 notify(WatchKey::new(*group, slot.clone()));
             }
@@ -163,8 +180,11 @@ impl Watches {
             .flatten()
             .cloned()
             .collect();
+
+        // A feed appears once for each of its keys.
         feeds.sort_unstable_by_key(Arc::as_ptr);
         feeds.dedup_by_key(|feed| Arc::as_ptr(feed));
+
         for feed in feeds {
             feed.invalidate();
         }
@@ -207,6 +227,7 @@ impl Feed {
         if state.epoch != epoch {
             return;
         }
+
         for key in keys {
             if let Some(key) = state.unconfirmed.take(key) {
                 state.current.insert(key);

@@ -26,9 +26,10 @@ const CONFIRM_BACKOFF: Duration = Duration::from_millis(50);
 /// the subscriber moves to another voter.
 const APPLY_TIMEOUTS_MAX: u32 = 3;
 
-/// An update is closed once its values reach this size.
+/// No further key is added to an update once its values reach this size.
 pub(crate) const UPDATE_BYTES: usize = 1024 * 1024;
 
+/// The subscriptions of one subscriber. Dropping the session removes them.
 pub(crate) struct WatchSession {
     server: Arc<Server>,
     feed: Arc<Feed>,
@@ -44,7 +45,9 @@ pub(crate) struct WatchSession {
 /// A read barrier in progress. It survives the cancellation of `WatchSession::next`; otherwise no
 /// update would ever arrive while handles are opened and dropped faster than the leader responds.
 struct PendingBarrier {
+    /// The keys that were unconfirmed when the barrier began.
     keys: Vec<WatchKey>,
+    /// The feed's epoch at that time.
     epoch: u64,
     /// Resolves to whether this voter applied the read index in time, or to `None` if no leader
     /// confirmed one.
@@ -88,39 +91,47 @@ impl WatchSession {
         let mut contact_rx = self.server.leader_contact();
         loop {
             let contact = *contact_rx.borrow_and_update();
-            if self
+            let had_quorum = self
                 .last_contact
-                .is_some_and(|previous| previous.reaches_quorum)
-                && !contact.reaches_quorum
-            {
+                .is_some_and(|previous| previous.reaches_quorum);
+            if had_quorum && !contact.reaches_quorum {
                 // Without a quorum this voter may miss commits, so every key needs a new barrier.
                 self.feed.invalidate();
             }
-            // Report a changed contact before starting a barrier, so that the subscriber can move
-            // to another voter. A barrier without a quorum would only delay that report.
+
             let may_confirm = contact.leader.is_some() && contact.reaches_quorum;
             if !may_confirm {
                 self.barrier = None;
             }
+
+            // Report a changed contact before starting a barrier, so that the subscriber can move
+            // to another voter. A barrier without a quorum would only delay that report.
+            let has_contact_changed = self.last_contact != Some(contact);
             let mut batch = UpdateBatch::default();
-            let is_confirmed = if self.last_contact == Some(contact) && may_confirm {
-                self.confirm(&mut batch).await.is_some()
+            let has_barrier_failed = if may_confirm && !has_contact_changed {
+                self.confirm(&mut batch).await.is_none()
             } else {
-                true
+                false
             };
+
             if self.apply_timeouts >= APPLY_TIMEOUTS_MAX {
                 return None;
             }
+
             // A voter that cannot read its state is about to stop.
             let _ = self.add_changes(&mut batch);
-            if !batch.keys.is_empty() || self.refused > 0 || self.last_contact != Some(contact) {
+
+            if !batch.keys.is_empty() || self.refused > 0 || has_contact_changed {
+                // The voters are sent only in the first update and after a membership change.
                 let previous = self.last_contact.replace(contact);
-                let voters =
-                    if previous.is_some_and(|previous| previous.members_at == contact.members_at) {
-                        Vec::new()
-                    } else {
-                        self.server.voters()
-                    };
+                let has_same_members =
+                    previous.is_some_and(|previous| previous.members_at == contact.members_at);
+                let voters = if has_same_members {
+                    Vec::new()
+                } else {
+                    self.server.voters()
+                };
+
                 return Some(WatchUpdate {
                     leader: contact.leader,
                     reaches_quorum: contact.reaches_quorum,
@@ -129,11 +140,12 @@ impl WatchSession {
                     keys: AtMost::new(batch.keys),
                 });
             }
+
             tokio::select! {
                 () = self.feed.changed() => {}
                 // This cannot fail, because the server owns the sender.
                 _ = contact_rx.changed() => {}
-                () = sleep(CONFIRM_BACKOFF), if !is_confirmed => {}
+                () = sleep(CONFIRM_BACKOFF), if has_barrier_failed => {}
             }
         }
     }
@@ -141,6 +153,7 @@ impl WatchSession {
     /// Passes a read barrier, then adds unconfirmed keys to `batch` as current. Returns `None` if
     /// the barrier failed.
     async fn confirm(&mut self, batch: &mut UpdateBatch) -> Option<()> {
+        // Continue the barrier of a canceled call, or start one for the keys that need it.
         let barrier = match &mut self.barrier {
             Some(barrier) => barrier,
             empty => {
@@ -148,6 +161,7 @@ impl WatchSession {
                 if keys.is_empty() {
                     return Some(());
                 }
+
                 let server = self.server.clone();
                 let to_prefetch = keys.clone();
                 let is_up_to_date = async move {
@@ -163,17 +177,20 @@ impl WatchSession {
                 })
             }
         };
+
         let is_up_to_date = (&mut barrier.is_up_to_date).await;
         let PendingBarrier {
             keys: unconfirmed,
             epoch,
             ..
         } = self.barrier.take()?;
+
         if !is_up_to_date? {
             self.apply_timeouts += 1;
             return None;
         }
         self.apply_timeouts = 0;
+
         let rows = self.server.state.read().ok()?;
         let mut keys = unconfirmed.iter();
         while !batch.is_full()
@@ -181,15 +198,19 @@ impl WatchSession {
         {
             batch.add(&rows, key.clone(), true).ok()?;
         }
+
+        // The batch was empty, so it holds a prefix of the keys. The others need another barrier.
         self.feed.confirm(&unconfirmed[..batch.keys.len()], epoch);
         Some(())
     }
 
+    /// Adds as many changed keys to `batch` as fit.
     fn add_changes(&self, batch: &mut UpdateBatch) -> Result<(), StorageError> {
         let changed = self.feed.take_changed(FRAME_KEYS_MAX - batch.keys.len());
         if changed.is_empty() {
             return Ok(());
         }
+
         // Open the reader after the changes were taken. An older reader would miss them.
         let rows = self.server.state.read()?;
         let mut changed = changed.into_iter();
@@ -198,8 +219,11 @@ impl WatchSession {
         {
             batch.add(&rows, key, false)?;
         }
+
         // Keys that did not fit stay pending for the next update.
-        changed.for_each(|key| self.feed.mark_changed(key));
+        for key in changed {
+            self.feed.mark_changed(key);
+        }
         Ok(())
     }
 }

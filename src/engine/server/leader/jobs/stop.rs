@@ -1,6 +1,6 @@
-//! The leader's part of stopping a job: the steps that no worker is there to take. They run before
-//! each claim and each lookup of the job, so they do not depend on the operator's client, and a
-//! worker of an older release cannot retry a stopped execution.
+//! The leader's part of stopping a job: the steps for which there is no running worker. They run
+//! before each claim and each lookup of the job, so they do not depend on the operator's client,
+//! and a worker of an older release cannot retry a stopped execution.
 //!
 //! Every step is idempotent and follows from the row alone, so a new leader can continue.
 
@@ -21,6 +21,7 @@ pub(super) async fn complete(
     let Some(job) = job::get(&leader.0.rows()?, group, id)? else {
         return Ok(());
     };
+
     let command = |request, by: &str, step| JobCommand {
         job: id,
         id: request,
@@ -29,6 +30,7 @@ pub(super) async fn complete(
         at_ms: 0,
         step,
     };
+
     if let Some(request) = job.delete_request() {
         if !job.is_running() {
             let by = requester(leader, group, request)?;
@@ -38,24 +40,31 @@ pub(super) async fn complete(
         }
         return Ok(());
     }
+
     for execution in job.active_executions() {
         let Some(request) = job.stop_request(execution) else {
             continue;
         };
+
         let slot = execution.slot;
+
+        // If the request already holds the execution, only the failure remains to be recorded.
         if execution.claim != request {
+            // A running execution is ended by its worker, and a paused job would refuse the claim
+            // of a tick.
             let is_paused = job.is_paused && matches!(slot, Slot::Tick(_));
             if job.phase(execution) == ExecutionPhase::Running || is_paused {
                 continue;
             }
-            // A recorded failure cannot be amended, so claim the retry and fail that. A paused
-            // job would refuse the claim.
+
+            // A recorded failure cannot be amended, so claim the retry and fail that.
             let attempt = execution.attempt + 1;
             let claim = JobStep::Claim { slot, attempt };
             leader
                 .write(group, command(request, &execution.worker, claim))
                 .await?;
         }
+
         let fail = JobStep::Fail {
             slot,
             failure: job::stopped_by(&requester(leader, group, request)?),
@@ -68,6 +77,7 @@ pub(super) async fn complete(
     Ok(())
 }
 
+/// Returns the name of the operator who made `request`, from the audit history.
 fn requester(
     leader: &JobLeader<'_>,
     group: GroupId,
