@@ -115,20 +115,24 @@ impl Attempt {
     pub(super) fn spawn_heartbeats(&self) -> DropGuard {
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
+
         let attempt = self.clone();
         let heartbeats = async move {
             loop {
                 sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
-                if let Ok(false) = attempt
+
+                // Only the leader's verdict ends the heartbeats. An error may be a passing outage.
+                let renewed = attempt
                     .tasks
                     .renew(&attempt.name, attempt.claim, None)
-                    .await
-                {
+                    .await;
+                if let Ok(false) = renewed {
                     attempt.superseded.send_replace(true);
                     return;
                 }
             }
         };
+
         // Use a separate tokio task, so that heartbeats continue if the action blocks its thread.
         self.tasks.subscription().network().spawn(async move {
             let _ = stop.run_until_cancelled(heartbeats).await;
@@ -150,6 +154,7 @@ impl Attempt {
         let future = async { action(self.clone()).await };
         let result = AssertUnwindSafe(future).catch_unwind().await;
         let result = result.map_err(|panic| panic_message(&panic));
+
         let failed = |reason: String| Outcome::Failed(Failure::Error(reason));
         let outcome = match &result {
             Ok(Ok(_)) => Outcome::SUCCESS,

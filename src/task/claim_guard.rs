@@ -23,7 +23,8 @@ use crate::node::{Network, UpgradeError};
 const NOT_STARTED: &str = "cancelled before the action started";
 
 /// A new cluster raises its feature level shortly after its first election, possibly after the
-/// first claim. These bound the wait for that, within the grace period of a shutdown.
+/// first claim. These two constants bound the wait for that, so that it fits into the grace period
+/// of a shutdown.
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LEVEL_POLLS_MAX: u32 = 4;
 
@@ -32,6 +33,7 @@ const LEVEL_POLLS_MAX: u32 = 4;
 pub(super) struct ClaimGuard<'a> {
     client: &'a TaskClient,
     id: ClaimId,
+    /// Set while the claim has committed or may still commit, and has not been handed over.
     sent: Option<SentClaim>,
     /// Makes a shutdown wait for the action, once the claim has committed.
     work: Option<TaskTrackerToken>,
@@ -59,15 +61,20 @@ impl<'a> ClaimGuard<'a> {
     pub(super) async fn claim(&mut self) -> Result<Claimed, TaskError> {
         let drain = self.client.backend.subscription().network().drain();
         let origin = Origin::current();
+
+        // Record each proposal before it is sent, so that the guard releases the claim even if this
+        // future is dropped while the proposal is in flight.
         let before_send = |read_version| {
-            let _cleanup =
-                (drain.accept(Activity::Cleanup, origin)).ok_or(TaskError::NetworkDown)?;
+            let _cleanup = drain
+                .accept(Activity::Cleanup, origin)
+                .ok_or(TaskError::NetworkDown)?;
             self.sent = Some(SentClaim {
                 read_version,
                 _cleanup,
             });
             Ok(())
         };
+
         let result = self.client.claim_as(self.id, before_send).await;
         match &result {
             Ok(Claimed::Here(_)) => {
@@ -75,7 +82,9 @@ impl<'a> ClaimGuard<'a> {
                 let work = drain.accept(Activity::Closure, origin);
                 self.work = Some(work.ok_or(TaskError::NetworkDown)?);
             }
+            // The claim may still commit, so the guard keeps it.
             Err(TaskError::Offline | TaskError::InDoubt(_) | TaskError::NetworkDown) => {}
+            // Any other result counts as a lost claim, which needs no release.
             Ok(_) | Err(_) => self.sent = None,
         }
         result
@@ -102,9 +111,11 @@ impl<'a> ClaimGuard<'a> {
 impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         let Some(sent) = &self.sent else { return };
+
         let client = self.client.clone();
         let claim = self.id;
         let read_version = sent.read_version;
+
         self.client.backend.subscription().network().spawn_cleanup(async move {
             let result = client.retry_while_offline(|| release(&client, claim, read_version)).await;
             if let Err(error) = result {
@@ -122,16 +133,22 @@ async fn release(
 ) -> Result<(), TaskError> {
     // A release that overtakes its claim does nothing, and the claim would then block the task.
     // Resending the claim orders the two: once one copy has been applied, the version check rejects
-    // all later ones. Skip this at feature level 1, which records a release as a failure: resending
-    // a lost claim would fail a task that was never claimed.
+    // all later ones.
+    //
+    // Skip this at feature level 1, which records a release as a failure: resending a lost claim
+    // would fail a task that was never claimed.
     if supports_release(client.backend.subscription().network()).await? {
-        match client.send_claim(claim, read_version).await? {
-            Response::Tasks(TasksResponse::RetryAfter { .. }) => return Ok(()),
-            response => drop(TaskReply::from_response(response)?),
+        let response = client.send_claim(claim, read_version).await?;
+        if matches!(response, Response::Tasks(TasksResponse::RetryAfter { .. })) {
+            // The task waits for a retry, so this claim does not hold it.
+            return Ok(());
         }
+        TaskReply::from_response(response)?;
     }
+
     let step = TaskStep::Release(Outcome::failed(NOT_STARTED));
-    client.commit(claim, Version::ZERO, step).await.map(drop)
+    client.commit(claim, Version::ZERO, step).await?;
+    Ok(())
 }
 
 /// Returns whether the cluster logs a release as such, rather than as a failure.
@@ -139,6 +156,7 @@ async fn supports_release(network: &Network) -> Result<bool, TaskError> {
     if known_level(network.client()) > level::INITIAL {
         return Ok(true);
     }
+
     for _ in 0..LEVEL_POLLS_MAX {
         match network.upgrade_status().await {
             Ok(status) if status.level > level::INITIAL => return Ok(true),

@@ -42,8 +42,10 @@ pub trait TaskService {
     /// Returns the identity that operations are attributed to.
     fn caller(&self) -> &str;
 
+    /// Generates a random ID for a claim or another step.
     fn new_claim_id(&self) -> ClaimId;
 
+    /// Sends a query and waits for its response.
     fn query(
         &self,
         query: TasksQuery,
@@ -66,6 +68,7 @@ pub async fn page_at<B: TaskService>(
     let mut page = Vec::new();
     let mut cursor = Some(from.to_string());
     let mut first_version = None;
+
     while page.len() < limit
         && let Some(next_name) = cursor.take()
     {
@@ -83,6 +86,8 @@ pub async fn page_at<B: TaskService>(
             _ => return Err(TaskError::Offline.into()),
         }
     }
+
+    // The leader's pages have their own size, so the last one may have exceeded the limit.
     if let Some(first_excess) = page.get(limit) {
         cursor = Some(first_excess.name.clone());
         page.truncate(limit);
@@ -90,6 +95,7 @@ pub async fn page_at<B: TaskService>(
     Ok((page, cursor, first_version.unwrap_or_default()))
 }
 
+/// Returns the audit history of the backend's namespace.
 pub async fn history<B: TaskService>(backend: &B) -> Result<Vec<HistoryEntry>, B::Error> {
     match backend.query(TasksQuery::History).await? {
         TasksResponse::History { history, .. } => {
@@ -103,7 +109,9 @@ pub async fn history<B: TaskService>(backend: &B) -> Result<Vec<HistoryEntry>, B
 pub enum TaskClaim<A = task::AttemptRow> {
     /// The claim succeeded.
     Here(A),
+    /// Another process is running the task, or it has ended.
     Elsewhere(Box<Status>),
+    /// The last attempt failed, and the next one may be claimed after this backoff.
     RetryAfter(Duration),
 }
 
@@ -159,11 +167,14 @@ impl TaskClient {
         self.backend.renew(&self.name, claim, None).await
     }
 
+    /// Waits until the task has ended or is abandoned, through any outage.
     pub(super) async fn wait(&self) -> Result<Status, TaskError> {
         self.check()?;
+
         let subscription = self.backend.subscription();
         let mut watcher = NameWatcher::new(subscription);
         let mut backoff = Backoff::AFTER_TIMEOUT;
+
         loop {
             let known = self.known_version();
             let status = match self.status().await {
@@ -172,26 +183,30 @@ impl TaskClient {
                 }
                 Ok(status) => status,
                 Err(TaskError::Offline) => {
-                    let backoff = subscription.network().back_off(&mut backoff);
-                    subscription.unless_down(backoff).await?;
+                    let delay = subscription.network().back_off(&mut backoff);
+                    subscription.unless_down(delay).await?;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
+
             // Also poll, because the leader detects missed heartbeats only when queried, and the
             // voter that serves the subscription may have stalled.
             let poll_interval = Duration::from_millis(match &status {
                 Some(status) if status.state == State::Running => HEARTBEAT_INTERVAL_MS,
                 _ => LIVENESS_TIMEOUT_MS,
             });
+
             let version = status.map_or(known, |status| status.version.max(known));
-            (watcher.wait_for_change(&self.name, version, poll_interval)).await?;
+            watcher
+                .wait_for_change(&self.name, version, poll_interval)
+                .await?;
         }
     }
 
     /// Returns a version of the namespace that every later read of the task reflects, so any change
-    /// that such a read misses has a greater one. It is at least 1, which voters report for a task
-    /// that has never existed.
+    /// that such a read misses has a greater version. The result is at least 1, because that is the
+    /// version that voters report for a task that has never existed.
     pub(super) fn known_version(&self) -> Version {
         let view = self.backend.subscription().view();
         view.cached_version().max(Version::new(1))
@@ -220,6 +235,7 @@ impl<B: TaskService> TaskClient<B> {
         mut before_send: impl FnMut(Version) -> Result<(), TaskError>,
     ) -> Result<TaskClaim, B::Error> {
         self.check()?;
+
         for _ in 0..CONFLICT_RETRIES_MAX {
             let (version, observed) = self.read().await?;
             let is_taken = |current: &&ObservedTask| {
@@ -237,17 +253,21 @@ impl<B: TaskService> TaskClient<B> {
             if let Some(observed) = observed.as_deref().filter(is_taken) {
                 return Ok(TaskClaim::Elsewhere(Box::new(self.status_of(observed))));
             }
+
             before_send(version)?;
             let response = self.send_claim(claim, version).await;
             if let Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms })) = response {
                 return Ok(TaskClaim::RetryAfter(Duration::from_millis(wait_ms)));
             }
+
             let reply = match response.and_then(Self::reply_of) {
+                // The claim was sent, so it may still commit.
                 Err(error) if error.as_task_error() == Some(&TaskError::Offline) => {
                     return Err(TaskError::InDoubt(claim).into());
                 }
                 reply => reply?,
             };
+
             let attempt = reply.task.and_then(|task| task.base.attempt);
             match (reply.refusal, attempt) {
                 (None, Some(attempt)) => return Ok(TaskClaim::Here(attempt)),
@@ -270,6 +290,7 @@ impl<B: TaskService> TaskClient<B> {
         self.backend.commit(command).await
     }
 
+    /// Records the outcome of the attempt with this claim.
     pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, B::Error> {
         let step = TaskStep::Finish(outcome.truncated(REASON_BYTES_MAX));
         let reply = self.commit(claim, Version::ZERO, step).await?;
@@ -289,11 +310,14 @@ impl<B: TaskService> TaskClient<B> {
     pub async fn release(&self, claim: ClaimId, outcome: Outcome) -> Result<bool, B::Error> {
         let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
         let reply = self.commit(claim, Version::ZERO, step).await?;
+
         let last_attempt = reply.task.and_then(|row| row.base.attempt);
         let end = last_attempt
             .filter(|last| last.claim == claim)
             .and_then(|attempt| attempt.end);
-        Ok(!end.is_some_and(|end| matches!(end.result, task::AttemptResult::Ended(_))))
+        let has_outcome =
+            end.is_some_and(|end| matches!(end.result, task::AttemptResult::Ended(_)));
+        Ok(!has_outcome)
     }
 
     /// Returns the status that [`create`](Self::create) would give the task, without its versions,
@@ -314,6 +338,7 @@ impl<B: TaskService> TaskClient<B> {
         self.status_after_commit(task.into())
     }
 
+    /// Creates the task without claiming it.
     pub async fn create(&self, metadata: TaskMetadata) -> Result<Status, B::Error> {
         self.check()?;
         let step = if metadata == TaskMetadata::default() {
@@ -321,6 +346,7 @@ impl<B: TaskService> TaskClient<B> {
         } else {
             TaskStep::CreateWith(self.spec, metadata)
         };
+
         let reply = self.commit_with_retry(step).await?;
         match (reply.refusal, reply.task) {
             (None, Some(task)) => Ok(self.status_after_commit(task)),
@@ -342,11 +368,13 @@ impl<B: TaskService> TaskClient<B> {
     ) -> Result<Option<Status>, B::Error> {
         let metadata = desired.metadata.clone();
         metadata.check().map_err(invalid)?;
+
         let step = if desired.ttl == current.ttl {
             TaskStep::SetMetadata(metadata)
         } else {
             TaskStep::Update(desired.ttl.map(|ttl| ttl.as_millis() as u64), metadata)
         };
+
         let id = self.backend.new_claim_id();
         let reply = self.commit(id, current.version, step).await?;
         match (reply.refusal, reply.task) {
@@ -371,11 +399,14 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
+    /// Deletes the task, and returns whether it existed.
     pub async fn delete(&self) -> Result<bool, B::Error> {
         self.check()?;
-        if self.read().await?.1.is_none() {
+        let (_, observed) = self.read().await?;
+        if observed.is_none() {
             return Ok(false);
         }
+
         self.commit_with_retry(TaskStep::Delete).await?;
         Ok(true)
     }
@@ -397,6 +428,7 @@ impl<B: TaskService> TaskClient<B> {
     ) -> Result<Status, B::Error> {
         self.check()?;
         check_outcome(&outcome).map_err(invalid)?;
+
         let (version, observed) = self.read().await?;
         let Some(status) = observed.map(|observed| self.status_of(&observed)) else {
             return Err(TaskError::Missing.into());
@@ -404,6 +436,7 @@ impl<B: TaskService> TaskClient<B> {
         if status.state != State::Abandoned && !is_claim_orphaned {
             return Err(TaskError::NotAbandoned(Box::new(status)).into());
         }
+
         // A resolution applies to this attempt only, so a conflict is not retried.
         let id = self.backend.new_claim_id();
         let step = TaskStep::Resolve(outcome);
@@ -417,6 +450,7 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
+    /// Validates the task's name, the caller's identity and the spec.
     pub(super) fn check(&self) -> Result<(), TaskError> {
         check_name(&self.name).map_err(invalid)?;
         check_actor(self.backend.caller()).map_err(invalid)?;
@@ -432,6 +466,7 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
+    /// Builds a command for this task. Its time is left at zero, because the leader stamps it.
     fn command(&self, id: ClaimId, read_version: Version, step: TaskStep) -> TaskCommand {
         TaskCommand {
             task: self.name.clone(),
@@ -452,10 +487,8 @@ impl<B: TaskService> TaskClient<B> {
         step: TaskStep,
     ) -> Result<TaskReply, B::Error> {
         self.check()?;
-        let response = self
-            .backend
-            .commit(self.command(id, read_version, step))
-            .await?;
+        let command = self.command(id, read_version, step);
+        let response = self.backend.commit(command).await?;
         Self::reply_of(response)
     }
 

@@ -25,8 +25,8 @@ use crate::executor::timeout;
 /// How long a status query may take. If the leader exceeds it, the node falls back to a stale read.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a stale read that has found no success is not repeated. Without a quorum, only another
-/// voter could give a different response.
+/// How long an observer waits before it repeats a stale read that has found no success. Without a
+/// quorum, only another voter could give a different response.
 const STALE_READ_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The advice appended to the message of a failed task.
@@ -103,6 +103,7 @@ fn describe_status(status: &Status) -> String {
     }
 }
 
+/// Runs the task until it has succeeded on some node, or until another attempt would not help.
 pub(super) async fn ensure<T, E, F, Fut>(
     client: &TaskClient,
     mut options: RunOptions,
@@ -118,21 +119,25 @@ where
         .and_then(|timeout| Instant::now().checked_add(timeout));
     let time_left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let has_timed_out = || time_left() == Some(Duration::ZERO);
+
     // Reuse one claim ID until an action starts, because a claim may commit although its response
     // is lost.
     let mut guard = ClaimGuard::new(client);
     let network = client.backend.subscription().network();
     let mut backoff = Backoff::AFTER_TIMEOUT;
     let mut stale_read_at = None;
+
     client.check()?;
     let result = loop {
         match has_succeeded(client).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
             Err(RequestError::QueueFull) => return Err(TaskError::Busy.into()),
+            // The leader did not respond, but an earlier success may be known without it.
             Err(_) if has_succeeded_stale(client, &mut stale_read_at).await => return Ok(()),
             Err(_) => {}
         }
+
         let remaining = time_left();
         options.timeout = remaining;
         let result = run(client, &mut options, &mut guard, &mut action).await;
@@ -144,12 +149,15 @@ where
                 if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
             _ => break result,
         }
+
+        // The time is checked as of before `run`, so a last try follows the final backoff.
         if remaining == Some(Duration::ZERO) || network.permanent_fault().is_some() {
             break result;
         }
         let backoff_max = time_left().unwrap_or(Duration::MAX);
         let _ = timeout(backoff_max, network.back_off(&mut backoff)).await;
     };
+
     match result.map_err(|error| guard.hand_over_if_in_doubt(error))? {
         // The node can no longer record the success, so other replicas would see an abandoned task.
         Ran::Here(Here {
@@ -157,12 +165,16 @@ where
             status: None,
             ..
         }) if client.backend.subscription().is_down() => Err(TaskError::NetworkDown.into()),
-        Ran::Here(here) => here.result.map(drop).map_err(EnsureError::Failed),
+        Ran::Here(here) => match here.result {
+            Ok(_) => Ok(()),
+            Err(error) => Err(EnsureError::Failed(error)),
+        },
         Ran::Elsewhere(status) if status.state == State::Succeeded => Ok(()),
         Ran::Elsewhere(status) => Err(EnsureError::Elsewhere(status)),
     }
 }
 
+/// Returns whether the task waits for a retry after the attempt that ran here.
 fn is_pending<T, E>(here: &Here<T, E>) -> bool {
     let status = here.status.as_ref();
     status.is_some_and(|status| status.state == State::Pending)
@@ -171,13 +183,16 @@ fn is_pending<T, E>(here: &Here<T, E>) -> bool {
 /// Checks with the leader whether the task has succeeded.
 async fn has_succeeded(client: &TaskClient) -> Result<bool, RequestError> {
     let subscription = client.backend.subscription();
-    let (group, task) = (subscription.group(), client.name.clone());
+    let group = subscription.group();
+    let task = client.name.clone();
     let query = TasksQuery::Get { task };
     let body = RequestBody::Tasks { group, query };
     let request = subscription.request_until(body, Instant::now() + STATUS_TIMEOUT);
+
     let TasksResponse::Task { version, observed } = request.await? else {
         return Err(RequestError::NO_RESPONSE);
     };
+
     subscription.observe_version(version, None);
     Ok(observed.is_some_and(|observed| client.status_of(&observed).state == State::Succeeded))
 }
@@ -186,24 +201,30 @@ async fn has_succeeded(client: &TaskClient) -> Result<bool, RequestError> {
 /// `read_at` is when such a read last got a response.
 async fn has_succeeded_stale(client: &TaskClient, read_at: &mut Option<Instant>) -> bool {
     let subscription = client.backend.subscription();
-    // A voter reads its own state, which costs little.
+    // Only an observer limits its reads. A voter reads its own state, which costs little.
     let is_voter = subscription.network().client().is_voter();
     if !is_voter && read_at.is_some_and(|at| at.elapsed() < STALE_READ_INTERVAL) {
         return false;
     }
-    let (group, name) = (subscription.group(), client.name.clone());
+
+    let group = subscription.group();
+    let name = client.name.clone();
     let body = RequestBody::Read {
         as_of: AsOf::AtLeast(subscription.view().cached_version()),
         query: StateQuery::Task { group, name },
     };
+
     let request = subscription.request_until(body, Instant::now() + STATUS_TIMEOUT);
     let Ok(TasksResponse::Task { observed, .. }) = request.await else {
         return false;
     };
     *read_at = Some(Instant::now());
+
+    // A stale read also returns a task whose TTL has passed, so check that by this node's clock.
     let now_ms = subscription.network().clock().now_ms();
     let observed = observed.filter(|observed| !observed.task.is_expired(now_ms));
     let has_succeeded = observed.is_some_and(|it| client.status_of(&it).state == State::Succeeded);
+
     if has_succeeded {
         tracing::info!(
             name = client.name,

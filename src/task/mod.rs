@@ -215,6 +215,7 @@ impl Tasks {
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
         let node = network.node_id();
         let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
+
         let group = GroupId::of_tasks(namespace.as_ref());
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
         Self {
@@ -259,7 +260,8 @@ impl Tasks {
     ///
     /// This method is cancel safe.
     pub async fn list(&self) -> Result<Vec<Status>, TaskError> {
-        Ok(self.page("", usize::MAX).await?.0)
+        let (statuses, _) = self.page("", usize::MAX).await?;
+        Ok(statuses)
     }
 
     /// Returns up to `limit` tasks in name order, starting at `from`, and the name at which the
@@ -289,12 +291,14 @@ impl Tasks {
         from: &str,
         limit: usize,
     ) -> Result<(Vec<Status>, Option<String>, Version), TaskError> {
-        // The leader's refusal would be reported as `Offline`, which invites a retry.
+        // Validate here, because the leader's refusal would be reported as `Offline`, which invites
+        // a retry.
         let first_page = RequestBody::Tasks {
             group: self.group_id(),
             query: TasksQuery::Page { from: from.into() },
         };
         first_page.validate().map_err(error::invalid)?;
+
         page_at(self, from, limit).await
     }
 
@@ -360,6 +364,7 @@ impl Tasks {
                 process,
             },
         };
+
         match self.query(query).await? {
             TasksResponse::Renewed(is_running) => Ok(is_running),
             _ => Err(TaskError::Offline),
@@ -385,6 +390,7 @@ impl TaskService for Tasks {
             .subscription()
             .request(RequestBody::Tasks { group, query })
             .await?;
+
         if let TasksResponse::Task { version, .. } = &response {
             self.subscription().observe_version(*version, None);
         }
@@ -393,6 +399,7 @@ impl TaskService for Tasks {
 
     async fn commit(&self, command: TaskCommand) -> Result<Response, TaskError> {
         let response = self.subscription().commit(Op::Task(command)).await?;
+
         if let Response::Committed { reply, .. } = &response {
             self.subscription().observe_version(reply.version, None);
         }

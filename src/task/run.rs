@@ -37,7 +37,7 @@ pub(super) struct RunOptions {
     /// Bounds the wait for other processes.
     pub(super) timeout: Option<Duration>,
     pub(super) reset: PendingReset,
-    /// The action can be called only once.
+    /// Whether the action can be called only once.
     pub(super) is_single_attempt: bool,
 }
 
@@ -58,12 +58,12 @@ async fn apply_pending_reset(
     reset: &mut PendingReset,
 ) -> Result<(), TaskError> {
     if let PendingReset::IfFailed = reset {
-        let failed = client
-            .status()
-            .await?
-            .filter(|status| status.state == State::Failed);
-        *reset = failed.map_or(PendingReset::No, |status| PendingReset::At(status.version));
+        *reset = match client.status().await? {
+            Some(status) if status.state == State::Failed => PendingReset::At(status.version),
+            _ => PendingReset::No,
+        };
     }
+
     if let PendingReset::At(read_version) = *reset {
         client
             .commit(client.backend.new_claim_id(), read_version, TaskStep::Reset)
@@ -97,6 +97,7 @@ where
 {
     client.check()?;
     apply_pending_reset(client, &mut options.reset).await?;
+
     // A deadline that overflows `Instant` counts as no deadline.
     let new_deadline = || {
         options
@@ -107,6 +108,7 @@ where
     // The result of this process's last attempt, if the task will be retried.
     let mut last_result = None;
     let mut watcher = NameWatcher::new(client.backend.subscription());
+
     loop {
         let known = client.known_version();
         let claimed = match guard.claim().await {
@@ -119,6 +121,8 @@ where
             Err(error) => return last_result.unwrap_or(Err(error)),
             Ok(claimed) => claimed,
         };
+
+        // Run the action, or find out how long to wait before the next claim.
         let (delay, status) = match claimed {
             Claimed::Here(attempt) => {
                 // No await may separate this from the call of the action: a cancellation there
@@ -128,6 +132,8 @@ where
                 if !will_retry || options.is_single_attempt {
                     return result;
                 }
+
+                // The timeout bounds the wait for others, so it restarts after an attempt here.
                 last_result = Some(result);
                 deadline = new_deadline();
                 continue;
@@ -145,7 +151,10 @@ where
                 }
             },
         };
+
+        // Without a status, the task has been removed meanwhile and can be claimed anew.
         let Some(status) = status else { continue };
+
         let mut delay = delay.max(Duration::from_millis(1));
         if let Some(deadline) = deadline {
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -154,6 +163,7 @@ where
             }
             delay = delay.min(remaining);
         }
+
         let changed = watcher.wait_for_change(&client.name, status.version.max(known), delay);
         // Whether the wait times out or not, the next iteration reads the task again.
         if let Err(error) = changed.await {
@@ -183,6 +193,7 @@ where
         work,
     };
     let (action_result, outcome) = Call::user_code(attempt.run(action)).await;
+
     let status_rx = running.finish(outcome);
     let status = match timeout(RECORD_TIMEOUT, status_rx).await {
         Ok(Ok(status)) => status,
@@ -194,6 +205,7 @@ where
             None
         }
     };
+
     let will_retry = status.as_ref().is_some_and(|status| {
         status.state == State::Pending && matches!(status.policy, Policy::AtLeastOnce { .. })
     });
@@ -204,6 +216,7 @@ where
             attempt,
         })
     });
+
     (ran, will_retry)
 }
 
@@ -221,7 +234,10 @@ impl RunningAttempt<'_> {
     /// Records the outcome in a background task, which outlives a canceled caller.
     fn finish(&mut self, outcome: Outcome) -> oneshot::Receiver<Option<Status>> {
         let recording = record_outcome(self.client.clone(), self.claim, outcome);
-        let (heartbeats, _work) = (self.heartbeats.take(), self.work.take());
+        let heartbeats = self.heartbeats.take();
+        // A shutdown keeps waiting for this token until it waits for the task below instead.
+        let _work = self.work.take();
+
         let (tx, rx) = oneshot::channel();
         self.client
             .backend
@@ -230,6 +246,8 @@ impl RunningAttempt<'_> {
             .spawn_cleanup(async move {
                 // The caller may be gone.
                 let _ = tx.send(recording.await);
+                // The heartbeats continue until here, so that a slow commit does not make the
+                // attempt look abandoned.
                 drop(heartbeats);
             });
         rx

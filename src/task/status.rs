@@ -73,6 +73,7 @@ impl Status {
         let heartbeat_age = Duration::from_millis(observed.heartbeat_age_ms);
         let attempt = task.attempt.as_ref();
         let end = attempt.and_then(|attempt| attempt.end.as_ref());
+
         Self {
             name,
             generation: task.generation,
@@ -124,6 +125,7 @@ impl Status {
             Some(Outcome::Succeeded { code }) => format!("exit code {code}"),
             None => String::new(),
         };
+
         let (reason, message) = match self.state {
             State::Pending if self.executed() => (
                 "Retrying",
@@ -138,6 +140,7 @@ impl Status {
                 format!("{executor} has stopped reporting"),
             ),
         };
+
         let condition = |kind, holds| Condition {
             kind,
             holds,
@@ -173,6 +176,7 @@ pub struct Condition {
     pub message: String,
 }
 
+/// Derives the public state. Abandonment is not stored, but follows from the heartbeat age.
 fn state_of(task: &task::TaskRow, heartbeat_age: Duration) -> State {
     match (task.phase(), task.spec.policy) {
         (TaskPhase::Pending | TaskPhase::Waiting, _) => State::Pending,

@@ -29,7 +29,8 @@ pub struct TasksDelta {
     pub version: Version,
     /// The version of its last removal, which may be older than the delta.
     pub removed: Version,
-    /// Only the leader detects missed heartbeats, so none of these is abandoned.
+    /// The tasks that have changed. None shows as abandoned, because only the leader detects missed
+    /// heartbeats.
     pub changed: Vec<Status>,
     /// The names of all tasks, if one may have been removed.
     pub remaining: Option<BTreeSet<String>>,
@@ -82,6 +83,7 @@ impl VoterTasks {
         let query = TasksQuery::Get { task: name.clone() };
         let deadline = Instant::now() + self.network.write_timeout();
         let request = RequestBody::Tasks { group, query };
+
         match self.network.client().request(request, deadline).await? {
             Response::Tasks(TasksResponse::Task { observed, .. }) => {
                 Ok(observed.map(|observed| Status::new(name, &observed)))
@@ -96,6 +98,7 @@ fn read_deltas<R: Rows>(
     mut versions: BTreeMap<GroupId, Version>,
     reads_all: bool,
 ) -> Result<Vec<TasksDelta>, R::Error> {
+    // Replace the requested namespaces by all that have changed. An unknown one starts at zero.
     if reads_all {
         let known = std::mem::take(&mut versions);
         for (group, version) in listing::namespaces(rows)? {
@@ -105,16 +108,19 @@ fn read_deltas<R: Rows>(
             }
         }
     }
+
     let status_of = |(name, row)| Status::new(name, &ObservedTask::from_row(row));
     let mut deltas = Vec::new();
     for (group, after) in versions {
-        deltas.extend(listing::delta(rows, group, after)?.map(|delta| TasksDelta {
-            group,
-            version: delta.version,
-            removed: delta.removed,
-            changed: delta.changed.into_iter().map(status_of).collect(),
-            remaining: delta.remaining,
-        }));
+        if let Some(delta) = listing::delta(rows, group, after)? {
+            deltas.push(TasksDelta {
+                group,
+                version: delta.version,
+                removed: delta.removed,
+                changed: delta.changed.into_iter().map(status_of).collect(),
+                remaining: delta.remaining,
+            });
+        }
     }
     Ok(deltas)
 }

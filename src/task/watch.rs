@@ -72,6 +72,7 @@ impl TaskChanges {
         }
     }
 
+    /// Waits for the next change.
     pub(crate) async fn next(&mut self) -> Result<TaskChange, TaskError> {
         let tasks = self.tasks.clone();
         let mut watcher = KeyWatcher::new(tasks.subscription(), None);
@@ -83,6 +84,7 @@ impl TaskChanges {
                 };
                 return Ok(change);
             }
+
             watcher.break_or_wait(self.fetch().await).await?;
         }
     }
@@ -92,6 +94,7 @@ impl TaskChanges {
         let group = self.tasks.subscription().group();
         let after = self.cursor;
         let query = StateQuery::TaskChanges { group, after };
+
         match self.tasks.subscription().read_monotonic(query).await? {
             Response::Tasks(TasksResponse::Changes(task::ChangedTasks {
                 mut tasks,
@@ -100,10 +103,13 @@ impl TaskChanges {
             })) if upto > self.cursor => {
                 let removed_names = self.find_removed(removed, upto).await?;
                 self.cursor = upto;
+
                 // The page may still contain tasks whose TTL has expired.
                 tasks.retain(|(name, _)| !removed_names.contains(name));
+
                 // Keep log order, because a client that disconnects resumes after the last version
-                // it received.
+                // that it received. Only the latest removal has a known version, so all removals
+                // are placed there.
                 let removal_index = tasks.partition_point(|(_, task)| task.version() < removed);
                 let after_removal = tasks.split_off(removal_index);
                 self.buffer.extend(tasks.into_iter().map(into_change));
@@ -128,10 +134,12 @@ impl TaskChanges {
         if removed <= self.removal_cursor {
             return Ok(removed_names);
         }
+
         if !self.live_names.is_empty() {
             let existing = list_names(&self.tasks).await?;
             removed_names.extend(self.live_names.difference(&existing).cloned());
         }
+
         // Cap at `upto`, because a lagging voter may later return a task that was removed after
         // this page.
         self.removal_cursor = self.removal_cursor.max(removed.min(upto));
@@ -139,6 +147,7 @@ impl TaskChanges {
     }
 }
 
+/// Returns the names of all tasks in the namespace.
 pub(crate) async fn list_names(tasks: &Tasks) -> Result<BTreeSet<String>, TaskError> {
     let statuses = tasks.list().await?.into_iter();
     Ok(statuses.map(|status| status.name).collect())
