@@ -28,13 +28,13 @@ pub use local::{ClaimLocks, LocalState, is_corruption};
 // The processes of a command.
 pub mod supervisor {
     pub use crate::supervisor::{
-        Entry, LookError, MARKER_ENV, Process, SETTLE_TIMEOUT, STOP_WORK_SIGNAL, SUPERVISOR_THREAD,
+        Entry, MARKER_ENV, Process, SETTLE_TIMEOUT, STOP_WORK_SIGNAL, SUPERVISOR_THREAD, ScanError,
         Work, describe, exempt_this_process, has_proc,
     };
 }
 
 // Jobs.
-pub use crate::job::command::{BEFORE_SPAWN, OUTER_CLUSTER};
+pub use crate::job::action::command::{BEFORE_SPAWN, OUTER_CLUSTER};
 pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name};
 pub use crate::job::new_job::NewJob;
 pub use crate::job::view::{ExecutionView, JobView};
@@ -79,7 +79,7 @@ pub use crate::job::json::without_rust_types;
 pub use crate::sync::lock;
 
 pub mod crypto {
-    pub use crate::job::crypto::provider;
+    pub use crate::job::action::crypto::provider;
 }
 
 pub mod duration {

@@ -115,7 +115,7 @@ pub enum BackupError {
     #[error("the file is corrupt, or is not a backup: {0}")]
     Damaged(String),
     /// No voter could send all of its data.
-    #[error("no voter could send all of its data: try again when a majority of them is up")]
+    #[error("no voter could send all of its data: try again when a quorum is up")]
     Offline,
     /// A voter cannot read or send its data. Another voter may be able to.
     #[error("a voter cannot send its data: {0}")]

@@ -12,9 +12,9 @@ use super::new_job::{
     self, HeaderValue, JobError, JobType, NewJob, OnFailure, OverlapType, Result, invalid,
 };
 use super::schedule::Schedule;
-use super::{duration, webhook};
+use super::{duration, notification::webhook};
 use crate::engine::state_machine::job::{
-    ARGUMENTS_MAX, Action, BaseSpec, Call, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
+    ARGUMENTS_MAX, Action, BaseSpec, HttpCall, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
     TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name,
 };
 use crate::engine::state_machine::task::Policy;
@@ -321,7 +321,7 @@ fn check_url(url: &str) -> std::result::Result<(), String> {
     Ok(())
 }
 
-fn build_call(fields: ActionFields, url: String) -> Result<Call> {
+fn build_call(fields: ActionFields, url: String) -> Result<HttpCall> {
     let method = fields.method.unwrap_or_else(|| "POST".into());
     if !METHODS.contains(&method.as_str()) {
         let message = format!("{method:?} is not one of {}", METHODS.join(", "));
@@ -354,7 +354,7 @@ fn build_call(fields: ActionFields, url: String) -> Result<Call> {
         );
     }
 
-    Ok(Call {
+    Ok(HttpCall {
         method,
         url,
         headers,

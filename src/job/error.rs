@@ -16,7 +16,7 @@ pub enum JobsError {
     /// No leader responded, or confirmed the change, within the network's write timeout. The change
     /// may still commit, so read the job before you retry creating or running it.
     #[error(
-        "no majority of the voters responded; a requested change may still commit, so check the \
+        "no quorum responded; a requested change may still commit, so check the \
          job before you retry"
     )]
     Offline,

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::call::ActionRunner;
+use super::action::call::ActionRunner;
 use super::client::{CONFLICT_RETRIES_MAX, JobsClient};
 #[cfg(test)]
-use super::tick;
+use super::running::tick;
 use super::view::to_json;
 use super::{
-    Execution, JobError, JobId, JobsError, Status, StopError, document, stop, webhook, worker,
+    Execution, JobError, JobId, JobsError, Status, StopError, document, notification::webhook,
+    running::worker, stop,
 };
 use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::WatchKey;

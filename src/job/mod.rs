@@ -25,47 +25,29 @@
 //! # }
 //! ```
 
+pub(crate) mod action;
 mod blocked;
-mod call;
-mod changes;
 mod client;
-#[cfg_attr(not(unix), path = "no_command.rs")]
-pub(crate) mod command;
-pub(crate) mod crypto;
-mod delivery;
-mod dispatcher;
 mod document;
 pub(crate) mod duration;
 mod error;
 mod execution;
-mod executor;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod explain;
-mod failure_report;
 mod handle;
 mod headers;
-mod heartbeat;
 pub(crate) mod json;
 mod miss;
 pub(crate) mod new_job;
-mod notifier;
-mod outcome;
-mod plan;
-mod response;
+mod notification;
+mod running;
 mod schedule;
 mod status;
 mod stop;
-#[cfg(unix)]
-mod supervised;
-mod targets;
 #[cfg(test)]
 mod tests;
-mod tick;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod view;
-mod watchdog;
-mod webhook;
-mod worker;
 
 pub use document::check;
 pub use error::JobsError;
@@ -73,9 +55,9 @@ pub use execution::{Execution, State};
 pub use explain::explain;
 pub use handle::{Applied, Jobs};
 pub use new_job::JobError;
+#[cfg(test)]
+pub(crate) use running::tick::ClaimResult;
 pub use status::{NextRun, Status};
 pub use stop::StopError;
-#[cfg(test)]
-pub(crate) use tick::ClaimResult;
 
 pub use crate::engine::state_machine::job::{JobId, Slot, Tick, TickError};

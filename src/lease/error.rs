@@ -14,7 +14,7 @@ pub enum LeaseError {
     /// No leader responded within the write timeout. If the lease was acquired nonetheless, it is
     /// released in the background.
     #[error(
-        "no majority of the voters is reachable, so do not rely on the lease, which may stay held \
+        "no quorum is reachable, so do not rely on the lease, which may stay held \
          until its release commits or its TTL ends: find the cause with `once status` or \
          Network::status, then try again"
     )]

@@ -53,7 +53,7 @@ pub(crate) struct Target {
 
 impl LeasePool {
     pub(crate) fn of(network: &Network, namespace: &str) -> Self {
-        let shared = network.initializer_leases(|| {
+        let shared = network.reservation_leases(|| {
             let leases = Leases::new(network, namespace).derive(|options| {
                 options.release_delay = Some(RELEASE_DELAY);
                 options.session_acquisitions_max = SESSION_ACQUISITIONS_MAX;

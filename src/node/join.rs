@@ -27,7 +27,7 @@ pub async fn briefly(
 
     let mut builder =
         NetworkBuilder::from_ticket(ticket).write_timeout_ms(write_timeout.as_millis() as u64);
-    builder.link_config = LinkConfig::ephemeral_type();
+    builder.link_config = LinkConfig::short_lived();
     builder.relay = relay.map(Ok);
     builder.start().await
 }

@@ -34,7 +34,7 @@ pub enum MembersError {
     Refused(#[from] MembersRefused),
     /// No leader responded within the write timeout. A change may still take effect, so retry it.
     #[error(
-        "no majority of the voters is reachable; find the cause with `once status` or \
+        "no quorum is reachable; find the cause with `once status` or \
          Network::status, then try again"
     )]
     Offline,

@@ -560,11 +560,11 @@ impl Network {
 
     /// Returns the leases that this node's exclusive initializers share, calling `open` if no
     /// initializer is using them. The node holds them only weakly, because they keep it alive.
-    pub(crate) fn initializer_leases<T: Any + Send + Sync>(
+    pub(crate) fn reservation_leases<T: Any + Send + Sync>(
         &self,
         open: impl FnOnce() -> Arc<T>,
     ) -> Arc<T> {
-        let mut current = lock(&self.node.initializer_leases);
+        let mut current = lock(&self.node.reservation_leases);
         let in_use = current.as_ref().and_then(Weak::upgrade);
         if let Some(Ok(leases)) = in_use.map(Arc::downcast) {
             return leases;

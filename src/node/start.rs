@@ -93,7 +93,7 @@ pub(crate) struct Node {
 
     pub(super) drain: Arc<Drain>,
     /// The leases of the reservations, whose type belongs to a higher layer.
-    pub(super) initializer_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    pub(super) reservation_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     /// Counts the calls that are backing off: see `retries`.
     pub(super) calls_in_backoff: TaskTracker,
 
@@ -175,7 +175,7 @@ impl Node {
             job_rules: config.job_rules,
             drain: Drain::new(config.shutdown_grace, node_state.clone(), &links),
             state: node_state,
-            initializer_leases: Mutex::default(),
+            reservation_leases: Mutex::default(),
             calls_in_backoff: TaskTracker::new(),
             ticket: config.ticket,
             store,

@@ -26,7 +26,7 @@ pub enum TicketsError {
     /// No quorum responded within the write timeout. A revocation may still take effect, so retry
     /// it.
     #[error(
-        "no majority of the voters is reachable; find the cause with `once status` or \
+        "no quorum is reachable; find the cause with `once status` or \
          Network::status, then try again"
     )]
     Offline,

@@ -76,7 +76,7 @@ pub enum UpgradeError {
     /// No leader responded in time. The upgrade may still be finalized, so retry, and do not roll
     /// back before you have a result.
     #[error(
-        "no majority of the voters is reachable; try again, and keep the new release on all \
+        "no quorum is reachable; try again, and keep the new release on all \
          voters until you have a result"
     )]
     Offline,

@@ -27,7 +27,7 @@ pub enum Error<T> {
     ///
     /// The write **may still win**. It is safe to retry.
     #[error(
-        "no majority of the voters confirmed the write in time; it may still win: write the same \
+        "no quorum confirmed the write in time; it may still win: write the same \
          value again (Network::status shows an outage or an overload)"
     )]
     Offline(T),
@@ -55,7 +55,7 @@ pub enum ClaimError<T> {
     /// only by [`get_or_init`](crate::Once::get_or_init) and
     /// [`get_or_try_init`](crate::Once::get_or_try_init).
     #[error(
-        "no majority of the voters responded in time, so the initializer did not run; find the \
+        "no quorum responded in time, so the initializer did not run; find the \
          cause with Network::status, then try again"
     )]
     Unreached,
@@ -78,12 +78,10 @@ pub enum ClaimError<T> {
 
 fn describe_unconfirmed_claim(cause: &OfflineCause) -> String {
     match cause {
-        OfflineCause::NoResponse => {
-            "no majority of the voters confirmed the claim in time; it may \
+        OfflineCause::NoResponse => "no quorum confirmed the claim in time; it may \
             still win: call claim() again with the returned Pending (Network::status shows an \
             outage or an overload)"
-                .into()
-        }
+            .into(),
         OfflineCause::Overloaded => "this node is overloaded; the claim may still win: call \
             claim() again with the returned Pending"
             .into(),
@@ -203,7 +201,7 @@ pub(super) fn write_causes(f: &mut fmt::Formatter<'_>, error: &BoxError) -> fmt:
 pub enum ReserveError {
     /// No quorum responded within the write timeout. `reserve` waits instead.
     #[error(
-        "no majority of the voters responded in time, so nothing is reserved; try again \
+        "no quorum responded in time, so nothing is reserved; try again \
          (Network::status shows an outage or an overload)"
     )]
     Offline,
@@ -272,7 +270,7 @@ impl ReserveError {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// No quorum responded within the write timeout. `wait` never returns this error.
-    #[error("no majority of the voters responded in time; see Network::status, then try again")]
+    #[error("no quorum responded in time; see Network::status, then try again")]
     Offline,
     /// The cell is decided, but its value cannot be decoded as a `T`.
     #[error("{0}")]

@@ -52,7 +52,7 @@ const SUSPEND_ROUNDS_MAX: usize = 16;
 
 /// Why a walk or a search has not seen all processes.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum LookError {
+pub enum ScanError {
     /// A file could not be read, for example because no descriptor is free.
     #[error("cannot read /proc: {0}; check the limits on open files and memory")]
     Unreadable(#[source] Arc<io::Error>),
@@ -61,7 +61,7 @@ pub enum LookError {
     TimedOut,
 }
 
-impl From<io::Error> for LookError {
+impl From<io::Error> for ScanError {
     fn from(error: io::Error) -> Self {
         Self::Unreadable(Arc::new(error))
     }
@@ -86,7 +86,7 @@ impl Work {
 
     /// Tracks the only command of a subreaper. Call it before the command is spawned, to exclude
     /// earlier children, such as the `tee` in `exec once run ... > >(tee log)`.
-    pub fn adopted(has_children: bool) -> Result<Self, LookError> {
+    pub fn adopted(has_children: bool) -> Result<Self, ScanError> {
         // Whatever a tree without a command finds now is unrelated to the command.
         let unrelated = BTreeSet::new();
         let earlier = Tree::new(Orphans::Adopted { unrelated }, None);
@@ -110,7 +110,7 @@ impl Work {
     }
 
     /// Scans the host once for any number of calls to [`recovered`](Self::recovered).
-    pub(crate) fn scan_host_blocking() -> Result<Arc<Candidates>, LookError> {
+    pub(crate) fn scan_host_blocking() -> Result<Arc<Candidates>, ScanError> {
         search_blocking(Self::recovery_query(0), None)
     }
 
@@ -128,7 +128,7 @@ impl Work {
         marker: &str,
         command: Option<Process>,
         host: &Candidates,
-    ) -> Result<Option<Self>, LookError> {
+    ) -> Result<Option<Self>, ScanError> {
         let orphans = Orphans::Marked {
             marker: marker.into(),
             query: Self::recovery_query(command.map_or(0, |command| command.started_at)),

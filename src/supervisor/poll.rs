@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::LookError;
+use super::ScanError;
 use super::procfs::Entry;
 use super::tree::Tree;
 
@@ -77,7 +77,7 @@ impl<'a> Poll<'a> {
 
     /// Searches in the first round, and when the work or its session seems to have ended. Until
     /// then, more processes would not change the decision to wait.
-    pub(super) fn search_if_needed(&mut self, deadline: Option<Instant>) -> Result<(), LookError> {
+    pub(super) fn search_if_needed(&mut self, deadline: Option<Instant>) -> Result<(), ScanError> {
         let tree = self.tree;
         let session = tree.session();
         let is_session_vacant = || session.is_some_and(|session| !tree.has_member_in(session));

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use nix::unistd::{Pid, getsid};
 
-use super::LookError;
+use super::ScanError;
 use super::marks::read_marker;
 use super::procfs::{self, Entry};
 use crate::sync::lock;
@@ -54,7 +54,7 @@ pub(super) struct Candidate {
 /// The result of a search, oldest process first.
 pub(crate) struct Candidates(pub(super) Vec<Candidate>);
 
-type SharedResult = OnceLock<Result<Arc<Candidates>, LookError>>;
+type SharedResult = OnceLock<Result<Arc<Candidates>, ScanError>>;
 
 #[derive(Default)]
 struct Queue {
@@ -83,7 +83,7 @@ static FINISHED: Condvar = Condvar::new();
 pub(super) fn search_blocking(
     query: Query,
     deadline: Option<Instant>,
-) -> Result<Arc<Candidates>, LookError> {
+) -> Result<Arc<Candidates>, ScanError> {
     let mut queue = lock(&QUEUE);
     let result = queue.request(query);
 
@@ -104,7 +104,7 @@ pub(super) fn search_blocking(
     };
     let waited = FINISHED.wait_timeout_while(queue, timeout, |_| result.get().is_none());
     drop(waited.unwrap_or_else(PoisonError::into_inner));
-    result.get().cloned().unwrap_or(Err(LookError::TimedOut))
+    result.get().cloned().unwrap_or(Err(ScanError::TimedOut))
 }
 
 /// Runs the requested searches until none is left.
@@ -112,7 +112,7 @@ fn serve() {
     let mut queue = lock(&QUEUE);
     while let Some((query, result)) = queue.next.take() {
         drop(queue);
-        let candidates = search(query).map(Arc::new).map_err(LookError::from);
+        let candidates = search(query).map(Arc::new).map_err(ScanError::from);
 
         queue = lock(&QUEUE);
         let _ = result.set(candidates);

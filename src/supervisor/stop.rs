@@ -22,7 +22,7 @@ use super::marks::STOP_WORK_SIGNAL;
 use super::poll::Poll;
 use super::procfs::{Entry, Process, describe, has_proc};
 use super::tree::{Member, Tree};
-use super::{LookError, signal_process};
+use super::{ScanError, signal_process};
 use crate::sync::lock;
 
 /// How long a nested `once` may outlive its killed work.
@@ -42,7 +42,7 @@ pub(super) struct Stop {
     /// The processes that have been signaled.
     ended: Mutex<BTreeMap<Process, Entry>>,
     /// Why the last round has not seen all processes.
-    error: Mutex<Option<LookError>>,
+    error: Mutex<Option<ScanError>>,
 }
 
 struct Beginning {
@@ -105,9 +105,9 @@ impl Stop {
     pub(super) fn explain_delay(&self, tree: &Tree) -> Option<String> {
         let members = tree.members();
         let error = match lock(&self.error).clone() {
-            Some(error @ LookError::Unreadable(_)) => Some(error),
+            Some(error @ ScanError::Unreadable(_)) => Some(error),
             // With no process to wait for, the stop is waiting for a search.
-            _ if members.is_empty() => Some(LookError::TimedOut),
+            _ if members.is_empty() => Some(ScanError::TimedOut),
             _ => None,
         };
         if let Some(error) = error {

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 
 use super::procfs::{self, Entry, Process, has_proc};
 use super::search::{Candidate, Candidates, Query, search_blocking};
-use super::{LookError, marks};
+use super::{ScanError, marks};
 use crate::sync::lock;
 
 pub(super) struct Tree {
@@ -100,7 +100,7 @@ impl Tree {
 
     /// Forgets the processes that have exited, and adds the descendants of the others. Gives up at
     /// `deadline`, but keeps what it has found.
-    pub(super) fn walk(&self, deadline: Option<Instant>) -> Result<(), LookError> {
+    pub(super) fn walk(&self, deadline: Option<Instant>) -> Result<(), ScanError> {
         let command = *lock(&self.command);
         if !has_proc() {
             self.probe_without_proc(command);
@@ -158,7 +158,7 @@ impl Tree {
 
     /// Adds the processes that a walk cannot reach. For a subreaper there are none, so it returns
     /// immediately, unless the kernel does not list children.
-    pub(super) fn search(&self, deadline: Option<Instant>) -> Result<(), LookError> {
+    pub(super) fn search(&self, deadline: Option<Instant>) -> Result<(), ScanError> {
         let query = match self.orphans {
             _ if !has_proc() => return Ok(()),
             Orphans::Adopted { .. } if procfs::lists_children() => return Ok(()),
@@ -179,7 +179,7 @@ impl Tree {
         &self,
         candidates: &Candidates,
         deadline: Option<Instant>,
-    ) -> Result<(), LookError> {
+    ) -> Result<(), ScanError> {
         // Parents come first, so one pass also finds the children of what it has found.
         let mut pids: BTreeSet<Pid> = lock(&self.known).keys().copied().collect();
         let mut roots = Vec::new();
@@ -215,7 +215,7 @@ impl Tree {
     }
 
     /// Adds `roots` and their descendants to the known processes, except the exempt ones.
-    fn add_trees(&self, roots: Vec<Entry>, deadline: Option<Instant>) -> Result<(), LookError> {
+    fn add_trees(&self, roots: Vec<Entry>, deadline: Option<Instant>) -> Result<(), ScanError> {
         let command = *lock(&self.command);
         let mut pending = VecDeque::from(roots);
         let mut visited = BTreeSet::new();
@@ -255,7 +255,7 @@ fn read_children(
     parent: Pid,
     threads: &[Pid],
     deadline: Option<Instant>,
-) -> Result<Vec<Entry>, LookError> {
+) -> Result<Vec<Entry>, ScanError> {
     let mut children = Vec::new();
     for pid in procfs::children(parent, threads)? {
         check_deadline(deadline)?;
@@ -271,9 +271,9 @@ fn read_children(
     Ok(children)
 }
 
-fn check_deadline(deadline: Option<Instant>) -> Result<(), LookError> {
+fn check_deadline(deadline: Option<Instant>) -> Result<(), ScanError> {
     match deadline {
-        Some(deadline) if Instant::now() >= deadline => Err(LookError::TimedOut),
+        Some(deadline) if Instant::now() >= deadline => Err(ScanError::TimedOut),
         _ => Ok(()),
     }
 }

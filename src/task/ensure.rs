@@ -228,7 +228,7 @@ async fn has_succeeded_stale(client: &TaskClient, read_at: &mut Option<Instant>)
     if has_succeeded {
         tracing::info!(
             name = client.name,
-            "no majority is reachable, but the task had already succeeded"
+            "no quorum is reachable, but the task had already succeeded"
         );
     }
     has_succeeded

@@ -17,7 +17,7 @@ pub enum TaskError {
     /// [`run`](super::Task::run), nothing was claimed. Any other operation may still commit, and is
     /// safe to retry.
     #[error(
-        "no majority of the voters is reachable; nothing was started here: find the cause with \
+        "no quorum is reachable; nothing was started here: find the cause with \
          `once status` or Network::status, then try again"
     )]
     Offline,

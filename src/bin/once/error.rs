@@ -41,7 +41,7 @@ pub(crate) struct CliError {
     pub(super) message: String,
     /// Whether a request got no response. The library's errors do not include the cause, so
     /// `with_reason` gets it from the node.
-    is_unanswered: bool,
+    got_no_response: bool,
 }
 
 /// The exit code of a subcommand that completed, or its error.
@@ -53,14 +53,14 @@ impl CliError {
         Self {
             code,
             message,
-            is_unanswered: false,
+            got_no_response: false,
         }
     }
 
     /// Creates the error for a request that got no response.
-    pub(super) fn unanswered(message: impl Into<String>) -> Self {
+    pub(super) fn no_response(message: impl Into<String>) -> Self {
         Self {
-            is_unanswered: true,
+            got_no_response: true,
             ..Self::new(UNAVAILABLE, message)
         }
     }
@@ -78,12 +78,12 @@ impl CliError {
         }
 
         let reason = match network.permanent_fault() {
-            Some(refusal) if self.is_unanswered => {
+            Some(refusal) if self.got_no_response => {
                 let message = format!("{refusal}. A change that was sent may still take effect");
                 return Self::new(UNAVAILABLE, message);
             }
             Some(refusal) => refusal,
-            None if self.is_unanswered => network.diagnose().reason(),
+            None if self.got_no_response => network.diagnose().reason(),
             None => network.diagnose().missing(),
         };
         if !reason.is_empty() && reason != self.message {
@@ -128,7 +128,7 @@ trait ExitCode: ToString {
     fn exit_code(&self) -> u8;
 
     /// Returns whether the error means that a request got no response.
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         false
     }
 }
@@ -138,7 +138,7 @@ impl<E: ExitCode> From<E> for CliError {
         Self {
             code: error.exit_code(),
             message: error.to_string(),
-            is_unanswered: error.is_unanswered(),
+            got_no_response: error.got_no_response(),
         }
     }
 }
@@ -152,10 +152,10 @@ impl From<TaskError> for CliError {
         let code = match &error {
             TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
             TaskError::Invalid(_) => USAGE,
-            TaskError::Offline => return Self::unanswered(error.to_string()),
+            TaskError::Offline => return Self::no_response(error.to_string()),
             TaskError::NetworkDown | TaskError::Full | TaskError::Busy => UNAVAILABLE,
             TaskError::InDoubt(claim) => {
-                return Self::in_doubt(*claim, "no majority answered in time");
+                return Self::in_doubt(*claim, "no quorum responded in time");
             }
             TaskError::Exists(_)
             | TaskError::Superseded
@@ -201,7 +201,7 @@ impl ExitCode for ReadError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Offline)
     }
 }
@@ -215,7 +215,7 @@ impl ExitCode for LeaseError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Offline)
     }
 }
@@ -231,7 +231,7 @@ impl ExitCode for JobsError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Offline)
     }
 }
@@ -245,7 +245,7 @@ impl ExitCode for StopError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Jobs(JobsError::Offline))
     }
 }
@@ -278,7 +278,7 @@ impl ExitCode for MembersError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Offline)
     }
 }
@@ -291,7 +291,7 @@ impl ExitCode for UpgradeError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Offline)
     }
 }
@@ -305,7 +305,7 @@ impl ExitCode for TicketsError {
         }
     }
 
-    fn is_unanswered(&self) -> bool {
+    fn got_no_response(&self) -> bool {
         matches!(self, Self::Offline)
     }
 }

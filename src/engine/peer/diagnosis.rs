@@ -108,7 +108,7 @@ impl Diagnosis {
 
         let is_unreachable = |voter: &VoterDiagnosis| voter.presence == Presence::Unreachable;
         if self.absent_voters().all(is_unreachable) {
-            return "no majority of the voters answers".into();
+            return "no quorum (a majority of the voters) responds".into();
         }
 
         let absent = self.absent_voters().map(|voter| {
@@ -125,7 +125,7 @@ impl Diagnosis {
         if self.is_quorum(|presence| presence != Presence::Unreachable) {
             format!("too few voters can vote: {absent}")
         } else {
-            format!("no majority of the voters answers: {absent}")
+            format!("no quorum (a majority of the voters) responds: {absent}")
         }
     }
 

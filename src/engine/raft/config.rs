@@ -79,7 +79,7 @@ const LEASE_MAX: Duration = Duration::from_secs(2);
 /// saved vote. It doubles as further terms fail.
 const ELECTION_DURATION: Duration = Duration::from_secs(1);
 
-/// The initial values of the timers, which [`election`](super::election) adapts.
+/// The initial values of the timers, which [`election`](super::leadership::election) adapts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Timing {
     heartbeat_ms: u64,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::messages::{Append, Appended, RaftRequest, RaftResponse, StreamKind};
-use super::serve;
+use super::replication::serve;
 use super::types::{Members, StoredMembership, encode_entry};
 use crate::engine::storage::{Disk, LogPosition, MemoryDisk, StateConfig, StatePage, VoterState};
 

@@ -11,7 +11,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::oneshot;
 
 use super::config::{APPLY_BATCH_BYTES, MESSAGE_BYTES_MAX};
-use super::election::ElectionTimer;
+use super::leadership::election::ElectionTimer;
 use super::types::{
     LogId, RaftEntry, RaftVote, Types, decode_entry, encode_entry, from_raft_vote, log_id,
     position, to_raft_vote,

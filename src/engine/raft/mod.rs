@@ -10,32 +10,20 @@
 //! `config.rs`. docs/design.md explains the design under "Raft", and docs/testing.md lists the
 //! tests that cover each guarantee.
 
-mod append_stream;
-mod blocking;
-mod catch_up;
-mod check_quorum;
+mod background;
 mod config;
-mod election;
-mod first_append;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
-mod gathering;
-mod heartbeat;
 mod history;
+mod leadership;
 mod log_filter;
 mod log_store;
 mod members;
 mod membership_reconciler;
 mod messages;
 mod offline;
-mod peers;
-mod proposals;
-mod replication_gate;
+mod replication;
 mod runtime;
-mod scrubber;
-mod serve;
-mod snapshots;
-mod spooled;
 mod state_store;
 mod status;
 #[cfg(test)]
@@ -63,7 +51,8 @@ use crate::engine::storage::{Log, Pressure, SpoolError, StateReader, StorageErro
 use crate::id::NodeId;
 use crate::sync::lock;
 
-pub(crate) use blocking::BlockingPool;
+pub(crate) use background::blocking::BlockingPool;
+pub(crate) use background::spooled::SpooledFrames;
 pub(crate) use config::Timing;
 pub(crate) use history::{
     applied_members_index, committed_members_index, is_member_since, leads_alone_without,
@@ -75,17 +64,16 @@ pub(crate) use messages::{FRAME as RAFT_FRAME, StreamKind};
 pub(crate) use offline::replay_entire_log;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use runtime::seed_elections;
-pub(crate) use spooled::SpooledFrames;
 pub(crate) use state_store::{AppliedChange, ApplyListener};
 pub(crate) use status::RaftStatus;
 pub(crate) use types::{Members, Payload};
 
-use election::ElectionTimer;
+use leadership::election::ElectionTimer;
 use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
-use proposals::QueuedProposal;
-use replication_gate::ReplicationGate;
+use replication::proposals::QueuedProposal;
+use replication::replication_gate::ReplicationGate;
 use state_store::StateStore;
 
 type OpenRaft = openraft::Raft<types::Types, StateStore>;
@@ -117,11 +105,11 @@ pub(crate) struct Raft {
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
 
-    incoming_pages: Arc<catch_up::IncomingPages>,
-    blocked_transfers: catch_up::BlockedTransfers,
+    incoming_pages: Arc<background::catch_up::IncomingPages>,
+    blocked_transfers: background::catch_up::BlockedTransfers,
 
     history: history::HistoryCheck,
-    last_verification: Mutex<Option<scrubber::Verification>>,
+    last_verification: Mutex<Option<background::scrubber::Verification>>,
 
     /// Canceled when the core has stopped.
     core_stopped: CancellationToken,
@@ -190,12 +178,12 @@ impl Raft {
         let (state_store, applied) = StateStore::new(state.clone(), listener, blocking.clone());
 
         let gate = ReplicationGate::default();
-        let blocked_transfers = catch_up::BlockedTransfers::default();
-        let peers = peers::RaftPeerFactory {
+        let blocked_transfers = background::catch_up::BlockedTransfers::default();
+        let peers = replication::peers::RaftPeerFactory {
             links: links.clone(),
             timing,
             election: election.clone(),
-            log_ends: first_append::VoterLogEnds::default(),
+            log_ends: replication::first_append::VoterLogEnds::default(),
             state: state.clone(),
             blocking: blocking.clone(),
             blocked: blocked_transfers.clone(),
@@ -217,7 +205,7 @@ impl Raft {
 
         let (status, publish_status) = status::watch(core.clone());
         spawn(publish_status);
-        let (proposals, queued_proposals) = proposals::queue();
+        let (proposals, queued_proposals) = replication::proposals::queue();
 
         let this = Arc::new(Self {
             local_id,
@@ -255,13 +243,23 @@ impl Raft {
     ) {
         let weak = || Arc::downgrade(self);
         spawn(self.log_filter.run(status::run_core_monitor(weak())));
-        spawn(proposals::run_proposer(weak(), queued_proposals));
-        spawn(snapshots::run_snapshot_policy(weak(), gate.clone()));
-        spawn(snapshots::run_fill_trigger(weak()));
-        spawn(scrubber::run_scrubber(weak()));
+        spawn(replication::proposals::run_proposer(
+            weak(),
+            queued_proposals,
+        ));
+        spawn(background::snapshots::run_snapshot_policy(
+            weak(),
+            gate.clone(),
+        ));
+        spawn(background::snapshots::run_fill_trigger(weak()));
+        spawn(background::scrubber::run_scrubber(weak()));
         spawn(membership_reconciler::run_membership_reconciler(weak()));
-        spawn(election::run_election_timer(weak(), election));
-        spawn(check_quorum::run_check_quorum(weak(), gate, timing));
+        spawn(leadership::election::run_election_timer(weak(), election));
+        spawn(leadership::check_quorum::run_check_quorum(
+            weak(),
+            gate,
+            timing,
+        ));
     }
 
     /// Calls into openraft. Returns `None` if the core has stopped or stops during the call.
@@ -388,7 +386,7 @@ impl Raft {
         reader.ok()?.ok()
     }
 
-    pub(crate) fn last_verification(&self) -> Option<scrubber::Verification> {
+    pub(crate) fn last_verification(&self) -> Option<background::scrubber::Verification> {
         *lock(&self.last_verification)
     }
 
@@ -396,7 +394,7 @@ impl Raft {
     /// Corruption elsewhere in the file is no reason to refuse a backup, because the running voter
     /// may have the last readable copy of the data.
     pub(crate) async fn verify_rows(&self) -> Result<(), StorageError> {
-        scrubber::verify_rows(self).await
+        background::scrubber::verify_rows(self).await
     }
 
     /// Spools the frames that `next` produces to this voter's disk, for a slow receiver.
@@ -423,7 +421,7 @@ impl Raft {
         // Every write calls this, and `catch_up_log_bytes` costs a system call, so it is evaluated
         // only if there is an excess.
         let excess = self.log_bytes().saturating_sub(bytes);
-        excess > 0 && excess > snapshots::catch_up_log_bytes(&self.state)
+        excess > 0 && excess > background::snapshots::catch_up_log_bytes(&self.state)
     }
 
     /// Returns the size of the log that has not been compacted yet, in bytes.
@@ -462,7 +460,8 @@ impl Raft {
         let this = self.clone();
         let response = match RaftRequest::decode(frame) {
             Ok(request) => {
-                let handle = |_| async move { serve::handle_request(&this, request).await };
+                let handle =
+                    |_| async move { replication::serve::handle_request(&this, request).await };
                 self.call(handle).await
             }
             Err(_) => None,
@@ -475,7 +474,8 @@ impl Raft {
     /// Serves a leader's AppendEntries stream until it ends.
     pub(crate) async fn serve_appends(self: &Arc<Self>, stream: FrameStream) {
         let this = self.clone();
-        let serve_stream = |_| async move { serve::serve_appends(&this, stream).await };
+        let serve_stream =
+            |_| async move { replication::serve::serve_appends(&this, stream).await };
         self.call(serve_stream).await;
     }
 

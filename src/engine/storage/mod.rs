@@ -43,7 +43,7 @@ pub(crate) use overlay::Overlay;
 pub(crate) use sim::SimDisk;
 pub(crate) use spool::{SpoolError, SpoolReader};
 pub(crate) use state::{
-    AppliedTo, CROWDED_PERCENT, Comparison, NotInMemory, PageRequest, Pressure, RowsInMemory,
+    AppliedTo, Comparison, HIGH_WATER_PERCENT, NotInMemory, PageRequest, Pressure, RowsInMemory,
     ScrubCursor, StateConfig, StatePage, StateReader, VoterState,
 };
 pub(crate) use writeback::Writeback;

@@ -140,7 +140,7 @@ impl LinkConfig {
     /// Returns longer timeouts for a short-lived process, which has no other voter to turn to while
     /// its own machine is overloaded. It may hold a lock, so it must still detect a dead voter
     /// early enough to renew the lock through another.
-    pub(crate) fn ephemeral_type() -> Self {
+    pub(crate) fn short_lived() -> Self {
         Self {
             idle_timeout_ms: 4_000,
             handshake_timeout_ms: ACCEPTED_IDLE_TIMEOUT_MS,

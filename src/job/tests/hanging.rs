@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::super::call::ActionRunner;
-use super::super::worker::run_worker;
+use super::super::action::call::ActionRunner;
+use super::super::running::worker::run_worker;
 use super::super::{JobId, Jobs, Status};
 use super::cluster::{VOTERS, jobs};
 use crate::node::tests::machines::SimCluster;

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::tests::expiring::{claim, command, expire};
-use crate::engine::storage::CROWDED_PERCENT;
+use crate::engine::storage::HIGH_WATER_PERCENT;
 use crate::id::Version;
 use crate::map::OnceMap;
 use crate::once::{ClaimError, ExclusiveError};
@@ -178,7 +178,7 @@ async fn sweep_yields_to_a_slow_flush_until_it_is_too_far_behind_the_claims() {
     for key in 0.. {
         match raft.pressure().percent() {
             ..45 => {}
-            45..CROWDED_PERCENT => cluster.disk(leader).hold_syncs(),
+            45..HIGH_WATER_PERCENT => cluster.disk(leader).hold_syncs(),
             _ => break,
         }
         ballast.write(key, "x".repeat(1_000_000)).await.unwrap();

@@ -204,7 +204,7 @@ fn without_a_quorum_known_values_are_served_first_and_unknown_ones_are_unavailab
     assert!(pending > 100, "the read has waited for all but {pending}");
 
     let waited = cluster.lab.once("cell empty --wait --timeout 1s");
-    assert!(waited.err.contains("no majority"), "{waited:?}");
+    assert!(waited.err.contains("no quorum"), "{waited:?}");
     waited.expect(69);
 }
 

@@ -77,7 +77,11 @@ fn status_tells_refused_voters_from_silent_ones() {
     }
     cluster.kill(B);
     cluster.kill(C);
-    until_status_says(&cluster, 69, "no majority of the voters answers\n");
+    until_status_says(
+        &cluster,
+        69,
+        "no quorum (a majority of the voters) responds\n",
+    );
 
     let restore = "rm -r data-b data-c && mv copy-b data-b && mv copy-c data-c";
     cluster.lab.script(restore).expect(0);

@@ -117,7 +117,7 @@ fn lost_disks_and_a_replaced_cluster_are_reported() {
     (0..3).for_each(|at| voters.lose_disk(at));
     voters.serve_all();
     let output = ended(watch);
-    for message in ["no majority answers", "restored or bootstrapped again"] {
+    for message in ["no quorum responds", "restored or bootstrapped again"] {
         assert!(output.err.contains(message), "{output:?}");
     }
     output.expect(69);

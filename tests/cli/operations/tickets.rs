@@ -150,7 +150,7 @@ fn assert_refused(voter: &Voter, reason: &str) {
         let refused = voter.lab.once(command);
         assert_eq!(refused.code, Some(69), "{refused:?}");
         assert!(refused.err.contains(reason), "{refused:?}");
-        assert!(!refused.err.contains("majority"), "{refused:?}");
+        assert!(!refused.err.contains("no quorum"), "{refused:?}");
     }
 }
 

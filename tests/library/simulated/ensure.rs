@@ -145,7 +145,7 @@ async fn node_with_an_expired_ticket_does_not_wait() {
     let ticket = cluster.voters[0].ticket_for(expired).unwrap();
     let node = Network::join_simulated(ticket, &cluster.net).await.unwrap();
     let error = ensure(&node, "migrate", Ok(())).await.unwrap_err();
-    assert!(error.contains("no majority"), "{error}");
+    assert!(error.contains("no quorum"), "{error}");
 }
 
 /// In real time: simulated time does not wait for the real disk.

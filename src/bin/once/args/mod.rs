@@ -56,7 +56,7 @@ Exit codes:
   2    only `once check`: the task has failed
   64   the command line or a manifest is invalid
   66   there is no task to wait for
-  69   no majority of the voters answers, or the store cannot be used; nothing was claimed
+  69   no quorum responds, or the store cannot be used; nothing was claimed
   75   the command is still running elsewhere
   79   the outcome of the command is unknown: see `once get NAME`
   126  the command cannot be executed; nothing ran

@@ -77,8 +77,8 @@ fn open_cell(cluster: &Cluster, name: &str) -> Once<CellBytes> {
 /// Proposes `value`, and returns the value that the cell has afterward.
 async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>, CliError> {
     let cell = open_cell(cluster, name);
-    let message = "no majority of the voters answers, so it is unknown which value the cell gets";
-    let offline = CliError::unanswered(message);
+    let message = "no quorum responds, so it is unknown which value the cell gets";
+    let offline = CliError::no_response(message);
 
     let propose = || async {
         let written = cell.write(CellBytes(value.clone())).await;

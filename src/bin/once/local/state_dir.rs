@@ -243,5 +243,5 @@ fn needs_chmod(metadata: &fs::Metadata, mode: u32) -> bool {
 pub(super) fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
     let path = std::path::absolute(dir).ok()?;
     let mut ancestors = path.ancestors();
-    ancestors.find_map(|ancestor| file_system::ephemeral_type(ancestor).ok())?
+    ancestors.find_map(|ancestor| file_system::short_lived(ancestor).ok())?
 }

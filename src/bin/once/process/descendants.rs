@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_once::internal::supervisor::{Entry, LookError, Work, has_proc};
+use raft_once::internal::supervisor::{Entry, ScanError, Work, has_proc};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, WaitOptions, wait, waitid};
 
@@ -28,7 +28,7 @@ pub(super) struct Descendants {
 
 impl Descendants {
     /// Starts tracking. Call this before the command is spawned.
-    pub(super) fn track() -> Result<Self, LookError> {
+    pub(super) fn track() -> Result<Self, ScanError> {
         // If this fails, orphans are out of reach, as on other systems.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);

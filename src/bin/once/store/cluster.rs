@@ -152,7 +152,7 @@ impl Cluster {
                 let reason = self.network.diagnose().reason();
                 console::note(
                     self.json,
-                    &format!("no majority answers, still waiting: {reason}"),
+                    &format!("no quorum responds, still waiting: {reason}"),
                 );
             }
         }
@@ -185,7 +185,7 @@ impl Cluster {
     /// Returns why requests get no response, as a clause of a longer message.
     pub(crate) fn outage_cause(&self) -> String {
         let fault = self.network.permanent_fault();
-        fault.unwrap_or_else(|| "no majority of the voters answers".into())
+        fault.unwrap_or_else(|| "no quorum (a majority of the voters) responds".into())
     }
 
     /// Waits until the voters reject the ticket or the node fails, and returns the reason.

@@ -250,10 +250,10 @@ impl TaskStore {
         change.await.map_err(|error| match error {
             TaskStoreError::Task(TaskError::Offline) => {
                 let message = format!(
-                    "no majority of the voters confirmed the change in time, but it may still \
+                    "no quorum confirmed the change in time, but it may still \
                      commit: check with `once get {name}` before you repeat it"
                 );
-                CliError::unanswered(message)
+                CliError::no_response(message)
             }
             error => error.into(),
         })

@@ -51,7 +51,7 @@ fn has_diverged(raft: &Raft) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_second_leader_of_the_same_term_is_outbid() {
+async fn only_a_second_leader_of_the_same_term_is_deposed() {
     let (machines, names) = idle_voters().await;
     let [leader, follower, other] = names.map(|name| voter(&machines, name));
     for vote in [

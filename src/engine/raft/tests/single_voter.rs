@@ -106,7 +106,7 @@ async fn many_entries_trigger_a_snapshot_once_a_large_state_has_rested() {
         try_join_all(writes).await.unwrap();
     }
     sleep(SECOND).await;
-    assert!(raft.state.pressure().is_resting());
+    assert!(raft.state.pressure().is_in_cooldown());
     assert_eq!(durable(&raft), before);
     sleep(4 * SECOND).await;
     raft.write(losing).await.unwrap();

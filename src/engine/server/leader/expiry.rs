@@ -26,7 +26,7 @@ use crate::engine::state_machine::expiring::{
     self, EXPIRE_SLOTS_MAX, ExpiringCommand, ExpiringStep, Rest, TimeBounds,
 };
 use crate::engine::state_machine::{Command, Op, Reply, SlotKey, WatchKey, slots};
-use crate::engine::storage::CROWDED_PERCENT;
+use crate::engine::storage::HIGH_WATER_PERCENT;
 use crate::id::{GroupId, Version};
 
 /// How often the leader checks for due entries while any entry exists.
@@ -38,7 +38,7 @@ const PAGE_SLOTS_MAX: usize = 4_096;
 
 /// A backlog rests for this multiple of a page's duration. In a large state each removal reads from
 /// the disk, and the writes behind it in the log wait meanwhile.
-const REST_FACTOR: u32 = 3;
+const COOLDOWN_FACTOR: u32 = 3;
 
 /// A sweep may defer one removal per this many stored rows, which is one in eight expiring entries.
 /// That lets a mass expiry yield to a long flush, but not a load that never ends.
@@ -169,11 +169,11 @@ async fn sweep(server: &Server) -> Option<Rest> {
         // While the time is unknown nothing is due, but the scan still shows if entries exist.
         let now = time_bounds(leader).unwrap_or_default();
         let pressure = leader.raft.pressure();
-        let is_crowded = pressure.percent() >= CROWDED_PERCENT;
-        let has_allowance = !is_crowded && backlog_resumes_at <= Instant::now();
+        let is_above_high_water = pressure.percent() >= HIGH_WATER_PERCENT;
+        let has_allowance = !is_above_high_water && backlog_resumes_at <= Instant::now();
         let backlog_slots = if has_allowance { BACKLOG_SLOTS } else { 0 };
         let mut paid_slots = server.sweep.take_removals();
-        if is_crowded {
+        if is_above_high_water {
             let deferred = paid_slots.min(deferrals);
             paid_slots -= deferred;
             deferrals -= deferred;
@@ -193,9 +193,9 @@ async fn sweep(server: &Server) -> Option<Rest> {
             rest => return Some(rest),
         }
         let pause = pressure.background_pause(page.slots.iter().map(removal_bytes).sum());
-        let pause = pause.max(REST_FACTOR * started_at.elapsed());
+        let pause = pause.max(COOLDOWN_FACTOR * started_at.elapsed());
         backlog_resumes_at = backlog_resumes_at.max(Instant::now() + pause);
-        if is_crowded {
+        if is_above_high_water {
             sleep(PAUSE_MAX).await;
         } else if backlog_resumes_at > Instant::now() {
             sleep_until(backlog_resumes_at.min(Instant::now() + PAUSE_MAX)).await;

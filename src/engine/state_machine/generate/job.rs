@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 use super::task::{claim, name};
 use super::{list, maybe, number, version};
 use crate::engine::state_machine::job::{
-    self as machine, Action, BaseSpec, Call, JobCommand, JobId, JobOptions, JobRefusal, JobReply,
-    JobRow, JobSpec, JobStep, Overlap, Retry, SkipReason, SkippedTicks, Slot, Tick,
+    self as machine, Action, BaseSpec, HttpCall, JobCommand, JobId, JobOptions, JobRefusal,
+    JobReply, JobRow, JobSpec, JobStep, Overlap, Retry, SkipReason, SkippedTicks, Slot, Tick,
 };
 use crate::engine::state_machine::task::{Failure, Outcome, Policy};
 use crate::id::{GroupId, Version};
@@ -52,7 +52,7 @@ fn spec(rng: &mut StdRng) -> JobSpec {
         action: if rng.random() {
             Action::Command(vec![name(rng)])
         } else {
-            Action::Call(Call {
+            Action::Call(HttpCall {
                 method: "POST".into(),
                 url: name(rng),
                 headers: list(rng, |rng| (name(rng), name(rng))),

@@ -55,7 +55,7 @@ pub(crate) use spec::{
     ARGUMENTS_MAX, NO_TIMEOUT_MS, TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, URL_FROM_FILE, check_name,
 };
 #[cfg(any(test, feature = "jobs"))]
-pub(crate) use spec::{BaseSpec, Call, JobOptions, Overlap};
+pub(crate) use spec::{BaseSpec, HttpCall, JobOptions, Overlap};
 #[cfg(feature = "jobs")]
 pub use tick::TickError;
 

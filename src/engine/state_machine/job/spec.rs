@@ -70,14 +70,14 @@ pub(crate) enum Overlap {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Action {
-    Call(Call),
+    Call(HttpCall),
     /// A program and its arguments.
     Command(Vec<String>),
 }
 
 /// An HTTP call.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Call {
+pub(crate) struct HttpCall {
     pub(crate) method: String,
     pub(crate) url: String,
     pub(crate) headers: Vec<(String, String)>,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::super::job::{
-    Action, BaseSpec, Call, ExecutionRow, JobId, JobOptions, JobRow, JobSpec, Overlap,
+    Action, BaseSpec, ExecutionRow, HttpCall, JobId, JobOptions, JobRow, JobSpec, Overlap,
     RequestedRun, SkipReason, Slot, Tick,
 };
 use super::super::task::{
@@ -158,7 +158,7 @@ pub(crate) fn job() -> Arc<JobRow> {
         is_recurring: true,
         timeout_ms: 30_000,
         description: "a report".into(),
-        action: Action::Call(Call {
+        action: Action::Call(HttpCall {
             method: "POST".into(),
             url: "https://example.com/".into(),
             headers: vec![("accept".into(), "*/*".into())],

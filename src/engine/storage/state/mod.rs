@@ -48,7 +48,7 @@ use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
 pub(crate) use comparison::Comparison;
-pub(crate) use pacing::{CROWDED_PERCENT, Pressure};
+pub(crate) use pacing::{HIGH_WATER_PERCENT, Pressure};
 pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
 pub(crate) use scrub::ScrubCursor;

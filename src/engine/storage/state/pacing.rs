@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// From this fill on, a snapshot is due on every voter.
-pub(crate) const CROWDED_PERCENT: u64 = 75;
+pub(crate) const HIGH_WATER_PERCENT: u64 = 75;
 
 /// The memtable's limit grows with the state, up to a multiple of the configured one. A longer
 /// flush needs more room, and a larger one changes more keys in each block that it rewrites.
@@ -30,7 +30,7 @@ const GROWTH_MAX: usize = 3;
 const BACKGROUND_DIVISOR: usize = 6;
 
 /// A large state rests for this multiple of a flush's duration, unless its memtable fills first.
-const REST_FACTOR: u32 = 4;
+const COOLDOWN_FACTOR: u32 = 4;
 
 /// The least time of a flush in which new rows may take half of the limit.
 const HALF_TIME_MIN: Duration = Duration::from_millis(250);
@@ -88,8 +88,9 @@ impl Pressure {
     }
 
     /// Returns whether the next flush should wait, because the last one was costly and recent.
-    pub(crate) fn is_resting(&self) -> bool {
-        let is_recent = |(ended_at, took): (Instant, _)| ended_at.elapsed() < REST_FACTOR * took;
+    pub(crate) fn is_in_cooldown(&self) -> bool {
+        let is_recent =
+            |(ended_at, took): (Instant, _)| ended_at.elapsed() < COOLDOWN_FACTOR * took;
         self.has_grown && self.flushes.last.is_some_and(is_recent)
     }
 
@@ -206,13 +207,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_large_state_rests_after_a_flush() {
+    async fn only_a_large_state_has_a_cooldown_after_a_flush() {
         let flushes = after_flush_of(SECOND);
-        let is_resting = |rows| Pressure::new(0, 64 * MIB, rows, flushes).is_resting();
+        let is_in_cooldown = |rows| Pressure::new(0, 64 * MIB, rows, flushes).is_in_cooldown();
         advance(3 * SECOND).await;
-        assert!(is_resting(10_000_000) && !is_resting(1_000_000));
+        assert!(is_in_cooldown(10_000_000) && !is_in_cooldown(1_000_000));
         advance(SECOND).await;
-        assert!(!is_resting(10_000_000));
+        assert!(!is_in_cooldown(10_000_000));
     }
 
     #[tokio::test(start_paused = true)]

@@ -186,9 +186,7 @@ impl From<RequestError> for ApiError {
         let cause = match &error {
             RequestError::Denied(denied) => return (*denied).into(),
             RequestError::NetworkDown => return Self::stopping(),
-            RequestError::Offline(OfflineCause::NoResponse) => {
-                "no majority of the voters responded"
-            }
+            RequestError::Offline(OfflineCause::NoResponse) => "no quorum responded",
             RequestError::Offline(OfflineCause::Overloaded) | RequestError::QueueFull => {
                 "this voter is overloaded"
             }

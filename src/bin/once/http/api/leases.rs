@@ -299,9 +299,9 @@ impl From<LeaseError> for ApiError {
             LeaseError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
             LeaseError::Denied(denied) => denied.into(),
             LeaseError::NetworkDown => Self::stopping(),
-            LeaseError::Offline => Self::offline(
-                "no majority of the voters responded: retry with the same id, or try another voter",
-            ),
+            LeaseError::Offline => {
+                Self::offline("no quorum responded: retry with the same id, or try another voter")
+            }
         }
     }
 }

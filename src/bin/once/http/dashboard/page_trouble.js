@@ -72,7 +72,7 @@ function clusterAlerts(status) {
   }
   if (!hasQuorum) {
     const [state, title] = failuresTolerated < 0
-      ? ["no majority", "No majority of the voters is up"]
+      ? ["no quorum", "No quorum of the voters is up"]
       : ["no leader", "No voter leads now"];
     const hint = failuresTolerated < 0
       ? `Nothing is written, and no job starts, until ${quorum} of ${count(voters.length, "voter")} are up.`

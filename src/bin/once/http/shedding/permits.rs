@@ -170,7 +170,7 @@ impl Shedder {
 
         self.metrics.record_refusal(Refusal::NoQuorum);
         ApiError::offline(
-            "no majority of the voters responded: retry, or try another voter; a change that you \
+            "no quorum responded: retry, or try another voter; a change that you \
              sent may still take effect",
         )
     }

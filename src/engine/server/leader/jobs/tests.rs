@@ -4,7 +4,7 @@ use tokio::time::sleep;
 
 use super::*;
 use crate::engine::protocol::RequestBody;
-use crate::engine::state_machine::job::{Action, BaseSpec, Call, JobSpec, Tick};
+use crate::engine::state_machine::job::{Action, BaseSpec, HttpCall, JobSpec, Tick};
 use crate::engine::state_machine::task::{Failure, Policy};
 use crate::limits::JobRules;
 use crate::node::tests::tuned::{START_MS, TunedCluster};
@@ -20,7 +20,7 @@ fn slot() -> Slot {
 }
 
 fn call() -> Action {
-    Action::Call(Call {
+    Action::Call(HttpCall {
         method: "POST".into(),
         url: "http://127.0.0.1/".into(),
         headers: Vec::new(),

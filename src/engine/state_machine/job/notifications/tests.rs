@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::engine::state_machine::job::{
-    self, BaseSpec, Call, JobOptions, JobSpec, JobStep, SkipReason, SkippedTicks, Tick,
+    self, BaseSpec, HttpCall, JobOptions, JobSpec, JobStep, SkipReason, SkippedTicks, Tick,
 };
 use crate::engine::state_machine::task::{Policy, history};
 use crate::engine::state_machine::{self, Command, Op, level};
@@ -163,7 +163,7 @@ fn creation(name: &str, url: &str) -> JobStep {
         name: name.into(),
         ..JobOptions::default()
     };
-    let webhook = Action::Call(Call {
+    let webhook = Action::Call(HttpCall {
         method: "POST".into(),
         url: url.into(),
         headers: Vec::new(),

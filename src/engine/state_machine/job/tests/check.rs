@@ -26,7 +26,7 @@ fn program(arguments: usize) -> Action {
 }
 
 fn call(headers: usize) -> Action {
-    Action::Call(Call {
+    Action::Call(HttpCall {
         method: "POST".into(),
         url: "https://example.com/".into(),
         headers: vec![("a".into(), "b".into()); headers],

@@ -31,7 +31,7 @@ pub(super) fn spec(policy: Policy, is_recurring: bool) -> JobSpec {
         is_recurring,
         timeout_ms: 30_000,
         description: String::new(),
-        action: Action::Call(Call {
+        action: Action::Call(HttpCall {
             method: "POST".into(),
             url: "https://example.com/".into(),
             headers: vec![],

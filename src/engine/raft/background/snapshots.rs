@@ -1,0 +1,238 @@
+//! Snapshot and log compaction policy. openraft triggers a snapshot at a fixed entry count; this
+//! adds staggered triggers below that count and for the memtable, and triggers for log size and
+//! idleness.
+//!
+//! Invariant: the log is purged only up to a state that is durable.
+
+use std::ops::Range;
+use std::sync::Weak;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{Instant, sleep};
+
+use super::blocking::BlockingPool;
+use crate::engine::raft::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT};
+use crate::engine::raft::replication::replication_gate::ReplicationGate;
+use crate::engine::raft::state_store::persist;
+use crate::engine::raft::{OpenRaft, Raft};
+use crate::engine::storage::{HIGH_WATER_PERCENT, VoterState};
+use crate::id::NodeId;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the memtable is checked while entries are applied.
+const FILL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long maintenance may delay the next check.
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The log that is kept for a catch-up is the state's size divided by this, up to the maximum. See
+/// [`catch_up_log_bytes`].
+const STATE_BYTES_PER_LOG_BYTE: u64 = 16;
+const CATCH_UP_LOG_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
+/// How much of that log one check may release after a catch-up. It is released in steps because
+/// deleting segments delays writes to the log.
+const RELEASE_STEP_BYTES: u64 = 16 * 1024 * 1024;
+
+/// The width of the range from which a voter draws its thresholds. See [`has_many_changes`].
+const JITTER_PERCENT_MAX: u64 = 25;
+
+/// Returns how much log a leader may keep for a follower that receives a snapshot, beyond
+/// [`LOG_BYTES_KEPT`].
+///
+/// That follower needs the entries after the snapshot next, and without them it gets one snapshot
+/// after another. Even an incremental snapshot takes longer in a larger state, so the allowance
+/// grows with the state, up to half of the free disk space.
+pub(crate) fn catch_up_log_bytes(state: &VoterState) -> u64 {
+    let wanted = (state.file_bytes() / STATE_BYTES_PER_LOG_BYTE).min(CATCH_UP_LOG_BYTES_MAX);
+    wanted.min(state.free_bytes().map_or(u64::MAX, |free| free / 2))
+}
+
+/// Maintains the state and triggers snapshots and compaction until the voter is dropped.
+pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate) {
+    let (state, blocking) = match raft.upgrade() {
+        Some(voter) => (voter.state.clone(), voter.blocking.clone()),
+        None => return,
+    };
+
+    // Build the key filter first, because without it every new key costs a read from the disk. The
+    // flush below runs on the same thread and would delay it.
+    while !state.has_key_filter() {
+        let has_more_work = maintain(&state, &blocking).await;
+        if !has_more_work {
+            break;
+        }
+    }
+
+    // openraft treats the stored state as a snapshot and would purge the log before it. The last
+    // process may have died before its commit was durable, so repeat that first. A failure means
+    // that the storage has failed, which stops the voter.
+    if persist(&state, &blocking).await.is_err() {
+        return;
+    }
+
+    let mut is_maintaining = maintain(&state, &blocking).await;
+    let mut applied = None;
+    let mut last_applied_at = Instant::now();
+    let mut catch_up_bytes: u64 = 0;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Some(raft) = raft.upgrade() else { return };
+
+        if is_maintaining || state.needs_maintenance() {
+            is_maintaining = maintain(&state, &blocking).await;
+        }
+        if raft.state.has_grown() {
+            check_free_space(&raft).await;
+        }
+
+        let metrics = raft.core.data_metrics().borrow_watched().clone();
+        if metrics.last_applied != applied {
+            applied = metrics.last_applied;
+            last_applied_at = Instant::now();
+        }
+        let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
+
+        // Keep more log while a follower receives a snapshot, unless a transfer is waiting for disk
+        // space, which the log must not take.
+        catch_up_bytes = if state.is_sending_snapshot() && raft.blocked_transfers.is_empty() {
+            catch_up_log_bytes(&state)
+        } else {
+            catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
+        };
+        let kept_bytes = LOG_BYTES_KEPT + catch_up_bytes;
+
+        // Purge by size, but never beyond the last snapshot. The gate makes a follower that is
+        // further behind take a snapshot, because openraft would keep its entries.
+        let snapshot_index = metrics.snapshot.map_or(0, |id| id.index());
+        if raft.log.bytes() > kept_bytes && metrics.snapshot.is_some() {
+            let purge_index = raft
+                .log
+                .purge_index_retaining(kept_bytes)
+                .min(snapshot_index);
+            purge(&raft, purge_index).await;
+            gate.set_min_index(purge_index);
+        }
+
+        // Purge by the number of entries, unless they are kept for a catch-up.
+        let oldest_kept = snapshot_index.saturating_sub(LOG_ENTRIES_KEPT);
+        let purged = metrics.purged.map_or(0, |id| id.index());
+        if oldest_kept > purged && catch_up_bytes == 0 {
+            purge(&raft, oldest_kept).await;
+        }
+
+        // Count only the bytes after the last snapshot. A purge leaves the whole log at its size
+        // limit, so counting all of it would take a snapshot every second.
+        let is_due = raft.log.bytes_after(snapshot_index) > LOG_BYTES_KEPT;
+        // The first snapshot records the voters. Without it, the disk of a single-voter cluster
+        // looks new.
+        let is_first = metrics.snapshot.is_none();
+        let has_unsaved_entries = metrics.last_applied > metrics.snapshot;
+        if has_unsaved_entries && (is_idle || is_due || is_first) {
+            trigger_snapshot(&raft).await;
+        }
+    }
+}
+
+/// Triggers a snapshot when applied entries have filled the memtable, until the voter is dropped.
+/// It is a task of its own, so that it never waits for maintenance.
+pub(crate) async fn run_fill_trigger(raft: Weak<Raft>) {
+    let Some(mut applied) = raft.upgrade().map(|voter| voter.applied.clone()) else {
+        return;
+    };
+    while applied.changed().await.is_ok() {
+        sleep(FILL_CHECK_INTERVAL).await;
+        let last_applied = *applied.borrow_and_update();
+        let Some(raft) = raft.upgrade() else { return };
+
+        let snapshot = raft.core.data_metrics().borrow_watched().snapshot;
+        let snapshot_index = snapshot.map_or(0, |id| id.index());
+        let pressure = raft.state.pressure();
+
+        // During the cooldown after a costly flush, and until the key filter is built, the number
+        // of entries is ignored. Only the fill of the memtable can then trigger a snapshot.
+        let ignores_entries = pressure.is_in_cooldown() || !raft.state.has_key_filter();
+        let end = if ignores_entries {
+            snapshot_index
+        } else {
+            last_applied
+        };
+        if has_many_changes(raft.local_id, snapshot_index..end, pressure.percent()) {
+            trigger_snapshot(&raft).await;
+        }
+    }
+}
+
+/// Purges the log up to `index`. An error means that the core has stopped, which is reported
+/// elsewhere.
+async fn purge(raft: &Raft, index: u64) {
+    let trigger = |core: OpenRaft| async move { core.trigger().purge_log(index).await };
+    raft.call(trigger).await;
+}
+
+/// Requests a snapshot. openraft ignores the request while it builds one, or after it has stopped.
+async fn trigger_snapshot(raft: &Raft) {
+    let trigger = |core: OpenRaft| async move { core.trigger().snapshot().await };
+    raft.call(trigger).await;
+}
+
+/// Returns whether the entries since the last snapshot, or their rows, are enough for the next one.
+///
+/// All voters apply the same entries, so with equal thresholds they would all flush together and no
+/// quorum would be fast. Each voter therefore draws its own thresholds for each snapshot, as in
+/// ZooKeeper: 75 to 100% of `LOG_ENTRIES_KEPT`, and 50 to 75% of the memtable. The remainder of the
+/// memtable takes the writes during the flush.
+fn has_many_changes(voter: NodeId, unsaved: Range<u64>, memtable_percent: u64) -> bool {
+    // Fibonacci hashing, which needs no state and is the same in every run of a simulation.
+    let hash = (voter.as_u64() ^ unsaved.start).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let jitter = (hash >> 32) % (JITTER_PERCENT_MAX + 1);
+    let entries_threshold = LOG_ENTRIES_KEPT / 100 * (100 - JITTER_PERCENT_MAX + jitter);
+    let percent_threshold = HIGH_WATER_PERCENT - JITTER_PERCENT_MAX + jitter;
+
+    let entries = unsaved.end.saturating_sub(unsaved.start);
+    entries >= entries_threshold || memtable_percent >= percent_threshold
+}
+
+/// Runs steps of the state's background work, and returns whether some may remain. Each step is a
+/// separate job, so that a flush waits for at most one.
+async fn maintain(state: &VoterState, blocking: &BlockingPool) -> bool {
+    let started_at = Instant::now();
+    while started_at.elapsed() < MAINTENANCE_TIMEOUT {
+        state.before_maintenance().await;
+        let state = state.clone();
+        let step = blocking.run_on_writer(move || state.maintain()).await;
+        // `Ok(false)` means that no work remains, and an error that the state is closed or has
+        // failed.
+        if !matches!(step, Ok(Ok(true))) {
+            return false;
+        }
+    }
+    true
+}
+
+async fn check_free_space(raft: &Raft) {
+    let state = raft.state.clone();
+    state.before_sync().await;
+    // An error means that the state is closed or has failed.
+    let _ = raft.blocking.run(move || state.check_free_space()).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn thresholds_differ_between_voters_and_leave_room_in_the_memtable() {
+        let thresholds = (1..=200).map(|id| {
+            let is_due =
+                |entries, percent| has_many_changes(NodeId::from_u64(id), 7..7 + entries, percent);
+            assert!(!is_due(LOG_ENTRIES_KEPT * 3 / 4 - 1, 0) && is_due(LOG_ENTRIES_KEPT, 0));
+            (0..100).find(|percent| is_due(1, *percent)).unwrap()
+        });
+        assert_eq!(thresholds.collect::<BTreeSet<_>>(), (50..=75).collect());
+    }
+}

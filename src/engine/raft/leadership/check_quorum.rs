@@ -1,0 +1,80 @@
+//! CheckQuorum: makes a leader that has lost its quorum step aside.
+//!
+//! A follower honors its leader for as long as heartbeats arrive. If a fault delivers them but
+//! loses the responses, nothing would ever be committed again. openraft has no call to step down,
+//! so the leader pauses replication until the followers' leases have expired. The pause is
+//! temporary, because this voter may be the only one whose log is complete enough to lead.
+
+use std::sync::Weak;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::engine::peer::is_responsive;
+use crate::engine::raft::Raft;
+use crate::engine::raft::config::Timing;
+use crate::engine::raft::replication::replication_gate::ReplicationGate;
+use crate::id::NodeId;
+
+/// How long a leader may go without a quorum's acknowledgment before it pings the members, as a
+/// multiple of the lease.
+const QUORUM_TIMEOUT_LEASES: u32 = 4;
+
+/// Checks the leader's quorum periodically until the voter is dropped.
+pub(crate) async fn run_check_quorum(raft: Weak<Raft>, gate: ReplicationGate, timing: Timing) {
+    let mut acknowledged_at = Instant::now();
+    loop {
+        sleep(timing.lease() / 2).await;
+        let Some(voter) = raft.upgrade() else { return };
+
+        if !voter.is_leader() {
+            acknowledged_at = Instant::now();
+            continue;
+        }
+        if let Some(last_ack) = voter.last_quorum_ack() {
+            acknowledged_at = acknowledged_at.max(last_ack);
+        }
+        drop(voter);
+
+        if acknowledged_at.elapsed() < QUORUM_TIMEOUT_LEASES * timing.lease() {
+            continue;
+        }
+
+        // A follower's acknowledgment can wait for an fsync, but its response to a ping cannot. If
+        // disks are the cause, another leader would wait for the same disks.
+        if quorum_responds(&raft).await {
+            continue;
+        }
+
+        tracing::info!("this leader has lost its quorum and lets the others elect a new one");
+        gate.set_paused(true);
+        // Pause for the longest lease, plus the election timeout and time for the pre-vote. Resume
+        // earlier if a quorum responds again.
+        let resume_at = Instant::now() + timing.lease_max() + 2 * timing.lease();
+        while Instant::now() < resume_at && !quorum_responds(&raft).await {
+            sleep(timing.lease() / 2).await;
+        }
+
+        gate.set_paused(false);
+        acknowledged_at = Instant::now();
+    }
+}
+
+/// Pings all members and returns whether a quorum responded.
+async fn quorum_responds(raft: &Weak<Raft>) -> bool {
+    let Some(voter) = raft.upgrade() else {
+        return false;
+    };
+
+    let local_id = voter.local_id;
+    let links = voter.links.clone();
+    let members = voter.status.borrow().members.clone();
+    drop(voter);
+
+    let ping = async |id: &NodeId| is_responsive(&links, *id).await.then_some(*id);
+    let responded = join_all(members.nodes.keys().map(ping)).await;
+    members.is_quorum(|id| *id == local_id || responded.contains(&Some(*id)))
+}
+
+#[cfg(test)]
+mod tests;

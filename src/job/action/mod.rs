@@ -1,0 +1,13 @@
+//! What a job does when it runs: an HTTP call or a command, and the result of one attempt.
+//!
+//! Start with `call.rs`, which runs either kind.
+
+pub(super) mod call;
+#[cfg_attr(not(unix), path = "no_command.rs")]
+pub(crate) mod command;
+pub(crate) mod crypto;
+pub(super) mod outcome;
+pub(super) mod response;
+#[cfg(unix)]
+pub(super) mod supervised;
+pub(super) mod targets;

@@ -1,0 +1,20 @@
+//! Replaces `command` on systems other than Unix, where every attempt to run a command fails.
+
+use std::time::Duration;
+
+use super::outcome::AttemptResult;
+
+pub(crate) const TERMINATION_TIMEOUT: Duration = Duration::ZERO;
+
+pub(crate) async fn terminate_leftovers(_: u64) {}
+
+pub(crate) async fn command(
+    _: &[String],
+    _: &str,
+    _: &[(&str, &str)],
+    _: Option<&str>,
+    _: u64,
+    _: impl Future<Output = AttemptResult>,
+) -> AttemptResult {
+    AttemptResult::failed("jobs can run commands only on Unix; use `api` instead of `command`")
+}

@@ -1,0 +1,200 @@
+//! Converts the HTTP response of a job's call into an attempt result: the captured body and the
+//! retry decision (status class and `Retry-After`).
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::fmt::{rfc2822, strtime};
+use jiff::tz::TimeZone;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::{Response, StatusCode};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::outcome::{AttemptResult, OutputTail};
+use crate::engine::state_machine::job::Retry;
+use crate::engine::state_machine::task::Outcome;
+
+/// Limits on reading the body of an error response.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Upper bound on the `Retry-After` that a server can request: one day.
+const RETRY_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+
+/// Builds the result of a failed call from `reason`, which describes the status, and the response's
+/// body and `Retry-After`.
+pub(crate) async fn read_failure(response: Response, reason: String) -> AttemptResult {
+    let status = response.status();
+    let header = |name| {
+        let value = response.headers().get(name);
+        value
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or("")
+            .to_owned()
+    };
+    let retry_after = header(RETRY_AFTER);
+    let content_type = header(CONTENT_TYPE);
+
+    let body = read_body(response).await;
+    let body = if content_type.contains("html") {
+        strip_html_tags(&body)
+    } else {
+        body
+    };
+
+    AttemptResult {
+        retry: retry_decision(status, &retry_after, Timestamp::now()),
+        ..AttemptResult::failed(reason).with_output(&body)
+    }
+}
+
+/// Reads a successful response to its end, because some servers abort their work when the client
+/// disconnects. The call counts as successful even if the body is incomplete at `deadline`.
+pub(crate) async fn read_success(mut response: Response, deadline: Instant) -> AttemptResult {
+    let content_type = response.headers().get(CONTENT_TYPE);
+    let content_type = content_type
+        .and_then(|content_type| content_type.to_str().ok())
+        .unwrap_or("text");
+    let is_text = ["text", "json", "xml"]
+        .iter()
+        .any(|text| content_type.contains(text));
+    let is_html = content_type.contains("html");
+
+    let mut tail = OutputTail::default();
+    let drain = async {
+        while let Ok(Some(chunk)) = response.chunk().await {
+            if is_text {
+                tail.push(&chunk);
+            }
+        }
+    };
+    let _ = timeout_at(deadline, drain).await;
+
+    let result = AttemptResult::from(Outcome::SUCCESS);
+    if is_html {
+        result.with_output(&strip_html_tags(tail.as_bytes()))
+    } else {
+        result.with_output(tail.as_bytes())
+    }
+}
+
+/// Reads the body until it ends, reaches `RESPONSE_BYTES_MAX` or times out.
+async fn read_body(mut response: Response) -> Vec<u8> {
+    let mut body = Vec::new();
+    let reading = async {
+        while body.len() < RESPONSE_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            body.extend_from_slice(&chunk);
+        }
+    };
+    // On timeout, keep the partial body.
+    let _ = timeout(RESPONSE_READ_TIMEOUT, reading).await;
+    body
+}
+
+/// Returns the retry decision that a response implies, or `None` to use the job's backoff. Client
+/// errors and unfollowed redirects are permanent, except for 408, 425 and 429.
+fn retry_decision(status: StatusCode, retry_after: &str, now: Timestamp) -> Option<Retry> {
+    let is_transient = matches!(
+        status,
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS
+    );
+    if (status.is_client_error() || status.is_redirection()) && !is_transient {
+        return Some(Retry::Never);
+    }
+
+    let delay_ms = parse_retry_after_ms(retry_after, now)?;
+    Some(Retry::After { delay_ms })
+}
+
+/// Returns the delay that a response requests in `Retry-After`, or zero.
+pub(crate) fn retry_after(response: &Response) -> Duration {
+    let header = response.headers().get(RETRY_AFTER);
+    let delay_ms =
+        header.and_then(|value| parse_retry_after_ms(value.to_str().ok()?, Timestamp::now()));
+    Duration::from_millis(delay_ms.unwrap_or(0))
+}
+
+fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
+    let delay_ms = match retry_after.parse::<u64>() {
+        Ok(seconds) => seconds.saturating_mul(1_000),
+        Err(_) => {
+            // A date in the past yields no delay.
+            let retry_at = parse_http_date(retry_after)?;
+            u64::try_from(retry_at.as_millisecond() - now.as_millisecond()).ok()?
+        }
+    };
+    Some(delay_ms.min(RETRY_AFTER_MS_MAX))
+}
+
+/// Parses an HTTP date in any of the three formats of RFC 9110, section 5.6.7.
+fn parse_http_date(text: &str) -> Option<Timestamp> {
+    if let Ok(at) = rfc2822::parse(text) {
+        return Some(at.timestamp());
+    }
+
+    let obsolete_formats = ["%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
+    let parsed = obsolete_formats
+        .iter()
+        .find_map(|format| strtime::parse(format, text).ok())?;
+    let at = parsed.to_datetime().ok()?;
+    TimeZone::UTC.to_timestamp(at).ok()
+}
+
+/// Replaces every byte of each tag with a space.
+fn strip_html_tags(html: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(html.len());
+    let mut is_in_tag = false;
+    for &byte in html {
+        if byte == b'<' {
+            is_in_tag = true;
+        }
+        text.push(if is_in_tag { b' ' } else { byte });
+        if byte == b'>' {
+            is_in_tag = false;
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_and_retry_after_determine_retry() {
+        let now = "2015-10-21T07:27:00Z".parse().unwrap();
+        let after = |delay_ms| Some(Retry::After { delay_ms });
+        for (status, retry_after, expected) in [
+            (503, "", None),
+            (503, "120", after(120_000)),
+            (429, "1", after(1_000)),
+            (503, "Wed, 21 Oct 2015 07:28:00 GMT", after(60_000)),
+            (503, "Wednesday, 21-Oct-15 07:28:00 GMT", after(60_000)),
+            (503, "Wed Oct 21 07:28:00 2015", after(60_000)),
+            (503, "Wed, 21 Oct 2015 07:26:00 GMT", None),
+            (503, "99999999999999999999", None),
+            (503, "9999999", after(RETRY_AFTER_MS_MAX)),
+            (503, "soon", None),
+            (408, "", None),
+            (400, "1", Some(Retry::Never)),
+            (404, "", Some(Retry::Never)),
+            (302, "1", Some(Retry::Never)),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            assert_eq!(
+                retry_decision(status, retry_after, now),
+                expected,
+                "{status} {retry_after}"
+            );
+        }
+    }
+
+    #[test]
+    fn html_error_page_is_stripped_of_tags() {
+        let page = b"<html><h1>503 Unavailable</h1><hr>nginx</html>";
+        let result = AttemptResult::failed("x").with_output(&strip_html_tags(page));
+        assert_eq!(result.output, "503 Unavailable nginx");
+    }
+}

@@ -1,0 +1,103 @@
+//! The content of a failure notification: a small JSON object that Slack and Mattermost display.
+
+use serde_json::json;
+
+use crate::engine::state_machine::job::{FailureKind, JobRow, stopped_by};
+use crate::job::Slot;
+use crate::job::action::outcome::one_line;
+use crate::job::miss::Miss;
+use crate::job::running::tick::idempotency_key;
+
+/// An execution that failed after its retries, was missed or was abandoned.
+pub(crate) struct Incident {
+    pub(crate) kind: FailureKind,
+    pub(crate) slot: Slot,
+    pub(crate) reason: String,
+    pub(crate) worker: String,
+}
+
+impl Incident {
+    /// Returns whether an operator's stop is the cause. Its notification starts no quiet period.
+    pub(crate) fn is_stop(&self) -> bool {
+        self.reason.starts_with(&stopped_by("").to_string())
+    }
+}
+
+pub(crate) struct FailureReport {
+    /// The idempotency key, which is the same in all attempts.
+    pub(crate) key: String,
+    pub(crate) text: String,
+    /// The request body, which contains the text.
+    pub(crate) json: String,
+}
+
+impl FailureReport {
+    pub(crate) fn new(namespace: &str, job: &JobRow, incident: &Incident) -> Self {
+        let Incident {
+            kind,
+            slot,
+            reason,
+            worker,
+        } = incident;
+        let status = match kind {
+            FailureKind::Failed => "failed",
+            FailureKind::Missed => "missed",
+            FailureKind::Abandoned => "abandoned",
+        };
+
+        // The queue stores only the number of missed ticks, so take their cause from the job's row.
+        let miss = job.execution(*slot).and_then(Miss::of);
+        let reason = miss.map_or_else(|| one_line(reason), Miss::summary);
+
+        Self::with_status(status, namespace, job, *slot, &reason, worker)
+    }
+
+    pub(crate) fn blocked(
+        namespace: &str,
+        job: &JobRow,
+        slot: Slot,
+        reason: &str,
+        worker: &str,
+    ) -> Self {
+        Self::with_status("blocked", namespace, job, slot, reason, worker)
+    }
+
+    fn with_status(
+        status: &str,
+        namespace: &str,
+        job: &JobRow,
+        slot: Slot,
+        reason: &str,
+        worker: &str,
+    ) -> Self {
+        let id = job.id.to_string();
+        let name = job.spec.name().unwrap_or(&id);
+        let when = match slot {
+            Slot::Tick(tick) => format!("{tick} {}", job.spec.zone),
+            Slot::Now(_) => slot.to_string(),
+        };
+
+        // Quote the reason as code and replace angle brackets, so that a target's response cannot
+        // inject chat mentions.
+        let quoted = reason.replace('`', "'").replace('<', "(").replace('>', ")");
+        let text =
+            format!("Job {name} {status}: `{quoted}` ({when}, namespace {namespace}, on {worker})");
+
+        let message = json!({
+            "text": text,
+            "namespace": namespace,
+            "job": name,
+            "id": job.id.as_u64(),
+            "tick": slot.to_string(),
+            "status": status.to_uppercase(),
+            "error": reason,
+            "worker": worker,
+        });
+
+        Self {
+            key: format!("{}-{status}", idempotency_key(job, slot)),
+            text,
+            json: message.to_string(),
+        }
+    }
+}

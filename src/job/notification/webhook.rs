@@ -1,0 +1,61 @@
+//! The URL of a failure webhook. It is a credential, because Slack's contains the token, so it is
+//! masked like a header value and can be kept in a file on the workers.
+
+use std::path::Path;
+
+use url::Url;
+
+use crate::engine::state_machine::job::{Action, URL_FROM_FILE};
+use crate::job::headers::{self, MASK};
+use crate::job::new_job::{OnFailure, WebhookUrl};
+
+/// Returns the URL in its stored form. `check` validates a literal URL.
+pub(crate) fn to_stored(
+    webhook: WebhookUrl,
+    check: impl FnOnce(&str) -> Result<(), String>,
+) -> Result<String, String> {
+    match webhook {
+        WebhookUrl::File { file } if headers::is_valid_file_name(&file) => {
+            Ok(format!("{URL_FROM_FILE}{file}"))
+        }
+        WebhookUrl::File { .. } => Err(headers::INVALID_FILE_NAME.into()),
+        WebhookUrl::Text(url) if url == mask(&url) => {
+            Err("this URL is masked: write the full URL".into())
+        }
+        WebhookUrl::Text(url) => check(&url).map(|()| url),
+    }
+}
+
+/// Returns the URL to call. An error never contains it.
+pub(crate) fn resolve(stored: &str, secrets: Option<&Path>) -> Result<String, String> {
+    match stored.strip_prefix(URL_FROM_FILE) {
+        Some(file) => headers::read_secret("the URL", file, secrets),
+        None => Ok(stored.into()),
+    }
+}
+
+/// Returns an `onFailure` without its credentials.
+pub(crate) fn masked(action: &Action) -> OnFailure {
+    match action {
+        Action::Call(call) => OnFailure {
+            api: Some(match call.url.strip_prefix(URL_FROM_FILE) {
+                Some(file) => WebhookUrl::File { file: file.into() },
+                None => WebhookUrl::Text(mask(&call.url)),
+            }),
+            method: Some(call.method.clone()),
+            headers: Some(call.headers.iter().map(headers::masked).collect()),
+            command: None,
+        },
+        Action::Command(argv) => OnFailure {
+            command: Some(argv.clone()),
+            ..OnFailure::default()
+        },
+    }
+}
+
+fn mask(url: &str) -> String {
+    match Url::parse(url) {
+        Ok(url) => format!("{}/{MASK}", url.origin().ascii_serialization()),
+        Err(_) => MASK.into(),
+    }
+}

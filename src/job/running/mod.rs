@@ -1,0 +1,11 @@
+//! How a worker runs the jobs of a namespace.
+//!
+//! `worker.rs` is the event loop. `plan.rs` decides what is due, and `executor.rs` claims and runs
+//! it with the protocol in `tick.rs`.
+
+pub(super) mod changes;
+pub(super) mod executor;
+pub(super) mod heartbeat;
+pub(super) mod plan;
+pub(super) mod tick;
+pub(super) mod worker;
