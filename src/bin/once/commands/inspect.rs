@@ -92,7 +92,7 @@ fn open(path: &Path, notes: &mut ProgressNotes) -> Result<Source, CliError> {
     Ok(Source::open(path, access_path, &mut on_progress)?)
 }
 
-/// Warns about torn logs on standard error, because `--entries` prints no report that could.
+/// Warns about torn logs on standard error, because `--entries` omits the report that lists them.
 fn warn_about_torn_logs(sources: &[Source], common: &CommonArgs) {
     for summary in sources.iter().map(Source::summary) {
         if summary.voter.as_ref().is_some_and(|it| it.has_torn_log) {

@@ -19,8 +19,9 @@ use crate::files::trusted_dir;
 /// Overrides the location of the state directory.
 const STATE_DIR_ENV: &str = "ONCE_STATE_DIR";
 
-/// Bits of a file's mode.
+/// The permission bit that lets every user write.
 const WORLD_WRITABLE: u32 = 0o002;
+/// The permission bit that lets the members of a file's group write.
 const GROUP_WRITABLE: u32 = 0o020;
 
 /// How many directories are fsynced after one was created: `~/.local/state/once` and its three
@@ -243,5 +244,5 @@ fn needs_chmod(metadata: &fs::Metadata, mode: u32) -> bool {
 pub(super) fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
     let path = std::path::absolute(dir).ok()?;
     let mut ancestors = path.ancestors();
-    ancestors.find_map(|ancestor| file_system::short_lived(ancestor).ok())?
+    ancestors.find_map(|ancestor| file_system::ephemeral_type(ancestor).ok())?
 }

@@ -560,7 +560,8 @@ impl Child {
         interruption: Option<Interruption>,
         rules: &Supervision<'_>,
     ) -> Outcome {
-        // If the work is being stopped anyway, its processes get no time to exit by themselves.
+        // If the work is being stopped anyway, skip the wait for helpers to exit by themselves.
+        // `terminate` below still applies the grace period between SIGTERM and SIGKILL.
         let is_stopping = self.is_stopped_from_outside || !(rules.is_guarded)();
         let mut is_cut_short = if is_stopping {
             rules.fails_on_signal

@@ -89,7 +89,7 @@ impl Descendants {
                 reap();
                 // Keep waiting while a child is left. A walk of `/proc` can miss a process, but
                 // `waitid` cannot. This applies only if every child is part of the work, is not
-                // exempt, and can be found and ended.
+                // exempt, and can be found in `/proc`. Otherwise the wait might never end.
                 this.owns_all_children && !this.work.has_exempt() && has_proc() && has_children()
             });
         });

@@ -76,7 +76,7 @@ pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Describes the directory's file system if its contents are lost with the container or on reboot.
-pub(in crate::local) fn short_lived(dir: &Path) -> io::Result<Option<&'static str>> {
+pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
     let kind = magic_number(dir)?;
     if kind == FUSE && fuse_mount(dir).is_some_and(|(driver, _)| driver == CONTAINER_FUSE) {
         return Ok(Some(CONTAINER_DESCRIPTION));

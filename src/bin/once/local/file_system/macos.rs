@@ -16,6 +16,6 @@ pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Describes the directory's file system if its contents are lost with the container or on reboot.
-pub(in crate::local) fn short_lived(dir: &Path) -> io::Result<Option<&'static str>> {
+pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
     Ok((statfs(dir)?.filesystem_type_name() == "tmpfs").then_some("in memory"))
 }

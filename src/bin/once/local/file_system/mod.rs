@@ -6,6 +6,6 @@ mod linux;
 mod macos;
 
 #[cfg(not(target_vendor = "apple"))]
-pub(super) use linux::{network_type, short_lived};
+pub(super) use linux::{ephemeral_type, network_type};
 #[cfg(target_vendor = "apple")]
-pub(super) use macos::{network_type, short_lived};
+pub(super) use macos::{ephemeral_type, network_type};
