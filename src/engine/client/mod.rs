@@ -356,7 +356,7 @@ impl Client {
         let response = in_runtime(pin!(admitted)).await.flatten();
 
         // After a response, the call's next requests count as begun work. After a failure, they
-        // wait as new work again.
+        // wait as new work again, unless the call runs under `Call::begun` or in a user's closure.
         Call::set_begun(response.is_ok());
         response
     }

@@ -63,8 +63,8 @@ struct LoadQueue {
 }
 
 impl PendingLoads {
-    /// Runs `load` in the background, or drops it if the node has stopped. This needs no task on the
-    /// node's thread, which may itself be waiting for a load.
+    /// Runs `load` in the background, or drops it if the node has stopped. This needs no task on
+    /// the node's thread, which may itself be waiting for a load.
     pub(super) fn push(self: &Arc<Self>, blocking: &BlockingPool, load: Load) {
         let mut queue = lock(&self.queue);
         queue.loads.push_back(load);

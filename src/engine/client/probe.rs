@@ -1,5 +1,5 @@
-//! Finds out whether a write can commit while the subscription has no quorum. Other voters may still
-//! forward writes, so this node probes them with ReadIndex requests.
+//! Finds out whether a write can commit while the subscription has no quorum. Other voters may
+//! still forward writes, so this node probes them with ReadIndex requests.
 
 use std::sync::Arc;
 use std::time::Duration;

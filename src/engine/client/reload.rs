@@ -1,8 +1,8 @@
 //! Updates the views from this voter's own state while it has no quorum.
 //!
 //! An entry can be applied between a view's first load and its subscription. The watch reports it
-//! only after a read barrier, which needs a quorum, so a program could wait indefinitely for a value
-//! that is on its own disk.
+//! only after a read barrier, which needs a quorum, so a program could wait indefinitely for a
+//! value that is on its own disk.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -180,7 +180,7 @@ impl Views {
             entry.subscribers += 1;
         }
 
-        // A subscriber that has a timer running wakes up soon enough on its own.
+        // If the `Subscriber` has a timer running, it wakes up soon enough on its own.
         let must_wake = wants_updates && table.wake_at.is_none();
         drop(table);
         if must_wake {

@@ -297,8 +297,8 @@ impl Server {
         reads::execute(&RowsInMemory(&self.state.read().ok()?), query.clone()).ok()
     }
 
-    /// Works like [`handle`](Self::handle) for a command that the caller has just encoded as `body`.
-    /// The caller enforces `deadline`.
+    /// Works like [`handle`](Self::handle) for a command that the caller has just encoded as
+    /// `body`. The caller enforces `deadline`.
     pub(crate) async fn handle_command(
         &self,
         body: RequestBody,

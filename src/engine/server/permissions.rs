@@ -32,7 +32,7 @@ pub(crate) fn authorize_request(
         }
         RequestBody::Jobs { group, .. } => scope.allows(Permission::Admin, *group),
         RequestBody::Leases { group, .. } => scope.allows(Permission::Run, *group),
-        // This request only hastens what the leader would do anyway, so reading the key suffices.
+        // This only hastens what the leader would do anyway, so read permission suffices.
         RequestBody::ExpireIfDue(key) => authorize_key(key, scope),
         RequestBody::Read { query, .. } => match query {
             StateQuery::Key(key) | StateQuery::Entry(key) => authorize_key(key, scope),

@@ -82,7 +82,6 @@ where
                 }
             }
             batch = next_batch => {
-
                 // `recv_many` returns nothing only if the handle has been dropped.
                 if batch.is_empty() {
                     return;

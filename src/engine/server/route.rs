@@ -159,8 +159,8 @@ impl<'a> Route<'a> {
         self.leader == Some(self.server.local_id)
     }
 
-    /// Sends the request to the leader. If this voter is not connected to one, it tries each other
-    /// voter in turn until one does not redirect.
+    /// Sends the request to the leader. If this voter is not connected to one, it tries the other
+    /// connected voters, except the sender, until one does not redirect.
     async fn forward(self, request: ValidatedRequest) -> Response {
         let server = self.server;
         let raft_leader = self.voter.raft.status().borrow().leader;

@@ -262,6 +262,8 @@ async fn sync_clock(server: &Server) -> Option<i64> {
     // The local clock has no offset from itself.
     offsets_ms.push(0);
 
+    // The two counts differ only on a node that is not among `voters`. Its own clock counts toward
+    // the cluster time, but not toward the bounds.
     let is_quorum = !voters.is_empty() && offsets_ms.len() > voters.len() / 2;
     if readings.len() > voters.len() / 2 {
         let readings = QuorumReadings::new(local, readings);

@@ -186,7 +186,7 @@ impl Drop for Turn<'_> {
         line.granted.notify_waiters();
 
         // The waiters ahead of this node have missed their turn. Each is skipped until it retries,
-        // and then gets twice as long.
+        // and then gets twice as long if the retry belongs to the same call.
         if self.has_acquired {
             let node = self.node;
             let ahead = line.waiters.iter_mut().take_while(|it| it.node != node);
