@@ -108,8 +108,8 @@ pub(crate) enum Route {
     Direct,
     /// The voter to which this node subscribes is connected to the leader and to a quorum.
     Subscription,
-    /// The subscription has no quorum, but some voter has forwarded the last probe to the leader:
-    /// see `client::probe`.
+    /// Neither of the other routes works, but some voter has forwarded the last probe to the
+    /// leader: see `client::probe`.
     Probe,
 }
 
@@ -145,7 +145,7 @@ pub(crate) enum StopCause {
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The voter that this node subscribes to has a leader and a quorum. `None` means that it lacks
-    /// one of them.
+    /// one of them, or that the subscription has ended.
     Subscription(Option<Route>),
     /// A probe has ended, with or without a response from the leader.
     Probe {

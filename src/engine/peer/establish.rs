@@ -253,8 +253,8 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
         }
     }
 
-    // If the lookup failed, the dial went to cached addresses or to none, so the failed lookup is
-    // the better explanation for a missing response.
+    // If the lookup failed or is still pending, the dial had only cached addresses or none, so the
+    // lookup is the better explanation for a missing response.
     Err(match (resolve_error, last_error) {
         (Some(reason), LinkError::Unresponsive { addr }) => LinkError::Resolve { addr, reason },
         (_, last_error) => last_error,
@@ -263,8 +263,8 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
 
 /// Connects to a voter.
 ///
-/// An attempt that got no response repeats its packet only after a second or more, which is too
-/// late for the vetting of a link. Whenever a new link waits for this voter, a further attempt
+/// An attempt that got no response repeats its packet only after a second or more, which can be
+/// too late for the vetting of a link. Whenever a new link waits for this voter, a further attempt
 /// therefore starts beside the earlier ones, and the first result counts.
 async fn connect(
     links: &Links,

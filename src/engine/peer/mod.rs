@@ -153,8 +153,9 @@ pub(crate) trait Handler: Send + Sync + 'static {
     ) -> BoxFuture<'static, ()>;
 
     /// Returns whether this voter must ignore a peer's notice that the membership entry at `at` has
-    /// removed it. That is the case if its own membership is newer, if its log has diverged from
-    /// the peer's, or if it is starting or stopping and cannot compare them.
+    /// removed it. That is the case if its own membership still includes it, and either that
+    /// membership is newer or its log has diverged from the peer's. It is also the case if this
+    /// voter is starting or stopping and cannot compare them.
     fn is_member_since(&self, at: MembershipPosition) -> bool;
 
     /// Returns whether the named ticket has been revoked, or `None` if this voter is stopping and

@@ -47,7 +47,8 @@ pub(crate) enum ClaimHint {
     Reserves(Reserver),
 }
 
-/// A class of reservations that share one allowance when the cluster is near its limit.
+/// A class of reservations that share one allowance when the number of reservations in the cluster
+/// is near its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reserver {
     /// The number of initializers and actions inside which the reservations are nested.

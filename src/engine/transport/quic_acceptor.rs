@@ -179,10 +179,10 @@ async fn run_handshakes(
                 match tokio::time::timeout(handshake_timeout, incoming).await {
                     Ok(Ok(connection)) => {
                         accepted.fetch_add(1, Ordering::Relaxed);
+                        let connection = connections.add(connection, remote_addr);
 
                         // An error means that the transport was dropped, which also drops the
                         // connection.
-                        let connection = connections.add(connection, remote_addr);
                         let _ = accepted_tx.send(connection).await;
                     }
                     Ok(Err(err)) => tracing::debug!(?remote_addr, "handshake failed: {err:#}"),
