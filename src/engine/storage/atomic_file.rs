@@ -16,6 +16,7 @@ const CONTENTS_BYTES_MAX: usize = 64 * 1024;
 
 /// A file that holds either its old or its new contents after a crash. Its format is:
 ///
+/// ```text
 /// magic 8 | version 1 | zeros 3 | crc 4 | contents
 /// ```
 pub(crate) struct AtomicFile {

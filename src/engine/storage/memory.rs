@@ -39,7 +39,8 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.files().remove(name).ok_or(io::ErrorKind::NotFound)?;
+        // The binding frees the contents only after the lock is released.
+        let _removed = self.files().remove(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(())
     }
 

@@ -28,7 +28,7 @@ struct SessionRow {
     ttl_ms: u64,
 }
 
-/// Returns a lease's row. A name without a row counts as freed at the version of the last purge.
+/// Returns a lease's row. A name without a row counts as freed at `LeaseTotals::purged`.
 pub(crate) fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<LeaseRow, R::Error> {
     match rows::find(rows, &lease_key(group, name))? {
         Some(lease) => Ok(lease),

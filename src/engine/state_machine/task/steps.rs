@@ -60,7 +60,7 @@ pub(super) struct TaskTransition<'a> {
 
 impl TaskTransition<'_> {
     /// Applies the command's step. The order of the arms matters: a repeated command is recognized
-    /// before the version check, which its own first application would make it fail.
+    /// before the version check, which it would fail because it has itself raised the version.
     pub(super) fn apply(mut self) -> TaskStepResult {
         let id = self.command.id;
         let is_creator = self.task.origin.id == id;

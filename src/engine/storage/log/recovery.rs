@@ -69,7 +69,7 @@ pub(super) fn recover(
     };
 
     // Replay all segments. An unfinished segment proves that its predecessor was fully fsynced, so
-    // the last one may have a torn tail only if there is none.
+    // `last` may have a torn tail only if no unfinished segment follows it.
     let mut replay = Replay::new(config.cache_bytes_max);
     let mut older = VecDeque::new();
     for number in numbers {

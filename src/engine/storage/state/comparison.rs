@@ -97,7 +97,8 @@ fn has_foreign_record(rows: &StoredRows, base: u64, applied: u64) -> Result<bool
     let keys = RecordKind::row_keys();
     for row in staged.range(keys.start.as_slice()..keys.end.as_slice())? {
         let (key, stored) = row?;
-        let (key, stored) = (key.value(), stored.value());
+        let key = key.value();
+        let stored = stored.value();
 
         // An empty value is a tombstone.
         if stored.is_empty() {

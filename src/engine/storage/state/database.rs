@@ -145,7 +145,8 @@ impl StateDatabase {
         })
     }
 
-    /// Records that a page of the snapshot at `version` was just sent, and drops expired pins.
+    /// Records that a transfer of the snapshot at `version` has just begun or made progress, and
+    /// drops expired pins.
     pub(super) fn pin_version(&self, version: u64) {
         let mut pinned_versions = lock(&self.pinned_versions);
         pinned_versions.retain(|_, sent_at| sent_at.elapsed() < PINNED_VERSION_TTL);

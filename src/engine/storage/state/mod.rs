@@ -196,7 +196,7 @@ impl VoterState {
         self.shared.pin_version(at.index);
     }
 
-    /// Returns whether a follower has received a page within `PINNED_VERSION_TTL`.
+    /// Returns whether a transfer has begun or made progress within `PINNED_VERSION_TTL`.
     pub(crate) fn is_sending_snapshot(&self) -> bool {
         self.shared.oldest_pinned_version().is_some()
     }
@@ -316,7 +316,7 @@ impl VoterState {
         let base = reader.with_stored(comparison::base)?;
 
         if needs_all_rows {
-            // Only a full transfer can be resumed.
+            // An incremental transfer would not deliver all rows, so resume only a full one.
             return Ok(PageRequest {
                 applied: None,
                 transfer: transfer.filter(|transfer| transfer.snapshot.is_full),
