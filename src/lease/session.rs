@@ -385,7 +385,8 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
     let network = state.subscription.network().clone();
     let freeing = || network.state_cell().wait_until(State::is_freeing_leases);
 
-    // Renew until the session is unused, or until the program may no longer rely on its leases.
+    // Renew until the session is unused, has ended or has expired, or until a shutdown frees all
+    // leases. The renewals outlast a shutdown's grace period, to protect the values in flight.
     tokio::select! {
         biased;
         () = unused.cancelled() => return,

@@ -89,8 +89,8 @@ impl ExpiringSlots {
             let op = Op::Expiring(ExpiringCommand { now, step });
 
             // A reply without a record means that the claim was stale: its `read_version` preceded
-            // the slot's last claim. The reply advances the view, so the retry names a later
-            // version.
+            // the slot's last claim, or the map's `PURGED` row if the slot has no row. The reply
+            // advances the view, so the retry names a later version.
             let reply = commit_slot(&self.map, op, deadline).await?;
             if reply.record.is_some() {
                 return Ok(reply);

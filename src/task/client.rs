@@ -109,7 +109,7 @@ pub async fn history<B: TaskService>(backend: &B) -> Result<Vec<HistoryEntry>, B
 pub enum TaskClaim<A = task::AttemptRow> {
     /// The claim succeeded.
     Here(A),
-    /// Another process is running the task, or it has ended.
+    /// Another claim holds the task, which is running or abandoned, or the task has ended.
     Elsewhere(Box<Status>),
     /// The last attempt failed, and the next one may be claimed after this backoff.
     RetryAfter(Duration),

@@ -103,7 +103,8 @@ fn describe_status(status: &Status) -> String {
     }
 }
 
-/// Runs the task until it has succeeded on some node, or until another attempt would not help.
+/// Runs the task until it has succeeded on some node, another attempt would not help, or the
+/// timeout has elapsed.
 pub(super) async fn ensure<T, E, F, Fut>(
     client: &TaskClient,
     mut options: RunOptions,

@@ -235,7 +235,7 @@ impl RunningAttempt<'_> {
     fn finish(&mut self, outcome: Outcome) -> oneshot::Receiver<Option<Status>> {
         let recording = record_outcome(self.client.clone(), self.claim, outcome);
         let heartbeats = self.heartbeats.take();
-        // A shutdown keeps waiting for this token until it waits for the task below instead.
+        // The cleanup is tracked before this token is dropped, so a shutdown sees one of the two.
         let _work = self.work.take();
 
         let (tx, rx) = oneshot::channel();
