@@ -218,7 +218,7 @@ impl Running {
         Self { command, work }
     }
 
-    /// Waits for the command or for `interrupt`. Unless the command has succeeded by itself, then
+    /// Waits for the command or for `interrupt`. If the command has failed or was interrupted, also
     /// terminates whatever remains of its work.
     async fn wait_or_terminate(&mut self, interrupt: impl Future<Output = AttemptResult>) -> End {
         let (result, is_interrupted) = tokio::select! {

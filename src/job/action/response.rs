@@ -120,7 +120,7 @@ fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
     let delay_ms = match retry_after.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
-            // A date in the past yields no delay.
+            // A date in the past is ignored like an invalid one, so the usual backoff applies.
             let retry_at = parse_http_date(retry_after)?;
             u64::try_from(retry_at.as_millisecond() - now.as_millisecond()).ok()?
         }

@@ -90,8 +90,8 @@ fn is_host_address(addr: IpAddr) -> bool {
     source.is_ok_and(|source| source.ip() == addr)
 }
 
-/// Returns whether `addr` is in a range that refers to this machine or its local link, or is the
-/// address of a metadata service.
+/// Returns whether `addr` is in a range for this machine or its local link, is a broadcast or
+/// multicast address, or is that of a metadata service.
 fn is_local(addr: IpAddr) -> bool {
     match addr.to_canonical() {
         IpAddr::V4(addr) => {

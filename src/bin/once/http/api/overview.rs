@@ -125,7 +125,7 @@ struct JobSummary {
     next: Option<SystemTime>,
     /// Why the job cannot run, if it is stuck.
     note: Option<String>,
-    /// The state of the last run, if it did not succeed.
+    /// The state of the latest execution with a finished attempt, unless it succeeded.
     failure: Option<job::State>,
 }
 
