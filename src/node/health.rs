@@ -174,8 +174,8 @@ impl HealthMonitor {
                 metrics.round_trip_us.record(*time);
             }
 
-            // This voter and half of all voters (rounded down) make a quorum, so the round trip to
-            // the nearest quorum is the response time of the slowest voter in that half.
+            // This voter and half of all voters (rounded down) make a quorum. With five voters, for
+            // example, the round trip to the nearest quorum is the second-shortest response time.
             let farthest = (self.voter_names().len() / 2).checked_sub(1);
             let round_trip = farthest.and_then(|index| round.response_times.get(index));
             *lock(&server.round_trip) = round_trip.copied();

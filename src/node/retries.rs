@@ -22,8 +22,8 @@ pub(super) async fn back_off(node: &Node, backoff: &mut Backoff) {
         delay += OUTAGE_DELAY_PER_CALL.mul_f64(others).min(OUTAGE_DELAY_MAX);
     }
 
-    // Only the end of an outage cuts the delay short. If the node has a quorum now, the call has
-    // failed for another reason, so first wait for the quorum to be lost.
+    // A quorum cuts the delay short only if it ends an outage. If the node has one now, an
+    // immediate retry would not help, so first wait for the quorum to be lost.
     let outage_ended = async {
         node.state.wait_until(|state| !state.has_quorum()).await;
         node.state

@@ -126,7 +126,8 @@ impl<'a> Ancestry<'a> {
         key: EntryKey<'_>,
         (old, new): (Option<&EntryRow>, Option<&EntryRow>),
     ) -> Result<bool, InspectError> {
-        // The new row differs from the old one, but was last changed no later than `end`.
+        // A row that was last changed no later than `end` cannot owe its difference to a later
+        // command.
         if new.is_some_and(|new| new.version() <= end) {
             return Ok(false);
         }

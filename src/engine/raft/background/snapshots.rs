@@ -105,7 +105,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         let kept_bytes = LOG_BYTES_KEPT + catch_up_bytes;
 
         // Purge by size, but never beyond the last snapshot. The gate makes a follower that is
-        // further behind take a snapshot, because openraft would keep its entries.
+        // further behind take a snapshot, because openraft would otherwise keep its entries.
         let snapshot_index = metrics.snapshot.map_or(0, |id| id.index());
         if raft.log.bytes() > kept_bytes && metrics.snapshot.is_some() {
             let purge_index = raft
@@ -151,8 +151,8 @@ pub(crate) async fn run_fill_trigger(raft: Weak<Raft>) {
         let snapshot_index = snapshot.map_or(0, |id| id.index());
         let pressure = raft.state.pressure();
 
-        // During the cooldown after a costly flush, and until the key filter is built, the number
-        // of entries is ignored. Only the fill of the memtable can then trigger a snapshot.
+        // During the cooldown after a costly flush, and until the key filter is built, this task
+        // ignores the number of entries and considers only the fill of the memtable.
         let ignores_entries = pressure.is_in_cooldown() || !raft.state.has_key_filter();
         let end = if ignores_entries {
             snapshot_index

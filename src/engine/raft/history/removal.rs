@@ -13,6 +13,9 @@ pub(crate) fn is_member_since(raft: &Raft, at: MembershipPosition) -> bool {
     let Ok(applied) = raft.state.applied().map(|applied| applied.at) else {
         return true;
     };
+
+    // The status has no membership until Raft has published one. A voter that has applied entries
+    // stays a member until then.
     let Some(members_at) = members.at else {
         return applied.is_some();
     };

@@ -26,7 +26,7 @@ pub(crate) fn committed_members_index(
         return Some(index);
     }
 
-    // The latest membership is not committed yet, so search for the one before it.
+    // The latest membership is not known to be committed, so search only the committed entries.
     Some(read_latest(log, state, committed).ok()?.at?.index)
 }
 

@@ -216,7 +216,8 @@ impl ElectionTimer {
     }
 
     /// Stops campaigning, and postpones the next round so that a running election can finish. The
-    /// wait doubles with each term that has ended without a leader.
+    /// wait doubles with each term that has ended without a leader, up to `BACKOFF_STEPS_MAX`
+    /// times.
     fn back_off_for_election(&self, state: &mut TimerState) {
         let failed_terms = state.leaderless_terms.saturating_sub(1);
         let doublings = failed_terms.min(BACKOFF_STEPS_MAX);

@@ -57,9 +57,9 @@ impl VoterLogEnds {
         let end = log_id(self.take(from_raft_vote(&request.vote).term, voter)?);
         let prev = request.prev_log_id.filter(|prev| *prev > end)?;
 
-        // openraft searches by the index alone, so the term can be anything. The maximum puts the
-        // conflict outside of every request. Otherwise openraft would count it as the follower's
-        // acknowledgment of this leader.
+        // openraft searches by the index alone, so the term does not affect the search. The
+        // maximum term puts the conflict outside of every request. Otherwise openraft would count
+        // it as the follower's acknowledgment of this leader.
         let conflict = LogPosition {
             term: u64::MAX,
             ..position(&prev)

@@ -252,7 +252,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
     ) -> RpcResult<VoteResponse<Types>> {
         self.check_campaigning()?;
         let response = self.request_vote(request, true).await?;
-        // Discard the response if this voter has yielded to a rival meanwhile.
+        // Discard the response if this voter has meanwhile yielded, voted or heard from a leader.
         self.check_campaigning()?;
         Ok(response)
     }

@@ -66,7 +66,7 @@ pub(crate) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<Que
         }
         let size = batch.len();
 
-        // Hold the batch back until apply has caught up with the log.
+        // Hold the batch back while apply is too far behind the log: see `UNAPPLIED_MAX`.
         while has_backlog(&raft, &mut applied) {
             if let Ok(Err(_)) = timeout(DEPOSED_POLL_INTERVAL, applied.changed()).await {
                 return;
