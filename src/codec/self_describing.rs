@@ -74,6 +74,7 @@ pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     // rmp-serde does not count the depth of enums, and types allocate for the lengths that the
     // input claims. An untyped pass bounds both before the type sees anything.
     let mut scan = rmp_serde::Deserializer::new(Cursor::new(body));
+    // rmp-serde fails on reaching its limit, so add one.
     scan.set_max_depth(DEPTH_MAX + 1);
     IgnoredAny::deserialize(&mut scan).map_err(describe)?;
 

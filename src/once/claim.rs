@@ -100,7 +100,9 @@ impl BoundProposal {
     /// Returns the nonce of the same `Pending` on another slot.
     ///
     /// A nonce is one random number of the `Pending`, XORed with the hash of the slot. A `Pending`
-    /// thus finds each earlier nonce again without remembering the slots that it has visited.
+    /// thus finds each earlier nonce again without remembering the slots that it has visited. The
+    /// nonces differ only so that each proposal has its own ID: voters do not compare IDs across
+    /// slots.
     fn nonce_on(&self, key: &WatchKey) -> [u8; 16] {
         let nonce = u128::from_le_bytes(self.id().random);
         (nonce ^ hash_of(&self.key) ^ hash_of(key)).to_le_bytes()

@@ -54,7 +54,8 @@ struct Beginning {
 }
 
 impl Stop {
-    /// Drives the stop until no process is running and `has_more` returns `false`.
+    /// Drives the stop until no process is running and `has_more` returns `false`. `has_more`
+    /// reports processes that a walk can miss, such as unreaped children.
     pub(super) fn run_blocking(
         &self,
         tree: &Tree,
@@ -194,7 +195,8 @@ impl Stop {
     }
 
     /// Sends SIGKILL to the known processes. A nested `once` that is spared gets
-    /// [`STOP_WORK_SIGNAL`] only afterward, because it could otherwise resume suspended work.
+    /// [`STOP_WORK_SIGNAL`] only afterward, because that comes with SIGCONT, after which it could
+    /// resume its suspended work.
     pub(super) fn kill_known(&self, tree: &Tree, spares_supervisors: bool) {
         let (spared, doomed): (Vec<Member>, Vec<Member>) = tree
             .members()
@@ -225,7 +227,8 @@ impl Stop {
             }
         }
 
-        // Without `/proc`, a zombie in the group would look alive forever.
+        // Forget the command, because without `/proc` a zombie in its group would look alive
+        // forever.
         if !has_proc() {
             tree.set_command(None);
         }

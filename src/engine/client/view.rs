@@ -213,7 +213,7 @@ impl View {
     /// Returns whether this node subscribes to the key only once it is awaited. Otherwise every
     /// observer that holds or awaits one lease would get a message for each change in the
     /// namespace.
-    pub(super) fn is_subscribed_on_demand(&self) -> bool {
+    pub(super) fn is_subscribed_only_if_awaited(&self) -> bool {
         self.key.group.is_leases() && self.context.server.is_none()
     }
 

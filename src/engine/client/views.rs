@@ -25,7 +25,8 @@ const SUBSCRIBE_DELAY_UNDER_LOAD: Duration = Duration::from_secs(10);
 
 /// The sentinel version of a view whose voter cannot report changes of a single lease (before
 /// 0.1.2) or task (before 0.1.3). Such a voter accepts the subscription, mistakes the name for an
-/// empty slot at version zero, and never sends an update.
+/// empty slot at version zero, and never sends an update. The maximum version wakes every waiter,
+/// which then watches the whole namespace instead.
 pub(crate) const NAME_UNWATCHABLE: Version = Version::new(u64::MAX);
 
 pub(super) struct Views {
@@ -172,7 +173,7 @@ impl Views {
             *openings += 1;
             entry.opening = (Instant::now(), *openings);
             view.reset_subscription();
-            if !view.is_subscribed_on_demand() {
+            if !view.is_subscribed_only_if_awaited() {
                 delayed.insert(entry.opening, view.key.clone());
             }
         }
@@ -279,7 +280,8 @@ impl Views {
         }
     }
 
-    /// Removes and returns the keys that are due to be subscribed, and those to unsubscribe.
+    /// Removes and returns the keys that are due to be subscribed, and those to unsubscribe. A
+    /// reopened key may be in both lists, so unsubscribe first.
     pub(super) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
         let delay = self.subscribe_delay();
         let mut table = self.table();
@@ -307,7 +309,7 @@ impl Views {
 
         let mut keys = Vec::new();
         for (key, entry) in &mut table.views {
-            let is_due = entry.view.is_awaited() || !entry.view.is_subscribed_on_demand();
+            let is_due = entry.view.is_awaited() || !entry.view.is_subscribed_only_if_awaited();
             if is_due && entry.subscribers > 0 {
                 entry.is_subscribed = true;
             }

@@ -101,7 +101,10 @@ pub(super) fn enforce_scope(
         Op::JobStep(step) if step.step.is_operator_action() => step.by = name.into(),
         Op::Set { slot, .. } if command.group == tickets::group() => {
             if let Some((revoked, true)) = tickets::parse_slot(slot) {
-                tracing::info!(target: super::AUDIT_TARGET, "revoke ticket {revoked:?} by {name:?}");
+                tracing::info!(
+                    target: super::AUDIT_TARGET,
+                    "revoke ticket {revoked:?} by {name:?}"
+                );
             }
             return Ok(());
         }

@@ -55,8 +55,9 @@ pub(crate) use stream::{Incoming, WireReceiver, WireSender, WireStream};
 #[cfg(feature = "testing")]
 pub(crate) use testing::CuttableTransport as MultiTransport;
 
-/// The minimum idle timeout for accepted connections. When hundreds of processes start on one
-/// machine, each may wait seconds for the CPU.
+/// The idle timeout that an acceptor offers, unless its own is longer. QUIC uses the lower of the
+/// two offers, so the dialer's value applies up to this one. It is long because each of hundreds of
+/// processes that start on one machine may wait seconds for the CPU.
 pub(crate) const ACCEPTED_IDLE_TIMEOUT_MS: u64 = 10_000;
 
 /// The maximum number of concurrent inbound handshakes. A further handshake evicts the oldest, once
@@ -143,7 +144,7 @@ impl LinkConfig {
     pub(crate) fn short_lived() -> Self {
         Self {
             idle_timeout_ms: 4_000,
-            handshake_timeout_ms: ACCEPTED_IDLE_TIMEOUT_MS,
+            handshake_timeout_ms: 10_000,
             ..Self::default()
         }
     }

@@ -49,7 +49,7 @@ impl Call {
 
     /// Runs a call of several requests that ends within the write timeout.
     pub(crate) fn bounded<F: Future>(future: F) -> impl Future<Output = F::Output> {
-        Self::scope(Some(Priority::Single), Self::closure(), future)
+        Self::scope(Some(Priority::Bounded), Self::closure(), future)
     }
 
     /// Runs requests that continue earlier work, even after one of them has failed.
@@ -156,7 +156,7 @@ impl Rank {
                 return Self::fixed(Priority::Begun);
             }
             let Some(closure) = &call.closure else {
-                return Self::fixed(call.first.unwrap_or(Priority::Single));
+                return Self::fixed(call.first.unwrap_or(Priority::Bounded));
             };
 
             // A nested call is part of its closure's work, which has begun, unless the closure
@@ -172,7 +172,7 @@ impl Rank {
                 counted_in: Some(closure.clone()),
             }
         });
-        rank.unwrap_or(Self::fixed(Priority::Single))
+        rank.unwrap_or(Self::fixed(Priority::Bounded))
     }
 
     fn fixed(priority: Priority) -> Self {

@@ -282,7 +282,7 @@ impl Admission {
     /// The timer only decides when to check on the request. If it has left the queue by then, the
     /// task that sends it enforces the deadline. If it is still queued, responses in its lane may
     /// have postponed the deadline (see `State::timer_start`), so a long queue that keeps moving
-    /// fails only calls of [`Priority::Single`].
+    /// fails only calls of [`Priority::Bounded`].
     async fn run_queued<T>(
         self: &Arc<Self>,
         lane: Lane,
@@ -510,7 +510,7 @@ impl State {
     /// with each response in its lane, so it measures an outage rather than the queue.
     fn timer_start(&self, lane: Lane, priority: Priority, queued_at: Instant) -> Instant {
         match self.scheduler.last_response_at(lane) {
-            Some(at) if priority != Priority::Single => at.max(queued_at),
+            Some(at) if priority != Priority::Bounded => at.max(queued_at),
             _ => queued_at,
         }
     }

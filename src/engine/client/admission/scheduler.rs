@@ -28,13 +28,13 @@ pub(super) enum Priority {
     /// Continues or cleans up work that was admitted earlier.
     Begun,
     /// A call whose write timeout includes its wait for admission.
-    Single,
+    Bounded,
     /// The first request of a call that waits as long as necessary, such as `acquire`.
     Waiting,
 }
 
 impl Priority {
-    const ALL: [Self; 4] = [Self::Heartbeat, Self::Begun, Self::Single, Self::Waiting];
+    const ALL: [Self; 4] = [Self::Heartbeat, Self::Begun, Self::Bounded, Self::Waiting];
 
     fn is_new_work(self) -> bool {
         self > Self::Begun
@@ -270,6 +270,8 @@ impl<T> Scheduler<T> {
 
     fn add_in_flight(&mut self, lane: Lane, weight: usize, now: Instant) {
         self.lanes[lane as usize].in_flight += weight;
+
+        // An unused window shrinks to twice the peak use of all lanes together.
         let in_flight = self.lanes.iter().map(|each| each.in_flight).sum();
         self.window.on_admitted(in_flight, now);
     }
@@ -346,7 +348,7 @@ mod tests {
     fn with_full(lane: Lane, now: Instant) -> Scheduler<()> {
         let mut scheduler = Scheduler::new(false);
         for _ in 0..scheduler.limit(lane) {
-            scheduler.push(lane, Priority::Single, (), now);
+            scheduler.push(lane, Priority::Bounded, (), now);
             scheduler.pop(now).unwrap();
         }
         scheduler
@@ -354,7 +356,7 @@ mod tests {
 
     /// Finishes one request of `lane`, and returns the priority of the next that starts.
     fn step(scheduler: &mut Scheduler<()>, lane: Lane, now: Instant) -> Priority {
-        scheduler.release(lane, Priority::Single, 1, now, true, now);
+        scheduler.release(lane, Priority::Bounded, 1, now, true, now);
         scheduler.pop(now).unwrap().priority
     }
 
@@ -362,14 +364,14 @@ mod tests {
     fn begun_work_goes_first_but_starves_nothing() {
         let now = Instant::now();
         let mut scheduler = with_full(Lane::Remote, now);
-        for priority in [Priority::Waiting, Priority::Single, Priority::Begun] {
+        for priority in [Priority::Waiting, Priority::Bounded, Priority::Begun] {
             (0..100).for_each(|_| _ = scheduler.push(Lane::Remote, priority, (), now));
         }
         let order: Vec<_> = (0..19)
             .map(|_| step(&mut scheduler, Lane::Remote, now))
             .collect();
         assert_eq!(order[..16], [Priority::Begun; 16]);
-        let expected = [Priority::Single, Priority::Waiting, Priority::Begun];
+        let expected = [Priority::Bounded, Priority::Waiting, Priority::Begun];
         assert_eq!(order[16..], expected);
     }
 
@@ -387,7 +389,7 @@ mod tests {
     fn heartbeats_keep_their_reserve_when_the_window_shrinks_under_a_stalled_lane() {
         let now = Instant::now();
         let mut scheduler = Scheduler::<()>::new(true);
-        while scheduler.try_admit(Lane::Local, Priority::Single, now) {}
+        while scheduler.try_admit(Lane::Local, Priority::Bounded, now) {}
         (0..200).for_each(|_| scheduler.window.on_failure(1, Duration::from_secs(5)));
         (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Begun, (), now));
         (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Heartbeat, (), now));

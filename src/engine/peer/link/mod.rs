@@ -1,7 +1,8 @@
 //! A link: an authenticated connection to another node.
 //!
-//! Every frame ends with the sender's synced record number (see `stream`). The first frame of a
-//! stream is additionally followed by its `kind`.
+//! Every frame ends with the number of the sender's last fsynced log record, by which peers
+//! recognize a restored disk (see `stream`). The first frame of a stream is additionally followed by
+//! its `kind`.
 
 pub(crate) mod checked;
 pub(crate) mod handshake;
@@ -163,6 +164,7 @@ impl Link {
 
     /// Returns whether both ends are voters of the cluster. Only such a link is vetted.
     pub(super) fn is_between_voters(&self) -> bool {
+        // The tracker is active only if both ends are voters and this one has joined.
         self.sync_tracker.is_tracking() && self.peer.network.is_some()
     }
 

@@ -95,9 +95,10 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         }
         let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
 
-        // Keep more log while a follower receives a snapshot, unless a transfer is waiting for disk
-        // space, which the log must not take.
-        catch_up_bytes = if state.is_sending_snapshot() && raft.blocked_transfers.is_empty() {
+        // Keep more log while a follower receives a snapshot and for ten minutes afterward, unless
+        // a transfer is waiting for disk space, which the log must not take.
+        catch_up_bytes = if state.has_recently_sent_snapshot() && raft.blocked_transfers.is_empty()
+        {
             catch_up_log_bytes(&state)
         } else {
             catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
@@ -126,8 +127,8 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         // Count only the bytes after the last snapshot. A purge leaves the whole log at its size
         // limit, so counting all of it would take a snapshot every second.
         let is_due = raft.log.bytes_after(snapshot_index) > LOG_BYTES_KEPT;
-        // The first snapshot records the voters. Without it, the disk of a single-voter cluster
-        // looks new.
+        // Take the first snapshot early, so that the state on disk records the voters even if the
+        // cluster never writes much.
         let is_first = metrics.snapshot.is_none();
         let has_unsaved_entries = metrics.last_applied > metrics.snapshot;
         if has_unsaved_entries && (is_idle || is_due || is_first) {

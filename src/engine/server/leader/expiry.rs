@@ -5,7 +5,7 @@
 //!
 //! - One grows with the entries that were decided since the previous page. The callers thus pay for
 //!   their own removals, and the sweep keeps up with them however slow commits or flushes are.
-//!   While the memtable is crowded, a bounded number of these join the backlog instead.
+//!   Above the memtable's high-water mark, a bounded number of these join the backlog instead.
 //! - The other works off a backlog, with what the first leaves of the allowance for background
 //!   writes. A late removal only costs space, because claims and reads expire entries themselves.
 
@@ -36,8 +36,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 const BACKLOG_SLOTS: usize = 128;
 const PAGE_SLOTS_MAX: usize = 4_096;
 
-/// A backlog rests for this multiple of a page's duration. In a large state each removal reads from
-/// the disk, and the writes behind it in the log wait meanwhile.
+/// A backlog pauses for this multiple of a page's duration. In a large state each removal reads
+/// from the disk, and the writes behind it in the log wait meanwhile.
 const COOLDOWN_FACTOR: u32 = 3;
 
 /// A sweep may defer one removal per this many stored rows, which is one in eight expiring entries.

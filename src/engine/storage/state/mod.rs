@@ -197,7 +197,7 @@ impl VoterState {
     }
 
     /// Returns whether a transfer has begun or made progress within `PINNED_VERSION_TTL`.
-    pub(crate) fn is_sending_snapshot(&self) -> bool {
+    pub(crate) fn has_recently_sent_snapshot(&self) -> bool {
         self.shared.oldest_pinned_version().is_some()
     }
 

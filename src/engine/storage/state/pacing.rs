@@ -29,7 +29,8 @@ const GROWTH_MAX: usize = 3;
 /// leaves most of it to the callers during a follower's flush, which the leader cannot see.
 const BACKGROUND_DIVISOR: usize = 6;
 
-/// A large state rests for this multiple of a flush's duration, unless its memtable fills first.
+/// After a flush, a large state waits for this multiple of its duration before the next one, unless
+/// the memtable fills first.
 const COOLDOWN_FACTOR: u32 = 4;
 
 /// The least time of a flush in which new rows may take half of the limit.

@@ -11,7 +11,7 @@ pub(super) struct ChangedRow<'a> {
     pub(super) key: &'a [u8],
     /// `None` is a tombstone.
     pub(super) value: Option<&'a [u8]>,
-    /// The last index of the commit that changed the row.
+    /// The log index of the last entry in the applied batch that changed the row.
     pub(super) version: u64,
 }
 

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// This many bytes of each body are not charged. The limit on connections bounds their total.
-pub(crate) const FREE_BYTES: usize = 16 * 1024;
+pub(crate) const UNCHARGED_BYTES: usize = 16 * 1024;
 
 /// The budget that all bodies in transit share.
 const BUFFERED_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -76,7 +76,7 @@ impl Charge {
     /// has its own bound.
     pub(crate) async fn attach(mut self, body: Body) -> Result<Body, BodyError> {
         let length = body.size_hint().exact().unwrap_or(0) as usize;
-        if length <= FREE_BYTES {
+        if length <= UNCHARGED_BYTES {
             return Ok(body);
         }
 
@@ -93,7 +93,7 @@ impl Charge {
 
     /// Raises the charge to cover a body of `length` bytes. It never waits, and never shrinks.
     fn grow_to(&mut self, length: usize) -> Result<(), BodyError> {
-        let total = length.saturating_sub(FREE_BYTES).min(CHARGE_MAX);
+        let total = length.saturating_sub(UNCHARGED_BYTES).min(CHARGE_MAX);
         let missing = total.saturating_sub(self.0.num_permits());
         if missing > 0 {
             let semaphore = self.0.semaphore().clone();
@@ -130,14 +130,14 @@ mod tests {
 
     #[tokio::test]
     async fn unsent_responses_block_only_large_bodies_and_only_until_they_are_dropped() {
-        const LARGE: usize = FREE_BYTES + 1024 * 1024;
+        const LARGE: usize = UNCHARGED_BYTES + 1024 * 1024;
         let (budget, mut unsent) = (MemoryBudget::new(), Vec::new());
         while let Ok(response) = budget.open_charge().attach(body(LARGE)).await {
             unsent.push(response);
             assert!(unsent.len() <= 128);
         }
         let receive = async |length| budget.open_charge().receive(body(length)).await.is_ok();
-        assert!(receive(FREE_BYTES).await);
+        assert!(receive(UNCHARGED_BYTES).await);
         assert!(!receive(LARGE).await);
         unsent.pop();
         assert!(receive(LARGE).await);

@@ -20,7 +20,7 @@ use raft_once::internal::lock;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::body::{BodyError, FREE_BYTES, MemoryBudget};
+use super::body::{BodyError, MemoryBudget, UNCHARGED_BYTES};
 use super::classes::{Class, Classes};
 use super::gate::{Gate, GateError, Pass};
 use crate::http::metrics::{HttpMetrics, Refusal};
@@ -66,19 +66,26 @@ impl Shedder {
     ) -> Arc<Self> {
         let share = connections_max / 4;
 
+        // The most requests that may wait at one gate during a stall.
+        let stalled_max = share;
+
         // The node's admission window follows what the cluster serves. It grows only while calls
         // are waiting for it, so a gate's limit must exceed it.
         let following_window = |min: usize, max: usize| {
             let client = network.client().clone();
-            Gate::new(move || (client.window() * 3 / 2).max(min).min(max), share)
+            Gate::new(
+                move || (client.window() * 3 / 2).max(min).min(max),
+                stalled_max,
+            )
         };
         let long_polls_max = LONG_POLLS_MAX.min(share);
 
         Arc::new(Self {
             network: network.clone(),
             classes,
+            // For local reads, linearizable reads, renewals and writes.
             gates: [
-                Gate::new(|| LOCAL_READS_MAX, share),
+                Gate::new(|| LOCAL_READS_MAX, stalled_max),
                 following_window(QUERIES_MIN, share / 2),
                 following_window(QUERIES_MIN, share / 2),
                 following_window(1, share),
@@ -104,7 +111,7 @@ impl Shedder {
 
         let deadline = Instant::now() + self.network.write_timeout();
         let length = body.size_hint().lower() as usize;
-        let is_large_write = head.method == Method::PUT && length > FREE_BYTES;
+        let is_large_write = head.method == Method::PUT && length > UNCHARGED_BYTES;
         let _writing_permit = if is_large_write {
             Some(self.wait_to_write(length).await?)
         } else {

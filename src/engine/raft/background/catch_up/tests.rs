@@ -273,7 +273,7 @@ async fn pin_is_renewed_during_a_long_installation() {
     let _guard = transfer_lock.lock().await;
     sleep(620 * SECOND).await;
     assert!(!sent.is_finished());
-    assert!(leader.state.is_sending_snapshot());
+    assert!(leader.state.has_recently_sent_snapshot());
 }
 
 #[tokio::test(start_paused = true)]
