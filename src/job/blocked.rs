@@ -74,7 +74,7 @@ fn running(job: &JobRow) -> impl Iterator<Item = &ExecutionRow> {
 pub(super) fn describe_run(job: &JobRow, run: &ExecutionRow) -> String {
     match run.end {
         None if !job.spec.is_exclusive() => {
-            let runs = running(job).map(|run| format!("{} on worker {}", run.slot, run.worker));
+            let runs = running(job).map(|open| format!("{} on worker {}", open.slot, open.worker));
             format!(
                 "runs have not ended ({})",
                 runs.collect::<Vec<_>>().join(", ")

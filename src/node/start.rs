@@ -189,7 +189,7 @@ impl Node {
             links.context.spawn(voter_store::run_data_dir_check(dir));
         }
         match &node.store {
-            Some(store) => node.spawn_voter(store, config.timing),
+            Some(voter_store) => node.spawn_voter(voter_store, config.timing),
             None => {
                 let observer = run_observer(Arc::downgrade(&node), links.clone());
                 links.context.spawn(observer);

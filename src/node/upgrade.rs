@@ -160,10 +160,10 @@ async fn request(
     request: MembersRequest,
 ) -> Result<UpgradeStatus, UpgradeError> {
     let deadline = Instant::now() + network.write_timeout();
-    let response = network
+    let sending = network
         .client()
         .request(RequestBody::Members(request), deadline);
-    let result = network.stop_token().run_until_cancelled(response).await;
+    let result = network.stop_token().run_until_cancelled(sending).await;
     let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
     let levels = Levels::from_response(response)?;
 

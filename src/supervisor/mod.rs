@@ -88,8 +88,10 @@ impl Work {
     /// earlier children, such as the `tee` in `exec once run ... > >(tee log)`.
     pub fn adopted(has_children: bool) -> Result<Self, ScanError> {
         // Whatever a tree without a command finds now is unrelated to the command.
-        let unrelated = BTreeSet::new();
-        let earlier = Tree::new(Orphans::Adopted { unrelated }, None);
+        let all_orphans = Orphans::Adopted {
+            unrelated: BTreeSet::new(),
+        };
+        let earlier = Tree::new(all_orphans, None);
         if has_children {
             earlier.walk(None)?;
             earlier.search(None)?;

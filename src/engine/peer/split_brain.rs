@@ -130,11 +130,11 @@ fn network_mismatch(links: &Links) -> Option<String> {
 
 fn split_brain_message(voters: impl IntoIterator<Item = String>) -> String {
     let sorted_and_distinct: BTreeSet<String> = voters.into_iter().collect();
-    let voters: Vec<String> = sorted_and_distinct.into_iter().collect();
+    let names: Vec<String> = sorted_and_distinct.into_iter().collect();
 
     format!(
         "split brain: the voters {} belong to different clusters, so nothing is done; \
          {RECOVERY_ADVICE}",
-        voters.join(", ")
+        names.join(", ")
     )
 }

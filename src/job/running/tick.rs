@@ -34,7 +34,7 @@ pub(crate) enum ClaimResult {
 }
 
 impl WorkerJob {
-    pub(crate) fn new(client: JobsClient, id: JobId) -> Self {
+    pub(in crate::job) fn new(client: JobsClient, id: JobId) -> Self {
         Self { client, id }
     }
 
