@@ -311,6 +311,8 @@ impl<B: TaskService> TaskClient<B> {
         let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
         let reply = self.commit(claim, Version::ZERO, step).await?;
 
+        // Only the row shows whether `level::downgrade` has turned the release into a `Finish`,
+        // because both steps succeed without a refusal.
         let last_attempt = reply.task.and_then(|row| row.base.attempt);
         let end = last_attempt
             .filter(|last| last.claim == claim)
@@ -479,7 +481,8 @@ impl<B: TaskService> TaskClient<B> {
     }
 
     /// Commits a step to which the leader never responds with `RetryAfter`. `read_version` is the
-    /// version at which the caller read the task.
+    /// version at which the caller read the task. `Finish` and `Release` ignore it, because they
+    /// are conditional on the claim `id` instead.
     pub(super) async fn commit(
         &self,
         id: ClaimId,

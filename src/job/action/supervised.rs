@@ -5,6 +5,9 @@
 //! to a daemon that a finished command has left behind. The cluster's state cannot distinguish the
 //! two, because a retry overwrites the attempt, a deletion removes it, and a command that sends a
 //! notification has no attempt.
+//!
+//! A *scope* is a hash of the cluster's ID and the jobs' namespace. It is part of each marker, so a
+//! worker ends only the leftovers of its own cluster and namespace.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -113,6 +116,8 @@ impl Supervised {
             let _ = file.write_all(format_process(command).as_bytes());
         }
 
+        // If the start time is unknown, zero makes the search for orphans consider processes of any
+        // age.
         let command = command.unwrap_or(Process { started_at: 0, pid });
         Arc::new(Self {
             work: Work::marked(record.marker.clone(), command),
@@ -308,6 +313,8 @@ fn recover(files: Vec<LeftoverFile>) -> Result<Vec<Arc<Supervised>>, ScanError> 
     let host = Work::scan_host_blocking()?;
     let mut found = Vec::new();
     for file in files {
+        // Work that includes this worker's own process is skipped, and keeps its file. Work with no
+        // process left is still returned, so that its file is removed.
         if let Some(work) = Work::recovered(&file.marker, file.command, &host)? {
             found.push((work, file));
         }

@@ -115,7 +115,9 @@ fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
         return ticks.skip(first, last_skipped, ticks.skip_reason(last_skipped.due_ms));
     }
 
-    // This worker may not start the tick, but another one may until the deadline.
+    // This worker may not start the tick, but one that was running when it came due may until the
+    // deadline. If `next` is not `last`, the catch-up window is still open, so nothing is skipped
+    // yet: its end is only the time to evaluate the job again, with `last` as `next`.
     let deadline_ms = if next == last {
         start_by_ms(job, last.due_ms)
     } else {

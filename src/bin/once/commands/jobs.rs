@@ -462,6 +462,7 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
     });
 
     if documents.is_empty() {
+        // The message is empty, because each rejected file's error has already been printed.
         return Err(CliError::new(USAGE, ""));
     }
     Ok((documents, code))

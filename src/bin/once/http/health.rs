@@ -32,6 +32,7 @@ const TIMEOUTS: Timeouts = Timeouts {
     request: QUORUM_TIMEOUT.saturating_add(Duration::from_millis(500)),
     // Checks are seconds apart, and hand-written clients read until the connection closes.
     idle: Duration::ZERO,
+    // Sets how soon a slow client is evicted at the connection limit (see `server/capacity.rs`).
     grace: Duration::from_millis(50),
 };
 

@@ -506,8 +506,9 @@ fn is_recent(at: Option<Instant>) -> bool {
 }
 
 impl State {
-    /// Returns from when a queued request's timeout counts. Except for a single call, it restarts
-    /// with each response in its lane, so it measures an outage rather than the queue.
+    /// Returns from when a queued request's timeout counts. It restarts with each response in its
+    /// lane, so it measures an outage rather than the queue. The exception is
+    /// [`Priority::Bounded`], whose timeout includes the wait for admission.
     fn timer_start(&self, lane: Lane, priority: Priority, queued_at: Instant) -> Instant {
         match self.scheduler.last_response_at(lane) {
             Some(at) if priority != Priority::Bounded => at.max(queued_at),
@@ -540,6 +541,9 @@ impl Drop for QueueEntry<'_> {
 }
 
 /// Notifies a request and the queues when its caller leaves.
+///
+/// A caller that leaves early may have a timeout of its own. The queues infer it from how long the
+/// caller has waited, and then prefer new work whose callers still have time (see `queue.rs`).
 struct Caller<'a> {
     admission: &'a Admission,
     has_left: Arc<AtomicBool>,

@@ -229,6 +229,7 @@ pub(crate) fn apply<R: RowsMut>(
             if lease.state_for(&session, request) != LeaseState::Free {
                 return Ok(false);
             }
+            // Acquire nothing if the namespace would exceed `HELD_MAX`.
             if !table::make_room(rows, group, version, &lease)? {
                 return Ok(false);
             }
