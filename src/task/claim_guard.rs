@@ -82,8 +82,9 @@ impl<'a> ClaimGuard<'a> {
                 let work = drain.accept(Activity::Closure, origin);
                 self.work = Some(work.ok_or(TaskError::NetworkDown)?);
             }
-            // The claim may still commit, so the guard keeps it.
-            Err(TaskError::Offline | TaskError::InDoubt(_) | TaskError::NetworkDown) => {}
+            // These say nothing about a claim that was sent earlier, so the guard keeps it.
+            Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
+            Err(TaskError::Busy | TaskError::NetworkDown) => {}
             // Any other result counts as a lost claim, which needs no release.
             Ok(_) | Err(_) => self.sent = None,
         }
@@ -170,9 +171,11 @@ async fn supports_release(network: &Network) -> Result<bool, TaskError> {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::join_all;
     use tokio::time::timeout;
 
     use super::*;
+    use crate::engine::client::Call;
     use crate::node::tests::tuned::TunedCluster;
     use crate::task::{State, Tasks};
 
@@ -201,6 +204,35 @@ mod tests {
         let client = TaskClient::new(tasks.clone(), "lost".into(), Default::default());
         let result = release(&client, tasks.new_claim_id(), Version::ZERO).await;
         assert_eq!(result, Ok(()));
+        assert_eq!(client.status().await, Ok(None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn claim_is_released_although_its_retry_was_not_admitted() {
+        let voters = TunedCluster::voters("abc").await;
+        voters.set_delay(Duration::from_millis(20));
+        let node = voters.node('a');
+        let tasks = Tasks::new(node, "tests");
+        let client = TaskClient::new(tasks.clone(), "retried".into(), Default::default());
+
+        // The claim commits, but is not handed over, as if its response had been lost.
+        let mut guard = ClaimGuard::new(&client);
+        assert!(matches!(guard.claim().await, Ok(Claimed::Here(_))));
+
+        node.client().set_queued_max(1);
+        let burst = (0..200).map(async |number| {
+            let task = tasks.task(format!("other {number}"));
+            let _ = Call::waiting(task.status()).await;
+        });
+        let retry = async {
+            sleep(Duration::from_millis(1)).await;
+            Call::waiting(guard.claim()).await
+        };
+        let (_, retried) = tokio::join!(join_all(burst), retry);
+        assert_eq!(retried.err(), Some(TaskError::Busy));
+
+        drop(guard);
+        sleep(Duration::from_secs(2)).await;
         assert_eq!(client.status().await, Ok(None));
     }
 }
