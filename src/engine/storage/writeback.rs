@@ -4,6 +4,9 @@
 //! Otherwise the final fsync or the kernel queues up to gigabytes on the disk, and the log's fsyncs
 //! wait behind them. Durability does not depend on these early fsyncs, but a failed one is fatal
 //! like any other, because the final fsync does not report the error again.
+//!
+//! Without them, the slowest write in `peers --only tails --events none` took 96 ms instead of
+//! 44 ms (see "Background work" in docs/design.md).
 
 use std::collections::VecDeque;
 use std::io;

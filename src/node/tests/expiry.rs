@@ -158,7 +158,7 @@ async fn sweep_keeps_up_with_many_claims_on_a_slow_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sweep_yields_to_a_slow_flush_until_it_is_too_far_behind_the_claims() {
+async fn backlog_yields_to_a_slow_flush_but_claims_still_pay_for_removals() {
     const ENTRIES: u64 = 1_000;
     let cluster = TunedCluster::voters("abc").await;
     let (leader, _) = cluster.roles().await;
@@ -186,49 +186,15 @@ async fn sweep_yields_to_a_slow_flush_until_it_is_too_far_behind_the_claims() {
     sleep_until(deadline + Duration::from_millis(500)).await;
     assert_eq!(map.len().await, Ok(ENTRIES));
 
-    // The first claims leave their 50 removals for later.
-    claim_all(5_000..5_040).await;
+    // Four claims pay for five removals, rounded up for each page.
+    claim_all(5_000..5_200).await;
     sleep(Duration::from_millis(200)).await;
-    assert_eq!(map.len().await, Ok(ENTRIES + 40));
-
-    // All of them pay for 250, of which at most an eighth of the entries are deferred.
-    claim_all(5_040..5_200).await;
-    sleep(Duration::from_millis(200)).await;
-    let deferred = map.len().await.unwrap() - (ENTRIES + 200 - 250);
-    assert!((ENTRIES / 12..=ENTRIES / 8 + 1).contains(&deferred));
+    let removed = ENTRIES + 200 - map.len().await.unwrap();
+    assert!((250..=254).contains(&removed), "{removed}");
 
     cluster.disk(leader).release_syncs();
     sleep(Duration::from_secs(1)).await;
     assert_eq!(map.len().await, Ok(200));
-}
-
-/// The leader cannot see a follower's memtable, so it must leave room for that follower's flush.
-#[tokio::test(start_paused = true)]
-async fn backlog_gets_only_what_the_claims_leave_of_the_allowance() {
-    const ENTRIES: u32 = 2_000;
-    let cluster = TunedCluster::voters("abc").await;
-    let (leader, _) = cluster.roles().await;
-    let map = open(&cluster, leader);
-    let lasting = OnceMap::expiring(cluster.node(leader), "lasting", 100 * TTL);
-    for claimed in join_all((0..ENTRIES).map(|key| map.claim(key, 0))).await {
-        assert!(claimed.unwrap().is_won());
-    }
-    let removed = async || u64::from(ENTRIES) - map.len().await.unwrap();
-    sleep(TTL - Duration::from_secs(1)).await;
-    // This allows about 200 removals a second.
-    let raft = cluster.server(leader).raft().unwrap();
-    raft.state().set_last_flush(Duration::from_secs(200));
-    sleep(Duration::from_secs(4)).await;
-    let by_backlog = removed().await;
-    assert!((400..800).contains(&by_backlog), "{by_backlog}");
-
-    // Four claims pay for five removals, which together exceed the allowance.
-    for key in 0..400_u32 {
-        assert!(lasting.claim(key, 0_u32).await.unwrap().is_won());
-        sleep(Duration::from_millis(4)).await;
-    }
-    let with_claims = removed().await - by_backlog;
-    assert!((470..=530 + 128).contains(&with_claims), "{with_claims}");
 }
 
 /// A slow link stands in for the reads from a slow disk, which the simulated one does not delay.

@@ -18,6 +18,9 @@ const BYTES_PER_SECOND: usize = 4 * 1024 * 1024;
 
 /// The pause after a step or a pass is this multiple of its duration. The minimum and the maximum
 /// apply only to the pause after a pass.
+///
+/// Without the pause after a step, the slowest write in `peers --only tails --events none` took
+/// 78 ms instead of 44 ms (see "Background work" in docs/design.md).
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -100,6 +103,8 @@ pub(crate) async fn verify_rows(raft: &Raft) -> Result<(), StorageError> {
 ///
 /// Under load, the flushes of a large state follow each other, and with one step between two of
 /// them a pass would take hundreds of flushes. The turn ends early if apply needs the next flush.
+/// With one step per turn, the backup in `peers --only tails --events backup` took 66 s instead of
+/// 45 s.
 fn take_turn(
     state: &VoterState,
     mut cursor: ScrubCursor,

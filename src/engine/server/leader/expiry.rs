@@ -5,9 +5,9 @@
 //!
 //! - One grows with the entries that were decided since the previous page. The callers thus pay for
 //!   their own removals, and the sweep keeps up with them however slow commits or flushes are.
-//!   Above the memtable's high-water mark, a bounded number of these join the backlog instead.
-//! - The other works off a backlog, with what the first leaves of the allowance for background
-//!   writes. A late removal only costs space, because claims and reads expire entries themselves.
+//! - The other works off a backlog, as after a mass expiry. It takes a quarter of the time, and
+//!   stops while the memtable is above its high-water mark. A late removal only costs space,
+//!   because claims and reads expire entries themselves.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,13 +36,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 const BACKLOG_SLOTS: usize = 128;
 const PAGE_SLOTS_MAX: usize = 4_096;
 
-/// A backlog pauses for this multiple of a page's duration. In a large state each removal reads
-/// from the disk, and the writes behind it in the log wait meanwhile.
+/// After a page, the backlog pauses for this multiple of the page's duration. In a large state each
+/// removal reads from the disk, and the writes behind it in the log wait meanwhile.
+///
+/// Without the pause, the slowest write during a mass expiry took 196 ms instead of 137 ms, in the
+/// mean of short turns of `peers --only tails --events expiry` (see "Background work" in
+/// docs/design.md).
 const COOLDOWN_FACTOR: u32 = 3;
-
-/// A sweep may defer one removal per this many stored rows, which is one in eight expiring entries.
-/// That lets a mass expiry yield to a long flush, but not a load that never ends.
-const ROWS_PER_DEFERRAL: u64 = 32;
 
 /// The longest pause between two pages. Full pages then still keep up with 40,000 claims a second.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -89,6 +89,7 @@ pub(crate) fn stamp(
     if leader.links.required_level() < expiring::LEVEL {
         return Err(LeaderError::NotLeader);
     }
+
     let now = time_bounds(leader)?;
     let op = Op::Expiring(ExpiringCommand { now, step });
     Ok(Payload(Command { group, op }.encode()))
@@ -100,6 +101,7 @@ pub(crate) async fn expire_if_due(leader: &Leader, key: WatchKey) -> Result<Vers
     let read_index = leader.confirm_leadership().await?;
     let now = time_bounds(leader)?;
     let lifetime = expiring::lifetime(&leader.rows()?, key.group, &key.slot)?;
+
     if lifetime.is_some_and(|lifetime| lifetime.is_due(now)) {
         Ok(expire(leader, key.group, vec![key.slot]).await?.version)
     } else {
@@ -124,6 +126,7 @@ async fn expire_all(leader: &Leader, keys: Vec<WatchKey>) -> Result<(), LeaderEr
     for key in keys {
         maps.entry(key.group).or_default().push(key.slot);
     }
+
     let mut commits = Vec::new();
     for (group, slots) in &maps {
         for chunk in slots.chunks(EXPIRE_SLOTS_MAX) {
@@ -144,9 +147,11 @@ pub(crate) async fn run_sweep(server: Weak<Server>) {
         let mut contact = this.leader_contact();
         let is_leader = contact.borrow_and_update().leader == Some(this.local_id);
         let wake = this.sweep.wake.clone();
+
         // After a failure, it is unknown whether entries remain.
         let has_entries = is_leader && sweep(&this).await != Some(Rest::Nothing);
         drop(this);
+
         tokio::select! {
             () = sleep(SWEEP_INTERVAL), if has_entries => {}
             () = wake.notified(), if is_leader && !has_entries => sleep(SWEEP_INTERVAL).await,
@@ -158,54 +163,52 @@ pub(crate) async fn run_sweep(server: Weak<Server>) {
 /// Removes all due entries and returns what remains, or `None` if a step fails.
 async fn sweep(server: &Server) -> Option<Rest> {
     let leader = &server.voter.get()?.leader;
+
     // Without a cursor, each page would first skip the deletions of all earlier pages, which stay
     // in the memtable until the next flush.
     let mut cursor = Vec::new();
     let mut backlog_resumes_at = Instant::now();
-    // This succeeds only once nothing is due, so deferrals add up only across failed calls.
-    let mut deferrals = (leader.raft.pressure().stored_rows() / ROWS_PER_DEFERRAL) as usize;
+
+    // Only the entries that are decided during this sweep pay for its removals.
     server.sweep.take_removals();
+
     loop {
         // While the time is unknown nothing is due, but the scan still shows if entries exist.
         let now = time_bounds(leader).unwrap_or_default();
-        let pressure = leader.raft.pressure();
-        let is_above_high_water = pressure.percent() >= HIGH_WATER_PERCENT;
-        let has_allowance = !is_above_high_water && backlog_resumes_at <= Instant::now();
-        let backlog_slots = if has_allowance { BACKLOG_SLOTS } else { 0 };
-        let mut paid_slots = server.sweep.take_removals();
-        if is_above_high_water {
-            let deferred = paid_slots.min(deferrals);
-            paid_slots -= deferred;
-            deferrals -= deferred;
-        }
+
+        // Removals are writes too. A backlog must not fill the memtable, which would slow down the
+        // callers' writes until the next flush.
+        let is_above_high_water = leader.raft.pressure().percent() >= HIGH_WATER_PERCENT;
+        let is_backlog_due = !is_above_high_water && backlog_resumes_at <= Instant::now();
+        let backlog_slots = if is_backlog_due { BACKLOG_SLOTS } else { 0 };
+        let paid_slots = server.sweep.take_removals();
         let slots_max = PAGE_SLOTS_MAX.min(backlog_slots + paid_slots);
+
         let started_at = Instant::now();
         let page = server
             .disk_reads
             .due_entries(now, cursor, slots_max)
             .await?;
-        let commit = timeout(QUORUM_TIMEOUT, expire_all(leader, page.slots.clone()));
+        let is_empty = page.slots.is_empty();
+        let commit = timeout(QUORUM_TIMEOUT, expire_all(leader, page.slots));
         commit.await.ok()?.ok()?;
+
         match page.rest {
             Rest::Due(next) => cursor = next,
             // The removed entries may have left tombstones.
-            Rest::Nothing if !page.slots.is_empty() => return Some(Rest::NotDue),
+            Rest::Nothing if !is_empty => return Some(Rest::NotDue),
             rest => return Some(rest),
         }
-        let pause = pressure.background_pause(page.slots.iter().map(removal_bytes).sum());
-        let pause = pause.max(COOLDOWN_FACTOR * started_at.elapsed());
-        backlog_resumes_at = backlog_resumes_at.max(Instant::now() + pause);
+
+        // However long the backlog pauses, the paid removals get a page every `PAUSE_MAX`.
+        let cooldown = COOLDOWN_FACTOR * started_at.elapsed();
+        backlog_resumes_at = backlog_resumes_at.max(Instant::now() + cooldown);
         if is_above_high_water {
             sleep(PAUSE_MAX).await;
         } else if backlog_resumes_at > Instant::now() {
             sleep_until(backlog_resumes_at.min(Instant::now() + PAUSE_MAX)).await;
         }
     }
-}
-
-/// Returns about what a removal adds to a memtable: four tombstones, three of them with the slot.
-fn removal_bytes(key: &WatchKey) -> usize {
-    250 + 3 * key.slot.len()
 }
 
 #[cfg(test)]

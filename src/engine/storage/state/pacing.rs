@@ -6,10 +6,9 @@
 //!
 //! | Fill | Effect |
 //! |---|---|
-//! | any | background writes take only a part of the memtable in the time of one flush |
 //! | 50 to 75% | a snapshot begins to flush it |
-//! | 75% | background writes pause |
-//! | during the flush | if the callers alone outrun it, apply slows down gradually |
+//! | 75%, the high-water mark | the removal of a backlog of expired entries pauses |
+//! | during the flush | if the writes outrun it, apply slows down gradually |
 //!
 //! Rows that are being flushed do not count toward the limit, so the memory is at most twice that.
 
@@ -25,12 +24,9 @@ pub(crate) const HIGH_WATER_PERCENT: u64 = 75;
 const BYTES_PER_STORED_ROW: u64 = 16;
 const GROWTH_MAX: usize = 3;
 
-/// Background writes may take the memtable's limit divided by this in the time of one flush. That
-/// leaves most of it to the callers during a follower's flush, which the leader cannot see.
-const BACKGROUND_DIVISOR: usize = 6;
-
 /// After a flush, a large state waits for this multiple of its duration before the next one, unless
-/// the memtable fills first.
+/// the memtable fills first. Larger flushes write fewer bytes per key, which raises the rate of
+/// claims in `peers --only tails` by 39% (see "Background work" in docs/design.md).
 const COOLDOWN_FACTOR: u32 = 4;
 
 /// The least time of a flush in which new rows may take half of the limit.
@@ -53,7 +49,6 @@ pub(super) struct Flushes {
 pub(crate) struct Pressure {
     bytes: usize,
     bytes_max: usize,
-    stored_rows: u64,
     has_grown: bool,
     half_time_min: Duration,
     flushes: Flushes,
@@ -63,10 +58,10 @@ impl Pressure {
     pub(super) fn new(bytes: usize, configured: usize, stored_rows: u64, flushes: Flushes) -> Self {
         let scaled = usize::try_from(stored_rows * BYTES_PER_STORED_ROW).unwrap_or(usize::MAX);
         let bytes_max = scaled.clamp(configured, configured.saturating_mul(GROWTH_MAX));
+
         Self {
             bytes,
             bytes_max,
-            stored_rows,
             has_grown: bytes_max > configured,
             half_time_min: HALF_TIME_MIN.max(HALF_TIME_PER_STORED_ROW.mul_f64(stored_rows as f64)),
             flushes,
@@ -83,22 +78,12 @@ impl Pressure {
         self.bytes as u64 * 100 / self.bytes_max.max(1) as u64
     }
 
-    /// Returns the number of rows beneath the memtable.
-    pub(crate) fn stored_rows(&self) -> u64 {
-        self.stored_rows
-    }
-
     /// Returns whether the next flush should wait, because the last one was costly and recent.
     pub(crate) fn is_in_cooldown(&self) -> bool {
-        let is_recent =
-            |(ended_at, took): (Instant, _)| ended_at.elapsed() < COOLDOWN_FACTOR * took;
-        self.has_grown && self.flushes.last.is_some_and(is_recent)
-    }
-
-    /// Returns how long background work should pause after it has written `bytes`.
-    pub(crate) fn background_pause(&self, bytes: usize) -> Duration {
-        let allowance = (self.bytes_max / BACKGROUND_DIVISOR).max(1);
-        self.last_flush().mul_f64(bytes as f64 / allowance as f64)
+        let Some((ended_at, took)) = self.flushes.last else {
+            return false;
+        };
+        self.has_grown && ended_at.elapsed() < COOLDOWN_FACTOR * took
     }
 
     /// Returns how long apply should wait for the current flush, unless that ends earlier.
@@ -106,13 +91,19 @@ impl Pressure {
     /// At time `t` of a flush, new rows may take `t / (t + h)` of the limit. That share never
     /// reaches the whole, so apply keeps moving however long the flush takes. With `h` a third of
     /// the last flush, a load that needs three quarters of the limit never waits.
+    ///
+    /// This gains nothing unless the memtable would fill during a flush. It then replaces one stall
+    /// for the rest of the flush with many short waits, as the tests below show.
     pub(crate) fn apply_delay(&self) -> Duration {
         let Some((started_at, _)) = self.flushes.running else {
             return Duration::ZERO;
         };
+
         let taken = self.unfrozen_bytes();
         let left = self.bytes_max.saturating_sub(taken).max(1);
         let half_time = (self.last_flush() / 3).max(self.half_time_min);
+
+        // The time of the flush at which that share reaches `taken`.
         let due = half_time.mul_f64(taken as f64 / left as f64);
         due.saturating_sub(started_at.elapsed())
     }
@@ -122,7 +113,7 @@ impl Pressure {
         self.bytes.saturating_sub(frozen)
     }
 
-    fn last_flush(&self) -> Duration {
+    pub(super) fn last_flush(&self) -> Duration {
         self.flushes.last.map_or(Duration::ZERO, |(_, took)| took)
     }
 }
@@ -215,12 +206,5 @@ mod tests {
         assert!(is_in_cooldown(10_000_000) && !is_in_cooldown(1_000_000));
         advance(SECOND).await;
         assert!(!is_in_cooldown(10_000_000));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn background_writes_slow_down_with_the_flushes() {
-        let pause = |flushes| Pressure::new(0, 60 * MIB, 0, flushes).background_pause(5 * MIB);
-        assert_eq!(pause(Flushes::default()), Duration::ZERO);
-        assert_eq!(pause(after_flush_of(8 * SECOND)), 4 * SECOND);
     }
 }

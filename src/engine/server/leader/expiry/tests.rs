@@ -1,8 +1,7 @@
-//! Tests when the sweep runs, and what it assumes that a removal costs.
+//! Tests when the leader stamps commands, and when the sweep runs.
 
 use super::*;
 use crate::engine::state_machine::tests::expiring::{claim, command, map};
-use crate::engine::state_machine::{self, slots::SLOT_BYTES_MAX};
 use crate::map::OnceMap;
 use crate::node::tests::tuned::TunedCluster;
 
@@ -42,27 +41,4 @@ async fn sweep_does_not_run_without_expiring_entries() {
     permanent.write(0, 0).await.unwrap();
     sleep(5 * SWEEP_INTERVAL).await;
     assert_eq!(decided.load(Ordering::Relaxed), 1);
-}
-
-/// With a lower estimate, a backlog of long keys would exceed the allowance for background writes.
-#[test]
-fn estimate_of_a_removal_covers_the_keys_that_it_deletes() {
-    for slot in [vec![1], vec![1; SLOT_BYTES_MAX]] {
-        let mut step = claim(1, 10, 1_000, 0);
-        if let ExpiringStep::Claim(claim) = &mut step {
-            claim.slot.clone_from(&slot);
-        }
-        let mut rows = BTreeMap::<Vec<u8>, Vec<u8>>::new();
-        state_machine::apply(&mut rows, Version::new(1), &command(0, step)).unwrap();
-        let before = rows.clone();
-        let step = ExpiringStep::Expire(AtMost::new(vec![slot.clone()]));
-        state_machine::apply(&mut rows, Version::new(2), &command(u64::MAX, step)).unwrap();
-        let deleted = before.keys().filter(|key| !rows.contains_key(*key));
-        let bytes: usize = deleted.map(Vec::len).sum();
-        let estimate = removal_bytes(&WatchKey::new(map(), slot));
-        assert!(
-            (bytes..2 * bytes).contains(&estimate),
-            "{estimate} for {bytes}"
-        );
-    }
 }

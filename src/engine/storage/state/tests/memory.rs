@@ -90,13 +90,11 @@ fn commit_during_flush_is_retained() {
 
 /// In simulated time, a flush would take none.
 #[test]
-fn pacing_counts_all_stored_rows_but_times_only_large_flushes() {
+fn pacing_times_only_large_flushes() {
     let state = open(&SimDisk::new(1)).unwrap();
     for (n, bytes, is_timed) in [(1, 5, false), (2, 5_000_000, true)] {
         put(&state, n, &vec![n; bytes]);
         state.flush().unwrap();
-        let pressure = state.pressure();
-        assert_eq!(pressure.stored_rows(), u64::from(n));
-        assert_eq!(!pressure.background_pause(1 << 30).is_zero(), is_timed);
+        assert_eq!(!state.pressure().last_flush().is_zero(), is_timed);
     }
 }
