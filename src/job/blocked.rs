@@ -1,7 +1,7 @@
 //! Decides when a job counts as blocked. Its status and the workers' alerts both derive that from
 //! the job's row and the leader's time, so nothing is stored.
 
-use super::running::plan::CATCH_UP_WINDOW_MS;
+use super::plan::CATCH_UP_WINDOW_MS;
 use super::schedule::{Schedule, timestamp};
 use crate::engine::state_machine::job::{ExecutionRow, JobRow, Marker, NO_TIMEOUT_MS, Tick};
 

@@ -12,7 +12,7 @@ use super::new_job::{
     self, HeaderValue, JobError, JobType, NewJob, OnFailure, OverlapType, Result, invalid,
 };
 use super::schedule::Schedule;
-use super::{duration, notification::webhook};
+use super::{duration, webhook};
 use crate::engine::state_machine::job::{
     ARGUMENTS_MAX, Action, BaseSpec, HttpCall, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
     TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name,

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 use super::action::call::ActionRunner;
 use super::client::{CONFLICT_RETRIES_MAX, JobsClient};
 #[cfg(test)]
-use super::running::tick;
+use super::tick;
 use super::view::to_json;
 use super::{
-    Execution, JobError, JobId, JobsError, Status, StopError, document, notification::webhook,
-    running::worker, stop,
+    Execution, JobError, JobId, JobsError, Status, StopError, document, running::worker, stop,
+    webhook,
 };
 use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::WatchKey;

@@ -1,6 +1,6 @@
 //! Describes a record of missed ticks: how many, and why.
 
-use super::running::plan::SKIPPED_COUNT_MAX;
+use super::plan::SKIPPED_COUNT_MAX;
 use crate::engine::state_machine::job::{ExecutionResult, ExecutionRow, Marker, SkipReason};
 
 #[derive(Clone, Copy)]

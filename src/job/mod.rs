@@ -28,26 +28,32 @@
 pub(crate) mod action;
 mod blocked;
 mod client;
+mod delivery;
 mod document;
 pub(crate) mod duration;
 mod error;
 mod execution;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod explain;
+mod failure_report;
 mod handle;
 mod headers;
 pub(crate) mod json;
 mod miss;
 pub(crate) mod new_job;
 mod notification;
+mod outcome;
+mod plan;
 mod running;
 mod schedule;
 mod status;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod tick;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod view;
+mod webhook;
 
 pub use document::check;
 pub use error::JobsError;
@@ -55,9 +61,9 @@ pub use execution::{Execution, State};
 pub use explain::explain;
 pub use handle::{Applied, Jobs};
 pub use new_job::JobError;
-#[cfg(test)]
-pub(crate) use running::tick::ClaimResult;
 pub use status::{NextRun, Status};
 pub use stop::StopError;
+#[cfg(test)]
+pub(crate) use tick::ClaimResult;
 
 pub use crate::engine::state_machine::job::{JobId, Slot, Tick, TickError};

@@ -6,14 +6,14 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-use super::action::outcome::one_line;
 use super::document::{self, AT_LEAST_ONCE, AT_MOST_ONCE, JobDocument};
 use super::execution::{Execution, State};
 use super::miss::Miss;
 use super::new_job::JobError;
+use super::outcome::one_line;
 use super::schedule::{Schedule, timestamp};
 use super::view::{JobView, RunView, format_time, to_json};
-use super::{blocked, duration, headers, notification::webhook};
+use super::{blocked, duration, headers, webhook};
 use crate::engine::protocol::{JobDetails, JobWorkers, ObservedJob};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{

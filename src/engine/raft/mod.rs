@@ -11,6 +11,7 @@
 //! tests that cover each guarantee.
 
 mod background;
+mod blocking;
 mod config;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
@@ -23,6 +24,7 @@ mod membership_reconciler;
 mod messages;
 mod offline;
 mod replication;
+mod replication_gate;
 mod runtime;
 mod state_store;
 mod status;
@@ -51,8 +53,8 @@ use crate::engine::storage::{Log, Pressure, SpoolError, StateReader, StorageErro
 use crate::id::NodeId;
 use crate::sync::lock;
 
-pub(crate) use background::blocking::BlockingPool;
 pub(crate) use background::spooled::SpooledFrames;
+pub(crate) use blocking::BlockingPool;
 pub(crate) use config::Timing;
 pub(crate) use history::{
     applied_members_index, committed_members_index, is_member_since, leads_alone_without,
@@ -73,7 +75,7 @@ use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
 use replication::proposals::QueuedProposal;
-use replication::replication_gate::ReplicationGate;
+use replication_gate::ReplicationGate;
 use state_store::StateStore;
 
 type OpenRaft = openraft::Raft<types::Types, StateStore>;

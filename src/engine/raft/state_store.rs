@@ -14,7 +14,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::background::blocking::BlockingPool;
+use super::blocking::BlockingPool;
 use super::config::{APPLY_BATCH_BYTES, INLINE_APPLY_TIMEOUT};
 use super::types::{
     LogId, Members, Payload, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,

@@ -19,14 +19,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use url::Url;
 
 use super::command::{TERMINATION_TIMEOUT, command};
-use super::outcome::AttemptResult;
 use super::targets::TargetFilter;
 use crate::engine::state_machine::job::{Action, HttpCall, JobSpec};
 #[cfg(test)]
 use crate::engine::state_machine::task::Outcome;
-use crate::job::notification::delivery::DeliveryError;
-use crate::job::notification::failure_report::FailureReport;
-use crate::job::{action::crypto, action::response, duration, headers, notification::webhook};
+use crate::job::delivery::DeliveryError;
+use crate::job::failure_report::FailureReport;
+use crate::job::outcome::AttemptResult;
+use crate::job::{action::crypto, action::response, duration, headers, webhook};
 use crate::limits::JobRules;
 use error::describe_error;
 

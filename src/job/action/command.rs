@@ -15,10 +15,10 @@ use process_wrap::tokio::{CommandWrap, CommandWrapper, ProcessSession};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
-use super::outcome::{AttemptResult, OutputTail};
 use super::supervised::{CommandRecord, GRACE_TIMEOUT, Supervised, warn_if_marker_is_unreadable};
 pub(crate) use super::supervised::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::engine::state_machine::task::{Failure, Outcome};
+use crate::job::outcome::{AttemptResult, OutputTail};
 use crate::supervisor::{Entry, MARKER_ENV, describe, describe_first};
 
 /// Prefix of the voter's environment variables. They include secrets, so commands do not inherit

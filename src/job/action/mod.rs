@@ -1,4 +1,4 @@
-//! What a job does when it runs: an HTTP call or a command, and the result of one attempt.
+//! What a job does when it runs: an HTTP call or a command.
 //!
 //! Start with `call.rs`, which runs either kind.
 
@@ -6,7 +6,6 @@ pub(super) mod call;
 #[cfg_attr(not(unix), path = "no_command.rs")]
 pub(crate) mod command;
 pub(crate) mod crypto;
-pub(super) mod outcome;
 pub(super) mod response;
 #[cfg(unix)]
 pub(super) mod supervised;

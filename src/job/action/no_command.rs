@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::outcome::AttemptResult;
+use crate::job::outcome::AttemptResult;
 
 pub(crate) const TERMINATION_TIMEOUT: Duration = Duration::ZERO;
 

@@ -10,9 +10,9 @@ use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::outcome::{AttemptResult, OutputTail};
 use crate::engine::state_machine::job::Retry;
 use crate::engine::state_machine::task::Outcome;
+use crate::job::outcome::{AttemptResult, OutputTail};
 
 /// Limits on reading the body of an error response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;

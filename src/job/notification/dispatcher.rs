@@ -11,8 +11,6 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::delivery::{self, DeliveryError, SEND_INTERVAL};
-use super::failure_report::{FailureReport, Incident};
 use super::notifier::{Notifier, incidents};
 use crate::engine::protocol::{JobsQuery, NotificationPage};
 use crate::engine::state_machine::job::{
@@ -23,6 +21,8 @@ use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 use crate::job::JobsError;
 use crate::job::client::{StepResponse, retry_while_offline};
+use crate::job::delivery::{self, DeliveryError, SEND_INTERVAL};
+use crate::job::failure_report::{FailureReport, Incident};
 
 /// The delay between two listings of the queue. It grows with the queue to limit the load on the
 /// leader.

@@ -3,9 +3,6 @@
 //! The state machine queues a notification together with its failure. `dispatcher.rs` drains that
 //! queue, and `notifier.rs` sends each one.
 
-pub(super) mod delivery;
 pub(super) mod dispatcher;
-pub(super) mod failure_report;
 pub(super) mod notifier;
 pub(super) mod watchdog;
-pub(super) mod webhook;

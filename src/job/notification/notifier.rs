@@ -11,8 +11,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::delivery::{self, DeliveryError};
-use super::failure_report::{FailureReport, Incident};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::NotificationPage;
 use crate::engine::state_machine::job::{
@@ -21,6 +19,8 @@ use crate::engine::state_machine::job::{
 use crate::id::Version;
 use crate::job::action::call::ActionRunner;
 use crate::job::client::{JobsClient, retry_while_offline};
+use crate::job::delivery::{self, DeliveryError};
+use crate::job::failure_report::{FailureReport, Incident};
 use crate::job::{JobId, JobsError};
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;

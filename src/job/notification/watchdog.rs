@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::delivery::{self, SEND_INTERVAL};
-use super::failure_report::FailureReport;
 use super::notifier::Notifier;
 use crate::engine::state_machine::job::{ExecutionResult, JobRow, REPORT_INTERVAL_MS};
 use crate::job::blocked::{self, WORKERS_FULL};
+use crate::job::delivery::{self, SEND_INTERVAL};
+use crate::job::failure_report::FailureReport;
 use crate::job::schedule::Schedule;
 use crate::job::{Slot, Tick};
 

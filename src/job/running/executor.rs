@@ -12,7 +12,6 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::heartbeat::LeaderTime;
-use super::tick::{self, ClaimResult, idempotency_key};
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::job::{
     ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks, requester, stopped_by,
@@ -20,11 +19,12 @@ use crate::engine::state_machine::job::{
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::job::Slot;
 use crate::job::action::call::ActionRunner;
-use crate::job::action::outcome::AttemptResult;
 use crate::job::client::{JobsClient, retry_while_offline};
 use crate::job::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
-use crate::job::notification::failure_report::Incident;
+use crate::job::failure_report::Incident;
 use crate::job::notification::notifier::Notifier;
+use crate::job::outcome::AttemptResult;
+use crate::job::tick::{self, ClaimResult, idempotency_key};
 use crate::metrics::{Counter, NodeMetrics};
 
 /// How long after its start deadline a claim may be confirmed and still run.

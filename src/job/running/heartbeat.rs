@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::plan::DEFAULT_START_WITHIN_MS;
 use crate::clock::Clock;
 use crate::engine::node_state::RequestError;
 use crate::engine::peer::Denied;
 use crate::engine::protocol::{JobWorkers, JobsQuery, JobsResponse};
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::job::client::JobsClient;
+use crate::job::plan::DEFAULT_START_WITHIN_MS;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -21,7 +21,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::changes::wait_for_changes;
 use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
-use super::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use crate::engine::node_state::RequestError;
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
@@ -35,6 +34,7 @@ use crate::job::client::JobsClient;
 use crate::job::notification::dispatcher::run_dispatcher;
 use crate::job::notification::notifier::{Notifier, incidents};
 use crate::job::notification::watchdog::{Blockage, Watchdog};
+use crate::job::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use crate::job::schedule::Schedule;
 use crate::job::{JobId, JobsError, Slot};
 use crate::node::drain::Activity;

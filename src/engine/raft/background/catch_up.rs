@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use pipeline::{SpooledPages, TransferError, send_pages};
 
-use super::blocking::BlockingPool;
 use crate::engine::peer::Links;
+use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::PAGE_TIMEOUT_MS;
 use crate::engine::raft::messages::{RaftRequest, RaftResponse, send_request, unreachable};
 use crate::engine::raft::types::{

@@ -1,7 +1,6 @@
 //! Work on the whole state, which runs beside replication in bounded steps: snapshots, the catch-up
 //! of a follower, and verification.
 
-pub(super) mod blocking;
 pub(super) mod catch_up;
 pub(super) mod scrubber;
 pub(super) mod snapshots;

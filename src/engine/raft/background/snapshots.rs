@@ -11,9 +11,9 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
-use super::blocking::BlockingPool;
+use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT};
-use crate::engine::raft::replication::replication_gate::ReplicationGate;
+use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::state_store::persist;
 use crate::engine::raft::{OpenRaft, Raft};
 use crate::engine::storage::{HIGH_WATER_PERCENT, VoterState};

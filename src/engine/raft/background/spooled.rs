@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::blocking::BlockingPool;
+use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::storage::{SpoolError, SpoolReader, VoterState};
 
 /// Once a frame has taken this long, the spool stops sharing the writer thread. Under load, the

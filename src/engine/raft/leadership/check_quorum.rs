@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::engine::peer::is_responsive;
 use crate::engine::raft::Raft;
 use crate::engine::raft::config::Timing;
-use crate::engine::raft::replication::replication_gate::ReplicationGate;
+use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::id::NodeId;
 
 /// How long a leader may go without a quorum's acknowledgment before it pings the members, as a

@@ -9,10 +9,10 @@ use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::replication_gate::ReplicationGate;
 use crate::engine::peer::{FrameStream, transfer_time};
 use crate::engine::raft::config::{APPENDS_IN_FLIGHT_MAX, COMMIT_NOTICE_DELAY, RPC_TIMEOUT};
 use crate::engine::raft::messages::{Append, Appended};
+use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::types::{
     LogId, Types, encode_entry, from_raft_vote, log_id, position, to_raft_vote,
 };

@@ -6,5 +6,4 @@ pub(super) mod first_append;
 pub(super) mod gathering;
 pub(super) mod peers;
 pub(super) mod proposals;
-pub(super) mod replication_gate;
 pub(super) mod serve;

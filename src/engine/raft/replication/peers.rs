@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::append_stream::{AppendResult, AppendStream, IdleStream};
 use super::first_append::VoterLogEnds;
-use super::replication_gate::ReplicationGate;
 use crate::engine::peer::{CallError, FrameStream, Links, Member};
-use crate::engine::raft::background::blocking::BlockingPool;
 use crate::engine::raft::background::catch_up::{self, BlockedTransfers};
+use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::{RPC_TIMEOUT, Timing};
 use crate::engine::raft::leadership::election::ElectionTimer;
 use crate::engine::raft::leadership::heartbeat::retransmit;
 use crate::engine::raft::messages::{
     RaftRequest, RaftResponse, StreamKind, send_request, unreachable,
 };
+use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::types::{
     RaftVote, Snapshot, SnapshotData, Types, from_raft_vote, log_id, position, to_raft_vote,
 };

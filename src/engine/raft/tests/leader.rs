@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::super::config::APPENDS_IN_FLIGHT_MAX;
 use super::super::leadership::election::suspect_leader;
 use super::super::replication::append_stream::{AppendResult, AppendStream, IdleStream};
-use super::super::replication::replication_gate::ReplicationGate;
+use super::super::replication_gate::ReplicationGate;
 use super::super::types::to_raft_vote;
 use super::super::{Raft, StreamKind, Timing};
 use super::voters::{applied, set, voter, voters};

@@ -9,7 +9,7 @@ use crate::Network;
 use crate::clock::Clock as WallClock;
 use crate::engine::state_machine::job::{Action, ExecutionRow};
 use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
-use crate::job::running::tick::idempotency_key;
+use crate::job::tick::idempotency_key;
 use crate::job::{Jobs, State};
 use crate::limits::JobRules;
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::engine::raft::background::blocking::BlockingPool;
 use crate::engine::raft::background::spooled::SpooledFrames;
+use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::messages::RaftRequest;
 use crate::engine::storage::{PageRequest, SpoolError, StateReader, StorageError, VoterState};
 use crate::sync::lock;

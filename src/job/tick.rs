@@ -4,6 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::client::{JobsClient, StepResponse};
+use super::outcome::AttemptResult;
+use super::{JobId, JobsError, Slot};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::job::{
@@ -11,9 +14,6 @@ use crate::engine::state_machine::job::{
 };
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::id::Version;
-use crate::job::action::outcome::AttemptResult;
-use crate::job::client::{JobsClient, StepResponse};
-use crate::job::{JobId, JobsError, Slot};
 
 /// A worker's handle to one job.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub(crate) enum ClaimResult {
 }
 
 impl WorkerJob {
-    pub(in crate::job) fn new(client: JobsClient, id: JobId) -> Self {
+    pub(super) fn new(client: JobsClient, id: JobId) -> Self {
         Self { client, id }
     }
 
@@ -108,7 +108,7 @@ impl WorkerJob {
 
     /// Records ticks that will not run. Returns the job's current row and whether this call
     /// recorded them, since another worker may have been first.
-    pub(crate) async fn skip(
+    pub(super) async fn skip(
         &self,
         id: ClaimId,
         skipped: SkippedTicks,
@@ -125,7 +125,7 @@ impl WorkerJob {
 
 /// Returns the idempotency key of a slot. All attempts at the slot share it, and it is unique
 /// across jobs and clusters.
-pub(crate) fn idempotency_key(job: &JobRow, slot: Slot) -> String {
+pub(super) fn idempotency_key(job: &JobRow, slot: Slot) -> String {
     let key = format!("{}-{}-{slot}", job.id, job.origin.id);
     match (slot, &*job.spec.zone) {
         // Include the zone, because a job that moves west repeats local times.

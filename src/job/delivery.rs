@@ -5,20 +5,20 @@ use std::time::Duration;
 
 /// The minimum time between two requests to one destination. Slack limits a webhook to one message
 /// per second.
-pub(crate) const SEND_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const SEND_INTERVAL: Duration = Duration::from_secs(1);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub(crate) struct DeliveryError {
-    pub(crate) reason: String,
+pub(super) struct DeliveryError {
+    pub(super) reason: String,
     /// The response's `Retry-After`, or zero.
-    pub(crate) retry_after: Duration,
+    pub(super) retry_after: Duration,
 }
 
 impl DeliveryError {
-    pub(crate) fn new(reason: impl Into<String>) -> Self {
+    pub(super) fn new(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
             retry_after: Duration::ZERO,
@@ -27,7 +27,7 @@ impl DeliveryError {
 }
 
 /// Returns the exponential backoff after a failed attempt. Attempts count from 1.
-pub(crate) fn backoff(attempt: u32) -> Duration {
+pub(super) fn backoff(attempt: u32) -> Duration {
     let factor = 2_u32.saturating_pow(attempt.saturating_sub(1));
     SEND_INTERVAL.saturating_mul(factor).min(BACKOFF_MAX)
 }

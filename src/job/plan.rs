@@ -1,36 +1,36 @@
 //! The scheduling policy: a pure function from a job's row and the leader's time to a worker's next
 //! step.
 
+use super::schedule::{Schedule, timestamp};
 use crate::engine::state_machine::job::{
     ExecutionPhase, JobRow, Overlap, SkipReason, SkippedTicks, Slot, Tick,
 };
-use crate::job::schedule::{Schedule, timestamp};
 
 /// How late a tick of an at-most-once job may start, unless the job sets `startWithin`.
-pub(crate) const DEFAULT_START_WITHIN_MS: u64 = 60_000;
+pub(super) const DEFAULT_START_WITHIN_MS: u64 = 60_000;
 
 /// Ticks that are at most this late all run in order, so a short stall or a leader change loses
 /// none. Later ticks are coalesced: only the most recent one runs.
-pub(crate) const CATCH_UP_WINDOW_MS: u64 = 5_000;
+pub(super) const CATCH_UP_WINDOW_MS: u64 = 5_000;
 
 /// A tick that was due at most this long before the worker started does not count as missed.
 const STARTUP_GRACE_MS: u64 = 500;
 
 /// The count of skipped ticks saturates at this value.
-pub(crate) const SKIPPED_COUNT_MAX: u32 = 1_000;
+pub(super) const SKIPPED_COUNT_MAX: u32 = 1_000;
 
 /// A worker's view of the leader's clock, in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LeaderClock {
-    pub(crate) now_ms: u64,
+pub(super) struct LeaderClock {
+    pub(super) now_ms: u64,
     /// When the worker started.
-    pub(crate) started_ms: u64,
+    pub(super) started_ms: u64,
     /// How long this worker delays a due claim, so that workers do not all claim simultaneously.
-    pub(crate) jitter_ms: u64,
+    pub(super) jitter_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Plan {
+pub(super) enum Plan {
     /// There is nothing to do until the job changes.
     Idle,
     /// Evaluate the job again at this time.
@@ -45,7 +45,7 @@ pub(crate) enum Plan {
 
 /// Returns the next step for a job. An active execution of an exclusive job comes first, then a
 /// requested manual run, then the schedule.
-pub(crate) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
+pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     if let Some(active) = job.exclusive_run() {
         let is_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
         return match job.phase(active) {
@@ -226,7 +226,7 @@ impl Ticks<'_> {
 }
 
 /// Returns the start deadline of a tick, in Unix milliseconds.
-pub(crate) fn start_by_ms(job: &JobRow, due_ms: u64) -> u64 {
+pub(super) fn start_by_ms(job: &JobRow, due_ms: u64) -> u64 {
     if let Some(within_ms) = job.spec.extension.start_within_ms {
         return due_ms.saturating_add(within_ms);
     }

@@ -2,37 +2,37 @@
 
 use serde_json::json;
 
+use super::Slot;
+use super::miss::Miss;
+use super::outcome::one_line;
+use super::tick::idempotency_key;
 use crate::engine::state_machine::job::{FailureKind, JobRow, stopped_by};
-use crate::job::Slot;
-use crate::job::action::outcome::one_line;
-use crate::job::miss::Miss;
-use crate::job::running::tick::idempotency_key;
 
 /// An execution that failed after its retries, was missed or was abandoned.
-pub(crate) struct Incident {
-    pub(crate) kind: FailureKind,
-    pub(crate) slot: Slot,
-    pub(crate) reason: String,
-    pub(crate) worker: String,
+pub(super) struct Incident {
+    pub(super) kind: FailureKind,
+    pub(super) slot: Slot,
+    pub(super) reason: String,
+    pub(super) worker: String,
 }
 
 impl Incident {
     /// Returns whether an operator's stop is the cause. Its notification starts no quiet period.
-    pub(crate) fn is_stop(&self) -> bool {
+    pub(super) fn is_stop(&self) -> bool {
         self.reason.starts_with(&stopped_by("").to_string())
     }
 }
 
-pub(crate) struct FailureReport {
+pub(super) struct FailureReport {
     /// The idempotency key, which is the same in all attempts.
-    pub(crate) key: String,
-    pub(crate) text: String,
+    pub(super) key: String,
+    pub(super) text: String,
     /// The request body, which contains the text.
-    pub(crate) json: String,
+    pub(super) json: String,
 }
 
 impl FailureReport {
-    pub(crate) fn new(namespace: &str, job: &JobRow, incident: &Incident) -> Self {
+    pub(super) fn new(namespace: &str, job: &JobRow, incident: &Incident) -> Self {
         let Incident {
             kind,
             slot,
@@ -52,7 +52,7 @@ impl FailureReport {
         Self::with_status(status, namespace, job, *slot, &reason, worker)
     }
 
-    pub(crate) fn blocked(
+    pub(super) fn blocked(
         namespace: &str,
         job: &JobRow,
         slot: Slot,

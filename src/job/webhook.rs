@@ -5,12 +5,12 @@ use std::path::Path;
 
 use url::Url;
 
+use super::headers::{self, MASK};
+use super::new_job::{OnFailure, WebhookUrl};
 use crate::engine::state_machine::job::{Action, URL_FROM_FILE};
-use crate::job::headers::{self, MASK};
-use crate::job::new_job::{OnFailure, WebhookUrl};
 
 /// Returns the URL in its stored form. `check` validates a literal URL.
-pub(crate) fn to_stored(
+pub(super) fn to_stored(
     webhook: WebhookUrl,
     check: impl FnOnce(&str) -> Result<(), String>,
 ) -> Result<String, String> {
@@ -27,7 +27,7 @@ pub(crate) fn to_stored(
 }
 
 /// Returns the URL to call. An error never contains it.
-pub(crate) fn resolve(stored: &str, secrets: Option<&Path>) -> Result<String, String> {
+pub(super) fn resolve(stored: &str, secrets: Option<&Path>) -> Result<String, String> {
     match stored.strip_prefix(URL_FROM_FILE) {
         Some(file) => headers::read_secret("the URL", file, secrets),
         None => Ok(stored.into()),
@@ -35,7 +35,7 @@ pub(crate) fn resolve(stored: &str, secrets: Option<&Path>) -> Result<String, St
 }
 
 /// Returns an `onFailure` without its credentials.
-pub(crate) fn masked(action: &Action) -> OnFailure {
+pub(super) fn masked(action: &Action) -> OnFailure {
     match action {
         Action::Call(call) => OnFailure {
             api: Some(match call.url.strip_prefix(URL_FROM_FILE) {

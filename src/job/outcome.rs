@@ -5,7 +5,7 @@ use crate::engine::state_machine::task::Outcome;
 
 /// How much of a response body or command output is kept for the log. The history keeps only
 /// `ERROR_BYTES_MAX`.
-pub(crate) const OUTPUT_BYTES_MAX: usize = 4 * 1024;
+pub(super) const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
 /// The most spaces of indentation that a line keeps. More would take too much of the stored output.
 const INDENT_MAX: usize = 4;
@@ -15,11 +15,11 @@ const TRUNCATION_MARKER: &str = "[..] ";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AttemptResult {
-    pub(crate) outcome: Outcome,
+    pub(super) outcome: Outcome,
     /// Overrides the job's retry policy, for example with the target's `Retry-After`.
-    pub(crate) retry: Option<Retry>,
+    pub(super) retry: Option<Retry>,
     /// The end of the response body or command output, without blank lines.
-    pub(crate) output: String,
+    pub(super) output: String,
 }
 
 impl From<Outcome> for AttemptResult {
@@ -33,17 +33,17 @@ impl From<Outcome> for AttemptResult {
 }
 
 impl AttemptResult {
-    pub(crate) fn failed(reason: impl Into<String>) -> Self {
+    pub(super) fn failed(reason: impl Into<String>) -> Self {
         Outcome::failed(reason).into()
     }
 
-    pub(crate) fn without_retry(mut self) -> Self {
+    pub(super) fn without_retry(mut self) -> Self {
         self.retry = Some(Retry::Never);
         self
     }
 
     /// Attaches the end of `output`, normalized to lines of plain text.
-    pub(crate) fn with_output(mut self, output: &[u8]) -> Self {
+    pub(super) fn with_output(mut self, output: &[u8]) -> Self {
         let from = output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let text = String::from_utf8_lossy(&output[from..]);
 
@@ -62,7 +62,7 @@ impl AttemptResult {
     }
 
     /// Returns the outcome for the history. A failure includes as much of the output's end as fits.
-    pub(crate) fn recorded_outcome(&self) -> Outcome {
+    pub(super) fn recorded_outcome(&self) -> Outcome {
         let Outcome::Failed(failure) = &self.outcome else {
             return self.outcome.clone();
         };
@@ -77,7 +77,7 @@ impl AttemptResult {
     }
 
     /// Returns the output for the history: its end after a success, and nothing after a failure.
-    pub(crate) fn recorded_output(&self) -> String {
+    pub(super) fn recorded_output(&self) -> String {
         if self.outcome.is_success() {
             suffix(&one_line(&self.output), ERROR_BYTES_MAX)
         } else {
@@ -87,7 +87,7 @@ impl AttemptResult {
 
     /// Returns the failure reason followed by all captured output on one line, or an empty string
     /// after a success.
-    pub(crate) fn reason(&self) -> String {
+    pub(super) fn reason(&self) -> String {
         match (&self.outcome, self.output.as_str()) {
             (Outcome::Succeeded { .. }, _) => String::new(),
             (Outcome::Failed(failure), "") => failure.to_string(),
@@ -97,7 +97,7 @@ impl AttemptResult {
 }
 
 /// Joins the words of `text` with single spaces, for logs, tables and scripts.
-pub(crate) fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
@@ -139,10 +139,10 @@ fn suffix(output: &str, bytes_max: usize) -> String {
 
 /// A bounded buffer that retains the end of a stream of output.
 #[derive(Default)]
-pub(crate) struct OutputTail(Vec<u8>);
+pub(super) struct OutputTail(Vec<u8>);
 
 impl OutputTail {
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub(super) fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
         // Trim only at twice the limit, to amortize the copy.
         if self.0.len() > 2 * OUTPUT_BYTES_MAX {
@@ -150,7 +150,7 @@ impl OutputTail {
         }
     }
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
