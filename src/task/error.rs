@@ -17,8 +17,8 @@ pub enum TaskError {
     /// [`run`](super::Task::run), nothing was claimed. Any other operation may still commit, and is
     /// safe to retry.
     #[error(
-        "no quorum is reachable; nothing was started here: find the cause with \
-         `once status` or Network::status, then try again"
+        "no quorum (a majority of the voters) is reachable; nothing was started here: find the \
+         cause with `once status` or Network::status, then try again"
     )]
     Offline,
     /// The claim timed out but may still commit, blocking other claimants. The action was not
