@@ -1,5 +1,5 @@
 # Unit tests of examples/deploy/alerts.yaml, for `promtool test rules`.
-rule_files: [../../examples/deploy/alerts.yaml]
+rule_files: [../../../examples/deploy/alerts.yaml]
 evaluation_interval: 1m
 tests:
 - name: all voters of one cluster die, beside its observer and a healthy cluster
