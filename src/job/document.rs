@@ -102,7 +102,7 @@ fn build_failure_action(on_failure: OnFailure) -> Result<Action> {
     })
 }
 
-/// Returns the spec for a job created at the leader's time `now`.
+/// Returns the spec for a job created at the leader's time `now`, so that only later ticks run.
 ///
 /// Fails if its only tick has passed or if other cron tools interpret its schedule differently.
 /// These checks are separate from parsing, because the document of an existing job must stay valid.
@@ -249,6 +249,8 @@ fn build_policy(job: &mut NewJob) -> Result<Policy> {
 
 fn build_overlap(job: &NewJob) -> Result<Overlap> {
     match job.overlap {
+        // For an at-least-once job, `Allow` acts as `Forbid`. It is valid as the default, but an
+        // explicit `allow` is rejected because it would not be honored.
         None => Ok(Overlap::Allow),
         Some(OverlapType::Forbid) => Ok(Overlap::Forbid),
         Some(OverlapType::Skip) => Ok(Overlap::Skip),
@@ -363,6 +365,7 @@ fn build_call(fields: ActionFields, url: String) -> Result<HttpCall> {
 }
 
 fn build_headers(entries: BTreeMap<String, HeaderValue>) -> Result<Vec<(String, String)>> {
+    // Reserve one header for the Content-Type that `build_call` may add.
     if entries.len() >= ARGUMENTS_MAX {
         return invalid("headers", "at most 63 headers are allowed");
     }

@@ -22,7 +22,7 @@ use crate::subscription::Subscription;
 /// Invariant: `value` is set at most once, and only from a committed record. `decoded` records that
 /// decoding was attempted, and its error if it failed.
 pub(super) struct Cell<T> {
-    /// Declared first so that a read touches as little memory as possible.
+    /// Separate from `decoded`, so that reading a decoded value takes a single check.
     value: OnceLock<T>,
     decoded: OnceLock<Result<(), DecodeError>>,
     decode: fn(&[u8]) -> Result<T, DecodeError>,
@@ -58,6 +58,7 @@ impl<T> Cell<T> {
     pub(super) fn writer(&self) -> SlotWriter<'_> {
         SlotWriter {
             subscription: &self.subscription,
+            // A cell is a group with one slot, whose key is empty.
             slot: SlotKey::new(),
             config: &self.config,
             map: None,
@@ -98,7 +99,8 @@ impl<T> Cell<T> {
     /// Returns the decided value or its decode error, or `None` if this node has seen no decision.
     ///
     /// Falls back to the view, so the result never lags behind a version or reply that the caller
-    /// has already observed.
+    /// has already observed. On a voter, that may block for up to a second while the view loads
+    /// from disk.
     pub(super) fn outcome(&self) -> Option<Result<&T, &DecodeError>> {
         if let Some(value) = self.value.get() {
             return Some(Ok(value));

@@ -108,6 +108,8 @@ impl Drop for OpenVoter {
 impl Source {
     /// Opens and verifies the directory or backup at `access_path`. Reports and errors show it as
     /// `path`. Passes the number of rows verified so far to `progress`.
+    ///
+    /// The paths may differ if root acts as the directory's owner, through `/proc/self/fd`.
     pub fn open(
         path: &Path,
         access_path: &Path,
@@ -145,6 +147,7 @@ impl Source {
         access_path: &Path,
         visit: &mut dyn FnMut(&[u8]),
     ) -> Result<Self, Fault> {
+        // Replays the whole log in memory, so the rows may include entries that never committed.
         let voter = Box::new(OpenVoter(StoppedVoter::open(access_path)?));
         let reader = voter.0.read()?;
         let at = reader.applied().at.ok_or(Fault::NeverJoined)?;

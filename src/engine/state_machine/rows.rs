@@ -32,7 +32,8 @@ tables! {
     LIFETIME = b'l';
     /// Time, group ID, slot -> nothing: when lifetimes end, across all maps.
     DEADLINE = b'x';
-    /// Nothing -> the last claim of any slot of an expiring map that has no lifetime.
+    /// Nothing -> the highest claim version among an expiring map's purged slots. It fences stale
+    /// claims of slots that have no `LIFETIME` row.
     PURGED = b'y';
     /// Name -> task.
     TASK = b't';
@@ -83,6 +84,7 @@ tables! {
 /// takes one key of the filter instead of four.
 pub(crate) fn filter_key(key: &[u8]) -> Option<&[u8]> {
     match key {
+        // Matches every row of both tables, because neither has a key that is only the tag.
         [CHANGE | DEADLINE, _, ..] => None,
         [RECORD | LIFETIME, group_and_slot @ ..] => Some(group_and_slot),
         _ => Some(key),

@@ -59,10 +59,11 @@ impl Writer {
     ) -> io::Result<Vec<(LogPosition, RecordLocation)>> {
         let segment = &self.current.segment;
         let mut locations = Vec::with_capacity(records.len());
-        // Lazy records count as 0 queued bytes, but still need a header.
+        // Lazy records, which never trigger a write, count as 0 queued bytes but need a header.
         let bytes_max = |record: &LogRecord| record.queued_bytes().max(HEADER_BYTES);
         let mut bytes = Vec::with_capacity(records.iter().map(bytes_max).sum());
 
+        // `batch_offset` lets recovery tell the rest of a torn write from a later write.
         for (batch_offset, record) in records.iter().enumerate() {
             if let LogRecord::Entry(entry) = record {
                 // Segments are far smaller than 4 GiB.
@@ -81,9 +82,9 @@ impl Writer {
         Ok(locations)
     }
 
-    /// Dirties a page without changing the log, because an fsync of a clean file may not reach the
-    /// disk. Writing a record instead would raise `sequence`, which peers use to detect a
-    /// rolled-back disk.
+    /// Dirties a page for a disk health check (`Log::probe`), because an fsync of a clean file may
+    /// not reach the disk. The log stays unchanged: writing a record would raise `sequence`, which
+    /// peers use to detect a rolled-back disk.
     pub(super) fn dirty_page(&self) -> io::Result<()> {
         // Rewrite the last preallocated zero. If there is none, the range is empty.
         let last_zero = self.allocated.saturating_sub(1).max(self.used);

@@ -1,7 +1,10 @@
 //! A blocked, growable Bloom filter over the keys in redb.
 //!
 //! Most writes create a new row, so a negative result saves a B-tree lookup. Invariant: a key
-//! enters the filter before its row becomes visible.
+//! enters the filter before its row becomes visible. Relaxed atomics suffice, because the commit
+//! that publishes the row happens before any read transaction that sees it.
+//!
+//! The filter exists only in memory: `key_filters` builds it at startup.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::OnceLock;

@@ -110,8 +110,8 @@ pub(super) async fn start(
     watch.resolve(subscription.groups.iter().copied()).await?;
     watch.enqueue(&subscription.initial).await?;
 
-    // A namespace that was deleted meanwhile has no name under which to report the removal of its
-    // tasks, so the client must list again.
+    // `groups` holds the groups that still have tasks. A skipped group outside it may be a deleted
+    // namespace, which has no name under which to report removals, so the client must list again.
     let is_emptied = |group| !subscription.groups.contains(group);
     if watch.skipped.iter().any(is_emptied) {
         return Err(KubeError::too_old());
@@ -230,8 +230,8 @@ impl KubeWatch {
                 return Some(self.deletion_event(namespace, status, change.version));
             }
             (None, None) => {
-                // The task may have matched before its labels changed, so a resuming client gets a
-                // deletion.
+                // A replayed change lacks the task's earlier labels, which may have matched. The
+                // resuming client gets a deletion unless the immutable fields rule out a match.
                 let may_have_matched = |status: &&Status| {
                     change.is_replayed && self.selector.matches_fields(namespace, status)
                 };
