@@ -158,7 +158,8 @@ impl Contacts {
         names
     }
 
-    /// Replaces the known membership. The configured voters remain in the table.
+    /// Replaces the known membership. The configured voters remain in the table, because dialing
+    /// one that is not a member can reveal a split brain.
     pub(super) fn set_members(&self, voters: &[Member], non_voters: &[Member]) {
         let mut members: Vec<_> = voters.iter().map(Contact::from_member).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -192,6 +193,8 @@ impl Contacts {
         Some(LinkError::LookupPending { addr })
     }
 
+    /// Returns whether `key` belongs to a configured voter or to a member. This only selects the
+    /// handshake pool for an incoming connection, and does not authorize the peer.
     pub(super) fn is_voter_key(&self, key: PeerKey) -> bool {
         let table = self.table.borrow();
         table.values().flatten().any(|contact| contact.key == key)

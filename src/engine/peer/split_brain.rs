@@ -7,6 +7,9 @@
 //! a voter that is its cluster's only member -> does not lead and refuses observers
 //! an observer that has reached a cluster    -> uses it only after checking for others
 //! ```
+//!
+//! Only single-voter clusters need the guards, because a restore produces one, whereas the
+//! bootstrap of a larger cluster requires every listed voter to agree.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -119,6 +122,7 @@ fn network_mismatch(links: &Links) -> Option<String> {
         ));
     }
 
+    // Unlike `moved`, this includes only configured voters.
     let foreign = links.foreign_voters();
     let is_single_voter = links.contacts.members.borrow().len() == 1;
     if is_single_voter && !foreign.is_empty() {

@@ -41,8 +41,9 @@ pub(crate) enum RaftRequest {
         at: LogPosition,
         membership: Vec<u8>,
     },
-    /// Requests a description of the log from this index on. Releases before 0.1.4 respond with
-    /// `Unavailable`.
+    /// Requests a description of the log from this index on. A follower sends it to each new leader
+    /// or candidate to detect histories that a restored disk has made diverge: see `history`.
+    /// Releases before 0.1.4 respond with `Unavailable`.
     Tail { from: u64 },
 }
 
@@ -70,7 +71,8 @@ pub(super) const TAIL_ENTRIES_MAX: usize = 256;
 /// A part of a voter's log, for comparison with another's.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct LogTail {
-    /// The voter's term, if it is the leader.
+    /// The voter's term, if it is the leader. A log that ends before the requester's committed
+    /// index proves a divergence only if its voter still leads.
     pub(crate) leads_term: Option<u64>,
     pub(crate) last: Option<LogPosition>,
     /// The entries that are not purged, each with the CRC-32 of its command.

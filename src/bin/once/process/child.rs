@@ -7,7 +7,8 @@
 //!
 //! - Unless the command finishes by itself, its descendants have ended before its outcome is
 //!   returned, because the lock or the task guards their work too.
-//! - If a descendant had to be ended, the outcome is not a success.
+//! - If a descendant had to be ended after a termination signal, the outcome is not a success. A
+//!   lost lock alone does not change the outcome, so the caller must check the lock afterward.
 
 use std::fs::File;
 use std::io;

@@ -258,6 +258,9 @@ async fn query_state(
 
 /// Phase two: proposes a new cluster and joins it if every voter accepts. Returns the voters that
 /// did not.
+///
+/// `others` pairs each voter with the proposal that it reported in phase one. Accepting is a
+/// compare-and-swap against that proposal, so a delayed request cannot replace a newer one.
 async fn propose(
     links: &Arc<Links>,
     local: &Identity,

@@ -12,6 +12,9 @@
 //! Lazy records (the purged and committed positions, and the peers' sequence numbers) trigger no
 //! fsync. They are written with the next record that a caller waits for, when the log becomes idle,
 //! or when it is closed.
+//!
+//! Sequence numbers count a log's records. A voter refuses a peer whose number is lower than one
+//! that the peer reported earlier, because its disk has lost writes: see `peer::rollback`.
 
 mod config;
 mod contents;
@@ -297,7 +300,8 @@ impl Log {
     /// Tests the disk. Returns whether it completes the writes that callers are waiting for, or an
     /// extra fsync if there are none. Does not return while the disk is stalled.
     ///
-    /// Unlike [`Log::flush`], it makes no record durable early, so it is safe at any moment.
+    /// Unlike [`Log::flush`], it makes no record durable early, so it is safe even while a snapshot
+    /// is being installed, when a queued truncation must wait: see `take_batch` in `queue`.
     pub(crate) async fn probe(&self) -> bool {
         let requested_at = Instant::now();
         loop {
@@ -351,7 +355,8 @@ impl Log {
             };
 
             // The count starts above `IDLE_CHECKS`, so that nothing is flushed until the log has
-            // advanced for the first time.
+            // advanced for the first time. If this disk was restored from a copy, a flush would
+            // raise its sequence number, which could hide the rollback from the peers.
             let mut seen = progress();
             let mut idle_checks = u32::MAX;
             loop {
