@@ -20,10 +20,10 @@ use crate::sync::lock;
 /// The largest request that is batched. A larger one would cause head-of-line blocking.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
-/// A batch is closed once it reaches this size, which is about one packet. A voter starts no
-/// command of a frame until it has all of it, so on a slow link a large frame would leave
-/// replication idle while it is sent, and the link idle while it is replicated.
-const FRAME_BYTES: usize = 1_200;
+/// A batch is closed once it reaches this size. A voter starts no command of a frame until it has
+/// all of it, so on a slow link a much larger frame would delay the first response by seconds, and
+/// a stopping node would take that for a stall.
+const FRAME_BYTES: usize = 8 * 1024;
 
 type ResponseSender = oneshot::Sender<Vec<u8>>;
 

@@ -7,6 +7,9 @@
 //!
 //! Requests that arrive at a fixed rate never return, so waiting only delays them. If a batch does
 //! not fill in time, the next few rounds therefore do not wait.
+//!
+//! Without this wait, 16 clients commit 12 to 15% fewer claims, and 64 in the leader 5% fewer (the
+//! load of `peers --baseline`, with those clients). 64 or more remote clients gain nothing.
 
 use std::time::Duration;
 
