@@ -29,7 +29,7 @@ impl Contract {
         }
     }
 
-    /// Returns the operations on cells and leases, which `http_cells_and_leases.rs` tests.
+    /// Returns the operations on cells and leases, which `http/cells_and_leases.rs` tests.
     pub(crate) fn cell_and_lease_operations(&self) -> Vec<(String, String)> {
         let mut all = self.all_operations();
         all.retain(|(path, _)| path.contains("{name}"));
