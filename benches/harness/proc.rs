@@ -1,6 +1,5 @@
 //! Process metrics from `/proc`.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -20,7 +19,8 @@ pub fn resident(id: u32) -> Result<u64> {
 ///
 /// A process's own `write_bytes` does not measure the disk: Linux adds a whole folio, of up to
 /// 64 KiB, whenever any part of it becomes dirty.
-pub fn device_written_bytes(path: &Path) -> Result<u64> {
+#[cfg(unix)]
+pub fn device_written_bytes(path: &std::path::Path) -> Result<u64> {
     const SECTOR_BYTES: u64 = 512;
 
     let device = rustix::fs::stat(path)?.st_dev;
