@@ -126,3 +126,29 @@ impl MemberStatus {
         self.error.as_deref().map(ReportedFault::parse)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FOUNDING_LEVEL: u32 = 3;
+
+    fn awaits_bootstrap(network: u32, members: [Option<u32>; 2]) -> bool {
+        let members = members.map(|level| (String::new(), level)).to_vec();
+        Levels { network, members }.awaits_bootstrap(FOUNDING_LEVEL)
+    }
+
+    #[test]
+    fn bootstrap_is_awaited_until_the_cluster_has_the_founding_level() {
+        assert!(awaits_bootstrap(1, [Some(3), Some(3)]));
+        assert!(awaits_bootstrap(1, [Some(3), None]));
+        assert!(!awaits_bootstrap(3, [Some(3), Some(3)]));
+    }
+
+    #[test]
+    fn bootstrap_is_not_awaited_after_an_upgrade_or_a_rollback() {
+        assert!(!awaits_bootstrap(1, [Some(4), Some(4)]));
+        assert!(!awaits_bootstrap(1, [Some(3), Some(2)]));
+        assert!(!awaits_bootstrap(1, [Some(2), None]));
+    }
+}

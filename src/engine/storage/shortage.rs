@@ -58,3 +58,25 @@ pub(super) fn wait_for_descriptor<T>(operation: impl Fn() -> io::Result<T>) -> i
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// A repeated fsync can succeed although the failed one has lost its data.
+    #[test]
+    fn only_a_lack_of_descriptors_is_retried() {
+        for shortages in 0..3 {
+            let attempts = Cell::new(0);
+            let result = wait_for_descriptor(|| match attempts.replace(attempts.get() + 1) {
+                n if n < shortages => Err(io::Error::from_raw_os_error(NO_DESCRIPTOR[0])),
+                n if n == shortages => Err(io::ErrorKind::StorageFull.into()),
+                _ => Ok(()),
+            });
+
+            assert_eq!(result.unwrap_err().kind(), io::ErrorKind::StorageFull);
+        }
+    }
+}

@@ -84,6 +84,19 @@ async fn rival_waits_until_a_slow_grant_ends_with_or_without_success() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rival_that_acquires_after_a_failed_grant_leaves_the_line() {
+    let (turns, key) = (line_of([1, 2]), key(0));
+    let failed = turns.wait_for_turn(&key, node(1)).await;
+    let mut rival = pin!(acquire(&turns, 2));
+    assert!(poll!(&mut rival).is_pending());
+
+    drop(failed);
+    rival.await;
+
+    assert_eq!(acquire(&turns, 3).await, Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn stalled_grant_delays_a_rival_for_a_bounded_time() {
     let (turns, key) = (line_of([1, 2]), key(0));
     let _stalled = turns.wait_for_turn(&key, node(1)).await;
