@@ -169,6 +169,13 @@ fn canceled_calls_do_not_stall_an_observer_in_seed_72756() {
     assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
+/// The only voter's disk is rolled back while an observer waits for a lock.
+#[test]
+fn waiter_does_not_spin_after_a_rollback_in_seed_2502() {
+    let report = run(&Plan::from_seed(2_502));
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
 /// A membership change outlasts one request because links and disks are slow.
 #[test]
 fn slow_cluster_is_repaired_in_seed_465() {

@@ -14,6 +14,8 @@ use crate::id::Version;
 pub(crate) struct NameWatcher<'a> {
     namespace: &'a Subscription,
     current: Option<Subscription>,
+    /// The version of the last change that ended a wait.
+    last_version: Version,
 }
 
 impl<'a> NameWatcher<'a> {
@@ -21,6 +23,7 @@ impl<'a> NameWatcher<'a> {
         Self {
             namespace,
             current: None,
+            last_version: Version::ZERO,
         }
     }
 
@@ -41,13 +44,19 @@ impl<'a> NameWatcher<'a> {
             .current
             .get_or_insert_with(|| Subscription::new(namespace.network(), key));
 
+        // Each change ends only one wait. A leader that runs on an old copy of its disk responds
+        // with older versions than this node has seen, so the caller would otherwise never wait.
+        let baseline = version.max(self.last_version);
         let changed = async {
-            match wait_for_version_after(current, version).await {
+            self.last_version = match wait_for_version_after(current, baseline).await {
                 // A voter of an older release reports only that something in the namespace changed.
-                NAME_UNWATCHABLE => _ = wait_for_version_after(namespace, version).await,
-                // The caller's next read must include the change.
-                changed_at => namespace.observe_version(changed_at, None),
-            }
+                NAME_UNWATCHABLE => wait_for_version_after(namespace, baseline).await,
+                changed_at => {
+                    // The caller's next read must include the change.
+                    namespace.observe_version(changed_at, None);
+                    changed_at
+                }
+            };
         };
 
         // A call that waits for another caller counts as new work again in admission control.
@@ -75,6 +84,26 @@ mod tests {
     use crate::node::tests::machines::SimCluster;
 
     const POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+    #[tokio::test(start_paused = true)]
+    async fn change_ends_only_one_wait_even_if_the_caller_reads_an_older_version() {
+        let machines = SimCluster::voters(1, "a").await;
+        let leases = Leases::new(&machines.nodes[&'a'], "tests");
+        let namespace = WatchKey::for_group(leases.group_id());
+        let namespace = Subscription::new(&machines.nodes[&'a'], namespace);
+        let held = leases.acquire("held").await.unwrap();
+
+        let mut watcher = NameWatcher::new(&namespace);
+        let mut is_woken = async || {
+            let changed = watcher.wait_for_change("held", Version::ZERO, POLL_INTERVAL);
+            timeout(POLL_INTERVAL / 10, changed).await.is_ok()
+        };
+        assert!(is_woken().await);
+        assert!(!is_woken().await);
+
+        held.release().await.unwrap();
+        assert!(is_woken().await);
+    }
 
     /// Before any lease of a namespace is released, an unused name has version zero. That is what a
     /// voter of 0.1.0 or 0.1.1 reports for every lease.
