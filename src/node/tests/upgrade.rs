@@ -45,19 +45,25 @@ async fn upgrade_is_not_finalized_while_a_voter_is_down() {
     assert_eq!(nodes[0].finalize_upgrade().await, Err(expected));
 }
 
+/// Returns a cluster whose voters have all lost power before the first leader raised the level.
+async fn crashed_during_bootstrap(names: &str) -> SimCluster {
+    let mut cluster = SimCluster::new(1);
+    for name in names.chars() {
+        cluster.start(name, names).await;
+        cluster.disks[&name].set_sync_ms(10, 10);
+    }
+    while !raft(cluster.node('a')).is_some_and(|raft| raft.is_leader()) {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(cluster.node('a').node.links.required_level(), INITIAL);
+    names.chars().for_each(|name| cluster.cut_power(name));
+    cluster
+}
+
 #[tokio::test(start_paused = true)]
 async fn bootstrap_is_finished_after_every_founder_has_restarted() {
     for names in ["a", "abc"] {
-        let mut cluster = SimCluster::new(1);
-        for name in names.chars() {
-            cluster.start(name, names).await;
-            cluster.disks[&name].set_sync_ms(10, 10);
-        }
-        while !raft(cluster.node('a')).is_some_and(|raft| raft.is_leader()) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        assert_eq!(cluster.node('a').node.links.required_level(), INITIAL);
-        names.chars().for_each(|name| cluster.cut_power(name));
+        let mut cluster = crashed_during_bootstrap(names).await;
         // The first founder returns long after the others.
         for name in names.chars().rev() {
             tokio::time::sleep(Duration::from_secs(70)).await;
@@ -67,6 +73,18 @@ async fn bootstrap_is_finished_after_every_founder_has_restarted() {
         let raised = tokio::time::timeout(Duration::from_secs(20), raised).await;
         assert!(raised.is_ok(), "{names}");
     }
+}
+
+/// After a restart, the leader has no link that still shows the missing founder's level.
+#[tokio::test(start_paused = true)]
+async fn bootstrap_is_finished_without_a_founder_that_stays_down() {
+    let mut cluster = crashed_during_bootstrap("abc").await;
+    cluster.start('a', "abc").await;
+    cluster.start('b', "abc").await;
+
+    let raised = wait_for_current_level(cluster.node('a'));
+    let raised = tokio::time::timeout(Duration::from_secs(20), raised).await;
+    assert!(raised.is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,3 +31,24 @@ fn origin_of_an_entry_is_the_claim_that_created_its_task() {
     let entry = EntryRow::Task(Box::new(fixture.task().unwrap()));
     assert_eq!(entry.origin(), Some(id(1)));
 }
+
+#[test]
+fn removals_have_the_version_of_the_last_deletion() {
+    let mut fixture = TaskFixture::default();
+    fixture.claim(1, Policy::AtMostOnce);
+    assert_eq!(fixture.submit(2, TaskStep::Delete).refusal, None);
+
+    let removals = Removals::read(&fixture.state, namespace()).unwrap();
+    assert_eq!(removals.last_at.as_u64(), fixture.version);
+}
+
+#[test]
+fn entry_of_a_finished_task_expires() {
+    let mut fixture = TaskFixture::default();
+    fixture.claim(1, Policy::AtMostOnce);
+    fixture.finish(1, true);
+
+    let entry = EntryRow::Task(Box::new(fixture.task().unwrap()));
+    assert!(!entry.is_expired(0));
+    assert!(entry.is_expired(3_600_000));
+}
