@@ -182,3 +182,19 @@ pub(crate) fn page<R: Rows>(
 fn table_keys(table: u8) -> KeyRange {
     vec![table]..vec![table + 1]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_a_map_span_only_its_own_records() {
+        let [own, other] = ["own", "other"].map(|name| GroupId::of_map(name, "u64"));
+        let keys = map_keys(own);
+
+        for slot in [&b""[..], b"key", b"\xff\xff"] {
+            assert!(keys.contains(&rows::key(RECORD, own, slot)));
+            assert!(!keys.contains(&rows::key(RECORD, other, slot)));
+        }
+    }
+}

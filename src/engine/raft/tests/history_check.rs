@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::super::Raft;
-use super::super::history::{check_entries, check_positions, deposing_vote, is_current};
-use super::super::messages::{RaftRequest, send_request};
+use super::super::history::{check_entries, check_positions, deposing_vote, is_current, read_tail};
+use super::super::messages::{Append, Appended, RaftRequest, send_request};
+use super::super::{Raft, StreamKind};
 use super::voters::{set, voter, voters};
 use crate::engine::peer::Retirement;
 use crate::engine::storage::{LogEntry, LogPosition, Vote};
@@ -159,4 +159,39 @@ async fn leader_that_is_deposed_while_a_check_waits_retires_no_voter() {
         depose
     );
     assert!(!has_diverged(follower));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_leader_describes_its_log_as_a_leaders() {
+    let (machines, names) = idle_voters().await;
+    let [leader, follower, _] = names.map(|name| voter(&machines, name));
+    let term = leader.log.vote().unwrap().term;
+
+    assert_eq!(read_tail(leader, 0).await.unwrap().leads_term, Some(term));
+    assert_eq!(read_tail(follower, 0).await.unwrap().leads_term, None);
+}
+
+/// The logs are compared before a stream's first request, so a later term needs a new stream.
+#[tokio::test(start_paused = true)]
+async fn append_stream_serves_only_the_term_that_opened_it() {
+    let (machines, names) = idle_voters().await;
+    let [leader, follower, _] = names.map(|name| voter(&machines, name));
+    let heartbeat = |terms| Append {
+        vote: as_leader(leader, terms),
+        prev: leader.log.last(),
+        committed: leader.log.committed(),
+        entries: Vec::new(),
+    };
+
+    let mut frames = leader.links.open(follower.local_id).await.unwrap();
+    frames.send(StreamKind::Appends.encode()).await.unwrap();
+    for _ in 0..2 {
+        frames.send(heartbeat(0).encode()).await.unwrap();
+        let response = Appended::decode(&frames.recv().await.unwrap().unwrap());
+        assert!(matches!(response, Ok(Appended::UpTo(_))));
+    }
+
+    frames.send(heartbeat(1).encode()).await.unwrap();
+    assert!(frames.recv().await.unwrap().is_none());
+    assert_eq!(follower.log.vote(), Some(as_leader(leader, 0)));
 }

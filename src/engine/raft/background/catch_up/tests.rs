@@ -4,6 +4,7 @@ use tokio::time::timeout;
 use super::pipeline::{PAGE_BYTES, RESUME_TIMEOUT, WINDOW_BYTES_MAX};
 use super::*;
 use crate::engine::peer::Retirement;
+use crate::engine::peer::reported_fault::ReportedFault;
 use crate::engine::raft::tests::voters::{applied, set, voter, voters};
 use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
 use crate::node::tests::machines::{SimCluster, addr_of};
@@ -168,17 +169,18 @@ async fn leader_without_disk_space_says_so_until_it_has_some() {
     outrun(&mut machines, leader, behind).await;
     machines.disks[&leader].set_free_bytes(0);
     machines.start(behind, "abc").await;
-    let error = async || {
+    let status = async || {
         let mut members = machines.node(leader).members().await.unwrap().into_iter();
         let member = members.find(|member| member.name == behind.to_string());
-        member.unwrap().error
+        member.unwrap()
     };
     sleep(5 * SECOND).await;
     let expected = format!("it cannot catch up: the leader {leader} has not enough disk space");
-    assert!(error().await.unwrap().starts_with(&expected));
+    assert!(status().await.error.unwrap().starts_with(&expected));
+    assert_eq!(status().await.fault(), Some(ReportedFault::CannotCatchUp));
     machines.disks[&leader].set_free_bytes(u64::MAX);
     sleep(DISK_FULL_BACKOFF).await;
-    assert_eq!(error().await, None);
+    assert_eq!(status().await.error, None);
     assert!(voter(&machines, behind).log.purged().is_some());
 }
 

@@ -2,6 +2,8 @@
 
 mod change;
 mod check;
+#[cfg(all(feature = "cli", unix))]
+mod entries;
 mod eviction;
 mod history;
 mod model;

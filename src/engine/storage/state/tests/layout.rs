@@ -250,6 +250,20 @@ fn full_snapshot_replaces_compact_rows() {
 }
 
 #[test]
+fn only_values_of_more_than_64_bytes_go_to_the_heap() {
+    let state = start(&SimDisk::new(1)).unwrap();
+    raise(&state, &mut Model::new(), 3);
+
+    for (bytes, heap_blocks) in [(64, 0), (65, 1)] {
+        let mut writer = state.write().unwrap();
+        writer.put(b"key".to_vec(), vec![7; bytes]);
+        writer.commit(next_position(&state), None).unwrap();
+        state.flush().unwrap();
+        assert_eq!(entries(&state, tables::HEAP), heap_blocks, "{bytes} bytes");
+    }
+}
+
+#[test]
 fn replaced_and_deleted_values_leave_the_heap() {
     let rng = &mut StdRng::seed_from_u64(5);
     let (state, mut model) = (start(&SimDisk::new(1)).unwrap(), Model::new());
