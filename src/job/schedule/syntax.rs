@@ -246,8 +246,10 @@ fn truncate_after_w(days: &str) -> String {
 fn with_hash_before_last(days: &str) -> String {
     let days = days.split(',').map(|day| {
         let is_bare_range = day.contains(['-', '/']) && !day.contains('#');
+        // An error must quote a misplaced `JAN-JUL` as it was written.
+        let has_valid_names = check_names(DAY_OF_WEEK, day).is_ok();
         match day.strip_suffix(['L', 'l']) {
-            Some(range) if is_bare_range => format!("{range}#L"),
+            Some(range) if is_bare_range && has_valid_names => format!("{range}#L"),
             _ => day.into(),
         }
     });
