@@ -189,7 +189,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     };
 
     let policy = build_policy(&mut job)?;
-    let schedule_text = std::mem::take(&mut job.schedule);
+    let schedule_text = Schedule::for_storage(&job.schedule);
 
     if let Some(url) = &job.api {
         check_url(url).or_else(|message| invalid("api", message))?;

@@ -81,9 +81,15 @@ impl Schedule {
         matches!(self.times, Times::Single(_))
     }
 
-    /// Normalizes a schedule for storage, so that older releases can parse it too.
+    /// Normalizes a new job's schedule before it is parsed.
     pub(crate) fn normalize(text: &str) -> String {
-        syntax::normalize(text)
+        syntax::without_fraction(text)
+    }
+
+    /// Rewrites a schedule so that older releases can parse it too. Validate it first, so that an
+    /// error quotes what the user wrote.
+    pub(crate) fn for_storage(text: &str) -> String {
+        syntax::for_storage(text)
     }
 
     /// Returns the reason to reject a valid schedule for a new job: other cron tools interpret it

@@ -166,10 +166,10 @@ fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
     in_zone.ok_or_else(|| format!("{text:?} is ambiguous in the job's time zone: use UTC"))
 }
 
-/// Rewrites the forms that some earlier builds cannot parse.
-pub(super) fn normalize(text: &str) -> String {
+/// Rewrites the weekdays of a valid schedule, if some earlier builds cannot parse them.
+pub(super) fn for_storage(text: &str) -> String {
     if text.split_ascii_whitespace().count() < FIELDS.len() - 1 {
-        return without_fraction(text);
+        return text.into();
     }
 
     // The last field is the day of week.
@@ -178,14 +178,11 @@ pub(super) fn normalize(text: &str) -> String {
     let (earlier, last) = words.split_at(last_start);
     let padding = &text[words.len()..];
 
-    without_fraction(&format!(
-        "{earlier}{}{padding}",
-        with_hash_before_last(last)
-    ))
+    format!("{earlier}{}{padding}", with_hash_before_last(last))
 }
 
 /// Removes fractional seconds from a single time. JavaScript always writes them: `09:00:00.000Z`.
-fn without_fraction(text: &str) -> String {
+pub(super) fn without_fraction(text: &str) -> String {
     let is_digit = |c: char| c.is_ascii_digit();
     match text.split_once('.') {
         Some((prefix, fraction))
@@ -246,10 +243,8 @@ fn truncate_after_w(days: &str) -> String {
 fn with_hash_before_last(days: &str) -> String {
     let days = days.split(',').map(|day| {
         let is_bare_range = day.contains(['-', '/']) && !day.contains('#');
-        // An error must quote a misplaced `JAN-JUL` as it was written.
-        let has_valid_names = check_names(DAY_OF_WEEK, day).is_ok();
         match day.strip_suffix(['L', 'l']) {
-            Some(range) if is_bare_range && has_valid_names => format!("{range}#L"),
+            Some(range) if is_bare_range => format!("{range}#L"),
             _ => day.into(),
         }
     });

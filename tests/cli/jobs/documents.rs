@@ -27,6 +27,20 @@ fn last_weekdays_are_stored_in_a_form_that_the_command_of_every_release_reads() 
 }
 
 #[apply(test_case!)]
+fn invalid_weekdays_are_quoted_as_written() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    for weekdays in ["JAN-JUL", "1-9L"] {
+        let schedule = format!("0 0 9 * * {weekdays}");
+        let job = json!({"schedule": schedule, "type": "AT_MOST_ONCE", "command": ["true"]});
+        std::fs::write(voter.lab.path("job.json"), job.to_string()).unwrap();
+
+        let refused = voter.lab.once("jobs apply -f job.json");
+        assert!(refused.err.contains(weekdays), "{}", refused.err);
+        refused.expect(64);
+    }
+}
+
+#[apply(test_case!)]
 fn only_a_content_type_header_replaces_the_default_one() {
     let setup = "mkdir secrets; echo text/csv > secrets/type";
     let options = "--jobs default --allow-commands --allow-local-calls --job-secrets secrets";

@@ -282,9 +282,3 @@ fn fractional_seconds_are_not_stored() {
         assert_eq!(Schedule::normalize(text), stored);
     }
 }
-
-#[test]
-fn months_in_the_day_of_week_are_quoted_as_written() {
-    let message = error(&Schedule::normalize("0 0 9 1 JAN-JUL"));
-    assert!(message.contains("\"JAN-JUL\""), "{message}");
-}
