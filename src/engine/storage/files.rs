@@ -359,7 +359,8 @@ impl DiskFile for OpenFile {
 
         let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let bytes = range.end - range.start;
-        match fallocate(&self.0, mode, range.start, bytes).map_err(io::Error::from) {
+        let punched = rustix::io::retry_on_intr(|| fallocate(&self.0, mode, range.start, bytes));
+        match punched.map_err(io::Error::from) {
             Err(error) if is_unavailable(&error) => {
                 static WARNING: std::sync::Once = std::sync::Once::new();
                 WARNING.call_once(|| {
