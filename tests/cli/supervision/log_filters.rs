@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::whole_work::{run_job, wait_for_status};
-use crate::support::once::{Lab, ended};
+use crate::support::once::{Lab, ended, signal};
 use crate::voter::Voter;
 
 /// Writes `bin/work`, whose filter writes only after the script has ended with `end`.
@@ -110,4 +111,24 @@ fn pid_1_keeps_its_lock_while_it_waits_for_a_filter() {
     lab.once("lock a -- true").expect(0);
     assert!(started_at.elapsed() >= Duration::from_secs(2));
     ended(first).expect(0);
+}
+
+#[apply(test_case!)]
+#[requires(PID_NAMESPACES)]
+fn pid_1_releases_its_lock_if_it_is_stopped_with_the_voter_during_that_wait() {
+    let voter = Voter::start(":", "");
+    let lab = &voter.lab;
+    let script = "(while [ -e /proc/$$ ]; do sleep 0.01; done; sleep 0.1
+        echo > stopping; kill -TERM 1; sleep 300) &";
+
+    let mut unshare = lab.command("unshare");
+    unshare
+        .args(["-pf", "--mount-proc", env!("CARGO_BIN_EXE_once")])
+        .args(["lock", "a", "--", "sh", "-c", script]);
+    let holder = unshare.spawn().unwrap();
+    lab.until_written("stopping");
+    signal(&voter.process, Signal::SIGTERM);
+
+    let log = ended(holder).err;
+    assert!(!log.contains("stays locked"), "{log}");
 }

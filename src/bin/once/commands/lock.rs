@@ -194,18 +194,23 @@ async fn run_command(
     };
 
     let is_guarded = || lease.is_none_or(Lease::is_held);
+    let on_termination = || guard.into_iter().for_each(CommandGuard::mark_stopping);
     let rules = Supervision {
         fails_on_signal: args.fail_on_signal,
         is_retried: false,
         is_guarded: &is_guarded,
-        on_termination: &|| guard.into_iter().for_each(CommandGuard::mark_stopping),
+        on_termination: &on_termination,
         note: &|text| console::note(json, &format!("{name}: {text}")),
     };
     let running = async {
         let exit = child.wait(signals, rules).await;
+
         // Keep the lock meanwhile, or the next holder would run beside those processes.
-        child.settle_before_exit().await;
-        exit
+        tokio::select! {
+            biased;
+            () = child.settle_before_exit() => exit,
+            never = report_sigterm(signals, on_termination) => match never {},
+        }
     };
     let (outcome, received) = tokio::select! {
         biased;
@@ -233,6 +238,15 @@ async fn run_command(
         None
     };
     Ok(CommandExit { code, signal })
+}
+
+/// Calls `on_termination` for each SIGTERM, once there is no command to forward signals to.
+async fn report_sigterm(signals: &mut Signals, on_termination: impl Fn()) -> Infallible {
+    loop {
+        if signals.next().await == Signal::SIGTERM {
+            on_termination();
+        }
+    }
 }
 
 /// Waits until the lease is lost, and returns the cause. A timer that fires late reveals any
