@@ -139,7 +139,7 @@ pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
 }
 
 /// Backs off on a congested link, where a voter's dials time out while handshakes from others arrive
-/// and time out too. A dead or partitioned voter sends none, and is redialed promptly.
+/// and time out too. A dead or partitioned voter sends none, so it alone causes no such backoff.
 ///
 /// No congestion control limits a series of handshakes. At the usual rate, those of five voters
 /// take over 1 Mbit/s, and would keep a slow link's queue so long that all of them time out.
