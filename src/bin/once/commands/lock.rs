@@ -218,7 +218,16 @@ async fn run_command(
         exit = running => exit,
     };
 
-    let is_lost = !is_guarded();
+    to_exit(name, &outcome, received, !is_guarded())
+}
+
+/// Decides how this process ends. `received` is the termination signal that it has received.
+fn to_exit(
+    name: &str,
+    outcome: &Outcome,
+    received: Option<Signal>,
+    is_lost: bool,
+) -> Result<CommandExit, CliError> {
     if is_lost && outcome.is_success() {
         let message = format!(
             "{name}: the command exited with 0, but the lock was lost, so its work may be \
@@ -227,7 +236,7 @@ async fn run_command(
         return Err(CliError::new(IN_DOUBT, message));
     }
 
-    let code = outcome_exit_code(&outcome);
+    let code = outcome_exit_code(outcome);
     // A lost lock makes this process send SIGTERM to the command. Do not reraise that signal,
     // because systemd would treat it as a clean stop.
     let is_killed = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
