@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
 use raft_once::testing::{Checked, History};
@@ -22,6 +22,9 @@ const CLIENTS: usize = 12;
 
 /// A value that nearly fills a segment.
 const FILL_BYTES: usize = 100 * 1024;
+
+/// Without a bound, a slow machine would queue these writes for minutes ahead of other commands.
+const PENDING_FILLS_MAX: usize = 8;
 
 /// A voter makes more disk changes than this during bootstrap, even if it is alone.
 const BOOTSTRAP_CHANGES: u64 = 20;
@@ -53,6 +56,8 @@ pub struct Run {
     checks: u32,
     /// Large values that were written.
     fills: u32,
+    /// The writes of large values that have not ended yet.
+    pending_fills: Vec<Receiver<Reply>>,
 }
 
 impl Run {
@@ -69,6 +74,7 @@ impl Run {
             started: BTreeSet::new(),
             checks: 0,
             fills: 0,
+            pending_fills: Vec::new(),
         };
         for node in 0..run.lab.nodes {
             let changes = deck.bootstrap_changes(BOOTSTRAP_CHANGES);
@@ -293,11 +299,19 @@ impl Run {
 
     /// Another voter than `node` writes a large value, whatever comes of it.
     fn write_large_value(&mut self, node: usize) {
+        let is_pending = |reply: &Receiver<Reply>| reply.try_recv() == Err(TryRecvError::Empty);
+        self.pending_fills.retain(is_pending);
+        if self.pending_fills.len() >= PENDING_FILLS_MAX {
+            return;
+        }
+
         self.fills += 1;
         let cell = format!("fill-{}", self.fills);
         let writer = &self.nodes[(node + 1) % self.lab.voters];
         let written = writer.begin(&["fill", &cell, &FILL_BYTES.to_string()]);
-        let _ = written.recv_timeout(Duration::from_millis(50));
+        if written.recv_timeout(Duration::from_millis(50)).is_err() {
+            self.pending_fills.push(written);
+        }
     }
 
     /// Returns the pairs of a sender and a receiver between which packets are dropped.
