@@ -80,6 +80,16 @@ impl Stored {
         self.lab.once(ONCE, line).expect(code)
     }
 
+    /// Expects no particular proposer of the one cell that a voter has written.
+    fn ignore_proposing_voter(&mut self) {
+        let cells = self.then["cells --json"].as_array_mut();
+        for cell in cells.expect("a list") {
+            if cell["id"] == "by-http" {
+                cell.as_object_mut().expect("a cell").remove("by");
+            }
+        }
+    }
+
     /// Waits until `once` prints what the release printed. A new Raft leader first gives each
     /// worker time to send a heartbeat.
     fn check_output(&self) {
@@ -296,6 +306,8 @@ fn check_three_voters(releases: Vec<PathBuf>) {
         stored
             .lab
             .make_ticket(ONCE, "ticket", "--may admin --name operator");
+        // `once cells` names a voter only if it has connected to it, and shows its ID otherwise.
+        stored.ignore_proposing_voter();
         stored.check_cluster();
     }
 }
@@ -323,12 +335,7 @@ fn check_backup(releases: Vec<PathBuf>) {
         let of_cells = |line: &str| line.contains("list -o") || line.contains("cells");
         stored.then.retain(|line, _| of_cells(line));
         // The restored cluster has new voters, so it shows the old one by its ID instead of `a`.
-        let cells = stored.then["cells --json"].as_array_mut();
-        for cell in cells.expect("a list") {
-            if cell["by"] == "a" {
-                cell.as_object_mut().expect("a cell").remove("by");
-            }
-        }
+        stored.ignore_proposing_voter();
         stored.check_output();
     }
 }
