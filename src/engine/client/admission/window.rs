@@ -211,6 +211,13 @@ mod tests {
     }
 
     #[test]
+    fn large_command_weighs_up_to_half_of_the_window() {
+        let window = Window::new();
+        let weights = [100, 10 * 1_024, 1 << 20].map(|bytes| window.weight(bytes));
+        assert_eq!(weights, [1, 11, window.size() / 2]);
+    }
+
+    #[test]
     fn latency_stays_bounded_while_the_server_is_kept_busy() {
         for per_second in [500, 5_000, 20_000] {
             let (rate, highest) = saturate(per_second, |_| Duration::from_millis(2));
