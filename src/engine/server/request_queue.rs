@@ -334,6 +334,23 @@ mod tests {
         assert_eq!(requests.take_batch().len(), 1);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn stream_is_stuck_only_if_it_is_silent_and_its_oldest_request_is_canceled() {
+        let send = |is_canceled: bool| {
+            let mut requests = QueuedRequests::default();
+            let callers = queue(&mut requests, 1, 1);
+            requests.take_batch();
+            (requests, (!is_canceled).then_some(callers))
+        };
+        let (canceled, _) = send(true);
+        let (awaited, _callers) = send(false);
+        assert!(!canceled.is_stuck());
+
+        tokio::time::sleep(STUCK_TIMEOUT).await;
+        assert!(canceled.is_stuck());
+        assert!(!awaited.is_stuck());
+    }
+
     #[test]
     fn canceled_requests_do_not_pile_up_unsent() {
         let mut requests = QueuedRequests::default();

@@ -426,6 +426,53 @@ mod tests {
         assert!(fs::read(dir.path().join("state")).unwrap()[3..] == bytes);
     }
 
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn hole_reads_as_zeros_and_keeps_the_rest_of_the_file() {
+        const BLOCK: usize = 4_096;
+        let file = OpenFile(tempfile::tempfile().unwrap());
+        let mut expected = vec![7; 4 * BLOCK];
+        file.write_at(0, &expected).unwrap();
+
+        file.punch_hole(BLOCK as u64..3 * BLOCK as u64).unwrap();
+
+        expected[BLOCK..3 * BLOCK].fill(0);
+        let mut actual = vec![1; file.len().unwrap() as usize];
+        file.read_at(0, &mut actual).unwrap();
+        assert!(actual == expected);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn failure_to_punch_a_hole_is_ignored_only_if_the_call_is_unavailable() {
+        let path = tempfile::NamedTempFile::new().unwrap();
+        let read_only = OpenFile(File::open(&path).unwrap());
+        assert!(read_only.punch_hole(0..4_096).is_err());
+
+        // procfs has no `fallocate`.
+        let unsupported = File::options().write(true).open("/proc/self/comm");
+        OpenFile(unsupported.unwrap()).punch_hole(0..4_096).unwrap();
+    }
+
+    /// Preallocated blocks have the same flag as those of a failed writeback.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn unwritten_blocks_are_reported_on_ext4() {
+        use rustix::fs::{FallocateFlags, fallocate, fstatfs};
+
+        let file = OpenFile(tempfile::tempfile().unwrap());
+        file.write_at(0, &[7; 4_096]).unwrap();
+        file.0.sync_all().unwrap();
+        assert_eq!(file.unwritten_ranges().unwrap(), []);
+
+        if fstatfs(&file.0).unwrap().f_type == 0xef53 {
+            let range = 65_536..196_608;
+            let bytes = range.end - range.start;
+            fallocate(&file.0, FallocateFlags::empty(), range.start, bytes).unwrap();
+            assert_eq!(file.unwritten_ranges().unwrap(), [range]);
+        }
+    }
+
     #[test]
     fn uncreatable_dir_is_unwritable() {
         let file = tempfile::NamedTempFile::new().unwrap();

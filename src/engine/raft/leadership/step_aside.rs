@@ -17,3 +17,27 @@ pub(crate) async fn step_aside(gate: &ReplicationGate, timing: Timing, recovery:
     // Allow for the longest lease, plus the election timeout and time for the pre-vote.
     let _ = timeout(timing.lease_max() + 2 * timing.lease(), recovery).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pause_outlasts_the_longest_lease_and_then_ends() {
+        let (gate, timing) = (ReplicationGate::default(), Timing::default());
+        let is_paused_later = async {
+            sleep(timing.lease_max() + timing.lease()).await;
+            gate.is_paused()
+        };
+
+        let ((), was_paused) =
+            tokio::join!(step_aside(&gate, timing, pending::<()>()), is_paused_later);
+
+        assert!(was_paused);
+        assert!(!gate.is_paused());
+    }
+}

@@ -261,3 +261,6 @@ fn to_wire(request: &AppendEntriesRequest<Types>) -> Append {
         entries: entries.collect(),
     }
 }
+
+#[cfg(test)]
+mod tests;

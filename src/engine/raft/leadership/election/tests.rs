@@ -69,6 +69,38 @@ async fn lease_grows_with_pauses_up_to_a_limit_and_shrinks_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stalled_leader_campaigns_after_the_others_for_a_limited_time() {
+    let timer = follower_timer();
+    timer.on_stalled();
+    timer.on_append(vote(2, true));
+    assert!((ms(2_375)..ms(2_500)).contains(&remaining(&timer)));
+
+    sleep(DEFERENCE_TTL).await;
+    timer.on_append(vote(2, true));
+    assert!((ms(375)..ms(500)).contains(&remaining(&timer)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_gives_the_first_election_its_usual_time() {
+    let timer = ElectionTimer::new(Timing::default(), 0);
+    timer.begin_round();
+    timer.wait_for_election();
+
+    assert!(!timer.is_campaigning());
+    assert!(remaining(&timer) >= Timing::default().election_duration());
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_leader_is_pinged_once_per_pause() {
+    let timer = follower_timer();
+    assert!(timer.take_unpinged().is_some());
+    assert!(timer.take_unpinged().is_none());
+
+    timer.on_append(vote(1, true));
+    assert!(timer.take_unpinged().is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn gap_between_two_leaders_does_not_extend_lease() {
     let timer = follower_timer();
     sleep(ms(800)).await;
