@@ -12,8 +12,24 @@
 //!
 //! As in the IETF draft of the header, a duplicate gets the first response, or 409 while that is in
 //! progress. A missing key gets 400, and the same key with a different request gets 422. Without a
-//! quorum, stored responses are still replayed, and new keys get 503. In a rolling restart, stop the
-//! next replica when the previous one's `GET /readyz` returns 200.
+//! quorum, new keys get 503. A replica still replays stored responses then, but its `GET /readyz`
+//! fails, so a load balancer soon sends it no requests.
+//!
+//! In a rolling restart, stop the next replica when the previous one is ready. On Kubernetes, deploy
+//! it with `examples/deploy/service.yaml`. A copy of this file needs these dependencies besides
+//! `raft-once`:
+//!
+//! ```toml
+//! axum = "0.8"
+//! blake3 = "1"
+//! rand = "0.10"
+//! serde = { version = "1", features = ["derive"] }
+//! tokio = { version = "1", features = ["full"] }
+//! tokio-util = { version = "0.7", features = ["rt"] }
+//! tracing = "0.1"
+//! tracing-appender = "0.2"
+//! tracing-subscriber = { version = "0.3", features = ["env-filter"] }
+//! ```
 //!
 //! # The charge can still run twice
 //!
@@ -29,10 +45,12 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Router, extract::State};
-use raft_once::{CommitError, Encoding, Network, OnceConfig, OnceMap, Reservation, Reserve};
+use raft_once::{CommitError, Encoding, OnceConfig, OnceMap, Reservation, Reserve};
+use raft_once::{Network, NetworkBuilder};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing_appender::non_blocking::WorkerGuard;
 
 /// Any error that can cross tasks.
 pub type BoxError = Box<dyn Error + Send + Sync>;
@@ -43,7 +61,8 @@ pub type Response = (StatusCode, String);
 /// How long a request waits for its commit, which then continues in the background.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a shutdown waits for the requests in progress.
+/// How long a shutdown waits for the requests in progress, so it should cover the longest one. The
+/// supervisor must allow twice this time and another 27 seconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first response for a key, and a hash of the request that it belongs to.
@@ -54,7 +73,7 @@ struct Stored {
     body: String,
 }
 
-/// Runs one replica, until it receives SIGTERM (Ctrl-C on Windows).
+/// Runs one replica, until it receives SIGTERM or SIGINT, or its node fails.
 pub fn main() -> Result<(), BoxError> {
     serve(Duration::from_secs(24 * 3600), charge_card)
 }
@@ -62,7 +81,7 @@ pub fn main() -> Result<(), BoxError> {
 /// Stands for the call to a payment provider, which needs a timeout of its own. Return a final
 /// result, such as a declined card, as `Ok`, because an error is not stored and a retry charges again.
 async fn charge_card(key: String, order: String) -> Result<Response, BoxError> {
-    println!("charging {order:?} for key {key}");
+    tracing::info!("charging {order:?} for key {key}");
     let receipt = format!("receipt {:08x}\n", rand::random::<u32>());
     Ok((StatusCode::CREATED, receipt))
 }
@@ -73,11 +92,13 @@ pub async fn serve<F>(ttl: Duration, charge: fn(String, String) -> F) -> Result<
 where
     F: Future<Output = Result<Response, BoxError>> + Send + 'static,
 {
-    #[cfg(unix)]
-    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    #[cfg(windows)]
-    let mut term = tokio::signal::windows::ctrl_c()?;
-    let network = Network::from_env().await?;
+    let _log = start_log();
+    let signal = stop_signal()?;
+
+    // If all replicas stop together, the voters stay for this long to commit the others' payments.
+    let builder = NetworkBuilder::from_env()?.shutdown_grace(DRAIN_TIMEOUT);
+    let network = builder.start().await?;
+
     // With these, the next release of the service still finds and reads the stored responses.
     let config = OnceConfig::new()
         .type_name("payments.Stored")
@@ -92,27 +113,37 @@ where
         let payment = payments.spawn(pay(responses, charge, headers, order)).await;
         payment.unwrap_or_else(|panic| Err(fail(StatusCode::INTERNAL_SERVER_ERROR, panic)))
     };
+
     let addr = std::env::var("HTTP").unwrap_or("127.0.0.1:8080".into());
     let listener = tokio::net::TcpListener::bind(addr).await?;
-    println!("HTTP at {}", listener.local_addr()?);
+    tracing::info!("HTTP at {}", listener.local_addr()?);
+
+    // Liveness ignores the quorum, because restarting a replica does not bring the others back.
     let routes = Router::new()
         .route("/payments", post(handler))
+        .route("/livez", get(|| async {}))
         .route("/readyz", get(ready))
         .with_state(network.clone());
     let server = axum::serve(listener, routes);
     let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
     tasks.spawn(server.into_future());
 
-    term.recv().await;
-    println!("draining");
+    // A node that has failed, for example on a full disk, needs a restart of the process.
+    let result = tokio::select! {
+        () = network.stopped() => Err(network.state().to_string().into()),
+        () = signal => Ok(()),
+    };
+
+    tracing::info!("draining");
     stop.cancel();
     tasks.close();
     let _ = timeout(DRAIN_TIMEOUT, tasks.wait()).await;
     network.shutdown().await;
-    Ok(())
+    result
 }
 
-/// Reports ready only when this voter has caught up, so that a rollout keeps the quorum.
+/// Reports ready only when this voter has caught up, so that a rollout keeps the quorum. Do not
+/// ignore `NoQuorum` here: a partitioned replica would keep its share of the payments, and fail them.
 async fn ready(State(network): State<Network>) -> Response {
     match network.check_readiness().await {
         Ok(()) => (StatusCode::OK, "ok".into()),
@@ -176,6 +207,45 @@ fn unavailable(error: impl Error) -> StatusCode {
 }
 
 fn fail(status: StatusCode, error: impl std::fmt::Display) -> StatusCode {
-    eprintln!("payment failed: {error}");
+    tracing::warn!("payment failed: {error}");
     status
+}
+
+/// Logs to standard output through a queue, which drops lines when it is full, because a write that
+/// blocks would stop the node's heartbeats. Dropping the guard flushes the queue.
+fn start_log() -> WorkerGuard {
+    // `RUST_LOG` adds to these. openraft would log every message that a dead voter misses.
+    let defaults = format!("warn,raft_once=info,openraft=off,{}=info", module_path!());
+    let overrides = std::env::var("RUST_LOG").unwrap_or_default();
+
+    let (writer, guard) = tracing_appender::non_blocking(std::io::stdout());
+    tracing_subscriber::fmt()
+        .with_env_filter(format!("{defaults},{overrides}"))
+        .with_writer(writer)
+        .with_ansi(false)
+        .init();
+    guard
+}
+
+/// Catches SIGTERM and SIGINT from now on, and returns a future that waits for the first of them.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    use tokio::signal::unix::{SignalKind, signal};
+    #[cfg(windows)]
+    use tokio::signal::windows::{ctrl_c, ctrl_shutdown};
+
+    #[cfg(unix)]
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
+    #[cfg(windows)]
+    let (mut terminate, mut interrupt) = (ctrl_shutdown()?, ctrl_c()?);
+
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
 }

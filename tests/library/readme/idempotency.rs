@@ -1,23 +1,30 @@
 //! `examples/idempotency.rs` as three processes, with a charge that the tests observe and delay.
 
 use std::fs::{self, OpenOptions};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{Shutdown, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::replica::{self, Replica};
-use crate::support::wait::{HANG_TIMEOUT, until, until_async};
+use super::production::Example;
+use super::replica;
+use super::web::{self, Server, read_to_end, response};
+use crate::support::wait::{until, until_async};
 
 #[path = "../../../examples/idempotency.rs"]
 mod example;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const DAY: Duration = Duration::from_secs(24 * 3600);
+
+const EXAMPLE: Example = Example {
+    main: example::main,
+    request: |key| payment(key, "20 EUR"),
+};
 
 /// An order whose charge has its effect, and then waits for [`Service::finish_charges`].
 const SLOW: &str = "slow";
@@ -98,34 +105,23 @@ impl Service {
     }
 }
 
-/// A replica, which is killed when it is dropped.
-struct Server {
-    replica: Replica,
-    addr: String,
+/// Returns a request, which has no `Idempotency-Key` if `key` is empty.
+fn payment(key: &str, order: &str) -> String {
+    let header = match key {
+        "" => String::new(),
+        _ => format!("Idempotency-Key: {key}\r\n"),
+    };
+    let length = order.len();
+
+    format!(
+        "POST /payments HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{header}\
+         Content-Length: {length}\r\n\r\n{order}"
+    )
 }
 
 impl Server {
-    fn start(name: &str, voters: &str, dir: &Path) -> Self {
-        let replica = Replica::start(name, voters, dir);
-        let addr = replica.wait_for_line("HTTP at ");
-        Self { replica, addr }
-    }
-
-    /// Sends a request, which has no `Idempotency-Key` if `key` is empty.
     fn send(&self, key: &str, order: &str) -> TcpStream {
-        let mut stream = TcpStream::connect(&self.addr).unwrap();
-        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-        let header = match key {
-            "" => String::new(),
-            _ => format!("Idempotency-Key: {key}\r\n"),
-        };
-        let length = order.len();
-        let request = format!(
-            "POST /payments HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{header}\
-             Content-Length: {length}\r\n\r\n{order}"
-        );
-        stream.write_all(request.as_bytes()).unwrap();
-        stream
+        web::send(&self.addr, &payment(key, order))
     }
 
     fn pay(&self, key: &str, order: &str) -> (u16, String) {
@@ -138,38 +134,6 @@ impl Server {
             Some(self.pay(key, order)).filter(|(status, _)| ![409, 503].contains(status))
         })
     }
-
-    fn is_ready(&self) -> bool {
-        let mut stream = TcpStream::connect(&self.addr).unwrap();
-        let request = b"GET /readyz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-        stream.write_all(request).unwrap();
-        response(stream).0 == 200
-    }
-
-    fn terminate(&self) {
-        kill_process(Pid::from_child(&self.replica.process), Signal::TERM).unwrap();
-        self.replica.wait_for_line("draining");
-    }
-
-    fn expect_clean_exit(&mut self) {
-        let process = &mut self.replica.process;
-        assert!(until("the replica exits", || process.try_wait().unwrap()).success());
-    }
-}
-
-fn read_to_end(mut stream: TcpStream) -> String {
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    text
-}
-
-fn response(stream: TcpStream) -> (u16, String) {
-    let text = read_to_end(stream);
-    let (head, body) = text.split_once("\r\n\r\n").expect("a response");
-    (
-        head.split(' ').nth(1).unwrap().parse().unwrap(),
-        body.into(),
-    )
 }
 
 /// Disconnects, and waits until the server has closed the connection and so dropped the handler.
@@ -237,7 +201,7 @@ fn shutdown_waits_for_the_charge_of_a_disconnected_client() {
     }
     let (service, [mut a, b, _c]) = Service::start();
     disconnect(service.start_charge(&a, "k"));
-    a.terminate();
+    a.signal(Signal::TERM);
     assert_eq!(b.pay("other", "x"), charged_by("b"));
     service.finish_charges();
     a.expect_clean_exit();
@@ -251,15 +215,15 @@ fn charge_is_not_repeated_if_all_replicas_stop_during_it() {
     }
     let (service, [mut a, mut b, mut c]) = Service::start();
     for server in [&a, &b, &c] {
-        until("the replica is ready", || server.is_ready());
+        server.until_ready();
     }
     let first = service.start_charge(&a, "k");
 
     // The quorum does not need the first replica, but then it needs the second.
-    c.terminate();
+    c.signal(Signal::TERM);
     c.expect_clean_exit();
-    b.terminate();
-    a.terminate();
+    b.signal(Signal::TERM);
+    a.signal(Signal::TERM);
     std::thread::sleep(Duration::from_millis(2_500));
     service.finish_charges();
 
@@ -268,7 +232,25 @@ fn charge_is_not_repeated_if_all_replicas_stop_during_it() {
     b.expect_clean_exit();
 }
 
-/// The charge never ends, so the test waits for the example's drain timeout.
+/// The charge outlasts the example's drain timeout of 10 s, and would outlast the default grace
+/// period that follows it.
+#[test]
+fn charge_is_stored_if_it_ends_within_the_grace_period() {
+    if replica::is_child() {
+        return example::serve(DAY, charge).unwrap();
+    }
+    let (service, [mut a, b, _c]) = Service::start();
+    let _first = service.start_charge(&a, "k");
+
+    a.signal(Signal::TERM);
+    std::thread::sleep(Duration::from_secs(13));
+    service.finish_charges();
+
+    a.expect_clean_exit();
+    assert_eq!(b.pay_with_retries("k", SLOW), charged_by("a"));
+}
+
+/// The charge never ends, so the test waits for the example's drain timeout and grace period.
 #[test]
 fn replica_without_a_quorum_replays_responses_and_still_exits() {
     if replica::is_child() {
@@ -286,7 +268,7 @@ fn replica_without_a_quorum_replays_responses_and_still_exits() {
         assert_eq!(response(stream).0, 503);
         assert_eq!(service.ledger(&format!("new-{n}")), "");
     }
-    a.terminate();
+    a.signal(Signal::TERM);
     a.expect_clean_exit();
 }
 
@@ -363,4 +345,31 @@ fn expired_key_serves_another_request() {
         Some(b.pay_with_retries("k", "second")).filter(|(status, _)| *status != 422)
     });
     assert_eq!(second, charged_by("ab"));
+}
+
+#[test]
+fn rolling_restart_under_load_fails_no_request() {
+    EXAMPLE.rolling_restart();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn replica_with_a_full_disk_exits_with_an_error() {
+    EXAMPLE.full_disk();
+}
+
+#[cfg(feature = "cli")]
+#[test]
+fn replica_with_an_emptied_directory_names_the_command_that_replaces_it() {
+    EXAMPLE.emptied_directory();
+}
+
+#[test]
+fn replica_with_a_wrong_secret_reports_it() {
+    EXAMPLE.wrong_secret();
+}
+
+#[test]
+fn stalled_log_does_not_block_a_replica() {
+    EXAMPLE.stalled_log();
 }

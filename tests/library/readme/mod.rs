@@ -3,9 +3,11 @@
 //! `examples/service.rs` and `examples/idempotency.rs`.
 
 mod idempotency;
+mod production;
 mod replica;
 #[cfg(feature = "cli")]
 mod service;
+mod web;
 
 use std::path::Path;
 

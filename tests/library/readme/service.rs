@@ -1,14 +1,14 @@
 //! `examples/service.rs` as three processes that are killed, stopped and started again.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use super::replica::{self, Replica, voters};
+use super::production::Example;
+use super::replica::{self, voters};
+use super::web::{Server, get_request};
 use crate::support::wait::until;
 
 #[path = "../../../examples/service.rs"]
@@ -16,46 +16,20 @@ mod example;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-struct Running {
-    replica: Replica,
-    addr: String,
-}
+const EXAMPLE: Example = Example {
+    main: example::main,
+    request: |_| get_request("/shards"),
+};
 
-impl Running {
-    fn new(replica: Replica) -> Self {
-        let addr = replica.wait_for_line("HTTP at ");
-        Self { replica, addr }
-    }
-
-    /// Returns the status and the body of the response, or `None` if there is none.
-    fn get(&self, path: &str) -> Option<(u16, String)> {
-        let mut stream = TcpStream::connect(&self.addr).ok()?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).ok()?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).ok()?;
-        let (head, body) = response.split_once("\r\n\r\n")?;
-        let status = head.split(' ').nth(1)?.parse().ok()?;
-        Some((status, body.to_owned()))
-    }
-
-    fn shards(&self) -> Vec<u32> {
-        let (_, body) = self.get("/shards").unwrap_or_default();
-        let shards = body.trim_matches(['[', ']']).split(", ");
-        shards.filter_map(|shard| shard.parse().ok()).collect()
-    }
-
-    /// Stops the replica gracefully, as Kubernetes does.
-    fn stop(mut self) -> ExitStatus {
-        let pid = Pid::from_child(&self.replica.process);
-        kill_process(pid, Signal::TERM).unwrap();
-        self.replica.process.wait().unwrap()
-    }
+fn shards(server: &Server) -> Vec<u32> {
+    let (_, body) = server.get("/shards");
+    let shards = body.trim_matches(['[', ']']).split(", ");
+    shards.filter_map(|shard| shard.parse().ok()).collect()
 }
 
 /// Each shard has one owner, and each replica a fair part.
-fn are_divided(replicas: &[&Running]) -> bool {
-    let shards: Vec<_> = replicas.iter().map(|replica| replica.shards()).collect();
+fn are_divided(replicas: &[&Server]) -> bool {
+    let shards: Vec<_> = replicas.iter().map(|replica| shards(replica)).collect();
     let all: BTreeSet<_> = shards.iter().flatten().collect();
     let fair = 64 / replicas.len();
     let is_fair = |shards: &Vec<u32>| (fair..=fair + 1).contains(&shards.len());
@@ -84,33 +58,34 @@ fn three_replicas_migrate_once_and_share_the_shards() {
         return example::main().unwrap();
     }
     let (dir, voters) = (replica::temp_dir(), voters(&NAMES));
-    let start = |name: &str| Running::new(Replica::start(name, &voters, dir.path()));
-    let [a, b, c] = NAMES.map(start);
+    let start = |name: &str| Server::start(name, &voters, dir.path());
+    let [a, b, mut c] = NAMES.map(start);
     for replica in [&a, &b, &c] {
-        assert_eq!(replica.get("/livez").unwrap().0, 200);
-        until("the replica is ready", || {
-            replica
-                .get("/readyz")
-                .is_some_and(|(status, _)| status == 200)
-        });
+        assert_eq!(replica.get("/livez").0, 200);
+        replica.until_ready();
     }
-    let migrated = |replica: &Running| {
+    let migrated = |replica: &Server| {
         let lines = replica.replica.new_lines();
         lines
             .iter()
             .filter(|line| line.contains("migrating"))
             .count()
     };
-    assert_eq!([&a, &b, &c].map(migrated).iter().sum::<usize>(), 1);
     let listed = with_once(dir.path(), &voters, "once list -o name");
     assert_eq!(listed, "once/migrate to 7\n");
     until("the shards are divided", || are_divided(&[&a, &b, &c]));
+
+    let migrations = until("the migration is logged", || {
+        Some([&a, &b, &c].map(migrated).iter().sum::<usize>()).filter(|count| *count > 0)
+    });
+    assert_eq!(migrations, 1);
 
     // One dies, and the others take over its shards.
     drop(b);
     until("two have all shards", || are_divided(&[&a, &c]));
     // A graceful shutdown frees the replica's shards immediately.
-    assert!(c.stop().success());
+    c.signal(Signal::TERM);
+    c.expect_clean_exit();
     let (b, c) = (start("b"), start("c"));
     until("the shards are divided again", || {
         are_divided(&[&a, &b, &c])
@@ -129,13 +104,41 @@ fn replica_stays_a_voter_after_a_failed_migration_and_serves_after_the_reset() {
         once run 'migrate to 7' --answer-within 2m -- false
         kill $!; wait";
     with_once(dir.path(), &voters, fail);
-    let a = Running::new(Replica::start("a", &voters, dir.path()));
+    let a = Server::start("a", &voters, dir.path());
     for _ in 0..2 {
         a.replica
             .wait_for_line("not ready: migrate to 7 has failed");
     }
-    assert_eq!(a.get("/readyz").unwrap().0, 503);
+    until("the readiness check names the migration", || {
+        a.get("/readyz") == (503, "the migration has not succeeded yet".into())
+    });
     with_once(dir.path(), &voters, "once reset 'migrate to 7'");
     a.replica.wait_for_line("migrating");
-    until("it is ready", || a.get("/readyz").unwrap().0 == 200);
+    a.until_ready();
+}
+
+#[test]
+fn rolling_restart_under_load_fails_no_request() {
+    EXAMPLE.rolling_restart();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn replica_with_a_full_disk_exits_with_an_error() {
+    EXAMPLE.full_disk();
+}
+
+#[test]
+fn replica_with_an_emptied_directory_names_the_command_that_replaces_it() {
+    EXAMPLE.emptied_directory();
+}
+
+#[test]
+fn replica_with_a_wrong_secret_reports_it() {
+    EXAMPLE.wrong_secret();
+}
+
+#[test]
+fn stalled_log_does_not_block_a_replica() {
+    EXAMPLE.stalled_log();
 }
