@@ -41,7 +41,7 @@ kind: PodDisruptionBudget
 metadata:
   name: once
 spec:
-  maxUnavailable: 1
+  maxUnavailable: 1 # Evicting a second voter would lose the quorum.
   selector:
     matchLabels: {app: once}
 ---
@@ -53,6 +53,7 @@ spec:
   serviceName: once
   replicas: 3 # Must equal the number of voters below.
   podManagementPolicy: Parallel # Bootstrap needs all voters.
+  minReadySeconds: 30 # A rollout waits until DNS caches have the new address of each voter.
   selector:
     matchLabels: {app: once}
   template:

@@ -1,21 +1,48 @@
-# A service that embeds raft-once: examples/service.rs. Three replicas are voters. If you raise
-# `replicas` and leave the voter list unchanged, the others are observers.
+# A service that embeds raft-once: examples/service.rs or examples/idempotency.rs. Three replicas are
+# voters. If you raise `replicas` and leave the voter list unchanged, the others are observers. Each
+# replica needs a node of its own. The `sleep` hook needs Kubernetes 1.30, and versions before 1.34
+# ignore `minReadySeconds` here: see docs/deploy.md#deploying-a-service.
 #
-# First create the secret, and keep it safe:
+# Put `once` into your image, which also needs `sh`, and set the image's name below:
+#   COPY --from=once /once /usr/local/bin/once
+# Then create the secret, and keep it safe:
 #   once secret --out secret
 #   kubectl create secret generic orders-secret --from-file=secret
+#
+# A pod whose volume was lost is not ready, and logs the reason. Then run:
+#   kubectl exec orders-0 -- sh -c 'ONCE_TICKET=$(once ticket --may admin \
+#       --voters $RAFT_ONCE_VOTERS --secret-file $RAFT_ONCE_SECRET_FILE) once members replace orders-2'
+# For status, rollouts and backups, see docs/deploy.md#operating-a-service.
 apiVersion: v1
 kind: Service
 metadata:
   name: orders
 spec:
-  clusterIP: None
-  # Voters find each other before they are ready.
-  publishNotReadyAddresses: true
+  clusterIP: None # Gives each pod a DNS name.
+  publishNotReadyAddresses: true # Voters find each other before they are ready.
+  selector: {app: orders}
+  ports:
+  - {name: http, port: 8080} # To reach one replica. Clients use orders-http.
+  - {name: raft-once, port: 7400, protocol: UDP}
+---
+# Clients use this Service, because its address never changes and leads only to ready replicas.
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-http
+spec:
   selector: {app: orders}
   ports:
   - {name: http, port: 8080}
-  - {name: raft-once, port: 7400, protocol: UDP}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: orders
+spec:
+  maxUnavailable: 1 # Evicting a second voter would lose the quorum.
+  selector:
+    matchLabels: {app: orders}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -25,27 +52,47 @@ spec:
   serviceName: orders
   replicas: 3
   podManagementPolicy: Parallel # Bootstrap needs all voters.
+  minReadySeconds: 30 # A rollout waits until DNS caches have the new address of each voter.
   selector:
     matchLabels: {app: orders}
   template:
     metadata:
       labels: {app: orders}
     spec:
-      # Required by the `restricted` Pod Security Standard. Set the user to that of your image.
-      securityContext: {runAsUser: 65532, fsGroup: 65532, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+      securityContext:
+        runAsUser: 65532 # Set this to the user of your image.
+        # Volumes and secrets belong to root: this gives them to that user.
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        # Required by the `restricted` Pod Security Standard, like the container's context.
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      # A stop takes at most 52 s: 5 for the hook, twice the example's DRAIN_TIMEOUT, and 27.
+      terminationGracePeriodSeconds: 60
+      # Two voters on one node would fail together.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {app: orders}
       containers:
       - name: orders
         image: orders:latest
         # For the voter. Add what your service needs.
         resources: {requests: {memory: 256Mi}, limits: {memory: 1Gi}}
+        # The replica keeps listening until orders-http sends it no new requests.
+        lifecycle: {preStop: {sleep: {seconds: 5}}}
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         env:
-        # The name of a pod is its host name, so all replicas have the same environment.
+        # The default is the host name, and a replica whose name is not listed becomes an observer.
+        - name: RAFT_ONCE_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - name: RAFT_ONCE_VOTERS
           value: "orders-0=orders-0.orders:7400,orders-1=orders-1.orders:7400,orders-2=orders-2.orders:7400"
         - {name: RAFT_ONCE_SECRET_FILE, value: /etc/orders/secret}
         - {name: RAFT_ONCE_DATA_DIR, value: /data/raft-once}
-        - {name: RAFT_ONCE_BIND, value: "0.0.0.0:7400"}
+        - {name: RAFT_ONCE_BIND, value: "0.0.0.0:7400"} # A new pod's own name may not resolve yet.
         - {name: HTTP, value: "0.0.0.0:8080"}
         ports:
         - {name: http, containerPort: 8080}
@@ -54,13 +101,13 @@ spec:
           httpGet: {path: /livez, port: http}
         readinessProbe:
           httpGet: {path: /readyz, port: http}
-          timeoutSeconds: 5
+          timeoutSeconds: 5 # The check waits up to 4 s for the Raft leader.
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: secret, mountPath: /etc/orders, readOnly: true}
       volumes:
       - name: secret
-        secret: {secretName: orders-secret, defaultMode: 0440}
+        secret: {secretName: orders-secret, defaultMode: 0440} # The default lets every user read it.
   volumeClaimTemplates:
   - metadata:
       name: data

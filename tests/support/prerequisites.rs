@@ -101,6 +101,8 @@ prerequisites! {
         "[ -e /usr/lib/systemd/systemd ] && [ -e /usr/bin/docker ]";
     JOB_PROGRAMS: "programs in /usr/bin (Debian: sqlite3, xz-utils, zstd, make, nodejs, procps)",
         "cd /usr/bin && ls sqlite3 gzip xz zstd make node ps";
+    GIT_HISTORY: "a clone with the commits of the releases",
+        "git -c safe.directory=\"$PWD\" cat-file -e $(sed -n '1s/.* //p' tests/released/commits.txt)";
     LATEST_RELEASE: "the programs of the latest release: run `.ci/old-once --latest`",
         "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/client\" ]";
     // The script builds this program last.

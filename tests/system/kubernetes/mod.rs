@@ -6,3 +6,4 @@ mod comparison;
 mod control_plane;
 mod front_proxy;
 mod lifecycle;
+mod manifests;

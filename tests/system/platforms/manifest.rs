@@ -8,8 +8,8 @@ use crate::support::output::Finished;
 pub struct Manifest(Vec<(String, String)>);
 
 impl Manifest {
-    pub fn read() -> Self {
-        let text = script("kubernetes.yaml", "values").expect(0);
+    pub fn read(file: &str) -> Self {
+        let text = script(file, "values").expect(0);
         let values = text.lines().map(|line| {
             let (path, value) = line.split_once('\t').expect("a path and a value");
             (path.to_owned(), value.to_owned())
@@ -59,6 +59,35 @@ fn manifest_has_the_schema_of_kubernetes() {
 fn pods_are_allowed_in_namespaces_with_the_level_restricted() {
     for file in ["kubernetes.yaml", "service.yaml"] {
         script(file, "restricted").expect(0);
+    }
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON_YAML)]
+fn voters_keep_their_quorum_through_rollouts_and_evictions() {
+    for (file, name) in [("kubernetes.yaml", "once"), ("service.yaml", "orders")] {
+        let manifest = Manifest::read(file);
+        let set = format!("StatefulSet/{name}/spec");
+        let pod = format!("{set}/template/spec");
+        let budget = format!("PodDisruptionBudget/{name}/spec");
+        let spread = format!(
+            "{pod}/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution/0"
+        );
+
+        for (path, expected) in [
+            (format!("{set}/template/metadata/labels/app"), name),
+            (format!("{set}/minReadySeconds"), "30"),
+            (format!("{pod}/terminationGracePeriodSeconds"), "60"),
+            (format!("{budget}/maxUnavailable"), "1"),
+            (format!("{budget}/selector/matchLabels/app"), name),
+            (format!("{spread}/topologyKey"), "kubernetes.io/hostname"),
+            (format!("{spread}/labelSelector/matchLabels/app"), name),
+        ] {
+            assert_eq!(manifest.value(&path), expected, "{path}");
+        }
+
+        let hook = format!("{pod}/containers/{name}/lifecycle/preStop");
+        assert!(!manifest.below(&hook).is_empty(), "{file} has no {hook}");
     }
 }
 

@@ -39,7 +39,7 @@ pub struct Kubernetes {
 impl Kubernetes {
     /// A cluster with the secrets that the guide makes.
     pub fn new() -> Self {
-        let manifest = Manifest::read();
+        let manifest = Manifest::read("kubernetes.yaml");
         let engine = Engine::with_image();
         let images = Images::new(&engine);
         engine.write("hosts", "127.0.0.1 localhost\n");

@@ -1,0 +1,26 @@
+//! The manifests of `examples/deploy`, applied over those of each release. The API server refuses to
+//! change some fields, such as a Service's `clusterIP`, and no schema shows that.
+
+use super::control_plane::ControlPlane;
+
+/// Each release, with its commit.
+const RELEASES: &str = include_str!("../../released/commits.txt");
+
+#[apply(test_case!)]
+#[requires(NETWORK_NAMESPACES, KUBERNETES, OPENSSL, GIT_HISTORY)]
+fn manifests_apply_over_those_of_every_release() {
+    let mut plane = ControlPlane::prepare();
+    plane.start_kubernetes("");
+
+    for line in RELEASES.lines() {
+        let (_, commit) = line.split_once(' ').expect("a release and a commit");
+        plane.run(&format!(
+            "kubectl create namespace {commit}
+             for file in examples/deploy/{{kubernetes,service}}.yaml; do
+                 git -C $ROOT -c safe.directory=$ROOT show {commit}:$file > released.yaml
+                 kubectl -n {commit} apply -f released.yaml
+                 kubectl -n {commit} apply -f $ROOT/$file
+             done"
+        ));
+    }
+}
