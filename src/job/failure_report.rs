@@ -6,7 +6,7 @@ use super::Slot;
 use super::miss::Miss;
 use super::outcome::one_line;
 use super::tick::idempotency_key;
-use crate::engine::state_machine::job::{FailureKind, JobRow, stopped_by};
+use crate::engine::state_machine::job::{FailureKind, JobRow, SHUTDOWN_REASON, stopped_by};
 
 /// An execution that failed after its retries, was missed or was abandoned.
 pub(super) struct Incident {
@@ -17,9 +17,11 @@ pub(super) struct Incident {
 }
 
 impl Incident {
-    /// Returns whether an operator's stop is the cause. Its notification starts no quiet period.
+    /// Returns whether an operator's stop or the worker's shutdown is the cause. Neither says that
+    /// the job is broken, so its notification starts no quiet period.
     pub(super) fn is_stop(&self) -> bool {
         self.reason.starts_with(&stopped_by("").to_string())
+            || self.reason.starts_with(SHUTDOWN_REASON)
     }
 }
 

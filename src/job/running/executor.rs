@@ -15,7 +15,7 @@ use super::heartbeat::LeaderTime;
 use crate::engine::node_state::State;
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::job::{
-    ExecutionRow, FailureKind, JobRow, Retry, SkippedTicks, requester, stopped_by,
+    ExecutionRow, FailureKind, JobRow, Retry, SHUTDOWN_REASON, SkippedTicks, requester, stopped_by,
 };
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::job::Slot;
@@ -227,7 +227,7 @@ impl Executor {
                         ActionResult::failed("the job was deleted").without_retry()
                     }
                     _ = self.exiting.run_until_cancelled(grace_ended) => {
-                        ActionResult::failed("the worker was shut down")
+                        ActionResult::failed(SHUTDOWN_REASON)
                     }
                 }
             };

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::action::call::ActionRunner;
 use super::super::running::worker::run_worker;
 use super::super::{JobId, Jobs, JobsError, State};
-use super::cluster::{VOTERS, jobs, start_cluster};
+use super::cluster::{VOTERS, failed, jobs, start_cluster, tick};
 use super::hanging::{HangingWorkers, SECOND, apply, every, status};
-use crate::engine::state_machine::task::Outcome;
+use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::lease::Leases;
 
 /// Returns a runner whose actions succeed after `duration`.
@@ -52,6 +52,55 @@ async fn job_that_outlasts_the_grace_period_is_recorded_and_reported_as_failed()
     let next = HangingWorkers::start_on(&cluster, 1..2);
     sleep(5 * SECOND).await;
     assert_eq!(next.notifications("FAILED"), ["the worker was shut down"]);
+}
+
+/// The real failure comes after the shutdown's notification was delivered, or while it is queued.
+#[tokio::test(start_paused = true)]
+async fn shutdown_silences_no_later_failure() {
+    for is_delivered_first in [true, false] {
+        let cluster = start_cluster(4).await;
+        let _first = HangingWorkers::start_on(&cluster, 0..1);
+        let operator = jobs(cluster.node('b'));
+        let id = apply(&operator, every("1m", "AT_MOST_ONCE")).await;
+        sleep(65 * SECOND).await;
+        cluster.node('a').shutdown().await;
+
+        let mut next = None;
+        if is_delivered_first {
+            next = Some(HangingWorkers::start_on(&cluster, 1..2));
+            sleep(5 * SECOND).await;
+        }
+
+        let (job, claim) = (operator.job(id), ClaimId([1; 16]));
+        job.claim(claim, tick(60), 1).await.unwrap();
+        assert!(job.finish(claim, tick(60), failed().into()).await.unwrap());
+
+        let next = next.unwrap_or_else(|| HangingWorkers::start_on(&cluster, 1..2));
+        sleep(5 * SECOND).await;
+        let expected = ["the worker was shut down", "HTTP 503"];
+        assert_eq!(next.notifications("FAILED"), expected);
+    }
+}
+
+/// An immediate retry would start on the worker that a rollout stops next.
+#[tokio::test(start_paused = true)]
+async fn retry_after_a_shutdown_waits_no_longer_than_after_a_crash() {
+    for (retry_delay, expected) in [("30m", 15 * SECOND), ("5s", 5 * SECOND)] {
+        let cluster = start_cluster(5).await;
+        let _first = HangingWorkers::start_on(&cluster, 0..1);
+        let operator = jobs(cluster.node('b'));
+        let mut job = every("1m", "AT_LEAST_ONCE");
+        job["retryDelay"] = retry_delay.into();
+        apply(&operator, job).await;
+        sleep(65 * SECOND).await;
+
+        let next = HangingWorkers::start_on(&cluster, 1..3);
+        cluster.node('a').shutdown().await;
+        sleep(expected - SECOND).await;
+        assert_eq!(next.started(), 0, "{retry_delay}");
+        sleep(3 * SECOND).await;
+        assert_eq!(next.started(), 1, "{retry_delay}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

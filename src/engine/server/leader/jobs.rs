@@ -17,7 +17,7 @@ use crate::engine::state_machine::job::{
     self, ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRefusal, JobReply, JobRow,
     JobStep, NotifyStep, Retry, Slot,
 };
-use crate::engine::state_machine::task::{self, ClaimId};
+use crate::engine::state_machine::task::{self, ClaimId, Outcome};
 use crate::engine::state_machine::{self, Command, Op, Reply, level};
 use crate::id::{GroupId, Version};
 
@@ -309,7 +309,13 @@ impl JobLeader<'_> {
             _ => 0,
         };
         let policy_ms = job.spec.policy.backoff_ms(failed.attempt);
-        let backoff = Duration::from_millis(policy_ms.max(requested_ms));
+        let mut backoff = Duration::from_millis(policy_ms.max(requested_ms));
+
+        // A shutdown is no fault of the job, so its retry waits no longer than after a crash. An
+        // immediate one would start on the worker that a rollout stops next, and use up an attempt.
+        if is_shutdown(&end.result) {
+            backoff = backoff.min(LIVENESS_TIMEOUT);
+        }
 
         let attempt = attempt_ref(group, &job, failed);
         let (elapsed, _) = self.0.liveness.raw_heartbeat_age(self.0.term(), attempt);
@@ -511,6 +517,17 @@ fn refusal_reply(at: Version, refusal: JobRefusal, job: Option<Arc<JobRow>>) -> 
     Reply {
         job: Some(Box::new(JobReply { refusal, job })),
         ..Reply::empty(at)
+    }
+}
+
+/// Returns whether the shutdown of its worker has ended an attempt.
+fn is_shutdown(result: &ExecutionResult) -> bool {
+    match result {
+        ExecutionResult::Ended(Outcome::Failed(failure))
+        | ExecutionResult::Failed { failure, .. } => {
+            failure.to_string().starts_with(job::SHUTDOWN_REASON)
+        }
+        _ => false,
     }
 }
 

@@ -57,3 +57,7 @@ pub(crate) fn requester(history: &[HistoryRow], request: ClaimId) -> &str {
 pub(crate) fn stopped_by(requester: &str) -> Failure {
     Failure::Error(format!("stopped by {requester}"))
 }
+
+/// How the failure of an attempt begins if its worker's shutdown has ended it. Other nodes recognize
+/// this text, so it is a stored format.
+pub(crate) const SHUTDOWN_REASON: &str = "the worker was shut down";

@@ -28,7 +28,7 @@ use crate::codec::{Decode, Encode, Unused};
 use crate::id::{GroupId, Version};
 
 pub(crate) use archive::{OutputRow, archived_executions, outputs};
-pub(crate) use marker::{Marker, requester, stopped_by};
+pub(crate) use marker::{Marker, SHUTDOWN_REASON, requester, stopped_by};
 pub(crate) use notifications::{
     NotifyCommand, NotifyStep, QUEUE_LEVEL, QueuedNotification, claim_wait_ms, notifications,
 };

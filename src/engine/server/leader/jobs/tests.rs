@@ -134,6 +134,31 @@ async fn retry_waits_for_backoff_requested_by_failure() {
     assert_eq!(commit(&voters, claim(job, 2)).await, Ok(Some(job)));
 }
 
+/// The reasons are spelled out, because workers of other releases record them.
+#[tokio::test(start_paused = true)]
+async fn only_a_shutdown_shortens_the_backoff() {
+    for (reason, wait_ms) in [
+        ("the worker was shut down", 15_000),
+        ("the worker was shut down: rolled back", 15_000),
+        ("exit code 1: the worker was shut down", BACKOFF_MS),
+    ] {
+        let voters = TunedCluster::voters("a").await;
+        let job = running_job(&voters).await;
+        let fail = JobStep::Fail {
+            slot: slot(),
+            failure: Failure::Error(reason.into()),
+            retry: Retry::After {
+                delay_ms: BACKOFF_MS,
+            },
+        };
+        commit(&voters, command(job, 1, fail)).await.unwrap();
+
+        let retry_after = Response::Jobs(JobsResponse::RetryAfter { wait_ms });
+        let response = voters.commit('a', claim(job, 2)).await;
+        assert_eq!(response, retry_after, "{reason}");
+    }
+}
+
 /// Another leader may have granted this very claim.
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_sends_no_retry_after() {
