@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::http_voter::{Connection, HttpVoter};
 use crate::support::once::{Build, Cluster, Lab, ended, kill, signal};
 use crate::support::wait::until;
+use crate::voter::Voter;
 
 const STAYS: &str = "stays for the work of another node";
 
@@ -74,6 +75,24 @@ fn only_a_voter_that_the_quorum_needs_stays_for_a_stopping_caller() {
     fs::write(cluster.lab.path("go"), "").unwrap();
     ended(caller).expect(1);
     assert_eq!(cluster.wait_for_exit(1, false), Some(0));
+}
+
+#[apply(test_case!)]
+fn sole_voter_does_not_stay_for_a_run_which_survives_its_restart() {
+    let mut voter = Voter::start("exec 2> log", "");
+    let lab = voter.lab.clone();
+    let caller = lab.start_line("run backup -- echo > started; until_go");
+    lab.until_written("started");
+
+    signal(&voter.process, Signal::SIGTERM);
+    until("the voter exits", || voter.process.try_wait().unwrap());
+    let log = lab.lines("log").concat();
+
+    fs::write(lab.path("go"), "").unwrap();
+    voter.restart();
+    ended(caller).expect(0);
+    assert_eq!(lab.state_of("backup"), "succeeded");
+    assert!(!log.contains(STAYS), "{log}");
 }
 
 #[apply(test_case!)]
