@@ -72,6 +72,42 @@ async fn calls_past_the_bound_fail_quickly_and_the_status_reports_why() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn end_of_a_stall_refuses_no_call() {
+    const SECOND: Duration = Duration::from_secs(1);
+    let voters = TunedCluster::voters("abc").await;
+    voters.set_delay(Duration::from_millis(2));
+    let (_, followers) = voters.roles().await;
+    let node = voters.node(followers[0]);
+    let set_sync_ms = |ms| {
+        for name in "abc".chars() {
+            voters.disk(name).set_sync_ms(ms, ms);
+        }
+    };
+
+    let stall = async {
+        sleep(SECOND / 2).await;
+        set_sync_ms(3_000);
+        sleep(SECOND).await;
+        set_sync_ms(0);
+    };
+    let calls = (0..1_200).map(async |number| {
+        sleep(number * SECOND / 300).await;
+        let started_at = Instant::now();
+        assert!(call(node, "claim", number as usize).await);
+        started_at.elapsed()
+    });
+    let ((), waits) = tokio::join!(stall, join_all(calls));
+
+    let delayed = waits.iter().filter(|wait| **wait > SECOND).count();
+    assert!(delayed > 2 * IN_FLIGHT, "{delayed}");
+    let status = node.status();
+    assert_eq!(
+        (status.overload, status.metrics.refused_overload),
+        (None, 0)
+    );
+}
+
 /// Nodes of earlier releases have no admission control, and retry what has timed out.
 #[tokio::test(start_paused = true)]
 async fn leader_appends_no_further_proposals_while_its_log_is_not_applied() {

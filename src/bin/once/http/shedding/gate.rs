@@ -7,7 +7,9 @@
 //! most of their own timeout left.
 //!
 //! A gate through which no request has passed recently is stalled rather than overloaded, usually
-//! by an election. Its requests wait until their deadline, as those in progress do.
+//! by an election. Its requests wait until their deadline, as those in progress do. The backlog
+//! of a stall is a burst whose time starts with the first response. A queue gets that time only once
+//! until it has emptied, or an overload with slow responses would be a series of stalls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -48,6 +50,15 @@ struct State {
     queue_started_at: Option<Instant>,
     /// When a request was last served.
     last_progress_at: Option<Instant>,
+    /// When progress first resumed after a pause, since the queue was last empty.
+    resumed_at: Option<Instant>,
+}
+
+impl State {
+    fn is_progressing(&self, now: Instant) -> bool {
+        self.last_progress_at
+            .is_some_and(|at| now - at < BURST_TIMEOUT)
+    }
 }
 
 /// A request's position in the queue, and then its right to proceed. Dropping it gives up either.
@@ -99,33 +110,35 @@ impl Gate {
             (pass, rx, now + timeout)
         };
 
-        // A request that times out during a stall keeps its position, and checks again later. On
-        // an error, dropping the pass removes it from the queue.
+        // A request that times out during or just after a stall keeps its position, and checks again
+        // later. On an error, dropping the pass removes it from the queue.
         while timeout_at(next_check.min(deadline), &mut turn)
             .await
             .is_err()
         {
-            self.check_stall(deadline)?;
-            next_check = Instant::now() + BURST_TIMEOUT;
+            next_check = self.check_stall(deadline)?;
         }
 
         Ok(pass)
     }
 
-    /// Fails unless a request whose timeout has passed should go on waiting.
-    fn check_stall(&self, deadline: Instant) -> Result<(), GateError> {
+    /// Returns until when a request whose timeout has passed goes on waiting, or why it does not.
+    fn check_stall(&self, deadline: Instant) -> Result<Instant, GateError> {
         let state = lock(&self.state);
         let now = Instant::now();
-        let is_progressing = state
-            .last_progress_at
-            .is_some_and(|at| now - at < BURST_TIMEOUT);
+        let may_wait = now < deadline && state.queue.len() <= self.stalled_max;
 
-        if is_progressing {
-            Err(GateError::Overloaded)
-        } else if now >= deadline || state.queue.len() > self.stalled_max {
-            Err(GateError::Stalled)
-        } else {
-            Ok(())
+        if !state.is_progressing(now) {
+            return if may_wait {
+                Ok(now + BURST_TIMEOUT)
+            } else {
+                Err(GateError::Stalled)
+            };
+        }
+
+        match state.resumed_at.map(|at| at + BURST_TIMEOUT) {
+            Some(burst_ends_at) if may_wait && now < burst_ends_at => Ok(burst_ends_at),
+            _ => Err(GateError::Overloaded),
         }
     }
 }
@@ -133,7 +146,15 @@ impl Gate {
 impl Pass {
     /// Leaves the gate, and records that the request was served.
     pub(super) fn finish(self) {
-        lock(&self.gate.state).last_progress_at = Some(Instant::now());
+        let mut state = lock(&self.gate.state);
+        let now = Instant::now();
+        if !state.is_progressing(now) {
+            state.resumed_at.get_or_insert(now);
+        }
+        state.last_progress_at = Some(now);
+
+        // Dropping the pass takes the lock again.
+        drop(state);
     }
 }
 
@@ -158,6 +179,7 @@ impl Drop for Pass {
 
         if state.queue.is_empty() {
             state.queue_started_at = None;
+            state.resumed_at = None;
         }
     }
 }
@@ -166,7 +188,7 @@ impl Drop for Pass {
 mod tests {
     use futures::FutureExt;
     use futures::future::join_all;
-    use tokio::time::sleep;
+    use tokio::time::{sleep, sleep_until};
 
     use super::*;
 
@@ -239,6 +261,95 @@ mod tests {
             );
             assert_eq!(first, expected);
             assert_eq!(second, (Err(GateError::Stalled), OVERLOAD_TIMEOUT));
+        }
+    }
+
+    /// Sends `per_second` requests for six seconds to a gate that admits ten at a time. Each takes
+    /// `work`, which starts no earlier than the end of the stall. Returns each result and wait.
+    async fn load_with_stall(
+        per_second: u32,
+        work: Duration,
+        stall: Duration,
+    ) -> Vec<(Result<(), GateError>, Duration)> {
+        let gate = Gate::new(|| 10, usize::MAX);
+        let stall_ends_at = Instant::now() + stall;
+        let arrive = |n| {
+            let gate = gate.clone();
+            tokio::spawn(async move {
+                sleep(n * SECOND / per_second).await;
+                let start = Instant::now();
+                let pass = gate.enter(start + 5 * SECOND).await;
+                let waited = start.elapsed();
+                if pass.is_ok() {
+                    sleep_until(stall_ends_at.max(Instant::now()) + work).await;
+                }
+                (pass.map(Pass::finish), waited)
+            })
+        };
+
+        let results = join_all((0..6 * per_second).map(arrive)).await;
+        results.into_iter().map(Result::unwrap).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlog_that_drains_within_a_second_of_a_stall_is_served_whole() {
+        for stall in [SECOND * 13 / 10, 2 * SECOND, 3 * SECOND] {
+            // The gate serves 2,000 a second.
+            let results = load_with_stall(300, SECOND / 200, stall).await;
+            let refused = results.iter().filter(|(result, _)| result.is_err());
+            assert_eq!(refused.count(), 0, "{stall:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overload_that_outlasts_a_stall_by_a_second_is_refused_promptly() {
+        // The gate serves 100 a second, and first responds after 2.1 s.
+        let results = load_with_stall(300, SECOND / 10, 2 * SECOND).await;
+        let later = &results[3 * 300..];
+
+        let overloaded = later.iter().filter(|it| it.0 == Err(GateError::Overloaded));
+        assert!(overloaded.count() > later.len() / 2);
+        for (_, waited) in later {
+            assert!(*waited <= OVERLOAD_TIMEOUT, "{waited:?}");
+        }
+    }
+
+    /// Every batch of responses then follows a second without one.
+    #[tokio::test(start_paused = true)]
+    async fn overload_with_slow_responses_is_no_series_of_stalls() {
+        let results = load_with_stall(300, SECOND * 11 / 10, Duration::ZERO).await;
+        for (result, waited) in &results[3 * 300..] {
+            assert_ne!(*result, Err(GateError::Stalled));
+            assert!(*waited <= OVERLOAD_TIMEOUT + BURST_TIMEOUT, "{waited:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_after_a_stall_ends_after_a_second_or_at_the_limits_of_a_stall() {
+        // The stall ends after 1.5 s, and the last request's timeout after 1.9 s.
+        for (deadline_ms, stalled_max, refused_ms) in
+            [(5_000, 2, 2_500), (2_200, 2, 2_200), (5_000, 1, 1_900)]
+        {
+            let gate = Gate::new(|| 2, stalled_max);
+            let start = Instant::now();
+            let first = gate.enter(start).await.unwrap();
+            let second = gate.enter(start).await.unwrap();
+            let mut backlog = Box::pin(join_all((0..2).map(|_| gate.enter(start + 9 * SECOND))));
+            assert!((&mut backlog).now_or_never().is_none());
+
+            let stall = async {
+                sleep(SECOND * 3 / 2).await;
+                first.finish();
+                sleep(SECOND / 2).await;
+                second.finish();
+            };
+            let last = async {
+                sleep(SECOND * 9 / 10).await;
+                let result = gate.enter(start + Duration::from_millis(deadline_ms)).await;
+                (result.err(), start.elapsed().as_millis())
+            };
+            let ((), result) = tokio::join!(stall, last);
+            assert_eq!(result, (Some(GateError::Overloaded), refused_ms));
         }
     }
 
