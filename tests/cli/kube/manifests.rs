@@ -1,6 +1,7 @@
 //! Manifests.
 
 use crate::support::once::Lab;
+use crate::voter::Voter;
 
 fn apply(lab: &Lab, text: &str) -> crate::support::output::Finished {
     std::fs::write(lab.path("m.yaml"), text).unwrap();
@@ -256,4 +257,44 @@ fn null_or_empty_mapping_counts_as_absent() {
         let unchanged = apply(&lab, &list).expect(0);
         assert_eq!(unchanged, format!("once t{number} unchanged\n"));
     }
+}
+
+#[apply(test_case!)]
+fn manifest_may_name_the_group_of_konductors_resource_definition() {
+    let lab = Lab::new();
+    let theirs = GOOD.replace("konductor.io", "sync.konductor.io");
+    let other = "apiVersion: sync.konductor.io/v1\nkind: Barrier\nmetadata: {name: b}\n";
+
+    let applied = apply(&lab, &format!("{theirs}---\n{other}"));
+    assert!(
+        applied.err.contains("barrier/b is not a Once"),
+        "{applied:?}"
+    );
+    assert_eq!(applied.expect(0).matches("created").count(), 2);
+
+    assert_eq!(apply(&lab, GOOD).expect(0).matches("unchanged").count(), 2);
+    let task = lab.json("get db-init -o json");
+    assert_eq!(task["apiVersion"], "konductor.io/v1");
+}
+
+#[apply(test_case!)]
+fn only_a_cluster_refuses_a_new_task_with_large_annotations() {
+    let manifest = format!("{GOOD}  annotations: {{a: {}}}\n", "x".repeat(9_000));
+    apply(&Lab::new(), &manifest).expect(0);
+
+    let voter = Voter::start(":", "");
+    let refused = apply(&voter.lab, &manifest);
+    for part in ["stage-2-init", "8,192 bytes"] {
+        assert!(refused.err.contains(part), "{refused:?}");
+    }
+    refused.expect(64);
+    assert_eq!(voter.lab.json("list -o json"), serde_json::json!([]));
+}
+
+#[apply(test_case!)]
+fn manifest_with_too_many_tasks_names_the_limit() {
+    // Empty documents count too, and are much faster to parse.
+    let refused = apply(&Lab::new(), &"---\n".repeat(10_001));
+    assert!(refused.err.contains("at most 10000 tasks"), "{refused:?}");
+    refused.expect(64);
 }

@@ -74,6 +74,13 @@ impl DesiredTask {
     ) -> Result<(), CliError> {
         self.compare(status)?;
 
+        // Local state accepts a new task with metadata of any size, but a voter does not.
+        if status.is_none()
+            && let Err(reason) = self.metadata.check()
+        {
+            return Err(CliError::usage(format!("{}: {reason}", self.name)));
+        }
+
         let changes_ttl = status.is_some_and(|status| status.ttl != ttl_of(self.spec));
         if changes_ttl && !can_change_ttl(network).await? {
             let name = &self.name;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use raft_once::internal::{TASKS_MAX, without_rust_types};
 use serde::Deserialize;
 use serde_json::Value;
+use serde_saphyr::budget::BudgetBreach;
 
 use super::{KIND, Resource, null_as_default};
 use crate::error::{CliError, USAGE};
@@ -102,9 +103,7 @@ impl Manifest {
     /// Parses one manifest. `file` is used in error messages.
     fn parse(file: &str, text: &str) -> Result<Self, CliError> {
         let syntax_error = |error: serde_saphyr::Error| {
-            let reason = error.without_snippet().to_string();
-            // Move the location to the front of the message.
-            let reason = without_rust_types(reason.split(" at line ").next().unwrap_or_default());
+            let reason = describe_syntax_error(error.without_snippet());
             let location = error.location().map_or(String::new(), |position| {
                 format!(":{}:{}", position.line(), position.column())
             });
@@ -176,6 +175,23 @@ impl Manifest {
         }
         Ok(())
     }
+}
+
+/// Describes an error of the parser without its location, which goes at the front of the message.
+fn describe_syntax_error(error: &serde_saphyr::Error) -> String {
+    if let serde_saphyr::Error::Budget {
+        breach: BudgetBreach::Documents { .. } | BudgetBreach::Nodes { .. },
+        ..
+    } = error
+    {
+        return format!(
+            "the manifest is too large: split it into several files, with at most {TASKS_MAX} tasks \
+             in each namespace"
+        );
+    }
+
+    let reason = error.to_string();
+    without_rust_types(reason.split(" at line ").next().unwrap_or_default())
 }
 
 /// Splits YAML text into documents, each including its leading `---` line, if any.

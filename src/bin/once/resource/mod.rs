@@ -19,6 +19,10 @@ use crate::output::console;
 pub(super) const API_VERSION: &str = "konductor.io/v1";
 pub(super) const KIND: &str = "Once";
 
+/// The group of Konductor's resource definition, whereas its manual says [`API_VERSION`]. Only
+/// manifest files may name it, because the Kubernetes API serves one group.
+const KONDUCTOR_API_VERSION: &str = "sync.konductor.io/v1";
+
 /// The retry settings of an at-least-once task whose manifest omits them. They match the defaults
 /// of `once run --at-least-once`.
 const DEFAULT_RETRIES: u32 = 3;
@@ -30,7 +34,7 @@ const DEFAULT_BACKOFF_MAX_MS: u64 = 300_000;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Resource {
     #[serde(deserialize_with = "api_version")]
-    api_version: String,
+    pub(super) api_version: String,
     #[serde(deserialize_with = "kind")]
     kind: String,
     pub(super) metadata: Metadata,
@@ -144,9 +148,10 @@ fn expect_literal<'de, D: Deserializer<'de>>(
     deserializer: D,
     field: &str,
     expected: &str,
+    alias: Option<&str>,
 ) -> Result<String, D::Error> {
     let actual = String::deserialize(deserializer)?;
-    if actual == expected {
+    if actual == expected || alias == Some(&actual) {
         Ok(actual)
     } else {
         Err(D::Error::custom(format!(
@@ -156,11 +161,12 @@ fn expect_literal<'de, D: Deserializer<'de>>(
 }
 
 fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    expect_literal(deserializer, "apiVersion", API_VERSION)
+    let alias = Some(KONDUCTOR_API_VERSION);
+    expect_literal(deserializer, "apiVersion", API_VERSION, alias)
 }
 
 fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    expect_literal(deserializer, "kind", KIND)
+    expect_literal(deserializer, "kind", KIND, None)
 }
 
 fn task_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

@@ -12,7 +12,7 @@ use super::options::Validation;
 use super::ownership;
 use crate::output::console;
 use crate::resource::kube_fields::{self, FieldManager, KubeFields};
-use crate::resource::{KIND, Resource};
+use crate::resource::{API_VERSION, KIND, Resource};
 
 /// Metadata fields that the server manages. They are removed before the body is parsed as a
 /// `Resource`.
@@ -217,6 +217,7 @@ impl RequestObject {
         let resource = serde_json::from_value::<Resource>(body);
         let resource =
             resource.map_err(|error| KubeError::invalid(&task, "body", &error.to_string()))?;
+        check_api_version(&resource)?;
         check_labels(&resource)?;
 
         Ok(Self {
@@ -320,6 +321,21 @@ fn take_unknown<'a>(
     unknown
 }
 
+/// Rejects the other group that a manifest file may name.
+fn check_api_version(resource: &Resource) -> Result<(), KubeError> {
+    let actual = &resource.api_version;
+    if actual == API_VERSION {
+        return Ok(());
+    }
+
+    let message = format!("unsupported apiVersion {actual:?}: expected {API_VERSION}");
+    Err(KubeError::invalid(
+        &resource.metadata.name,
+        "body",
+        &message,
+    ))
+}
+
 /// Validates labels as Kubernetes does, so that a selector can address each of them.
 fn check_labels(resource: &Resource) -> Result<(), KubeError> {
     let is_word = |text: &str| {
@@ -354,7 +370,6 @@ fn check_labels(resource: &Resource) -> Result<(), KubeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resource::API_VERSION;
 
     fn read(body: Value, validation: Validation) -> Result<RequestObject, KubeError> {
         RequestObject::parse(body, "shop", None, validation)
@@ -408,6 +423,10 @@ mod tests {
                 "string",
             ),
             (task(json!({ "kind": "Job" })), "expected Once"),
+            (
+                task(json!({ "apiVersion": "sync.konductor.io/v1" })),
+                "expected konductor.io/v1",
+            ),
             (task(json!({ "spec": { "ttl": "soon" } })), "soon"),
             (task(json!({ "spec": 7 })), "invalid"),
         ] {
