@@ -416,6 +416,23 @@ fn usage_errors_suggest_the_fix() {
     refused.expect(127);
 }
 
+/// A script that took `once run` from the hint of `once lock` would run its command only once.
+#[apply(test_case!)]
+fn hint_about_the_separator_is_only_for_run_and_lock_and_names_neither() {
+    let lab = Lab::new();
+    for (line, has_hint) in [
+        ("lock deploy true", true),
+        ("-n jobs run x true", true),
+        ("jobs run report", false),
+        ("get lock --unknown", false),
+    ] {
+        let refused = lab.once(line);
+        assert_eq!(refused.err.contains("put `--`"), has_hint, "{refused:?}");
+        assert!(!refused.err.contains("once run NAME"), "{refused:?}");
+        refused.expect(64);
+    }
+}
+
 #[apply(test_case!)]
 fn tasks_are_printed_as_by_kubectl() {
     let lab = Lab::new();

@@ -62,10 +62,7 @@ fn main() -> ExitCode {
             Err(error) => {
                 let exit_code = report_parse_error(&error);
                 if error.use_stderr() && lacks_command_separator(&args) {
-                    output::console::note(
-                        false,
-                        "put `--` before the command: once run NAME -- COMMAND",
-                    );
+                    output::console::note(false, "put `--` before the command");
                 }
                 return exit_code;
             }
@@ -107,7 +104,12 @@ fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
 /// Detects `once run NAME COMMAND` or `once lock NAME COMMAND` without `--`, which other tools
 /// accept.
 fn lacks_command_separator(args: &[OsString]) -> bool {
-    args.iter().any(|arg| arg == "run" || arg == "lock") && !args.iter().any(|arg| arg == "--")
+    let lenient = OnceArgs::command().ignore_errors(true);
+    let takes_command = lenient
+        .try_get_matches_from(args)
+        .is_ok_and(|matches| matches!(matches.subcommand_name(), Some("run" | "lock")));
+
+    takes_command && !args.iter().any(|arg| arg == "--")
 }
 
 /// Prints a clap error and returns its exit code. Help and version output count as success.
