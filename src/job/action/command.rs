@@ -95,7 +95,10 @@ pub(crate) async fn command(
 
     let (child, output) = match spawned {
         Ok(spawned) => spawned,
-        Err(error) => return ActionResult::failed(format!("cannot start {program:?}: {error}")),
+        Err(error) => {
+            let cause = describe_exec_error(&error);
+            return ActionResult::failed(format!("cannot start {program:?}: {cause}"));
+        }
     };
 
     if let Some(id) = child.id() {
@@ -138,6 +141,15 @@ pub(crate) async fn command(
     }
 
     end.result.with_output(tail.as_bytes())
+}
+
+/// Describes why a program could not be executed. The kernel reports a missing interpreter, as of a
+/// script with Windows line endings, like a missing program.
+pub fn describe_exec_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => format!("{error}: check the program or its interpreter"),
+        _ => error.to_string(),
+    }
 }
 
 fn outcome_of(exit_status: io::Result<ExitStatus>) -> Outcome {
@@ -340,6 +352,25 @@ mod tests {
         match stat {
             Ok(stat) => !stat.contains(") Z "),
             Err(_) => cfg!(not(target_os = "linux")) && nix::sys::signal::kill(pid, None).is_ok(),
+        }
+    }
+
+    #[tokio::test]
+    async fn missing_interpreter_is_named_as_a_cause() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("report");
+        let argv = [file.display().to_string()];
+
+        // Another process writes the script, or a concurrent fork could keep it open for writing.
+        let write = ["sh", "-c", r#"printf '#!/bin/sh\r\n' > "$0""#, &argv[0]].map(String::from);
+        command(&write, "k", &[], None, 0, pending()).await;
+
+        for (mode, is_named) in [(0o755, true), (0o644, false)] {
+            std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
+            let reason = command(&argv, "k", &[], None, 0, pending()).await.reason();
+            assert!(reason.starts_with("cannot start"), "{reason}");
+            assert_eq!(reason.contains("or its interpreter"), is_named, "{reason}");
         }
     }
 

@@ -69,6 +69,24 @@ fn service_of_a_task_or_lock_can_create_its_own_session_without_a_terminal() {
     }
 }
 
+/// The shell keeps `once exempt` from being a group leader itself.
+#[apply(test_case!)]
+fn setsid_keeps_its_exit_code_where_a_service_gets_its_own_session() {
+    for setsid in ["setsid", "$(command -v setsid)"] {
+        let script =
+            format!("setsid --wait sh -c 'once exempt -- {setsid} sh -c \"exit 4\"; exit $?'");
+        Lab::new().script(&script).expect(4);
+    }
+}
+
+#[apply(test_case!)]
+fn missing_interpreter_is_named_as_a_cause() {
+    let lab = Lab::new();
+    let failed = lab.script(r"printf '#!/bin/sh\r\n' > db; chmod +x db; once exempt -- ./db");
+    assert!(failed.err.contains("or its interpreter"), "{failed:?}");
+    failed.expect(127);
+}
+
 #[apply(test_case!)]
 fn interrupted_task_or_lock_leaves_its_services_running_without_the_lock() {
     for subcommand in ["run", "lock"] {

@@ -4,9 +4,11 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 use nix::unistd::setsid;
+use raft_once::internal::describe_exec_error;
 use raft_once::internal::supervisor::{INSIDE_ENV, MARKER_ENV, exempt_this_process};
 
 use crate::args::exempt::ExemptArgs;
@@ -31,8 +33,10 @@ pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
 
     // Leave the process group, because a worker signals its command's whole group. `setsid` fails
     // only in a group leader, which is either outside the command's group already or is the command
-    // itself.
-    if may_be_in_job() {
+    // itself. setsid(1) leaves the group anyway, and as a group leader it would fork and lose its
+    // command's exit code.
+    let is_setsid = Path::new(program).ends_with("setsid");
+    if may_be_in_job() && !is_setsid {
         let _ = setsid();
     }
 
@@ -51,9 +55,10 @@ pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
         io::ErrorKind::NotFound => NOT_FOUND,
         _ => NOT_EXECUTABLE,
     };
+    let cause = describe_exec_error(&error);
     Err(CliError::new(
         code,
-        format!("{name} could not be started: {error}"),
+        format!("{name} could not be started: {cause}"),
     ))
 }
 
