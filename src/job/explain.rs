@@ -3,7 +3,8 @@
 use jiff::Timestamp;
 
 use super::view::format_time;
-use super::{NextRun, Status};
+use super::{NextRun, Slot, Status};
+use crate::engine::state_machine::job::ExecutionPhase;
 
 pub const UPCOMING_RUNS_SHOWN: usize = 5;
 
@@ -53,5 +54,27 @@ pub fn explain(job: &Status) -> Vec<String> {
 
     sentences.extend(job.hint());
     sentences.extend(job.note());
+    sentences.extend(explain_waiting_run(job));
     sentences
+}
+
+/// Explains why a requested run has not started, if a retry comes first. This is no
+/// [`Status::note`], because the job is not stuck.
+pub fn explain_waiting_run(job: &Status) -> Option<String> {
+    let row = job.row();
+    let earlier = row.exclusive_run()?;
+    if row.pending_manual_run().is_none() || row.phase(earlier) != ExecutionPhase::Waiting {
+        return None;
+    }
+
+    // While the job is paused, the retry of a tick can neither start nor be dropped.
+    let name = job.name().map_or_else(|| row.id.to_string(), String::from);
+    let advice = if row.is_paused && matches!(earlier.slot, Slot::Tick(_)) {
+        format!("which waits for `once jobs resume {name}`")
+    } else {
+        format!("which `once jobs stop {name}` drops")
+    };
+    Some(format!(
+        "the requested run waits for the retry of an earlier one, {advice}"
+    ))
 }

@@ -3,7 +3,7 @@
 
 use tokio::time::{sleep, timeout};
 
-use super::super::{ClaimResult, Execution, JobId, Jobs, State, StopError};
+use super::super::{ClaimResult, Execution, JobId, Jobs, Slot, State, Status, StopError, explain};
 use super::cluster::{create, failed, jobs, start_cluster, tick};
 use super::hanging::{HangingWorkers, SECOND, apply, every, status};
 use crate::engine::state_machine::job::JobStep;
@@ -101,6 +101,32 @@ async fn pending_retry_is_dropped() {
         }
         assert_not_retried(&jobs, id).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requested_run_that_waits_for_a_retry_is_explained_and_starts_after_a_stop() {
+    let cluster = start_cluster(10).await;
+    let (id, jobs) = (claimed_job(&cluster).await, operator(&cluster));
+    let explains = |job: &Status, text: &str| explain(job).concat().contains(text);
+    assert!(!explains(&jobs.run_now(id).await.unwrap(), "retry"));
+
+    let finish = jobs.job(id).finish(CLAIM, tick(1), failed().into()).await;
+    assert!(finish.unwrap());
+    let stop = format!("`once jobs stop {id}`");
+    assert!(explains(&status(&jobs, id).await, &stop));
+
+    // A stop cannot drop the retry of a paused job.
+    let resume = format!("`once jobs resume {id}`");
+    assert!(explains(&jobs.pause(id).await.unwrap(), &resume));
+    jobs.resume(id).await.unwrap();
+
+    jobs.stop(id).await.unwrap();
+    assert!(!explains(&status(&jobs, id).await, "retry"));
+    let workers = HangingWorkers::start(&cluster);
+    sleep(SECOND).await;
+    assert_eq!(workers.started(), 1);
+    let last = status(&jobs, id).await.history().pop().unwrap();
+    assert!(matches!(last.slot, Slot::Now(_)), "{last:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -199,3 +199,25 @@ fn api_explains_a_schedule_as_the_command_does() {
     let message = refused["error"]["message"].as_str().unwrap();
     assert!(stderr.contains(message), "{message}: {stderr}");
 }
+
+#[apply(test_case!)]
+fn run_now_and_the_list_say_that_the_run_waits_for_a_retry() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    let job = r#"{"schedule": "@yearly", "type": "AT_LEAST_ONCE", "retryDelay": "1h",
+        "command": ["false"]}"#;
+    std::fs::write(lab.path("import.json"), job).unwrap();
+    lab.once("jobs apply -f import.json").expect(0);
+
+    let first = lab.once("jobs run-now import");
+    assert!(!first.err.contains("retry"), "{first:?}");
+    until("the job waits for its retry", || {
+        lab.json("jobs get import")["last"]["status"] == "RETRYING"
+    });
+
+    for line in ["jobs run-now import", "jobs list"] {
+        let noted = lab.once(line);
+        assert!(noted.err.contains("`once jobs stop import`"), "{noted:?}");
+        noted.expect(0);
+    }
+}

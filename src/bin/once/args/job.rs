@@ -74,6 +74,9 @@ Examples:
     /// Resume a job's schedule from the current time.
     Resume(JobRef),
     /// Run a job once, now.
+    ///
+    /// Unless the job allows overlap, the run waits for one that is running or being retried. `once
+    /// jobs stop` ends that one.
     RunNow(JobRef),
     /// End a job's running executions, and wait until they have ended.
     ///

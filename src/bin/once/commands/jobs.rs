@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use raft_once::internal::{JobView, display_name};
+use raft_once::internal::{JobView, display_name, explain_waiting_run};
 use raft_once::job::{self, Applied, Execution, JobId, JobsError, Status};
 use serde_json::Value;
 
@@ -258,7 +258,7 @@ async fn dispatch(
         JobsCommand::RunNow(args) => {
             let id = existing_id(&args.name).await?;
             let job = jobs.run_now(id).await?;
-            if let Some(note) = job.note() {
+            for note in notes(&job) {
                 console::note(common.json, &note);
             }
             print_changed(common, &job)
@@ -294,6 +294,11 @@ async fn dispatch(
             }
         }
     }
+}
+
+/// Returns the reasons that a job, or its requested run, does not start.
+fn notes(job: &Status) -> impl Iterator<Item = String> {
+    job.note().into_iter().chain(explain_waiting_run(job))
 }
 
 fn needs_attention(job: &Status) -> bool {
@@ -380,12 +385,7 @@ fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
     console::print(&console::escaped_table(header, rows))?;
 
     for job in &statuses {
-        let job_note = job.note();
-        for note in job_note
-            .as_deref()
-            .into_iter()
-            .chain(job.notification_error())
-        {
+        for note in notes(job).chain(job.notification_error().map(String::from)) {
             console::note(false, &format!("{}: {note}", display_name(job)));
         }
     }

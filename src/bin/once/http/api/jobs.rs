@@ -415,6 +415,8 @@ pub(super) async fn resume(job: NamedJob) -> ApiResult {
 }
 
 /// Run a job once, regardless of its schedule.
+///
+/// Unless the job allows overlap, the run waits for one that is running or being retried.
 #[utoipa::path(
     post,
     path = "/api/jobs/{id}/run-now",
@@ -423,7 +425,7 @@ pub(super) async fn resume(job: NamedJob) -> ApiResult {
     responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
 pub(super) async fn run_now(job: NamedJob) -> ApiResult {
-    ok(&job.jobs.run_now(job.id().await?).await?.view())
+    ok(&explained_view(&job.jobs.run_now(job.id().await?).await?))
 }
 
 /// End a job's running executions, and wait until they have ended. They are not retried.
