@@ -328,7 +328,7 @@ impl DiskFile for OpenFile {
 
     #[cfg(target_os = "linux")]
     fn unwritten_ranges(&self) -> io::Result<Vec<Range<u64>>> {
-        use fiemap::{Fiemap, FiemapExtentFlags};
+        use fiemap::{Fiemap, FiemapExtentFlags, FiemapFlags};
         use rustix::fs::FsWord;
 
         // Only ext4 needs the repair, and overlayfs may be on top of it. Elsewhere the question
@@ -340,8 +340,11 @@ impl DiskFile for OpenFile {
             return Ok(Vec::new());
         }
 
+        // Healthy blocks are unwritten too until their writeback ends, for example in a directory
+        // that was just copied. `SYNC` completes that writeback first, so only the blocks of a
+        // failed one and those that never held data keep the flag.
         let mut ranges = Vec::new();
-        for extent in Fiemap::new(&self.0) {
+        for extent in Fiemap::with_flags(&self.0, FiemapFlags::SYNC) {
             let extent = match extent {
                 Err(error) if is_unavailable(&error) => break,
                 result => result?,
@@ -470,6 +473,11 @@ mod tests {
             let bytes = range.end - range.start;
             fallocate(&file.0, FallocateFlags::empty(), range.start, bytes).unwrap();
             assert_eq!(file.unwritten_ranges().unwrap(), [range]);
+
+            // Data that is only waiting for its writeback must not be taken for lost.
+            file.write_at(65_536, &[7; 65_536]).unwrap();
+            let never_written = 131_072..196_608;
+            assert_eq!(file.unwritten_ranges().unwrap(), [never_written]);
         }
     }
 

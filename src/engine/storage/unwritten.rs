@@ -25,8 +25,9 @@ const CHUNK_BYTES: u64 = 1024 * 1024;
 /// there are no such blocks, and nothing is read or written.
 ///
 /// The contents are kept because they may have been acknowledged: a release before 0.1.6 writes to
-/// these blocks after its restart. A crash during the repair can lose one chunk of them, as any
-/// reboot would have lost them all.
+/// these blocks after its restart. A crash or a full disk during the repair can lose one chunk of
+/// them. That is acceptable only because `unwritten_ranges` omits every block that a writeback can
+/// still save, so any reboot would have lost them all.
 pub(super) fn repair(file: &dyn DiskFile, name: &str) -> io::Result<()> {
     let file_bytes = file.len()?;
     let mut repaired_bytes = 0;
