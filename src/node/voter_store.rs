@@ -284,10 +284,8 @@ impl Store {
         // A failed save poisons the log, which stops the voter. The file may hold either identity
         // afterward. Its directory fsync also covers the log and the state, and Linux would not
         // report the error to them again.
-        let saved = file
-            .save()
-            .inspect_err(|error| self.log.poison(&error.to_string()));
-        saved.map_err(io::Error::other)
+        let saved = file.save().map_err(OpenError::into_io);
+        saved.inspect_err(|error| self.log.poison(&error.to_string()))
     }
 
     /// Closes all files, even if this store is still referenced, so that another node can open the

@@ -85,6 +85,16 @@ impl OpenError {
         }
     }
 
+    /// Drops the remedy of an I/O error, for a caller that wraps it in an error with its own.
+    pub(crate) fn into_io(self) -> io::Error {
+        match self {
+            Self::Io { context, source } => {
+                io::Error::new(source.kind(), format!("{context}: {source}"))
+            }
+            other => io::Error::other(other),
+        }
+    }
+
     pub(crate) fn io(context: impl Into<String>) -> impl Fn(io::Error) -> Self {
         let context = context.into();
         move |source| Self::Io {
@@ -107,6 +117,9 @@ mod tests {
         ] {
             let error = OpenError::io("the log cannot be read")(kind.into());
             assert!(error.to_string().contains(remedy), "{error}");
+
+            let wrapped = OpenError::io("the state cannot be opened")(error.into_io());
+            assert_eq!(wrapped.to_string().matches(remedy).count(), 1, "{wrapped}");
         }
     }
 }

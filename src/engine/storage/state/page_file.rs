@@ -227,7 +227,7 @@ impl PageFile {
         checksums.sync()?;
 
         if self.is_initialized.load(Ordering::Relaxed) {
-            self.head.replace(&head).map_err(io::Error::other)
+            self.head.replace(&head).map_err(OpenError::into_io)
         } else {
             Ok(())
         }
