@@ -256,11 +256,10 @@ impl Drain {
     async fn run_steps(&self, limits: &DrainLimits) {
         let began_at = Instant::now();
         let raft = || self.server.as_ref()?.raft();
-        let leaving = CancellationToken::new();
 
         let handover = async {
             if let Some(raft) = raft() {
-                stay::hand_over(raft, &self.links, &leaving).await;
+                stay::hand_over(raft, &self.links, &limits.hurry).await;
             }
         };
 
@@ -273,7 +272,6 @@ impl Drain {
                 let staying = timeout_at(began_at + limits.grace + FINISH_TIMEOUT, staying);
                 limits.hurry.run_until_cancelled(staying).await;
             }
-            leaving.cancel();
         };
 
         tokio::join!(biased; handover, work);

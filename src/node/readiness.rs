@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::engine::node_state::{Reach, Service, State, StateCell};
 use crate::engine::server::Server;
+use crate::engine::storage::HANG_TIMEOUT;
 
 /// How long a ready voter may take to apply committed entries, in addition to its leader's latency.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -25,8 +26,9 @@ pub enum ReadinessError {
         #[doc(hidden)]
         cause: String,
     },
-    /// This voter lacks committed entries, or could not confirm in time that it has them all. It
-    /// becomes ready when it has caught up. Do not stop another voter before then.
+    /// This voter lacks committed entries, could not confirm in time that it has them all, or has
+    /// been waiting for an fsync for 10 s. It becomes ready when it has caught up. Do not stop
+    /// another voter before then.
     #[error("{cause}")]
     #[non_exhaustive]
     Behind {
@@ -47,22 +49,43 @@ pub enum ReadinessError {
 }
 
 /// Returns whether the node is serving. A voter must also be connected to a quorum itself, and have
-/// applied all committed entries: while it lags, stopping another voter is unsafe.
+/// applied all committed entries: while it lags or its disk hangs, stopping another voter is unsafe.
 pub(super) async fn is_ready(state: &StateCell, server: Option<&Arc<Server>>) -> bool {
     let Some(server) = server else {
         return state.get().is_ready();
     };
 
-    let is_candidate = state.get().is_ready() && server.leader_contact().borrow().reaches_quorum;
+    let reaches_quorum = server.leader_contact().borrow().reaches_quorum;
+    let is_candidate = state.get().is_ready() && reaches_quorum && !has_hung_disk(server);
     let has_caught_up = is_candidate && server.has_caught_up(CATCH_UP_TIMEOUT).await;
 
     // Read the state again, because it may have changed during the request.
     has_caught_up && state.get().is_ready()
 }
 
+/// Returns whether this voter is not ready because its disk hangs. A sole voter stays ready, because
+/// it still serves reads, and no other voter could take its clients.
+pub(super) fn has_hung_disk(server: &Server) -> bool {
+    let raft = server.raft().filter(|raft| !raft.is_sole_voter());
+    let write_started_at = raft.and_then(|raft| raft.log.write_started_at());
+    write_started_at.is_some_and(|at| at.elapsed() >= HANG_TIMEOUT)
+}
+
 /// Works like [`is_ready`] for a stopping voter that asks. That voter knows of the entries up to
 /// `committed`, which replaces the request to the leader.
+///
+/// The disk is judged more strictly here, because this voter may have to fsync a vote immediately,
+/// and in a quiet cluster it stays up to date without any fsync.
 pub(super) async fn is_ready_as_of(state: &StateCell, server: &Server, committed: u64) -> bool {
     let is_serving = || state.get() == State::Running(Service::Serving(Reach::Direct));
-    is_serving() && server.has_applied(committed, CATCH_UP_TIMEOUT).await && is_serving()
+    let Some(raft) = server.raft().filter(|_| is_serving()) else {
+        return false;
+    };
+
+    let (has_applied, can_fsync) = tokio::join!(
+        biased;
+        server.has_applied(committed, CATCH_UP_TIMEOUT),
+        raft.log.can_fsync(),
+    );
+    has_applied && can_fsync && is_serving()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 
-use super::readiness::{ReadinessError, is_ready};
+use super::readiness::{ReadinessError, has_hung_disk, is_ready};
 use super::start::Node;
 use super::status::{is_connected, leader};
 use crate::engine::node_state::{Service, State, StopCause};
@@ -124,6 +124,11 @@ pub(super) async fn check_readiness(node: &Node) -> Result<(), ReadinessError> {
             ReadinessError::Faulty { cause }
         }
         State::Draining(..) | State::Stopped(_) => ReadinessError::Stopping,
+        State::Running(_) if node.server.as_deref().is_some_and(has_hung_disk) => {
+            let cause =
+                "its disk hangs: an fsync has not returned; do not stop another voter".into();
+            ReadinessError::Behind { cause }
+        }
         State::Running(_) if node.server.is_none() || !is_connected(node) => {
             let cause = node.diagnose().reason();
             ReadinessError::NoQuorum { cause }

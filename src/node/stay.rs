@@ -47,15 +47,18 @@ pub(super) struct StayLimits {
     pub(super) stopping_observers: Duration,
 }
 
-/// Transfers the leadership, if this voter has it, to the first voter that reports being ready. It
-/// stops looking for one when this voter is `leaving`.
-pub(super) async fn hand_over(raft: &Raft, links: &Links, leaving: &CancellationToken) {
+/// Transfers the leadership, if this voter has it, to the first voter that reports being ready.
+///
+/// An idle voter tests its disk before it responds, so the search can outlast the rest of the drain.
+/// It then continues unless the shutdown is in a `hurry`, because `Raft::stop` would choose by the
+/// logs alone, and could pick a voter whose disk hangs.
+pub(super) async fn hand_over(raft: &Raft, links: &Links, hurry: &CancellationToken) {
     if !raft.is_leader() {
         return;
     }
 
     let mut standings = poll_standings(raft, links);
-    while let Some(Some((voter, standing))) = leaving.run_until_cancelled(standings.next()).await {
+    while let Some(Some((voter, standing))) = hurry.run_until_cancelled(standings.next()).await {
         let is_ready = standing.is_ok_and(|standing| standing.is_ready);
         if is_ready && raft.transfer_leadership_among(|id| id == voter).await {
             return;

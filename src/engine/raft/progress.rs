@@ -42,8 +42,8 @@ pub(crate) fn replication_time_max(raft: &Raft, index: u64) -> Duration {
     Duration::from_secs(request * followers as u64) / BANDWIDTH_MIN
 }
 
-/// Lets the other voters elect a new leader, unless this one applies `index` first.
-pub(crate) async fn step_aside_until_applied(raft: &Raft, index: u64) {
+/// Lets the other voters elect a new leader, unless `recovery` resolves first.
+pub(crate) async fn step_aside_until(raft: &Raft, recovery: impl Future) {
     raft.election.on_stalled();
-    step_aside(&raft.gate, raft.timing, raft.wait_until_applied(index)).await;
+    step_aside(&raft.gate, raft.timing, recovery).await;
 }

@@ -10,6 +10,10 @@
 //! slow, either the probes fail or the entries commit before they return. Under overload and on a
 //! slow link, entries keep being applied. Neither case causes an election.
 //!
+//! A leader keeps applying entries while its log hangs, because the followers form a quorum. It
+//! would thus seem healthy until its disk queue is full and it refuses every command. A write of its
+//! log that has not returned for [`HANG_TIMEOUT`] therefore counts as work without progress too.
+//!
 //! A stalled voter ends its watch sessions, so that their subscribers move to a voter that learns
 //! of decisions. A stalled leader also steps aside, which is harmless if the others cannot elect
 //! a leader without it.
@@ -28,9 +32,9 @@ use super::{STEP_TIMEOUT, Server, backpressure};
 use crate::engine::peer::Links;
 use crate::engine::raft::Raft;
 use crate::engine::raft::progress::{
-    applied_index, has_unsaved_term, known_commit_index, replication_time_max,
-    step_aside_until_applied,
+    applied_index, has_unsaved_term, known_commit_index, replication_time_max, step_aside_until,
 };
+use crate::engine::storage::HANG_TIMEOUT;
 use crate::id::NodeId;
 
 /// How long a voter may have work without progress. A leader also gets the time to transfer the
@@ -39,16 +43,27 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How often a leader that steps aside checks whether it can stop doing so.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Work that a voter has had since some moment.
 #[derive(Clone, Copy)]
 struct Backlog {
     term: u64,
     /// The commit index at that moment, which a healthy voter has applied by now.
     committed: u64,
-    /// The index that this voter must apply to make progress.
-    target: u64,
+    target: Target,
     /// When the other voters are probed next.
     due: Instant,
+}
+
+/// What a voter must do to make progress.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    /// Apply the entry with this index.
+    Apply(u64),
+    /// Complete the write of the log that began at this time.
+    Write(Instant),
 }
 
 impl Backlog {
@@ -64,13 +79,43 @@ impl Backlog {
         Self {
             term: raft.status().borrow().term,
             committed,
-            target,
+            target: Target::Apply(target),
             due: Instant::now() + PROGRESS_TIMEOUT + transfer_time,
         }
     }
 
+    /// Returns a backlog that is already due if this voter is the leader and its log hangs.
+    fn of_hung_log(server: &Server, raft: &Raft) -> Option<Self> {
+        let started_at = raft.log.write_started_at().filter(|_| raft.is_leader())?;
+
+        // Under heavy load the queue is full sooner, and the refused callers cannot wait that long.
+        let timeout = if backpressure::is_overloaded(raft, &server.limits) {
+            PROGRESS_TIMEOUT
+        } else {
+            HANG_TIMEOUT
+        };
+
+        (started_at.elapsed() >= timeout).then(|| Self {
+            term: raft.status().borrow().term,
+            committed: known_commit_index(raft),
+            target: Target::Write(started_at),
+            due: Instant::now(),
+        })
+    }
+
     fn remains(self, server: &Server, raft: &Raft) -> bool {
-        applied_index(raft) < self.target && has_work(server, raft)
+        match self.target {
+            Target::Apply(index) => applied_index(raft) < index && has_work(server, raft),
+            Target::Write(started_at) => raft.log.write_started_at() == Some(started_at),
+        }
+    }
+
+    /// Waits until this leader has made progress or has been replaced. In the second case its core
+    /// may be waiting for the disk, so only the monitor can redirect the requests in flight.
+    async fn wait_for_progress_or_successor(self, server: &Server, raft: &Raft) {
+        while self.remains(server, raft) && !has_unsaved_term(raft) {
+            sleep(RECOVERY_POLL_INTERVAL).await;
+        }
     }
 }
 
@@ -108,6 +153,12 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
         let term = raft.status().borrow().term;
         backlog = backlog.filter(|backlog| backlog.term == term || *is_stalled.borrow());
 
+        if let Some(hung) = Backlog::of_hung_log(&server, raft)
+            && backlog.is_none_or(|backlog| backlog.target != hung.target)
+        {
+            backlog = Some(hung);
+        }
+
         let Some(current) = &mut backlog else {
             backlog = has_work(&server, raft).then(|| Backlog::new(raft));
             continue;
@@ -125,11 +176,12 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
             is_stalled.send_replace(true);
             if is_leader {
                 tracing::warn!(
-                    "this leader completes no commands although another voter is healthy, and \
-                     lets the others elect a new one if they can; check its disk, its open files \
-                     and its network"
+                    "this leader completes no commands or no fsync although another voter is \
+                     healthy, and lets the others elect a new one if they can; check its disk, its \
+                     open files and its network"
                 );
-                step_aside_until_applied(raft, current.target).await;
+                let recovery = current.wait_for_progress_or_successor(&server, raft);
+                step_aside_until(raft, recovery).await;
             } else {
                 tracing::info!("this voter lags behind the others, so its subscribers use them");
             }

@@ -38,7 +38,8 @@ pub(crate) use files::{DataDir, forbid_fsync_on_this_thread};
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;
 pub(crate) use log::{
-    ENTRY_BYTES_MAX, Log, LogConfig, LogSummary, LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT,
+    ENTRY_BYTES_MAX, HANG_TIMEOUT, Log, LogConfig, LogSummary, LogWriterMode, SLOW_FSYNC_THRESHOLD,
+    STALL_TIMEOUT,
 };
 pub(crate) use memory::MemoryDisk;
 pub(crate) use overlay::Overlay;

@@ -14,6 +14,13 @@ pub(crate) const SLOW_FSYNC_THRESHOLD: Duration = Duration::from_millis(100);
 /// A disk that has not completed a write for this long counts as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A disk that has not completed a write for this long counts as hung. Cloud disks stall for a few
+/// seconds, often all together, and that must cause neither an election nor a failed health check.
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A write is never overdue before this, however fast the disk usually is.
+pub(super) const OVERDUE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
 /// How often to check for a stall. It must be one second, because each check that finds one adds 1
 /// to a metric in seconds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,8 +37,19 @@ struct Samples {
     busy_since: Option<Instant>,
     /// The duration of the last fsync.
     last: Option<Duration>,
+    /// When the last fsync returned.
+    last_ended_at: Option<Instant>,
     /// The count and the longest duration of the slow fsyncs since the last warning.
     slow: Option<(u64, Duration)>,
+}
+
+impl Samples {
+    /// Returns how long a write may take on this disk, judging by the last one. A disk that is
+    /// always slow therefore has no overdue writes.
+    fn overdue_timeout(&self) -> Duration {
+        let usual = self.last.unwrap_or_default();
+        (2 * usual).clamp(OVERDUE_TIMEOUT_MIN, HANG_TIMEOUT)
+    }
 }
 
 impl FsyncLatency {
@@ -42,6 +60,7 @@ impl FsyncLatency {
     pub(super) fn record(&self, elapsed: Duration) {
         let mut samples = lock(&self.0);
         samples.last = Some(elapsed);
+        samples.last_ended_at = Some(Instant::now());
         if elapsed >= SLOW_FSYNC_THRESHOLD {
             let (count, longest) = samples.slow.unwrap_or_default();
             samples.slow = Some((count + 1, longest.max(elapsed)));
@@ -55,9 +74,27 @@ impl FsyncLatency {
         samples.last.max(running)
     }
 
-    /// Returns how long the running write has taken, if it is overdue.
+    pub(super) fn busy_since(&self) -> Option<Instant> {
+        lock(&self.0).busy_since
+    }
+
+    /// Returns whether the running write takes much longer than this disk usually needs.
+    pub(super) fn is_overdue(&self) -> bool {
+        let samples = lock(&self.0);
+        let running = samples.busy_since.map(|since| since.elapsed());
+        running.is_some_and(|running| running >= samples.overdue_timeout())
+    }
+
+    /// Returns whether an fsync has returned so recently that the next one cannot be overdue yet.
+    pub(super) fn has_just_synced(&self) -> bool {
+        let samples = lock(&self.0);
+        let age = samples.last_ended_at.map(|at| at.elapsed());
+        age.is_some_and(|age| age < samples.overdue_timeout())
+    }
+
+    /// Returns how long the running write has taken, if the disk is stalled.
     pub(super) fn stalled_for(&self) -> Option<Duration> {
-        let running = lock(&self.0).busy_since?.elapsed();
+        let running = self.busy_since()?.elapsed();
         (running >= STALL_TIMEOUT).then_some(running)
     }
 

@@ -40,14 +40,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 pub(crate) use config::{LogConfig, LogWriterMode};
-pub(crate) use fsync_latency::{SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT};
+pub(crate) use fsync_latency::{HANG_TIMEOUT, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT};
 pub(crate) use record::ENTRY_BYTES_MAX;
 pub(crate) use recovery::LogSummary;
 
 use self::entries::EntrySource;
+use self::fsync_latency::OVERDUE_TIMEOUT_MIN;
 use self::group_commit::GroupCommit;
 use self::queue::Completion;
 use self::record::LogRecord;
@@ -60,6 +61,10 @@ use crate::metrics::NodeMetrics;
 
 /// The result of a disk test is reused for this long, so that requests cannot keep the disk busy.
 const DISK_TEST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long [`Log::can_fsync`] waits for a disk test. It exceeds the time after which the test's
+/// write is overdue on a fast disk.
+const QUICK_TEST_TIMEOUT: Duration = OVERDUE_TIMEOUT_MIN.saturating_add(Duration::from_millis(100));
 
 /// How often the log checks whether it has advanced.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -320,6 +325,29 @@ impl Log {
             };
             self.0.shared.push_disk_test(Completion::new(callback));
         }
+    }
+
+    /// Returns whether the disk completes writes at its usual speed, however slow that is. It waits
+    /// for at most `QUICK_TEST_TIMEOUT`.
+    ///
+    /// A busy disk is judged by its writes, because a test would queue behind them. An idle disk is
+    /// tested, because nothing else shows that it hangs.
+    pub(crate) async fn can_fsync(&self) -> bool {
+        let latency = &self.0.shared.fsync_latency;
+        if latency.is_overdue() {
+            return false;
+        }
+        if latency.has_just_synced() {
+            return true;
+        }
+
+        let tested = timeout(QUICK_TEST_TIMEOUT, self.test_disk()).await;
+        tested.unwrap_or_else(|_| !latency.is_overdue())
+    }
+
+    /// Returns when the running write began, which also identifies that write.
+    pub(crate) fn write_started_at(&self) -> Option<Instant> {
+        self.0.shared.fsync_latency.busy_since()
     }
 
     /// Returns the duration of the last fsync, or of the running one if that is longer.
