@@ -159,7 +159,9 @@ impl Timing {
             purge_batch_size: 256,
             replication_lag_threshold: 2 * LOG_ENTRIES_KEPT,
             install_snapshot_timeout: PAGE_TIMEOUT_MS,
-            backoff: Some("20ms 40ms ..500ms".into()),
+            // A follower that returns can wait for the longest delay twice, because openraft also
+            // sleeps before its second request if the first has no response yet.
+            backoff: Some("20ms 40ms ..100ms".into()),
             ..Config::default()
         }
     }

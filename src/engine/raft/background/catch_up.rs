@@ -97,8 +97,8 @@ pub(crate) async fn send_snapshot(
         return Err(to_error(&"there is no snapshot to send"));
     };
 
-    // Wait here for a follower that is down, because after an error openraft retries twice a
-    // second. Drop the reader first, because it would keep redb from reusing space.
+    // Wait here for a follower that is down, because after an error openraft retries ten times
+    // a second. Drop the reader first, because it would keep redb from reusing space.
     if !links.is_linked(to) {
         drop(rows);
         let mut changes = links.changes();
