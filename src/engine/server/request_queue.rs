@@ -4,11 +4,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::Instant;
 
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use crate::codec::AtMost;
@@ -27,10 +25,6 @@ const SMALL_BYTES_MAX: usize = 16 * 1024;
 /// a stopping node would take that for a stall.
 const FRAME_BYTES: usize = 8 * 1024;
 
-/// A stream is replaced if it has had no response for this long, and the caller of its oldest
-/// request has left. Otherwise a frame that never arrives would block all later ones.
-const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
-
 type ResponseSender = oneshot::Sender<Vec<u8>>;
 
 /// Sends requests to voters, with one queue and one batching stream for each.
@@ -45,8 +39,6 @@ struct VoterQueue {
     requests: Mutex<QueuedRequests>,
     /// Notified when a request is queued, or when a queued one can be sent.
     changed: Notify,
-    /// Notified when a new request finds the stream stuck.
-    stuck: Notify,
 }
 
 #[derive(Default)]
@@ -58,8 +50,6 @@ struct QueuedRequests {
     /// response arrives, because the voter still works on it.
     in_flight: BTreeMap<u64, ResponseSender>,
     last_id: u64,
-    /// When the last response arrived, or else the oldest request in flight was sent.
-    progress_at: Option<Instant>,
 }
 
 impl RequestQueue {
@@ -125,13 +115,7 @@ impl RequestQueue {
         });
 
         // Push while holding both locks, or the stream could end in between and lose the request.
-        let mut requests = lock(&queue.requests);
-        requests.push(frame, response_tx);
-        if requests.is_stuck() {
-            queue.stuck.notify_one();
-        }
-        drop(requests);
-
+        lock(&queue.requests).push(frame, response_tx);
         queue.changed.notify_one();
         drop(voters);
 
@@ -144,6 +128,9 @@ impl RequestQueue {
 }
 
 /// The batching stream to one voter, which runs until it fails.
+///
+/// It is never replaced for being silent. If the path drops large packets, only their retransmission
+/// makes the connection time out, and a reset would discard them.
 struct RequestStream {
     requests: Arc<RequestQueue>,
     to: NodeId,
@@ -165,7 +152,6 @@ impl RequestStream {
         tokio::select! {
             () = self.queue.send_batches(tx) => {}
             () = self.queue.receive_responses(rx) => {}
-            () = self.queue.stuck.notified() => {}
         }
     }
 }
@@ -211,7 +197,6 @@ impl VoterQueue {
             };
 
             let mut requests = lock(&self.requests);
-            requests.progress_at = Some(Instant::now());
             for (id, response) in responses.into_vec() {
                 if let Some(response_tx) = requests.in_flight.remove(&id) {
                     // The caller may have canceled.
@@ -239,20 +224,8 @@ impl QueuedRequests {
         self.waiting.push_back((frame, response_tx));
     }
 
-    fn is_stuck(&self) -> bool {
-        let oldest = self.in_flight.first_key_value();
-        oldest.is_some_and(|(_, response_tx)| response_tx.is_closed())
-            && self
-                .progress_at
-                .is_some_and(|at| at.elapsed() >= STUCK_TIMEOUT)
-    }
-
     /// Moves waiting requests into flight, as many as the frame and the in-flight limit allow.
     fn take_batch(&mut self) -> Vec<(u64, Vec<u8>)> {
-        if self.in_flight.is_empty() {
-            self.progress_at = Some(Instant::now());
-        }
-
         let mut batch = Vec::new();
         let mut bytes = 0;
 
@@ -332,23 +305,6 @@ mod tests {
         assert_eq!(requests.take_batch().len(), 0);
         requests.in_flight.pop_first();
         assert_eq!(requests.take_batch().len(), 1);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stream_is_stuck_only_if_it_is_silent_and_its_oldest_request_is_canceled() {
-        let send = |is_canceled: bool| {
-            let mut requests = QueuedRequests::default();
-            let callers = queue(&mut requests, 1, 1);
-            requests.take_batch();
-            (requests, (!is_canceled).then_some(callers))
-        };
-        let (canceled, _) = send(true);
-        let (awaited, _callers) = send(false);
-        assert!(!canceled.is_stuck());
-
-        tokio::time::sleep(STUCK_TIMEOUT).await;
-        assert!(canceled.is_stuck());
-        assert!(!awaited.is_stuck());
     }
 
     #[test]
