@@ -367,19 +367,7 @@ impl Raft {
             confirmed.ok().map(|read| read.read_log_id().index())
         };
 
-        // Restart the read whenever the membership changes. Otherwise openraft waits for removed
-        // voters until its timeout, and all later reads queue behind this one.
-        let mut status = self.status.clone();
-        loop {
-            let members_at = status.borrow().members.at;
-            tokio::select! {
-                biased;
-                index = self.call(confirm) => return index?,
-                true = async {
-                    status.wait_for(|current| current.members.at != members_at).await.is_ok()
-                } => {}
-            }
-        }
+        self.call(confirm).await?
     }
 
     /// Waits until this voter has applied the log up to `index`. Returns `None` if it stops first.
