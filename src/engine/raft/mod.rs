@@ -284,28 +284,6 @@ impl Raft {
         }
     }
 
-    /// Writes the initial membership of a voter that is already running, and campaigns.
-    #[cfg(test)]
-    pub(crate) async fn initialize(
-        &self,
-        members: Vec<crate::engine::peer::Member>,
-    ) -> Result<(), RaftStopped> {
-        let members: BTreeMap<_, _> = members
-            .into_iter()
-            .map(|member| (member.id.as_u64(), member))
-            .collect();
-
-        let initialize = |core: OpenRaft| async move { core.initialize(members).await };
-        match self.call(initialize).await {
-            // `NotAllowed` means that this voter was already initialized before a restart.
-            Some(
-                Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))),
-            ) => Ok(()),
-            Some(Err(error)) => Err(RaftStopped(error.to_string())),
-            None => Err(self.wait_until_stopped().await),
-        }
-    }
-
     /// Changes the voter set to `voters`, given as names and addresses. Every new voter must
     /// respond and catch up first. A remaining voter may be unresponsive only if the other
     /// remaining voters form a quorum both before and after the change.

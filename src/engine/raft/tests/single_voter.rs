@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::config::{
     BATCH_DELAY_MAX, IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT,
 };
-use super::super::{Raft, RaftParts, Timing};
+use super::super::{Raft, RaftParts, Timing, begin_first_election, write_first_entry};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
 use crate::engine::state_machine::level::Raise;
@@ -37,9 +37,9 @@ async fn single_voter(config: StateConfig) -> (Arc<Raft>, SimDisk, SimCluster) {
         listener: Weak::<NoopListener>::new(),
         blocking: BlockingPool::inline(),
     };
+    write_first_entry(&parts.log, vec![links.local.member().unwrap()]);
     let raft = Raft::start(parts).await.unwrap();
-    let members = vec![links.local.member().unwrap()];
-    raft.initialize(members).await.unwrap();
+    begin_first_election(&raft, true).await;
     sleep(2 * SECOND).await;
     (raft, sim, machines)
 }

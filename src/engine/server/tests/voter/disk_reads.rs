@@ -20,8 +20,8 @@ async fn disk_reads_wait_for_a_thread_without_blocking_writes() {
         .build();
     let pool = pool.unwrap();
     let blocking = BlockingPool::new(pool.handle().clone(), Handle::current());
-    let voter = Voter::start_on(&new_net(), 'a', "a", blocking).await;
-    voter.raft.initialize(vec![member('a')]).await.unwrap();
+    let voter = Voter::start_on(&new_net(), 'a', "a", Some(vec![member('a')]), blocking).await;
+    begin_first_election(&voter.raft, true).await;
     wait_until("a leads", || {
         voter.server.leader_contact.borrow().leader.is_some()
     })

@@ -27,6 +27,7 @@ use crate::engine::peer::{
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::{
     AppliedChange, ApplyListener, BlockingPool, Raft, RaftParts, StreamKind, Timing,
+    begin_first_election, write_first_entry,
 };
 use crate::engine::state_machine::level::{INITIAL, LEVEL};
 use crate::engine::state_machine::{self, Command, Op, Proposal, WatchKey};
@@ -173,15 +174,33 @@ struct Voter {
 impl Voter {
     /// Starts a voter without a membership.
     async fn start(net: &SimNet, name: char, listed: &str) -> Self {
-        Self::start_on(net, name, listed, BlockingPool::inline()).await
+        Self::start_on(net, name, listed, None, BlockingPool::inline()).await
     }
 
-    /// Starts a voter whose server reads the disk on the threads of `blocking`.
-    async fn start_on(net: &SimNet, name: char, listed: &str, blocking: BlockingPool) -> Self {
+    /// Starts voter `a` as a founder, which campaigns immediately.
+    async fn found(net: &SimNet, listed: &str, founders: Vec<Member>) -> Self {
+        let voter = Self::start_on(net, 'a', listed, Some(founders), BlockingPool::inline()).await;
+        begin_first_election(&voter.raft, true).await;
+        voter
+    }
+
+    /// Starts a voter whose server reads the disk on the threads of `blocking`. Its log is empty
+    /// unless there are `founders`.
+    async fn start_on(
+        net: &SimNet,
+        name: char,
+        listed: &str,
+        founders: Option<Vec<Member>>,
+        blocking: BlockingPool,
+    ) -> Self {
         let links = voter_links(net, name, listed, LEVEL);
         let disk = SimDisk::new(1);
         let files: Arc<dyn Disk> = Arc::new(disk.clone());
         let log = Log::open(files.clone(), LogConfig::default(), LogWriterMode::Task).unwrap();
+        if let Some(founders) = founders {
+            write_first_entry(&log, founders);
+        }
+
         let state = VoterState::open(&files, StateConfig::default()).unwrap();
         let started_at = Instant::now();
         let server = Server::new(
@@ -217,12 +236,17 @@ impl Voter {
     async fn network<const N: usize>(net: &SimNet) -> [Self; N] {
         let (names, mut voters) = (&"abc"[..N], Vec::new());
         for name in names.chars() {
-            voters.push(Self::start(net, name, names).await);
+            let founders = names.chars().map(member).collect();
+            let founders = Some(founders).filter(|_| name == 'a');
+            let voter = Self::start_on(net, name, names, founders, BlockingPool::inline()).await;
+            begin_first_election(&voter.raft, false).await;
+            voters.push(voter);
         }
+
         let is_linked = |voter: &Self| voter.server.links.peers().len() == N - 1;
         wait_until("all are linked", || voters.iter().all(is_linked)).await;
-        let members = names.chars().map(member).collect();
-        voters[0].raft.initialize(members).await.unwrap();
+
+        begin_first_election(&voters[0].raft, true).await;
         let knows_leader =
             |voter: &Self| voter.server.leader_contact.borrow().leader == Some(id_of('a'));
         wait_until("a leads", || voters.iter().all(knows_leader)).await;

@@ -100,7 +100,6 @@ async fn voter_does_not_yield_during_backup() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_is_ignored_given_newer_membership_or_diverged_log() {
-    let voter = Voter::start(&new_net(), 'a', "a").await;
     // The voter commits its new address, which creates a membership in a later term than the
     // initial one.
     let addr = addr_of('z').to_string();
@@ -108,7 +107,7 @@ async fn removal_is_ignored_given_newer_membership_or_diverged_log() {
         addr,
         ..member('a')
     };
-    voter.raft.initialize(vec![moved]).await.unwrap();
+    let voter = Voter::found(&new_net(), "a", vec![moved]).await;
     let applied = || voter.server.state.applied().unwrap().at;
     let has_moved = || {
         let is_applied = |(term, index)| term > 0 && applied() >= Some(LogPosition { term, index });
@@ -131,9 +130,8 @@ async fn removal_is_ignored_given_newer_membership_or_diverged_log() {
 
 #[tokio::test(start_paused = true)]
 async fn removal_is_not_ignored_just_because_its_entry_is_logged() {
-    let voter = Voter::start(&new_net(), 'a', "abc").await;
     let members = "abc".chars().map(member).collect();
-    voter.raft.initialize(members).await.unwrap();
+    let voter = Voter::found(&new_net(), "abc", members).await;
     wait_until("it is logged", || members_at(&voter).is_some()).await;
     let (term, index) = members_at(&voter).unwrap();
     assert!(!voter.server.is_member_since(position(term, index)));
