@@ -124,6 +124,7 @@ use std::time::Duration;
 use crate::engine::client::LeasePageResponse;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, StateQuery};
+use crate::engine::server::leader::lease_turns::WAITER_TTL;
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
 use crate::id::{GroupId, Version};
@@ -150,6 +151,11 @@ const DEFAULT_TTL: Duration = Duration::from_secs(15);
 /// subscription may have stopped applying entries.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 const WATCH_POLL_INTERVAL: Option<Duration> = Some(RECHECK_INTERVAL);
+
+const _: () = assert!(
+    RECHECK_INTERVAL.as_millis() < WAITER_TTL.as_millis(),
+    "a waiter must repeat its request before the leader forgets its place"
+);
 
 /// A handle starts a new session after this many attempts to acquire a lease, because each release
 /// scans past the rows that earlier releases of its session have deleted.

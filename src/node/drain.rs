@@ -39,7 +39,12 @@ use crate::engine::server::Server;
 pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(1);
 
 /// Bounds steps 3 to 6.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const FINISH_TIMEOUT: Duration = Duration::from_secs(20);
+
+const _: () = assert!(
+    STAY_TIMEOUT.as_millis() < FINISH_TIMEOUT.as_millis(),
+    "a voter must stay longer for a stopping node than for a running one"
+);
 
 /// How long steps 4 and 5 continue without a response while the node has a quorum. Without one,
 /// they continue for `REACTION_TIMEOUT`.

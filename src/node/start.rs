@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Timeout, timeout, timeout_at};
 
-use super::drain::{Drain, DrainLimits};
+use super::drain::{Drain, DrainLimits, FINISH_TIMEOUT};
 use super::health::HealthMonitor;
 use super::retries::Retries;
 use super::thread::NodeThread;
@@ -41,6 +41,11 @@ use crate::metrics::NodeMetrics;
 /// How much longer than its grace period a shutdown may take. With the default grace period, the
 /// sum is below the 30 s that a container usually gets.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(27);
+
+const _: () = assert!(
+    FINISH_TIMEOUT.as_millis() < SHUTDOWN_TIMEOUT.as_millis(),
+    "the drain must leave time to stop Raft and close the disk"
+);
 
 /// How long a shutdown waits for the disk. A write that hangs in the kernel cannot be canceled.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -85,7 +85,7 @@ const LEASE_MAX: Duration = Duration::from_secs(2);
 
 /// How long a voter waits for a running election before it campaigns again, counted from its last
 /// saved vote. It doubles as further terms fail.
-const ELECTION_DURATION: Duration = Duration::from_secs(1);
+pub(crate) const ELECTION_DURATION: Duration = Duration::from_secs(1);
 
 /// The initial values of the timers, which [`election`](super::leadership::election) adapts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

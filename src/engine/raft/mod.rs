@@ -58,12 +58,13 @@ use crate::sync::lock;
 
 pub(crate) use background::spooled::SpooledFrames;
 pub(crate) use blocking::BlockingPool;
-pub(crate) use config::{BANDWIDTH_MIN, Timing};
+pub(crate) use config::{BANDWIDTH_MIN, ELECTION_DURATION, Timing};
 pub(crate) use founding::{begin_first_election, write_first_entry};
 pub(crate) use history::{
     applied_members_index, committed_members_index, is_member_since, leads_alone_without,
     stored_members,
 };
+pub(crate) use leadership::check_quorum::LINKED_QUORUM_TIMEOUT;
 pub(crate) use members::ChangeError;
 pub use members::MembersRefused;
 pub(crate) use messages::{FRAME as RAFT_FRAME, StreamKind};

@@ -15,13 +15,19 @@ use super::{Network, NetworkError};
 use crate::clock::Clock;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{Contact, Secret, SecretError, Ticket, TicketScope};
-use crate::engine::raft::Timing;
+use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::in_runtime;
 use crate::limits::{JobRules, Limits};
 
 const DEFAULT_WRITE_TIMEOUT: Duration = Duration::from_millis(5_000);
+
+const _: () = assert!(
+    LINKED_QUORUM_TIMEOUT.as_millis() + ELECTION_DURATION.as_millis()
+        < DEFAULT_WRITE_TIMEOUT.as_millis(),
+    "a write must outlast the replacement of a leader that has lost its quorum"
+);
 
 /// A year is as good as any longer grace period, and cannot overflow a deadline.
 pub(super) const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);

@@ -21,7 +21,7 @@ const QUORUM_TIMEOUT_LEASES: u32 = 4;
 
 /// The [`quorum_timeout`] while a quorum is linked. With the pings and an election, it still ends
 /// within the default write timeout.
-const LINKED_QUORUM_TIMEOUT: Duration = Duration::from_millis(2_500);
+pub(crate) const LINKED_QUORUM_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Checks the leader's quorum periodically until the voter is dropped.
 pub(crate) async fn run_check_quorum(raft: Weak<Raft>, gate: ReplicationGate, timing: Timing) {

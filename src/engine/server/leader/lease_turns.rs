@@ -27,7 +27,7 @@ const TURN_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 const TURN_TIMEOUT_MAX: Duration = Duration::from_millis(1_600);
 
 /// How long a waiter keeps its place without a request. A live one repeats its request sooner.
-const WAITER_TTL: Duration = Duration::from_secs(20);
+pub(crate) const WAITER_TTL: Duration = Duration::from_secs(20);
 
 /// The maximum number of lines, and of waiters in each. Beyond these bounds, nodes race.
 const LINES_MAX: usize = 4_096;

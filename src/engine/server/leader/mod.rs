@@ -5,7 +5,7 @@ mod claims;
 pub(crate) mod cluster_clock;
 pub(crate) mod expiry;
 pub(crate) mod jobs;
-mod lease_turns;
+pub(crate) mod lease_turns;
 pub(crate) mod leases;
 pub(crate) mod liveness;
 pub(crate) mod liveness_monitor;
