@@ -4,9 +4,9 @@
 //! request pings the voter. It must stay with a voter that is merely busy, because the copy would
 //! only add load on the same leader. Late requests come in bursts, so they share their pings.
 //!
-//! A large command is hedged early only away from a voter that seems dead. Otherwise it first gets
-//! the time that the slowest link needs, up to half of its caller's, because each copy would cross
-//! that link to every follower.
+//! On a full link all pings are late, and each copy of a large command would cross that link to
+//! every follower. If no voter responds to a ping, such a command therefore first gets the time that
+//! the slowest link needs, up to half of its caller's.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::engine::peer::{Links, is_responsive};
 use crate::engine::protocol::{HOPS_MAX, RequestBody};
@@ -83,17 +83,8 @@ impl Hedging {
             return sleep(STEP_TIMEOUT).await;
         }
 
-        if matches!(body, RequestBody::Commit(command) if command.len() > SMALL_BYTES_MAX) {
-            let seems_dead = async {
-                sleep_until(sent_at + PING_DELAY + body.transfer_time()).await;
-                self.wait_until_unresponsive(voter, sent_at).await;
-            };
-
-            // Leave time for a copy, because only the path to this voter may be slow.
-            let patience = slow_link_time(body).min((deadline - sent_at) / 2);
-            let _ = timeout_at(sent_at + STEP_TIMEOUT + patience, seems_dead).await;
-            return;
-        }
+        let is_large =
+            matches!(body, RequestBody::Commit(command) if command.len() > SMALL_BYTES_MAX);
 
         let mut waiting_since = sent_at;
         loop {
@@ -101,6 +92,10 @@ impl Hedging {
             sleep_until(ping_at).await;
             if self.has_responded_since(voter, waiting_since).await {
                 sleep_until(ping_at + STEP_TIMEOUT).await;
+            } else if is_large && !self.has_another_responded(voter, waiting_since).await {
+                // Leave time for a copy, because the link may not be the only cause.
+                let link_time = slow_link_time(body).min((deadline - sent_at) / 2);
+                sleep_until(sent_at + STEP_TIMEOUT + link_time).await;
             }
 
             // Commands are served in order, so this one's turn will come as long as the voter
@@ -116,24 +111,13 @@ impl Hedging {
         }
     }
 
-    /// Waits until `voter` misses a ping that another voter responds to. On a full link, all pings
-    /// are late.
-    async fn wait_until_unresponsive(&self, voter: NodeId, mut since: Instant) {
-        loop {
-            let next_since = Instant::now();
-            if !self.has_responded_since(voter, since).await {
-                let mut others = self.links.linked_voters();
-                others.retain(|other| *other != voter);
+    /// Returns whether any voter except `voter` responds to a ping that was sent after `since`.
+    async fn has_another_responded(&self, voter: NodeId, since: Instant) -> bool {
+        let mut others = self.links.linked_voters();
+        others.retain(|other| *other != voter);
 
-                let pings = others.iter().map(|id| self.has_responded_since(*id, since));
-                if join_all(pings).await.contains(&true) {
-                    return;
-                }
-            }
-
-            since = next_since;
-            sleep(STEP_TIMEOUT).await;
-        }
+        let pings = others.iter().map(|id| self.has_responded_since(*id, since));
+        join_all(pings).await.contains(&true)
     }
 
     /// Returns whether the voter responds to a ping that was sent after `since`.
