@@ -10,6 +10,7 @@ mod failed_opens;
 mod false_refusals;
 mod health;
 mod hostile;
+mod hung_disks;
 mod local_reads;
 pub(crate) mod machines;
 mod members;

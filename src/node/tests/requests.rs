@@ -194,3 +194,96 @@ async fn observer_hedges_a_large_write_in_time_if_the_leader_responds_only_to_pi
     let cell = Once::<String>::writer(&observer, "large");
     cell.write("x".repeat(200_000)).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn observer_leaves_an_isolated_leader_as_soon_with_a_large_write_as_with_a_small_one() {
+    let write_beside_isolated_leader = async |bytes: usize| {
+        let net = SimNet::new(1);
+        let (nodes, observer) = voters_and_observer(&net).await;
+        let is_leader = |node: &&Network| node.status().leader == Some(node.node_id());
+        let leader = nodes.iter().find(is_leader).unwrap();
+        for follower in nodes.iter().filter(|node| !is_leader(node)) {
+            net.cut(leader.local_addr(), follower.local_addr());
+        }
+
+        let started_at = Instant::now();
+        let cell = Once::<String>::writer(&observer, "moved");
+        cell.write("x".repeat(bytes)).await.unwrap();
+        started_at.elapsed()
+    };
+
+    let small = write_beside_isolated_leader(100).await;
+    for bytes in [20_000, 50_000] {
+        let large = write_beside_isolated_leader(bytes).await;
+        let limit = small + Duration::from_millis(250);
+        assert!(large < limit, "{bytes} bytes: {large:?}, not {small:?}");
+    }
+}
+
+/// The forwarded writes never reach the leader, so it has no work, and its heartbeats still arrive.
+#[tokio::test(start_paused = true)]
+async fn leader_whose_large_packets_vanish_is_replaced() {
+    let net = SimNet::new(1);
+    let (nodes, _observer) = voters_and_observer(&net).await;
+    let is_leader = |node: &&Network| node.status().leader == Some(node.node_id());
+    let leader = nodes.iter().find(is_leader).unwrap().local_addr();
+    let followers: Vec<_> = nodes.iter().filter(|node| !is_leader(node)).collect();
+    for follower in &followers {
+        net.lose_large(follower.local_addr(), leader, LargeLoss::BlocksStream);
+        net.lose_large(leader, follower.local_addr(), LargeLoss::BlocksStream);
+    }
+
+    let writes = followers.iter().map(async |follower| {
+        let cell = Once::<String>::writer(follower, "large");
+        while cell.write("x".repeat(2_000)).await.is_err() {}
+    });
+    let written = tokio::time::timeout(Duration::from_secs(30), join_all(writes)).await;
+    assert!(written.is_ok());
+}
+
+/// The backlog needs several requests, and openraft can back off before each of the first two.
+#[tokio::test(start_paused = true)]
+async fn restarted_follower_catches_up_without_waiting_for_a_long_backoff() {
+    let mut cluster = machines::SimCluster::voters(1, "abc").await;
+    let leader = cluster.leader().await;
+    let follower = "abc".chars().find(|name| *name != leader).unwrap();
+
+    for round in 0..4 {
+        cluster.node(follower).shutdown().await;
+        cluster.kill(follower);
+        for number in 0..30 + 3 * round {
+            let cell = Once::<String>::writer(cluster.node(leader), format!("{round} {number}"));
+            cell.write("x".repeat(5_000)).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+
+        let started_at = Instant::now();
+        let restarted = cluster.start(follower, "abc").await;
+        while restarted.check_readiness().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let elapsed = started_at.elapsed();
+        assert!(elapsed < Duration::from_millis(400), "{round}: {elapsed:?}");
+    }
+}
+
+/// All pings are late behind a full queue, which must not make the voter seem dead.
+#[tokio::test(start_paused = true)]
+async fn observer_sends_no_copies_of_a_burst_through_a_full_link() {
+    const VALUES: u64 = 40;
+    let net = SimNet::new(1);
+    let (nodes, observer) = voters_and_observer(&net).await;
+    let last_index = || machines::raft(&nodes[0]).unwrap().log.last().unwrap().index;
+    let before = last_index();
+
+    net.set_bottleneck(1_000_000 / 8, Duration::from_millis(400));
+    let writes = (0..VALUES).map(async |number| {
+        let cell = Once::<String>::writer(&observer, number.to_string());
+        cell.write("x".repeat(10_000)).await.is_ok()
+    });
+    let confirmed = join_all(writes).await.into_iter().filter(|it| *it).count();
+    tokio::time::sleep(Duration::from_secs(15)).await;
+
+    let logged = last_index() - before;
+    assert!(confirmed > 10 && logged < VALUES, "{confirmed} of {logged}");
+}

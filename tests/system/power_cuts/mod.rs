@@ -1,6 +1,7 @@
 //! Power cuts on a real file system. A killed process leaves its writes in the page cache, so only
 //! these tests notice if an fsync never reaches the kernel.
 
+mod copies;
 mod disk;
 mod failed_writes;
 

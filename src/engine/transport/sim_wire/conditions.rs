@@ -20,7 +20,9 @@ pub(crate) struct Conditions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(not(test), allow(dead_code))]
 pub(crate) enum LargeLoss {
-    /// Those on other streams still arrive.
+    /// Those on other streams still arrive for a while. Unless the sender resets the blocked stream,
+    /// QUIC keeps retransmitting its data, and the connection times out. Handshakes fail, because
+    /// their packets are padded to the full size.
     BlocksStream,
     /// None arrives on this connection, which then times out. QUIC behaves so when it fills every
     /// packet with data that it must retransmit.

@@ -15,7 +15,12 @@ use super::SimCounts;
 use super::bottleneck::{Bottleneck, PACKET_BYTES};
 use super::conditions::{Conditions, LargeLoss};
 use super::link::{Link, Message, Side, StreamId};
+use super::reorder::Piece;
 use crate::sync::lock;
+
+/// How long a connection survives a stream that [`LargeLoss::BlocksStream`] has blocked. Real QUIC
+/// has no fixed time for that, and usually needs 9 to 25 s.
+const BLOCKED_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shared reference to a simulated network.
 #[derive(Clone)]
@@ -37,6 +42,7 @@ impl Wire {
                 isolated: BTreeMap::new(),
                 replies_lost: BTreeSet::new(),
                 large_lost: BTreeMap::new(),
+                blocked_streams: BTreeSet::new(),
                 bottleneck: None,
                 counts: SimCounts::default(),
                 history: DefaultHasher::new(),
@@ -133,7 +139,15 @@ impl Wire {
         if message.bytes() > PACKET_BYTES
             && let Some(&loss) = net.large_lost.get(&route)
         {
-            return self.lose_large(net, id, loss);
+            return self.lose_large(net, id, &message, loss);
+        }
+        if let Message::Piece {
+            stream,
+            piece: Piece::Broken,
+            ..
+        } = &message
+        {
+            net.blocked_streams.remove(&(id, *stream));
         }
 
         let is_dropped_reply = message.is_reply(to) && net.replies_lost.contains(&route);
@@ -157,12 +171,31 @@ impl Wire {
     }
 
     /// Loses a large message without a reset, so that both ends keep waiting.
-    fn lose_large(&self, net: &mut Net, id: u64, loss: LargeLoss) {
+    fn lose_large(&self, net: &mut Net, id: u64, message: &Message, loss: LargeLoss) {
         net.counts.dropped += 1;
 
-        if loss == LargeLoss::BlocksConnection
-            && let Some(link) = net.links.get_mut(&id)
-        {
+        match (loss, message) {
+            (LargeLoss::BlocksConnection, _) => self.kill_link(net, id),
+            (LargeLoss::BlocksStream, &Message::Piece { stream, .. }) => {
+                net.blocked_streams.insert((id, stream));
+
+                let this = self.clone();
+                spawn(async move {
+                    tokio::time::sleep(BLOCKED_STREAM_TIMEOUT).await;
+                    let mut net = this.lock();
+                    if net.blocked_streams.remove(&(id, stream)) {
+                        this.kill_link(&mut net, id);
+                    }
+                });
+            }
+            // The caller of a single request gives up and resets it before that timeout.
+            (LargeLoss::BlocksStream, _) => {}
+        }
+    }
+
+    /// Stops all deliveries on a connection, which then times out.
+    fn kill_link(&self, net: &mut Net, id: u64) {
+        if let Some(link) = net.links.get_mut(&id) {
             link.is_dead = true;
             self.reconcile_link(net, id);
         }
@@ -191,7 +224,7 @@ impl Wire {
         });
     }
 
-    /// Waits until neither direction between `from` and `to` is cut.
+    /// Waits until a handshake can pass in both directions between `from` and `to`.
     pub(crate) async fn wait_until_reachable(&self, from: SocketAddr, to: SocketAddr) {
         loop {
             let topology_changed = Arc::clone(&self.lock().topology_changed);
@@ -200,7 +233,7 @@ impl Wire {
             changed.as_mut().enable();
             {
                 let net = self.lock();
-                if !net.is_cut(from, to) && !net.is_cut(to, from) {
+                if net.carries_handshake(from, to) && net.carries_handshake(to, from) {
                     return;
                 }
             }
@@ -273,6 +306,8 @@ pub(crate) struct Net {
     pub(crate) replies_lost: BTreeSet<(SocketAddr, SocketAddr)>,
     /// Directions on which messages of more than one packet are lost.
     pub(crate) large_lost: BTreeMap<(SocketAddr, SocketAddr), LargeLoss>,
+    /// The streams that have lost such a message and were not reset since, with their connections.
+    blocked_streams: BTreeSet<(u64, StreamId)>,
     pub(crate) bottleneck: Option<Arc<Bottleneck>>,
     pub(crate) counts: SimCounts,
     /// The digest of all delivered messages.
@@ -296,6 +331,11 @@ impl Net {
             exceptions.is_some_and(|exceptions| !exceptions.contains(&b))
         };
         self.cuts.contains(&(from, to)) || is_isolated_from(from, to) || is_isolated_from(to, from)
+    }
+
+    fn carries_handshake(&self, from: SocketAddr, to: SocketAddr) -> bool {
+        let loss = self.large_lost.get(&(from, to));
+        !self.is_cut(from, to) && loss != Some(&LargeLoss::BlocksStream)
     }
 
     pub(crate) fn delay(&mut self, bytes: usize) -> Duration {
