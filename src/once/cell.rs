@@ -138,7 +138,7 @@ impl<T> Cell<T> {
         self.decode_once(self.view().wait_for_record().await)
     }
 
-    /// Brings the view up to date with everything that was committed before the call.
+    /// Waits until the view has the decision, or everything that was committed before the call.
     pub(super) async fn catch_up(&self) -> Result<(), RequestError> {
         catch_up(&self.subscription, AsOf::Now).await
     }

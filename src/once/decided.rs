@@ -142,10 +142,15 @@ impl DecidedCell {
     ///
     /// This method is cancel safe because it only reads.
     pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, ReadError> {
-        let query = StateQuery::Key(WatchKey::for_group(self.group));
-        let state: KeyState = read_linearizable(network, query).await?;
-        // Decisions are permanent, so a linearizable read must find the record.
-        let record = state.record.ok_or(ReadError::Offline)?;
+        let key = WatchKey::for_group(self.group);
+        let record = tokio::select! {
+            biased;
+            state = read_linearizable::<KeyState>(network, StateQuery::Key(key.clone())) => {
+                // Decisions are permanent, so a linearizable read must find the record.
+                state?.record.ok_or(ReadError::Offline)?
+            }
+            record = network.client().find_without_quorum(&key, None) => record,
+        };
         Ok(record.proposal.value.to_vec())
     }
 }

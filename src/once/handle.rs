@@ -66,6 +66,15 @@ use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
 /// [`when().online()`](When::online), [`wait`](Self::wait) or [`get_or_init`](Self::get_or_init),
 /// and keep the handle.
 ///
+/// # Without a quorum
+///
+/// Reading, awaiting, initializing or reserving a decided cell needs only one reachable voter that
+/// has applied the decision. A node that lacks the value requests it from each connected voter, one
+/// second after it has noticed the outage or made the connection.
+///
+/// Only a quorum can confirm that a cell is empty. Without one, no initializer starts, no
+/// reservation is granted, and [`read_linearizable`](Self::read_linearizable) never returns `None`.
+///
 /// # Values that this node cannot decode
 ///
 /// The cell may have been written with another type, either under the same
@@ -183,7 +192,7 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     ///
     /// `Some` is final: no node ever reads a different value. `None` may be stale, because another
     /// node may have decided the cell; use [`read_linearizable`](Self::read_linearizable) to rule
-    /// that out.
+    /// that out. The value arrives in the background, even [without a quorum](Self#without-a-quorum).
     ///
     /// On a voter, the first read [can block](Self#blocking) the thread for up to a second.
     pub fn read(&self) -> Option<T>
@@ -302,7 +311,7 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     /// this call.
     ///
     /// Returns immediately if this node has the value. Otherwise the leader confirms with a quorum
-    /// that nothing newer is committed.
+    /// that nothing newer is committed. A decided cell [needs no quorum](Self#without-a-quorum).
     ///
     /// # Errors
     ///
@@ -595,9 +604,9 @@ where
     /// panics, is canceled or its node dies, a waiting caller runs its own: immediately, or after
     /// 15 seconds in the case of a dead node.
     ///
-    /// If this node knows the value, the call returns without a message, even during an outage.
-    /// Otherwise it waits for a quorum for as long as that takes, so replicas may start in any
-    /// order.
+    /// If this node knows the value, the call returns without a message, and any other decided
+    /// value [needs only one voter](Self#without-a-quorum). For an empty cell, it waits for a quorum
+    /// for as long as that takes, so replicas may start in any order.
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -693,8 +702,8 @@ where
     }
 
     /// Returns the cell's value, or a [`Reservation`](crate::Reservation) with which this caller
-    /// alone computes it. Waits while another caller in the cluster holds the cell, and while there
-    /// is no quorum.
+    /// alone computes it. Waits while another caller in the cluster holds the cell, and while an
+    /// empty cell has no quorum.
     ///
     /// [`get_or_init_exclusive`](Self::get_or_init_exclusive) does this around a closure, and the
     /// two exclude each other. Use `reserve` to keep your own error type, to bound the wait without

@@ -136,9 +136,15 @@ impl RawSlot {
         let record = match self.expiring() {
             Some(expiring) => expiring.read(self.key.slot.clone(), as_of).await?,
             None => {
+                let client = self.network.client();
                 let query = StateQuery::Key(self.key.clone());
-                let read = self.network.client().read(as_of, query, self.deadline());
-                KeyState::from_response(read.await?)?.record
+                tokio::select! {
+                    biased;
+                    response = client.read(as_of, query, self.deadline()) => {
+                        KeyState::from_response(response?)?.record
+                    }
+                    record = client.find_without_quorum(&self.key, self.name()) => Some(record),
+                }
             }
         };
         Ok(record.map(RawValue))
@@ -192,6 +198,13 @@ impl RawSlot {
             Ok(outcome) => Ok(RawValue(outcome.record)),
             Err(ProposalError::Request(error)) => Err(error),
             Err(ProposalError::Encoding(_)) => unreachable!("a bound proposal is already encoded"),
+        }
+    }
+
+    fn name(&self) -> Option<&CellName> {
+        match &self.kind {
+            Kind::Permanent(name) => name.as_ref(),
+            Kind::Expiring(_) => None,
         }
     }
 

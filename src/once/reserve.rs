@@ -106,9 +106,14 @@ pub(crate) async fn try_reserve(
         };
 
         let pool = LeasePool::of(network, NAMESPACE);
+        let view = slot.subscription.view();
+        let found = network
+            .client()
+            .find_without_quorum(&view.key, view.name.as_ref());
         let locked = tokio::select! {
             biased;
             locked = try_lock(&slot, &pool) => locked.transpose(),
+            record = found => Some(Ok(Break(record))),
             reason = network.state_cell().wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
         };
         let Some(locked) = locked else {
@@ -293,8 +298,8 @@ async fn try_lock(
     let network = slot.subscription.network();
     let view = slot.subscription.view();
 
-    // An observer that has just opened a cell does not have its value, and its subscription cannot
-    // deliver the value without a quorum. A stale read from any voter can.
+    // An observer that has just opened a cell does not have its value. A stale read finds that
+    // without a lease, and in an outage sooner than a lookup.
     if view.key.group.is_cell() && !network.client().is_voter() {
         let stale = AsOf::AtLeast(view.cached_version());
         if let Some(record) = slot.writer().read_decision(stale).await? {

@@ -12,7 +12,7 @@ use tracing::{Instrument, Span};
 use crate::codec::{DecodeError, EncodeError};
 use crate::engine::client::TypeCheck;
 use crate::engine::node_state::{OfflineCause, RequestError};
-use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
 use crate::id::Version;
 
@@ -358,10 +358,9 @@ impl SlotWriter<'_> {
     }
 }
 
-/// Brings the view of a single slot up to date as of `as_of`.
+/// Brings the view of a single slot up to date as of `as_of`, or at least gives it its record.
 pub(super) async fn catch_up(subscription: &Subscription, as_of: AsOf) -> Result<(), RequestError> {
-    let query = StateQuery::Key(subscription.view().key.clone());
-    let state: KeyState = subscription.read(as_of, query).await?;
-    subscription.view().observe(&state);
+    let view = subscription.view();
+    view.observe(&subscription.read_key(&view.key, as_of).await?);
     Ok(())
 }

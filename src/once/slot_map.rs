@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::expiring::ExpiringSlots;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
@@ -61,8 +61,8 @@ impl SlotMap {
         let record = match &self.expiring {
             Some(expiring) => expiring.read(slot, as_of).await?,
             None => {
-                let query = StateQuery::Key(WatchKey::new(self.subscription.group(), slot));
-                let state: KeyState = self.subscription.read(as_of, query).await?;
+                let key = WatchKey::new(self.subscription.group(), slot);
+                let state = self.subscription.read_key(&key, as_of).await?;
                 self.subscription.observe_version(state.version, None);
                 state.record
             }

@@ -159,6 +159,24 @@ impl Subscription {
         self.request(RequestBody::Read { as_of, query }).await
     }
 
+    /// Reads one key of this group with the consistency that `as_of` requires. A decided slot
+    /// satisfies every such level, so without a quorum its record may come from any voter.
+    pub(crate) async fn read_key(
+        &self,
+        key: &WatchKey,
+        as_of: AsOf,
+    ) -> Result<KeyState, RequestError> {
+        let client = self.network.client();
+        tokio::select! {
+            biased;
+            state = self.read(as_of, StateQuery::Key(key.clone())) => state,
+            record = client.find_without_quorum(key, self.view().name.as_ref()) => Ok(KeyState {
+                version: record.version,
+                record: Some(record),
+            }),
+        }
+    }
+
     /// Reads state that is at least as new as this node's view of the key (a monotonic read).
     pub(crate) async fn read_monotonic<R: FromResponse>(
         &self,

@@ -17,6 +17,8 @@ mod admission;
 mod cluster_level;
 mod contention;
 mod hedge;
+mod lookup;
+mod lookup_queues;
 mod own_writes;
 mod pending_loads;
 mod reload;
@@ -29,6 +31,7 @@ mod views;
 mod write;
 
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -54,6 +57,7 @@ pub(crate) use views::{Interest, NAME_UNWATCHABLE, ViewGuard};
 use admission::{Admission, Demand, Lane};
 use cluster_level::ClusterLevel;
 use hedge::Hedging;
+use lookup_queues::is_permanent_slot;
 use subscriber::Subscriber;
 use view::ViewContext;
 use views::Views;
@@ -69,7 +73,7 @@ use crate::engine::raft::StreamKind;
 use crate::engine::server::{
     BackupPages, RequestQueue, STEP_TIMEOUT, Server, authorize_key, authorize_request,
 };
-use crate::engine::state_machine::{CellName, Command, Op, WatchKey, level};
+use crate::engine::state_machine::{CellName, Command, Op, Record, WatchKey, level};
 use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
@@ -156,9 +160,10 @@ impl Client {
             failed_rounds: 0,
         };
         let reloading = reload::run_reloads(client.clone());
+        let lookups = lookup::run_lookups(client.clone());
         let trial_reads = trial_read::run_trial_reads(client.clone());
         (client, async {
-            tokio::join!(subscriber.run(), trial_reads, reloading);
+            tokio::join!(subscriber.run(), trial_reads, reloading, lookups);
         })
     }
 
@@ -307,6 +312,27 @@ impl Client {
     ) -> Result<Response, RequestError> {
         self.request(RequestBody::Read { as_of, query }, deadline)
             .await
+    }
+
+    /// Waits until the subscription has no quorum and the record of `key` has arrived anyway. Race
+    /// it against a request that a single voter may be unable to serve. `name` is set for cells.
+    ///
+    /// This never returns for an empty slot, or for a key that is not a permanent slot. It is
+    /// cancel safe.
+    pub(crate) async fn find_without_quorum(
+        &self,
+        key: &WatchKey,
+        name: Option<&CellName>,
+    ) -> Arc<Record> {
+        if !is_permanent_slot(key) {
+            return pending().await;
+        }
+        self.state
+            .wait_until(|state| !state.has_subscription())
+            .await;
+
+        let guard = self.open_view(key.clone(), name.cloned(), Interest::Local);
+        guard.view().look_up().await.clone()
     }
 
     /// Sends a request, retrying until a voter serves it or the deadline passes.

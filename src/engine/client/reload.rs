@@ -2,7 +2,7 @@
 //!
 //! An entry can be applied between a view's first load and its subscription. The watch reports it
 //! only after a read barrier, which needs a quorum, so a program could wait indefinitely for a
-//! value that is on its own disk.
+//! value that is on its own disk. `lookup` does the same with the state of other voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::engine::server::Server;
 
 /// The delay before each reload. It is longer than an election at the default timing, so an
 /// election causes no reads.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of keys in one step on a blocking thread. Steps must be short, because a
 /// shutdown cannot cancel one.

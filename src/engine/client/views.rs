@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::lookup_queues::LookupQueues;
 use super::own_writes::OwnWrites;
 use super::view::{View, ViewContext};
 use crate::engine::peer::Denied;
@@ -154,6 +155,8 @@ impl Views {
             if let Some(written) = own_writes.get(&view.key) {
                 view.observe(written);
             }
+            view.queue_lookup();
+
             ViewEntry {
                 view,
                 ref_count: 0,
@@ -230,6 +233,7 @@ impl Views {
         }
         if entry.ref_count == 0 {
             table.views.remove(key);
+            self.context.lookups.remove(key);
         }
 
         table.delayed.remove(&opening);
@@ -323,6 +327,10 @@ impl Views {
     pub(super) fn get(&self, key: &WatchKey) -> Option<Arc<View>> {
         let table = self.table();
         table.views.get(key).map(|entry| entry.view.clone())
+    }
+
+    pub(super) fn lookups(&self) -> &LookupQueues {
+        &self.context.lookups
     }
 
     pub(super) fn for_each(&self, mut visit: impl FnMut(&View)) {

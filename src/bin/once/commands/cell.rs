@@ -90,13 +90,27 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
         })
     };
     let writing = retry_while_offline(cluster.retry_timeout, offline.clone(), propose);
-    cluster
-        .unless_refused(cluster.with_slow_notice(writing))
-        .await??;
+    tokio::select! {
+        biased;
+        written = cluster.unless_refused(cluster.with_slow_notice(writing)) => {
+            written??;
+        }
+        () = wait_until_decided_without_quorum(cluster, &cell) => {}
+    }
 
     // The cell is decided now, so read the winning value, which may be an earlier one.
     let winner = cell.read_linearizable().await?;
     Ok(winner.ok_or(offline)?.0)
+}
+
+/// Waits until there is no quorum and a single voter has provided the cell's value, which no write
+/// could change.
+///
+/// This polls the local copy, because awaiting the cell would cost a healthy cluster a subscription.
+async fn wait_until_decided_without_quorum(cluster: &Cluster, cell: &Once<CellBytes>) {
+    while cluster.network.has_quorum() || cell.is_none() {
+        sleep(LOCAL_POLL_INTERVAL).await;
+    }
 }
 
 async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, CliError> {
