@@ -152,7 +152,8 @@ impl RawSlot {
 
     /// Waits until the slot has a value that is no older than the last read. Cancel safe.
     pub async fn wait(&self) -> Result<RawValue, RequestError> {
-        let slot = Subscription::new(&self.network, self.key.clone());
+        // A claim on this node shares the view, and takes the cell's name from it.
+        let slot = Subscription::named(&self.network, self.key.clone(), self.name().cloned());
         let record = match self.expiring() {
             Some(expiring) => expiring.wait(&slot).await?,
             None => {

@@ -127,3 +127,15 @@ async fn status_reports_store_id_decided_with_other_type() {
     assert!(other_types()[&same.group_id()].is_empty());
     network.shutdown().await;
 }
+
+#[tokio::test]
+async fn raw_cell_is_listed_even_if_a_request_waits_for_it() {
+    let network = network().await;
+    let slot = raw::RawSlot::cell(&network, "seed".into(), "u8");
+    let (waited, claimed) = tokio::join!(biased; slot.wait(), slot.claim(&[7], None));
+    assert!(waited.is_ok() && claimed.is_ok());
+
+    let listed = DecidedCells::new(&network, "").next().await;
+    assert_eq!(listed.unwrap().unwrap().id, "seed");
+    network.shutdown().await;
+}
