@@ -12,7 +12,7 @@ use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, NamedCell, WatchKey};
 use crate::id::{GroupId, NodeId, StoreId, Version};
 use crate::node::Network;
-use crate::subscription::impl_stream;
+use crate::subscription::{fail_cooperatively, impl_stream};
 
 /// The metadata of a decided cell, as yielded by [`DecidedCells`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,7 +99,7 @@ async fn read_linearizable<R: FromResponse>(
     let deadline = Instant::now() + network.write_timeout();
     let request = network.client().read(AsOf::Now, query, deadline);
     let Some(response) = network.stop_token().run_until_cancelled(request).await else {
-        return Err(ReadError::NetworkDown);
+        return fail_cooperatively(ReadError::NetworkDown).await;
     };
     Ok(R::from_response(response?)?)
 }

@@ -23,7 +23,7 @@ use super::error::{Error, ProposalError};
 use super::expiring::ExpiringSlots;
 use super::once_error::OnceError;
 use super::slot_map::SlotMap;
-use crate::subscription::Subscription;
+use crate::subscription::{Subscription, fail_cooperatively};
 
 /// Writes to one slot through a subscription to that slot or to its map.
 pub(crate) struct SlotWriter<'a> {
@@ -117,7 +117,7 @@ impl SlotWriter<'_> {
         value: T,
     ) -> Result<Version, Error<T>> {
         if self.subscription.is_down() {
-            return Err(Error::NetworkDown);
+            return fail_cooperatively(Error::NetworkDown).await;
         }
 
         let proposal = match self.new_proposal(&value) {
@@ -196,7 +196,7 @@ impl SlotWriter<'_> {
         pending: &mut Pending<T>,
     ) -> Result<ProposalOutcome, ProposalError> {
         if self.subscription.is_down() {
-            return Err(ProposalError::Request(RequestError::NetworkDown));
+            return fail_cooperatively(ProposalError::Request(RequestError::NetworkDown)).await;
         }
 
         let key = WatchKey::new(self.subscription.group(), self.slot.clone());

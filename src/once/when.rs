@@ -5,6 +5,8 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
+use tokio::task::coop::consume_budget;
+
 use crate::engine::client::View;
 use crate::id::Version;
 
@@ -55,6 +57,17 @@ impl Observed {
 /// # Ok(())
 /// # }
 /// ```
+///
+/// After a shutdown, every new future resolves immediately, so a loop must check its result:
+///
+/// ```
+/// # use raft_once::Once;
+/// async fn log_updates(once: &Once<String>) {
+///     while once.when().updated().await.is_reached() {
+///         println!("version {}", once.version());
+///     }
+/// }
+/// ```
 pub struct When {
     view: Arc<View>,
     /// Keeps the subscription that updates `view` alive.
@@ -68,9 +81,9 @@ impl When {
 
     /// Waits until the cell is online on this node, resolving immediately if it already is.
     ///
-    /// A cell is *online* when this node has caught up with earlier commits and can reach a quorum,
-    /// or one voter in the case of an observer. While offline, reads still work and writes wait for
-    /// up to the write timeout.
+    /// A cell is *online* when this node has caught up with earlier commits and reaches a quorum, which
+    /// an observer does through a voter. While offline, a [decided cell](crate::Once#without-a-quorum)
+    /// can still be read, and writes wait for up to the write timeout.
     ///
     /// # Cancel safety
     ///
@@ -108,12 +121,13 @@ impl When {
         async move {
             let _keep_alive = keep_alive;
             // Shutdown takes priority, because a stopped node is neither online nor offline.
-            tokio::select! {
+            let result = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => Observed::NetworkDown,
                 occurred = event => observed(occurred),
                 () = denied => Observed::Denied,
-            }
+            };
+            cooperate(result).await
         }
     }
 
@@ -172,12 +186,13 @@ impl When {
 
         async move {
             let _keep_alive = keep_alive;
-            tokio::select! {
+            let result = tokio::select! {
                 biased;
                 occurred = event => observed(occurred),
                 () = shutdown.cancelled() => Observed::NetworkDown,
                 () = denied => Observed::Denied,
-            }
+            };
+            cooperate(result).await
         }
     }
 }
@@ -190,6 +205,15 @@ fn observed(occurred: bool) -> Observed {
     } else {
         Observed::NetworkDown
     }
+}
+
+/// Spends the task's cooperative budget on a failure, as the watch channel does on an event. A loop
+/// that ignores failures would otherwise never yield, and keep its runtime from shutting down.
+async fn cooperate(result: Observed) -> Observed {
+    if !result.is_reached() {
+        consume_budget().await;
+    }
+    result
 }
 
 impl fmt::Debug for When {

@@ -9,6 +9,7 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
+use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::engine::client::{
@@ -22,7 +23,7 @@ use crate::node::Network;
 use crate::node::drain::Activity;
 
 pub(crate) use name_watcher::NameWatcher;
-pub(crate) use stream::impl_stream;
+pub(crate) use stream::{impl_stream, poll_cooperatively};
 pub(crate) use watcher::KeyWatcher;
 
 /// A handle's subscription to one watch key. It keeps the key's view and the node alive.
@@ -198,7 +199,7 @@ impl Subscription {
         request: Pin<&mut impl Future<Output = Result<R, RequestError>>>,
     ) -> Result<R, RequestError> {
         if self.is_down() {
-            return Err(RequestError::NetworkDown);
+            return fail_cooperatively(RequestError::NetworkDown).await;
         }
         self.unless_down(request).await?
     }
@@ -210,13 +211,23 @@ impl Subscription {
         work: impl Future<Output = O>,
     ) -> Result<O, RequestError> {
         if let Some(denied) = self.view().denied {
-            return Err(RequestError::Denied(denied));
+            return fail_cooperatively(RequestError::Denied(denied)).await;
         }
 
         tokio::select! {
             biased;
-            output = work => Ok(output),
-            () = self.network.stop_token().cancelled() => Err(RequestError::NetworkDown),
+            output = work => return Ok(output),
+            () = self.network.stop_token().cancelled() => {}
         }
+        fail_cooperatively(RequestError::NetworkDown).await
     }
+}
+
+/// Returns an error that needs no wait and that every later call gets too.
+///
+/// It spends the task's cooperative budget, as tokio's closed channels do. A loop that ignores the
+/// error would otherwise never yield, and keep its runtime from shutting down.
+pub(crate) async fn fail_cooperatively<T, E>(error: E) -> Result<T, E> {
+    consume_budget().await;
+    Err(error)
 }

@@ -1,5 +1,30 @@
 //! Boilerplate for the public stream types, each of which wraps a boxed stream.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures::Stream;
+use tokio::task::coop::poll_proceed;
+
+/// Polls `stream`, and spends the task's cooperative budget if it has ended. A loop that ignores the
+/// end would otherwise never yield.
+pub(crate) fn poll_cooperatively<S: Stream + ?Sized>(
+    stream: Pin<&mut S>,
+    cx: &mut Context<'_>,
+) -> Poll<Option<S::Item>> {
+    // Yield before polling, because not every stream may be polled again after its end. Dropping
+    // the guard refunds this check.
+    drop(ready!(poll_proceed(cx)));
+
+    let item = ready!(stream.poll_next(cx));
+    if item.is_none()
+        && let Poll::Ready(budget) = poll_proceed(cx)
+    {
+        budget.made_progress();
+    }
+    Poll::Ready(item)
+}
+
 /// Implements `Stream`, `Debug` and an inherent `next` for a newtype around a boxed stream.
 macro_rules! impl_stream {
     ($name:ident $(<$($type:ident),+>)?: $item:ty) => {
@@ -10,7 +35,7 @@ macro_rules! impl_stream {
                 mut self: std::pin::Pin<&mut Self>,
                 cx: &mut std::task::Context<'_>,
             ) -> std::task::Poll<Option<Self::Item>> {
-                self.0.as_mut().poll_next(cx)
+                $crate::subscription::poll_cooperatively(self.0.as_mut(), cx)
             }
         }
 

@@ -42,6 +42,7 @@ mod remote_release;
 mod reservation_load;
 mod reservations;
 mod shutdown_order;
+mod stopped_loops;
 mod task_lists;
 mod tasks;
 mod test_kit;
