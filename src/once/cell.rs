@@ -119,8 +119,14 @@ impl<T> Cell<T> {
                     Ok(())
                 }
                 Err(error) => {
-                    let store_id = self.view().name.as_ref().map(CellName::store);
-                    tracing::warn!(store_id, group = ?self.group(), %error, "cannot decode the value of a cell");
+                    // The error's reason can quote the value, so it is left out.
+                    tracing::warn!(
+                        store_id = self.view().name.as_ref().map(CellName::store),
+                        group = ?self.group(),
+                        type_name = error.type_name,
+                        bytes = error.bytes,
+                        "cannot decode the value of a cell; Once::wait returns the reason"
+                    );
                     Err(error)
                 }
             }

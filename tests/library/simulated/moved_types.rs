@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_once::testing::Cluster;
-use raft_once::{Once, OnceMap};
+use raft_once::{Encoding, Once, OnceConfig, OnceMap};
 
 use crate::support::logs::CapturedLogs;
 
@@ -62,4 +62,25 @@ async fn permanent_map_with_the_id_of_an_expiring_one_warns() {
     expiring(cluster.voter(1)).write(2, 1).await.unwrap();
     assert_eq!(warnings().await, 2, "the first kind is the intended one");
     assert!(logs.lines_with("first written as")[0].contains("expiring_reader"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn warning_about_a_value_of_another_type_does_not_quote_it() {
+    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    enum Role {
+        Admin,
+    }
+
+    let logs = CapturedLogs::start("raft_once=debug");
+    let cluster = Cluster::start(1).await.unwrap();
+    let config = OnceConfig::new().type_name("password");
+    let config = config.encoding(Encoding::SelfDescribing);
+    let text = Once::<String>::writer_with_config(cluster.voter(0), "db", config.clone());
+    text.write("hunter2".into()).await.unwrap();
+
+    let role = Once::<Role>::reader_with_config(cluster.voter(0), "db", config);
+    let error = role.wait().await.unwrap_err();
+    assert!(error.to_string().contains("hunter2"), "{error}");
+    assert_eq!(logs.lines_with("cannot decode").len(), 1);
+    assert_eq!(logs.lines_with("hunter2"), [""; 0]);
 }
