@@ -76,8 +76,8 @@ use super::{OnceMapReader, decode, read_value};
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let network = Network::new("demo").await?;
 /// let ledger = OnceMap::<u64, String>::writer(&network, "ledger");
-/// ledger.claim(0, "genesis".to_string()).await?;
-/// ledger.claim(1, "second".to_string()).await?;
+/// ledger.write(0, "genesis".to_string()).await?;
+/// ledger.write(1, "second".to_string()).await?;
 ///
 /// let mut changes = ledger.changes(..);
 /// let first = changes.next().await.expect("it ends with the network")?;

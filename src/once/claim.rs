@@ -11,7 +11,17 @@ use crate::engine::state_machine::{CellName, Op, Proposal, Record, WatchKey};
 use crate::id::{ProposalId, Version};
 
 /// The result of a [`claim`](crate::Once::claim).
+///
+/// A lost claim is not an error, so the compiler warns if the result is ignored:
+///
+/// ```compile_fail
+/// #![deny(unused_must_use)]
+/// async fn elect(slot: &raft_once::Once<u32>) {
+///     slot.claim(1).await.unwrap();
+/// }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use = "the claim may have lost: check `is_won`, or use `write` if either result will do"]
 pub enum Claim<T> {
     /// This claim decided the cell at this version. At most one claim of a cell wins, and a retry
     /// of that claim returns the same version.

@@ -418,8 +418,10 @@ where
     ///
     /// Give each term its own cell, so that a leader is replaced by moving to the next term. A
     /// process that claims again after a restart makes a new claim, which loses to its earlier one.
-    /// To recognize that case, compare the winner with your own name, which must be stable across
-    /// restarts.
+    /// To recognize that case, compare the winner with the replica's own name, which must be unique
+    /// and stable across restarts, such as the one that you pass to
+    /// [`NetworkBuilder::name`](crate::NetworkBuilder::name). [`Network::name`] will not do, because
+    /// it names the cluster.
     ///
     /// ```
     /// # use raft_once::{Claim, Network, Once};

@@ -288,7 +288,7 @@ fn single_source_is_exported_with_its_values() {
         let number = Once::<u64>::writer(network, "number");
         number.write(0).await.unwrap();
         let shards = OnceMap::<u32, String>::writer(network, "shards");
-        shards.claim(7, "owner".to_string()).await.unwrap();
+        let _ = shards.claim(7, "owner".to_string()).await.unwrap();
     });
     lab.once("backup saved").expect(0);
     http.voter.kill();

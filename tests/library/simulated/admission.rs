@@ -26,7 +26,7 @@ async fn lone_call_takes_one_round_trip_to_the_leader_and_one_to_a_follower() {
     cluster.net().set_delay(ms(10), ms(10));
     sleep(ms(1_000)).await;
     let started_at = Instant::now();
-    map.claim(1, 1).await.unwrap();
+    let _ = map.claim(1, 1).await.unwrap();
     assert!(started_at.elapsed() <= ms(42), "{:?}", started_at.elapsed());
 }
 
@@ -72,8 +72,8 @@ async fn futures_that_are_not_polled_block_no_other_call() {
     let started_at = Instant::now();
     let claims = stream::iter(0..CALLS).map(|key| map.claim(key, key));
     let mut claims = claims.buffer_unordered(CALLS as usize);
-    claims.next().await.unwrap().unwrap();
-    map.claim(CALLS, 0).await.unwrap();
+    let _ = claims.next().await.unwrap().unwrap();
+    let _ = map.claim(CALLS, 0).await.unwrap();
     assert!(started_at.elapsed() < ms(1_000));
     while let Some(claim) = claims.next().await {
         assert!(claim.unwrap().is_won());

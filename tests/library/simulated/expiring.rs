@@ -85,7 +85,7 @@ async fn ttl_of_the_winner_applies() {
 async fn partitioned_voter_serves_an_entry_only_until_its_deadline() {
     let cluster = Cluster::start(3).await.unwrap();
     let map = open(cluster.voter(0));
-    map.claim(7, 1).await.unwrap();
+    let _ = map.claim(7, 1).await.unwrap();
     assert_eq!(map.get(&7).await, Ok(Some(1)));
     cluster.partition(&[0]);
     sleep(TTL / 2).await;
@@ -98,7 +98,7 @@ async fn partitioned_voter_serves_an_entry_only_until_its_deadline() {
 async fn deadline_survives_a_restart_of_all_voters() {
     let mut cluster = Cluster::start(3).await.unwrap();
     let started_at = Instant::now();
-    open(cluster.voter(0)).claim(7, 1).await.unwrap();
+    let _ = open(cluster.voter(0)).claim(7, 1).await.unwrap();
     sleep(TTL / 2).await;
     (0..3).for_each(|voter| cluster.kill(voter));
     for voter in 0..3 {
@@ -116,7 +116,7 @@ async fn pending_that_is_retried_after_expiry_is_a_new_claim() {
     let cluster = Cluster::start(3).await.unwrap();
     let observer = cluster.observer().await.unwrap();
     let (map, other) = (open(&observer), open(cluster.voter(0)));
-    map.claim(0, 0).await.unwrap();
+    let _ = map.claim(0, 0).await.unwrap();
     // The claims arrive, but their responses do not.
     for voter in cluster.voters() {
         let net = cluster.net();
@@ -142,7 +142,7 @@ async fn pending_that_is_retried_after_expiry_is_a_new_claim() {
 #[tokio::test(start_paused = true)]
 async fn new_observer_claims_in_a_map_that_has_purged_entries() {
     let cluster = Cluster::start(3).await.unwrap();
-    open(cluster.voter(0)).claim(7, 1).await.unwrap();
+    let _ = open(cluster.voter(0)).claim(7, 1).await.unwrap();
     sleep(2 * TTL).await;
     let observer = cluster.observer().await.unwrap();
     assert!(open(&observer).claim(8, 2).await.unwrap().is_won());

@@ -93,7 +93,7 @@ async fn initializer_does_not_run_after_a_claim_that_its_voter_has_not_applied()
     let leader = cluster.leader().await;
     let (writer, lagging) = (cluster.voter(leader), cluster.voter((leader + 1) % 3));
     (cluster.net()).set_latency(writer.local_addr(), lagging.local_addr(), ms(100));
-    Once::<u32>::writer(writer, "cell").claim(1).await.unwrap();
+    let _ = Once::<u32>::writer(writer, "cell").claim(1).await.unwrap();
     let cell = Once::<u32>::writer(lagging, "cell");
     assert_eq!(cell.read(), None);
     let value = cell.get_or_init_exclusive(async || panic!("it has run"));

@@ -77,7 +77,7 @@ async fn requests_are_logged_in_the_span_of_their_caller_without_key_or_value() 
         map.get_or_init_exclusive(secret(), async || secret())
             .await
             .unwrap();
-        map.claim(secret(), secret()).await.unwrap();
+        let _ = map.claim(secret(), secret()).await.unwrap();
     };
     calls.instrument(tracing::info_span!("request")).await;
     let lines = logs.lines_with("client: proposed");

@@ -45,14 +45,14 @@ async fn variant_after_a_skipped_variant_survives_on_every_write_path() {
 
     let cells = ["claim", "init", "exclusive"].map(|id| Once::<Role>::writer(&network, id));
     let init = async || Role::Guest;
-    cells[0].claim(Role::Guest).await.unwrap();
+    let _ = cells[0].claim(Role::Guest).await.unwrap();
     cells[1].get_or_init(init).await.unwrap();
     cells[2].get_or_init_exclusive(init).await.unwrap();
     assert!(cells.iter().all(|cell| cell.read() == Some(Role::Guest)));
 
     let map = OnceMap::<u8, Role>::writer(&network, "roles");
     map.write(0, Role::Guest).await.unwrap();
-    map.claim(1, Role::Guest).await.unwrap();
+    let _ = map.claim(1, Role::Guest).await.unwrap();
     map.get_or_init(2, init).await.unwrap();
     map.get_or_init_exclusive(3, init).await.unwrap();
     for key in 0..4 {
