@@ -285,8 +285,9 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     ///
     /// # Errors
     ///
-    /// Returns [`ReadError::Decode`] if the value is not a `T`, and [`ReadError::NetworkDown`] if
-    /// the node shuts down before it has a value. Never returns [`ReadError::Offline`].
+    /// Returns [`ReadError::Decode`] if the value is not a `T`, [`ReadError::Denied`] if this node's
+    /// ticket does not permit reading the cell, and [`ReadError::NetworkDown`] if the node shuts
+    /// down before it has a value. Never returns [`ReadError::Offline`].
     ///
     /// # Cancel safety
     ///
@@ -316,8 +317,8 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     /// # Errors
     ///
     /// Returns [`ReadError::Offline`] if no quorum responds within the write timeout,
-    /// [`ReadError::Decode`] if the value is not a `T`, and [`ReadError::NetworkDown`] after
-    /// shutdown.
+    /// [`ReadError::Decode`] if the value is not a `T`, [`ReadError::Denied`] if this node's ticket
+    /// does not permit reading the cell, and [`ReadError::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
@@ -373,7 +374,8 @@ where
     ///
     /// Returns [`Error::Offline`] if no quorum confirms the write within the write timeout; the
     /// write may still win. Returns [`Error::Encoding`] if the value cannot be encoded or is too
-    /// large. Both contain the value. Returns [`Error::NetworkDown`] after shutdown.
+    /// large, and [`Error::Denied`] if this node's ticket does not permit the write. All three
+    /// contain the value. Returns [`Error::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
@@ -383,6 +385,9 @@ where
     }
 
     /// Proposes a value. Alias for [`write`](Self::write).
+    ///
+    /// Unlike tokio's `OnceCell::set`, this **returns `Ok` even if the cell has another value**. To
+    /// learn whether your value won, use [`claim`](Self::claim).
     pub async fn set(&self, value: T) -> Result<Version, Error<T>> {
         self.write(value).await
     }
@@ -445,8 +450,9 @@ where
     ///
     /// Returns [`ClaimError::Offline`], with a [`Pending`] to retry, if no quorum confirms the
     /// claim within the write timeout. Returns [`ClaimError::Encoding`] with the value if it cannot
-    /// be encoded, [`ClaimError::Decode`] if the winning value is not a `T`, and
-    /// [`ClaimError::NetworkDown`] after shutdown.
+    /// be encoded, [`ClaimError::Denied`] if this node's ticket does not permit the claim,
+    /// [`ClaimError::Decode`] if the winning value is not a `T`, and [`ClaimError::NetworkDown`]
+    /// after shutdown.
     ///
     /// # Cancel safety
     ///
