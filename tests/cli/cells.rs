@@ -6,7 +6,8 @@ use std::process::Stdio;
 use raft_once::{Encoding, Network, Once, OnceConfig, Ticket};
 
 use super::voter::Voter;
-use crate::support::once::{Lab, ended};
+use super::web::{addr_of, request};
+use crate::support::once::{Cluster, Lab, ended};
 use crate::support::output::Finished;
 use crate::support::wait::until;
 
@@ -133,4 +134,35 @@ fn cell_needs_a_ticket_that_may_write() {
         (read.code != Some(1)).then_some(read)
     });
     offline.expect(69);
+}
+
+#[apply(test_case!)]
+fn decided_cell_needs_only_one_voter_and_an_empty_one_a_quorum() {
+    let mut cluster = Cluster::start_with("--http 127.0.0.1:0");
+    let addr = addr_of(&cluster.lab, "a.log");
+    let ticket = format!("Bearer {}", cluster.lab.lines("ticket")[0]);
+    let send =
+        |method, path, body| request(addr, method, path, &[("Authorization", &ticket)], body);
+
+    cluster.lab.once("cell seed s").expect(0);
+    until("voter a has applied both values", || {
+        send("PUT", "/api/maps/m/k", Some("v")).status == 200
+            && send("GET", "/api/cells/seed", None).status == 200
+    });
+    cluster.kill(1);
+    cluster.kill(2);
+
+    let lab = &cluster.lab;
+    let decided = ["cell seed", "cell seed --wait", "cell seed other"].map(|it| lab.start_line(it));
+    let empty = ["cell empty", "cell empty mine"];
+    let empty = empty.map(|line| lab.start_line(&format!("{line} --answer-within 2s")));
+
+    send("GET", "/api/cells/seed", None).expect_text("s");
+    send("GET", "/api/maps/m/k", None).expect_text("v");
+    for command in decided {
+        assert_eq!(ended(command).expect(0), "s");
+    }
+    for command in empty {
+        assert_eq!(ended(command).expect(69), "");
+    }
 }

@@ -34,6 +34,8 @@ mod losses;
 mod maps;
 mod moved_types;
 mod node_state;
+mod one_voter;
+mod outage_cost;
 mod own_writes;
 mod partitions;
 mod redeployment;

@@ -1,0 +1,309 @@
+//! A decided value needs only one voter, and an empty slot still needs a quorum.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::future::join_all;
+use raft_once::testing::Cluster;
+use raft_once::{DecidedCells, Network, Once, OnceMap, ReadError, Reserve};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::support::simulated::{WRITE_TIMEOUT, eventually, ms};
+
+/// How long a decided value may take, even from the moment at which the voters die.
+const VALUE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Long enough for every node to apply a write, or to notice an outage.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+const VALUE: u32 = 7;
+
+/// Each call has a slot of its own, so that none finds what another has fetched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Call {
+    Wait,
+    Read,
+    ReadLinearizable,
+    GetOrInit,
+    GetOrInitExclusive,
+    GetOrTryInitExclusive,
+    Reserve,
+    TryReserve,
+    MapWait,
+    MapGet,
+    MapGetLinearizable,
+    MapGetOrInit,
+    MapGetOrInitExclusive,
+    MapReserve,
+    MapTryReserve,
+}
+
+const CALLS: [Call; 15] = [
+    Call::Wait,
+    Call::Read,
+    Call::ReadLinearizable,
+    Call::GetOrInit,
+    Call::GetOrInitExclusive,
+    Call::GetOrTryInitExclusive,
+    Call::Reserve,
+    Call::TryReserve,
+    Call::MapWait,
+    Call::MapGet,
+    Call::MapGetLinearizable,
+    Call::MapGetOrInit,
+    Call::MapGetOrInitExclusive,
+    Call::MapReserve,
+    Call::MapTryReserve,
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Value(u32),
+    /// The call has reported an empty slot, or has reserved it.
+    Empty,
+    /// The call has failed, or is still waiting.
+    Unavailable,
+}
+
+fn open_map(node: &Network) -> OnceMap<u32, u32> {
+    OnceMap::writer(node, "map")
+}
+
+async fn initializer() -> u32 {
+    panic!("an initializer has started without a quorum")
+}
+
+fn decided(reserved: Reserve<u32>) -> Option<u32> {
+    match reserved {
+        Reserve::Decided(value) => Some(value),
+        Reserve::Granted(_) => None,
+    }
+}
+
+impl Call {
+    fn cell(self, node: &Network) -> Once<u32> {
+        Once::writer(node, format!("{self:?}"))
+    }
+
+    /// Returns what the call has found in its slot, or `None` if it has failed.
+    async fn run(self, node: &Network) -> Option<Option<u32>> {
+        let (cell, map, key) = (self.cell(node), open_map(node), self as u32);
+        let try_initializer = async || Ok::<_, Infallible>(initializer().await);
+
+        Some(match self {
+            Self::Wait => Some(*cell.wait().await.ok()?),
+            Self::Read => {
+                eventually("the value arrives", || cell.read().is_some()).await;
+                cell.get()
+            }
+            Self::ReadLinearizable => cell.read_linearizable().await.ok()?,
+            Self::GetOrInit => Some(*cell.get_or_init(initializer).await.ok()?),
+            Self::GetOrInitExclusive => Some(*cell.get_or_init_exclusive(initializer).await.ok()?),
+            Self::GetOrTryInitExclusive => {
+                Some(*cell.get_or_try_init_exclusive(try_initializer).await.ok()?)
+            }
+            Self::Reserve => decided(cell.reserve().await.ok()?),
+            Self::TryReserve => cell.try_reserve().await.ok()?.and_then(decided),
+            Self::MapWait => Some(map.wait(&key).await.ok()?),
+            Self::MapGet => map.get(&key).await.ok()?,
+            Self::MapGetLinearizable => map.get_linearizable(&key).await.ok()?,
+            Self::MapGetOrInit => Some(map.get_or_init(key, initializer).await.ok()?),
+            Self::MapGetOrInitExclusive => {
+                Some(map.get_or_init_exclusive(key, initializer).await.ok()?)
+            }
+            Self::MapReserve => decided(map.reserve(key).await.ok()?),
+            Self::MapTryReserve => map.try_reserve(key).await.ok()?.and_then(decided),
+        })
+    }
+}
+
+/// Decides the slot of every call.
+async fn decide_all(node: &Network) {
+    for call in CALLS {
+        call.cell(node).write(VALUE).await.unwrap();
+        open_map(node).write(call as u32, VALUE).await.unwrap();
+    }
+    sleep(SETTLE_TIME).await;
+}
+
+/// Runs all calls concurrently for up to `limit`, and returns those whose outcome is unexpected.
+async fn other_than(expected: Outcome, node: &Network, limit: Duration) -> Vec<(Call, Outcome)> {
+    // Boxed, because these futures together would overflow the stack.
+    let run = |call: Call| timeout(limit, Box::pin(call.run(node)));
+    let calls = CALLS.map(async |call| match run(call).await {
+        Ok(Some(Some(value))) => (call, Outcome::Value(value)),
+        Ok(Some(None)) => (call, Outcome::Empty),
+        Ok(None) | Err(_) => (call, Outcome::Unavailable),
+    });
+
+    let mut outcomes = join_all(calls).await;
+    outcomes.retain(|(_, outcome)| *outcome != expected);
+    outcomes
+}
+
+/// Returns the calls that do not get their value in time.
+async fn without_value(node: &Network) -> Vec<(Call, Outcome)> {
+    other_than(Outcome::Value(VALUE), node, VALUE_TIMEOUT).await
+}
+
+async fn running_observer(cluster: &Cluster) -> Network {
+    let observer = cluster.observer().await.unwrap();
+    sleep(SETTLE_TIME).await;
+    observer
+}
+
+fn kill_all_but(cluster: &mut Cluster, survivors: &[usize]) {
+    for voter in (0..cluster.voters().len()).filter(|voter| !survivors.contains(voter)) {
+        cluster.kill(voter);
+    }
+}
+
+/// Each voter survives once, so the Raft leader and the voter of the observer's subscription do too.
+#[tokio::test(start_paused = true)]
+async fn every_node_gets_decided_values_from_the_last_voter() {
+    for (survivor, outage_age) in (0..3).map(|n| (n, SETTLE_TIME)) {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        decide_all(cluster.voter((survivor + 1) % 3)).await;
+        let running = running_observer(&cluster).await;
+
+        kill_all_but(&mut cluster, &[survivor]);
+        sleep(outage_age).await;
+        let new = cluster.observer().await.unwrap();
+
+        let missing = join_all([cluster.voter(survivor), &running, &new].map(without_value)).await;
+        assert_eq!(missing, [[]; 3], "voter {survivor} after {outage_age:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_voter_may_lack_the_newest_key_which_then_never_seems_empty() {
+    const NEWEST: u32 = 100;
+    let mut cluster = Cluster::start(3).await.unwrap();
+    decide_all(cluster.voter(1)).await;
+    let observer = running_observer(&cluster).await;
+
+    cluster.partition(&[0]);
+    sleep(SETTLE_TIME).await;
+    let map = open_map(&observer);
+    map.write(NEWEST, 1).await.unwrap();
+    kill_all_but(&mut cluster, &[0]);
+
+    assert_eq!(without_value(&observer).await, []);
+    assert_eq!(map.contains_key(&0).await, Ok(true));
+    assert_eq!(map.get(&NEWEST).await, Err(ReadError::Offline));
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_that_has_missed_the_decision_does_not_hide_one_that_has_it() {
+    let mut cluster = Cluster::start(5).await.unwrap();
+    let leader = cluster.leader().await;
+    let (current, lagging) = ((leader + 1) % 5, (leader + 2) % 5);
+    cluster.partition(&[lagging]);
+    decide_all(cluster.voter(leader)).await;
+
+    kill_all_but(&mut cluster, &[current, lagging]);
+    cluster.heal();
+    sleep(SETTLE_TIME).await;
+    let observer = cluster.observer().await.unwrap();
+
+    for node in [cluster.voter(lagging), &observer] {
+        // A map's `get` accepts the first response, which may be stale.
+        let mut missing = without_value(node).await;
+        missing.retain(|outcome| *outcome != (Call::MapGet, Outcome::Empty));
+        assert_eq!(missing, []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_that_restarts_alone_serves_its_values() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    decide_all(cluster.voter(1)).await;
+    kill_all_but(&mut cluster, &[]);
+
+    let early = cluster.observer().await.unwrap();
+    let cell = Call::Wait.cell(&early);
+    assert!(timeout(SETTLE_TIME, cell.wait()).await.is_err());
+
+    cluster.restart(0).await.unwrap();
+    let late = cluster.observer().await.unwrap();
+    let missing = join_all([cluster.voter(0), &late].map(without_value)).await;
+    assert_eq!(missing, [[]; 2]);
+
+    // This observer redials with a backoff.
+    assert_eq!(timeout(2 * SETTLE_TIME, cell.wait()).await, Ok(Ok(&VALUE)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_wait_for_the_quorum_do_not_delay_decided_values() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    decide_all(cluster.voter(1)).await;
+    let observer = running_observer(&cluster).await;
+    kill_all_but(&mut cluster, &[0]);
+
+    // These are more than admission and the link let through.
+    let mut stuck = JoinSet::new();
+    for key in 100..400 {
+        let map = open_map(&observer);
+        stuck.spawn(async move { while map.get_linearizable(&key).await.is_err() {} });
+    }
+    sleep(SETTLE_TIME).await;
+
+    assert_eq!(without_value(&observer).await, []);
+    assert!(stuck.try_join_next().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_cell_has_its_value_without_a_quorum() {
+    let mut cluster = crate::support::simulated::Cluster::start(1, 3).await;
+    let cell = Once::<u8>::writer(&cluster.voters[1], "seed");
+    cell.write(7).await.unwrap();
+    let observer = cluster.observer(0).await;
+    let listed = DecidedCells::new(&observer, "").next().await;
+
+    for voter in cluster.voters.drain(1..) {
+        cluster.net.kill(voter.local_addr());
+    }
+    let value = listed.unwrap().unwrap().encoded_value(&observer).await;
+    assert_eq!(value, Ok(vec![7]));
+}
+
+/// The slots are decided on the other side of a partition, so reporting one as empty would be wrong.
+#[tokio::test(start_paused = true)]
+async fn slot_that_the_last_voter_lacks_is_never_taken_for_empty() {
+    for survivor in 0..3 {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        let running = running_observer(&cluster).await;
+        cluster.partition(&[survivor]);
+        sleep(SETTLE_TIME).await;
+        decide_all(cluster.voter((survivor + 1) % 3)).await;
+
+        kill_all_but(&mut cluster, &[survivor]);
+        let new = cluster.observer().await.unwrap();
+
+        for node in [cluster.voter(survivor), &running, &new] {
+            // Only a map's `get` may return a stale `None`.
+            let ended = other_than(Outcome::Unavailable, node, 2 * WRITE_TIMEOUT).await;
+            assert_eq!(ended, [(Call::MapGet, Outcome::Empty)]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_expiring_entries_and_being_online_still_need_a_quorum() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let expiring = |node: &Network| OnceMap::<u32, u32>::expiring(node, "entries", ms(3_600_000));
+    expiring(cluster.voter(1)).write(0, VALUE).await.unwrap();
+    decide_all(cluster.voter(1)).await;
+    kill_all_but(&mut cluster, &[0]);
+    sleep(SETTLE_TIME).await;
+
+    let observer = cluster.observer().await.unwrap();
+    let cell = Call::Wait.cell(&observer);
+    assert_eq!(timeout(VALUE_TIMEOUT, cell.wait()).await, Ok(Ok(&VALUE)));
+
+    assert!(cell.write(1).await.is_err());
+    assert!(timeout(SETTLE_TIME, cell.when().online()).await.is_err());
+    let entry = expiring(&observer).get_linearizable(&0).await;
+    assert_eq!(entry, Err(ReadError::Offline));
+}

@@ -1,0 +1,96 @@
+//! Reading decided values from a single voter costs nothing until an outage, and then one request
+//! for each open slot.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use raft_once::Once;
+use raft_once::testing::Cluster;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+const OBSERVERS: u64 = 4;
+const CELLS: u64 = 50;
+
+/// A request and its response.
+const MESSAGES_PER_REQUEST: u64 = 2;
+
+/// Longer than a node needs to notice a dead voter and to look up its cells.
+const PHASE: Duration = Duration::from_secs(6);
+
+/// Returns how many messages are delivered in the next `duration`.
+async fn messages(cluster: &Cluster, duration: Duration) -> u64 {
+    let before = cluster.net().counts().delivered;
+    sleep(duration).await;
+    cluster.net().counts().delivered - before
+}
+
+/// Starts observers, each of which waits for the same `cells`.
+async fn start_waiting(cluster: &Cluster, observers: u64, cells: u64) -> JoinSet<()> {
+    let mut waiting = JoinSet::new();
+    for _ in 0..observers {
+        let observer = cluster.observer().await.unwrap();
+        let cells = (0..cells).map(|n| Once::<u32>::reader(&observer, format!("cell {n}")));
+        let cells: Vec<_> = cells.collect();
+
+        waiting.spawn(async move {
+            join_all(cells.iter().map(Once::wait)).await;
+            std::future::pending().await
+        });
+    }
+    waiting
+}
+
+/// Counts the messages of an election, of an outage's start, and of a later stretch of that outage.
+async fn measure(observers: u64, cells: u64, later: Duration) -> [u64; 3] {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let _waiting = start_waiting(&cluster, observers, cells).await;
+    sleep(PHASE).await;
+
+    cluster.kill(cluster.leader().await);
+    let election = messages(&cluster, PHASE).await;
+
+    cluster.kill(cluster.leader().await);
+    let outage = messages(&cluster, PHASE).await;
+    [election, outage, messages(&cluster, later).await]
+}
+
+/// Asserts that the cells have caused this many `requests` each. Heartbeats and redials vary by far
+/// less than the half request that this tolerates.
+#[track_caller]
+fn assert_requests_per_cell(with_cells: u64, with_one_cell: u64, requests: u64) {
+    let one_request_each = OBSERVERS * (CELLS - 1) * MESSAGES_PER_REQUEST;
+    let expected = with_one_cell + requests * one_request_each;
+    assert!(
+        with_cells.abs_diff(expected) < one_request_each / 2,
+        "{with_cells} messages instead of {expected}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_cell_costs_no_request_in_an_election_and_one_in_an_outage() {
+    let with_one_cell = measure(OBSERVERS, 1, 10 * PHASE).await;
+    let with_cells = measure(OBSERVERS, CELLS, 10 * PHASE).await;
+
+    assert_requests_per_cell(with_cells[0], with_one_cell[0], 0);
+    assert_requests_per_cell(with_cells[1], with_one_cell[1], 1);
+    assert_requests_per_cell(with_cells[2], with_one_cell[2], 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_that_joins_a_healthy_cluster_sends_no_request_for_a_cell() {
+    let joining = async |cells| {
+        let cluster = Cluster::start(3).await.unwrap();
+        for n in 0..CELLS {
+            let cell = Once::<u32>::writer(cluster.voter(0), format!("cell {n}"));
+            cell.write(1).await.unwrap();
+        }
+        sleep(PHASE).await;
+
+        let before = cluster.net().counts().delivered;
+        let _waiting = start_waiting(&cluster, OBSERVERS, cells).await;
+        sleep(PHASE).await;
+        cluster.net().counts().delivered - before
+    };
+    assert_requests_per_cell(joining(CELLS).await, joining(1).await, 0);
+}
