@@ -162,7 +162,7 @@ fn kill_all_but(cluster: &mut Cluster, survivors: &[usize]) {
 /// Each voter survives once, so the Raft leader and the voter of the observer's subscription do too.
 #[tokio::test(start_paused = true)]
 async fn every_node_gets_decided_values_from_the_last_voter() {
-    for (survivor, outage_age) in (0..3).map(|n| (n, SETTLE_TIME)) {
+    for (survivor, outage_age) in (0..3).flat_map(|n| [(n, Duration::ZERO), (n, SETTLE_TIME)]) {
         let mut cluster = Cluster::start(3).await.unwrap();
         decide_all(cluster.voter((survivor + 1) % 3)).await;
         let running = running_observer(&cluster).await;

@@ -113,7 +113,14 @@ impl WatchSession {
 
             let mut batch = UpdateBatch::default();
             let has_barrier_failed = if may_confirm && !has_contact_changed {
-                self.confirm(&mut batch).await.is_none()
+                // A leader that has lost its quorum fails a barrier only after `QUORUM_TIMEOUT`, so
+                // report a changed contact without waiting for that.
+                tokio::select! {
+                    biased;
+                    confirmed = self.confirm(&mut batch) => confirmed.is_none(),
+                    // This cannot fail, because the server owns the sender.
+                    _ = contact_rx.changed() => continue,
+                }
             } else {
                 false
             };
