@@ -67,7 +67,7 @@ use crate::engine::state_machine::task::ClaimId;
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 use crate::node::drain::{Activity, Origin};
-use crate::subscription::NameWatcher;
+use crate::subscription::{NameWatcher, fail_cooperatively};
 use crate::sync::lock;
 
 const CAPACITY_BACKOFF: Backoff =
@@ -312,7 +312,7 @@ impl Acquisition {
             // Make a shutdown wait for the response. A node that stopped earlier could not release
             // the lease.
             let Some(cleanup) = network.drain().accept(Activity::Cleanup, self.0.origin) else {
-                return Err(LeaseError::NetworkDown);
+                return fail_cooperatively(LeaseError::NetworkDown).await;
             };
 
             // The request stays open until its outcome is received or dropped. If the caller has

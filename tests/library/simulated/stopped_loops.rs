@@ -64,6 +64,7 @@ async fn assert_calls_yield(node: &Network) {
         changes.next(),
         DecidedCells::new(node, "").next(),
         leases.acquire("lock"),
+        leases.try_acquire("lock"),
         task.status(),
         task.wait(),
         node.ready(),
