@@ -98,7 +98,7 @@ const MIN_MIX_COVERAGE: [(&str, u64); 8] = [
 ];
 
 /// The minimum counts per 16 seeds of the liveness mode.
-const MIN_LIVENESS_COVERAGE: [(&str, u64); 10] = [
+const MIN_LIVENESS_COVERAGE: [(&str, u64); 11] = [
     ("no descriptors", 1),
     ("hung file", 1),
     ("slow file", 1),
@@ -106,6 +106,7 @@ const MIN_LIVENESS_COVERAGE: [(&str, u64); 10] = [
     ("large messages lost", 1),
     ("repeated pauses", 1),
     ("burst on a slow link", 2),
+    ("outage with one voter", 3),
     ("faults before the first election", 1),
     ("faults at the first election", 1),
     ("faults in a running cluster", 4),

@@ -8,11 +8,13 @@
 //! - `scenario`: what a seed selects, and how long a client may wait
 //! - `faults`: the faults of the voters outside the quorum
 //! - `clients`: the calls that must be served
+//! - `outage`: in half of the runs, a final outage that leaves one voter
 //!
 //! The usual workloads run too, and the run ends with the usual healing and safety checks.
 
 mod clients;
 mod faults;
+mod outage;
 mod scenario;
 
 use std::time::Duration;
@@ -89,6 +91,10 @@ async fn play(world: &mut World, scenario: &Scenario) -> Result<(), String> {
     let (waits, ..) = tokio::try_join!(try_join_all(served), try_join_all(truthful), burst)?;
     let longest = waits.into_iter().max().unwrap_or_default();
     tracing::info!(target: "liveness", seed = world.plan.seed, ?longest, ?limit, ?scenario);
+
+    if world.with_probability(0.5) {
+        outage::check(world, scenario, voters, &faulty).await?;
+    }
     Ok(())
 }
 
