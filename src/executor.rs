@@ -8,11 +8,13 @@
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::{OnceLock, mpsc};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{io, thread};
 
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, EnterGuard, Handle};
+use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, Sleep, Timeout};
 
 static FALLBACK: OnceLock<Handle> = OnceLock::new();
@@ -104,4 +106,11 @@ pub(crate) fn sleep_until(deadline: Instant) -> Sleep {
 pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
     let _context = enter();
     tokio::time::timeout(duration, future)
+}
+
+/// Reports the end of a stream, and spends the task's cooperative budget on it. A loop that ignores
+/// the end would otherwise never yield, and keep its runtime from shutting down.
+pub(crate) fn poll_end_of_stream<T>(cx: &mut Context<'_>) -> Poll<Option<T>> {
+    ready!(poll_proceed(cx)).made_progress();
+    Poll::Ready(None)
 }

@@ -26,6 +26,7 @@ use super::error::invalid;
 use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
 use crate::engine::node_state::{RequestError, State};
 use crate::engine::state_machine::task::ClaimId;
+use crate::executor::poll_end_of_stream;
 use crate::executor::sleep;
 use crate::id::Version;
 use crate::subscription::KeyWatcher;
@@ -173,7 +174,8 @@ impl Stream for Share {
         // end without reporting losses that arrive in between.
         let is_closed = self.slots.lock().is_closed;
         match self.next_change() {
-            None if !is_closed => Poll::Pending,
+            None if is_closed => poll_end_of_stream(cx),
+            None => Poll::Pending,
             change => Poll::Ready(change),
         }
     }

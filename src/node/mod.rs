@@ -574,6 +574,8 @@ impl Network {
     /// cancel safe.
     pub async fn stopped(&self) {
         self.stop_token().cancelled().await;
+        // A loop around this call would otherwise never yield.
+        tokio::task::coop::consume_budget().await;
     }
 
     /// Returns the cluster's ID, which survives secret rotations. An observer learns it from the

@@ -11,7 +11,7 @@ use super::readiness::{ReadinessError, has_hung_disk, is_ready};
 use super::start::Node;
 use super::status::{is_connected, leader};
 use crate::engine::node_state::{Service, State, StopCause};
-use crate::executor::timeout;
+use crate::executor::{poll_end_of_stream, timeout};
 
 /// How often a watcher looks for a new cause while the node cannot serve. It reports one that it
 /// finds twice in a row, which skips the steps of an ordinary start or election.
@@ -166,7 +166,7 @@ pub(super) fn watch(node: &Arc<Node>) -> impl Stream<Item = NodeState> + Send + 
     let states = stream::unfold(watcher, |mut watcher| async move {
         Some((watcher.next().await?, watcher))
     });
-    states.fuse().boxed()
+    states.chain(stream::poll_fn(poll_end_of_stream)).boxed()
 }
 
 struct Watcher {

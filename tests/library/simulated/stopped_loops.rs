@@ -1,7 +1,7 @@
 //! A loop that ignores a permanent error still yields, so that its runtime can shut down.
 
-use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use futures::{FutureExt, StreamExt};
 use raft_once::lease::Leases;
 use raft_once::task::Tasks;
 use raft_once::testing::Cluster;
@@ -77,6 +77,18 @@ async fn calls_on_a_stopped_node_yield() {
     let cluster = Cluster::start(1).await.unwrap();
     cluster.voter(0).shutdown().await;
     assert_calls_yield(cluster.voter(0)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_a_shutdown_has_ended_yield() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let node = cluster.voter(0);
+    let mut share = Leases::new(node, "n").share(0..2).await.unwrap();
+    let mut states = node.watch_state();
+    node.shutdown().await;
+
+    let loops = loops![share.next(), states.next(), node.stopped()];
+    assert_eq!(never_yielding(loops).await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
