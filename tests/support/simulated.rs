@@ -256,12 +256,21 @@ pub async fn eventually(what: &str, check: impl FnMut() -> bool) {
     polling.until_async(what, check).await;
 }
 
-/// Runs `test` once for each seed, each time on a new runtime in paused time, and names the seed
-/// of a run that panics.
+/// Runs `test` once for each seed, as [`run_seeded`] does.
 pub fn for_seeds<Fut>(seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64) -> Fut)
 where
     Fut: Future<Output = ()>,
 {
+    for seed in seeds {
+        run_seeded(seed, test(seed));
+    }
+}
+
+/// Runs `test` on a new runtime in paused time, and names the seed if it panics.
+///
+/// The seed fixes tokio's own random choices, such as the order in which `select!` polls its
+/// branches. `#[tokio::test]` takes no seed, so a test that compares rates needs this instead.
+pub fn run_seeded<T>(seed: u64, test: impl Future<Output = T>) -> T {
     struct SeedReporter(u64);
     impl Drop for SeedReporter {
         fn drop(&mut self) {
@@ -270,15 +279,14 @@ where
             }
         }
     }
-    for seed in seeds {
-        let _reporter = SeedReporter(seed);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .start_paused(true)
-            .build()
-            .expect("a runtime");
-        runtime.block_on(test(seed));
-    }
+    let _reporter = SeedReporter(seed);
+
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().start_paused(true);
+    #[cfg(tokio_unstable)]
+    runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+
+    runtime.build().expect("a runtime").block_on(test)
 }
 
 /// Exits the test process if a task of the library panics. No test awaits those tasks, so even a

@@ -7,7 +7,7 @@ use raft_once::lease::Leases;
 use raft_once::testing::Cluster;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::simulated::ms;
+use crate::support::simulated::{ms, run_seeded};
 
 fn locks(node: &Network) -> Leases {
     Leases::new(node, "tests")
@@ -32,8 +32,12 @@ async fn thousand_waiters_on_three_nodes_cost_three_entries_each_at_most() {
     assert!(entries <= 3_000);
 }
 
-#[tokio::test(start_paused = true)]
-async fn no_node_starves_however_far_it_is_from_the_leader() {
+#[test]
+fn no_node_starves_however_far_it_is_from_the_leader() {
+    run_seeded(0, compare_turns_of_near_and_far_nodes());
+}
+
+async fn compare_turns_of_near_and_far_nodes() {
     let cluster = Cluster::start(3).await.unwrap();
     let mut nodes = cluster.voters().to_vec();
     nodes.extend([

@@ -192,10 +192,10 @@ async fn messages_per_waiter(waiters: u64) -> u64 {
     messages / waiters
 }
 
-#[tokio::test(start_paused = true)]
-async fn messages_per_waiter_do_not_grow_with_the_queue() {
-    let short = messages_per_waiter(8).await;
-    let long = messages_per_waiter(40).await;
+#[test]
+fn messages_per_waiter_do_not_grow_with_the_queue() {
+    let short = run_seeded(0, messages_per_waiter(8));
+    let long = run_seeded(0, messages_per_waiter(40));
     assert!(long < short + short / 4, "{short} and {long} messages");
 }
 

@@ -8,11 +8,10 @@ use futures::{StreamExt, stream};
 use raft_once::task::Tasks;
 use raft_once::testing::Cluster;
 use raft_once::{Network, Once, OnceMap, Reserve, ReserveError};
-use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::support::simulated::ms;
+use crate::support::simulated::{ms, run_seeded};
 
 type Map = OnceMap<u32, u32>;
 
@@ -52,26 +51,16 @@ async fn goodput(per_second: u32) -> u32 {
     served.load(Relaxed) / MEASURED_S
 }
 
-/// Measures on a new runtime, whose seed fixes the order in which `select!` polls its branches.
-#[cfg_attr(not(tokio_unstable), expect(unused_variables))]
-fn seeded_goodput(seed: u8, per_second: u32) -> u32 {
-    let mut runtime = Builder::new_current_thread();
-    runtime.enable_time().start_paused(true);
-    #[cfg(tokio_unstable)]
-    runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&[seed]));
-    runtime.build().unwrap().block_on(goodput(per_second))
-}
-
 #[test]
 fn throughput_holds_at_two_and_ten_times_the_capacity() {
     // Slightly more than this cluster serves without a queue. Runs at that rate differ by a fifth,
     // so take the median.
-    let mut rates = [0, 1, 2].map(|seed| seeded_goodput(seed, 210));
+    let mut rates = [0, 1, 2].map(|seed| run_seeded(seed, goodput(210)));
     rates.sort_unstable();
     let capacity = rates[1];
     assert!(capacity > 150, "{capacity}");
     for factor in [2, 10] {
-        let served = seeded_goodput(0, factor * capacity);
+        let served = run_seeded(0, goodput(factor * capacity));
         println!("{served} a second at {factor} times the capacity of {capacity}");
         assert!(served >= capacity * 80 / 100);
     }
