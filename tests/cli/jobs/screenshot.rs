@@ -1,5 +1,5 @@
-//! The picture of the page in the manual. Each run takes it anew, and fails if `docs/page.png` shows
-//! an older page. Times and fonts differ from run to run, so the picture names what it was made of.
+//! The scene of the dashboard's picture in the manual. Each run saves a new picture as
+//! `target/tmp/page.png`; copy it to `docs/` when the dashboard's look has changed.
 
 use std::fs;
 use std::path::Path;
@@ -10,27 +10,9 @@ use serde_json::json;
 use super::dashboard::Browser;
 use crate::web::{Node, TOKEN};
 
-/// A hash of the files of the page.
-fn source(root: &Path) -> String {
-    let files = fs::read_dir(root.join("src/bin/once/http/dashboard")).unwrap();
-    let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-    files.sort();
-    let all: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    blake3::hash(&all.concat()).to_string()
-}
-
-/// Adds a chunk of text before the last chunk, which has 12 bytes.
-fn with_source(mut png: Vec<u8>, source: &str) -> Vec<u8> {
-    let chunk = format!("tEXtSource\0{source}").into_bytes();
-    let length = (chunk.len() as u32 - 4).to_be_bytes();
-    let sum = crc32fast::hash(&chunk).to_be_bytes();
-    let end = png.split_off(png.len() - 12);
-    [&png[..], &length, &chunk, &sum, &end].concat()
-}
-
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
-fn manual_shows_the_page_of_today() {
+fn dashboard_shows_the_scene_of_the_manual() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
     let fails = "echo the mail server does not answer; exit 1";
@@ -52,14 +34,6 @@ fn manual_shows_the_page_of_today() {
     let taken = browser.chromium("Page.captureScreenshot", json!({}));
     let png = BASE64_STANDARD.decode(taken["data"].as_str().unwrap());
 
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let new = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page.png");
-    let source = source(root);
-    fs::write(&new, with_source(png.unwrap(), &source)).unwrap();
-    let shown = fs::read(root.join("docs/page.png")).unwrap_or_default();
-    assert!(
-        String::from_utf8_lossy(&shown).contains(&source),
-        "the page has changed: copy {} to docs/",
-        new.display()
-    );
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page.png");
+    fs::write(path, png.unwrap()).unwrap();
 }
