@@ -66,12 +66,13 @@ const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_
 pub enum Encoding {
     /// Stores a value in bincode, which identifies fields and variants by position, so its type
     /// must not change afterward. A value that bincode cannot carry, such as a `serde_json::Value`
-    /// or a type with `tag`, `untagged` or `flatten`, is stored as with `SelfDescribing`.
+    /// or a type with `tag`, `untagged`, `flatten` or `skip_serializing_if`, is stored as with
+    /// `SelfDescribing`.
     #[default]
     Auto,
     /// Stores every value in MessagePack with the names of its fields and variants. The type can
     /// then evolve by serde's usual rules: add a field with `#[serde(default)]`, rename one with
-    /// `#[serde(alias)]`, and reorder freely.
+    /// `#[serde(alias)]`, and reorder freely. Each value has a header of 49 bytes.
     ///
     /// Releases before 0.1.2 get a [`DecodeError`] for such a value.
     SelfDescribing,
@@ -103,8 +104,16 @@ pub enum EncodeError {
     Serialize(String),
     /// The value would not be read back as it was written.
     ///
-    /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in a self-describing format,
-    /// as `Some(None)` is, and as an `untagged` variant that an earlier variant also accepts.
+    /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in the self-describing
+    /// encoding, which excludes:
+    ///
+    /// - `Some(None)`, `Some(())` and `Some(Value::Null)`, which would be read as `None`;
+    /// - an `untagged` variant that an earlier variant also accepts. If their contents are
+    ///   identical, this is detected only at the top level of the value;
+    /// - a value that its type normalizes on deserialization, unless bincode could carry it.
+    ///
+    /// In a tuple struct, the check cannot see a `skip_deserializing` field being read as a
+    /// `skip_serializing` field of the same type.
     #[error(
         "no node could read this value as it was written: {0}; make sure that its type \
          deserializes what it serializes"

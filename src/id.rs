@@ -138,7 +138,15 @@ pub enum GroupKind {
 /// [tasks](crate::task) or [leases](crate::lease).
 ///
 /// A cell's ID is derived from its store ID and the name of its value type. It is identical on
-/// every node and in every version of this library.
+/// every node and in every version of this library:
+///
+/// ```text
+/// UniqueId::from("mosaik_collections_once").derive(store_id).derive(type_name)
+/// ```
+///
+/// `from(s)` decodes `s` if it is 64 hexadecimal digits and otherwise hashes it with BLAKE3, and
+/// `derive(x)` is `blake3(self || x)`. The store ID `"cell-0"` with the type `u64` gives
+/// `acab3b27c7fd6bc2548bc4b45163c63059a1ac2981ea52cb8ccf3818555cefab`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct GroupId(UniqueId);
 

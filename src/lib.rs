@@ -3,8 +3,8 @@
 //!
 //! A [`Once<T>`] is to a cluster what `tokio::sync::OnceCell` is to a process. It is embedded in
 //! your service, so there is no separate server to operate. One, three or five nodes, the *voters*,
-//! replicate a log on their disks. Any number of other nodes, the *observers*, read and write
-//! through them.
+//! replicate a log on their disks. The other nodes, the *observers*, read and write through them; a
+//! voter admits 1,024 by default.
 //!
 //! # Choosing a type
 //!

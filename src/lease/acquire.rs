@@ -8,8 +8,16 @@
 //!
 //! # States and cancellation
 //!
-//! To cancel is to drop the call's future, or the [`Lease`] once the call has returned it. The
-//! transitions between these states are drawn under "Leases" in docs/design.md.
+//! Each call proposes its own *claim*, and only the leader decides which claim holds a lease. One
+//! node can therefore have several claims of one lease, each in its own state. The caller's future
+//! does the waiting and owns the timeouts, because those must work while the node's thread is
+//! stuck.
+//!
+//! A claim is *unconfirmed* from its request until the leader responds "acquired", "held" or
+//! "changed". After a timeout or a lack of capacity, a delayed copy could still take the lease, so
+//! the call keeps the claim and sends it again.
+//!
+//! To cancel is to drop the call's future, or the [`Lease`] once the call has returned it.
 //!
 //! | State | Meaning | In the code | If the caller is canceled |
 //! |---|---|---|---|
@@ -34,7 +42,7 @@
 //!   requests. It waits neither for an `End` nor for a Finished lease, even if the pool releases
 //!   that singly.
 //! - A shutdown waits for background releases and Abandoned requests, but only while the cluster
-//!   makes progress: see docs/shutdown.md.
+//!   makes progress: see `node::drain`.
 //! - A FIFO waiter also holds its queue entry, which is a second lease. Canceling the waiter drops
 //!   that too, in whichever state it is.
 //! - A waiting reservation ends as if it were canceled when its slot is decided or the voters
@@ -43,6 +51,53 @@
 //! A caller that is no longer polled is not canceled. It keeps its unconfirmed claim, and a lease
 //! that its request acquires stays Granted and is renewed. It is overtaken in its line, but not in
 //! a FIFO queue, where its entry is renewed and blocks the later waiters on every node.
+//!
+//! # Transitions
+//!
+//! Errors are omitted, and so is a cancellation unless it leads to a state of its own.
+//!
+//! ```text
+//! start --> InLine: a call that waits
+//! start --> AfterRelease: a call that tries once
+//! InLine --> Queued: first in line
+//! AfterRelease --> Queued: no release is pending
+//! Queued --> Sending: admitted
+//! Queued --> BackingOff: timeout
+//! Sending --> Granted: acquired
+//! Sending --> HeldElsewhere: held
+//! Sending --> BackingOff: timeout, or no capacity
+//! Sending --> Queued: changed, or session expired
+//! HeldElsewhere --> Queued: the lease changes, or 15 s
+//! BackingOff --> Queued: timer, or the outage ends
+//! Sending --> Abandoned: canceled
+//! Abandoned --> end: held, or changed
+//! Abandoned --> Releasing: any other result
+//! Granted --> Held: polled
+//! Granted --> Returning: polled, but no longer valid
+//! Returning --> Queued: response, or timeout
+//! Held --> Lost: deadline, or the session or grace period ends
+//! Held --> Releasing: released, or dropped
+//! Held --> Committing: commit
+//! Lost --> Committing: commit
+//! Lost --> Releasing: released, or dropped before the session ends
+//! Lost --> end: dropped after the session has ended
+//! Committing --> Finished: committed
+//! Committing --> Releasing: failed, or not batched
+//! Finished --> Releasing: another lease delays End
+//! Finished --> end: End
+//! Releasing --> end: committed, or given up
+//! ```
+//!
+//! - Only waiting locks, a share's membership and reservations form lines. When the first caller
+//!   leaves a line, the next skips AfterRelease, so it may find the lease held by this node's own
+//!   claim.
+//! - A call that tries once returns instead of entering HeldElsewhere or BackingOff. The head of a
+//!   FIFO queue makes such a call for each attempt, so it releases an unconfirmed claim instead of
+//!   sending it again.
+//! - A shutdown refuses a call on its way into Queued or Sending, but does not wake one that waits,
+//!   except a standby of `lead`, a joining share and a FIFO waiter. If a call stays in BackingOff
+//!   and its session has acquired nothing, no `End` is sent, and a lease that its unconfirmed claim
+//!   took expires after its TTL.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, Mutex};

@@ -9,6 +9,45 @@
 //! Invariant: the holder's deadline precedes the leader's. The holder measures it on its monotonic
 //! clock from before it sent the heartbeat, and subtracts a safety margin that covers clock drift
 //! and the time that the program needs to stop.
+//!
+//! # States
+//!
+//! A session is *unused* once no claim refers to it. A claim does so from its first request until
+//! it is rejected, dropped or finished (see `acquire`); a release in the background does not. A
+//! session accepts new claims until it ends or is *sealed*.
+//!
+//! | State | `is_held()` | Renewed | How its leases are freed |
+//! |---|---|---|---|
+//! | Opening | No lease yet | No | Each claim is released singly |
+//! | Renewing | True until the deadline | Until it is unused | `End` frees the Finished leases; other claims are released singly |
+//! | Stopping | False | Until it is unused, for the values in flight | As in Renewing |
+//! | Ended | False, permanently | No | Acquired leases wait for `End`; unconfirmed claims and those acquired too late are released singly |
+//! | Freeing | False | No | As in Ended, and `End` is being sent |
+//!
+//! ```text
+//! start --> Opening: a claim finds no open session
+//! Opening --> Renewing: acquired in time
+//! Opening --> end: unused, expired, or acquired too late
+//! Renewing --> Renewing: renewed, or acquired
+//! Renewing --> end: unused
+//! Renewing --> Ended: deadline, or rejected by the leader
+//! Renewing --> Stopping: a shutdown's grace period ends
+//! Opening --> Stopping: acquired after the grace period
+//! Stopping --> end: unused
+//! Stopping --> Ended: deadline, or rejected by the leader
+//! Stopping --> Freeing: the shutdown frees leases
+//! Ended --> Freeing: unused, or the shutdown frees leases
+//! Ended --> end: one TTL
+//! Freeing --> end: End is committed, or given up
+//! ```
+//!
+//! - `is_held()` and `lost()` work while the node's thread is stuck, because they compare the
+//!   deadline with the caller's own clock and timer.
+//! - A lost lease can stay held after it is dropped, until its session's `End` commits or the
+//!   leader expires the session. This node's next `try_acquire` waits for neither, and returns
+//!   `None`.
+//! - Once the node has stopped, every session has ended and nothing is sent, so the leader expires
+//!   what remains.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -8,6 +8,9 @@ use std::path::PathBuf;
 /// rules: the leader rejects jobs whose commands it does not allow, and a worker skips jobs that it
 /// does not allow.
 ///
+/// The methods correspond to `--allow-commands`, `--command-user`, `--allow-local-calls`,
+/// `--job-secrets` and `--on-failure` of `once serve`.
+///
 /// ```
 /// use raft_once::{JobRules, Network};
 ///

@@ -187,15 +187,18 @@ where
     ///
     /// - **No entry expires early.** The TTL starts when the leader accepts the winning proposal,
     ///   and is measured by the clocks of a quorum. One wrong clock can only prolong it, unless it
-    ///   is the clock of a cluster's only voter.
+    ///   is the clock of a cluster's only voter. While a voter is unreachable, that can add the
+    ///   clock's whole error, even if the clock is corrected later. With all voters up, a jump of
+    ///   the leader's clock adds at most a minute.
     /// - **The winner's TTL applies.** Handles with different TTLs open the same map, and a claim
     ///   that loses does not change the deadline.
     /// - **A read of one key** may return an entry after its deadline only while this node's clock
     ///   has not reached it. From then on it queries the leader, and fails with
     ///   [`ReadError::Offline`](crate::ReadError::Offline) without a quorum.
     /// - [`len`](Self::len), [`iter`](Self::iter) and [`changes`](Self::changes) include an expired
-    ///   entry until the leader removes it, usually within a second. `changes` reports no removals.
-    ///   It and [`wait`](Self::wait) miss an entry that expires before they read it.
+    ///   entry until the leader removes it, usually within a second, but minutes later if very many
+    ///   expire together. `changes` reports no removals. It and [`wait`](Self::wait) miss an entry
+    ///   that expires before they read it.
     /// - **A [`Pending`](crate::Pending)** that is retried after its entry has expired is a new
     ///   claim: it wins with a greater version, or loses to a newer entry. So is a call's own retry
     ///   if the TTL is shorter than the write timeout. A claim that has returned a result never
@@ -278,7 +281,8 @@ impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER> {
     /// Returns the highest version of the map that this node has seen. It never decreases.
     ///
     /// An observer receives updates only while the program is waiting on the map, through
-    /// [`wait`](Self::wait), [`changes`](Self::changes) or [`when`](Self::when).
+    /// [`wait`](Self::wait), [`changes`](Self::changes) or [`when`](Self::when). On a voter, this
+    /// [can block](crate::Once#blocking) like a cell's first read.
     pub fn version(&self) -> Version {
         self.subscription().view().version()
     }

@@ -1,18 +1,18 @@
 //! The one sequence of a graceful shutdown, for a service, `once serve` and a worker, up to the
-//! point at which the node disconnects. docs/design.md has the diagram.
+//! point at which the node disconnects. `Network::shutdown` describes the steps, and the comments
+//! here use its numbers.
 //!
-//! 1. **Refuse new work:** locks, reservations, initializers, actions and job executions. A leader
-//!    hands over meanwhile.
-//! 2. **Let begun work finish**, for the grace period. The calls that it makes are not new work
-//!    (see [`Origin`]), and all leases stay valid because it may rely on any of them.
-//! 3. **Interrupt what remains.** Job commands are terminated. Every lease and reservation is
-//!    reported as lost, and their holders get a second to react.
-//! 4. **Commit** the values, outcomes and releases, for as long as the cluster makes progress.
-//! 5. **Free the leases** that the program still holds.
-//! 6. **Stay in the quorum**, if this is a voter, while the work of other nodes needs it: see
-//!    `stay`.
+//! | Step | Runs in | Limit |
+//! |---|---|---|
+//! | 1. Refuse new work; a leader hands over | `begin`, `stay::hand_over` | |
+//! | 2. Let begun work finish: see [`Origin`] | `finish_own_work` | [`DrainLimits::grace`] |
+//! | 3. Interrupt what remains | `commit_results` | The end of the jobs' commands, and `REACTION_TIMEOUT` |
+//! | 4. Commit values, outcomes and releases | `commit_and_free` | [`STALL_TIMEOUT`] without progress |
+//! | 5. Free the leases | `commit_and_free` | As for step 4 |
+//! | 6. Stay while other nodes need this voter | `stay::wait_while_needed` | [`StayLimits`] |
 //!
-//! The node's state shows the step to everything that must react to it.
+//! The node's state shows the step to everything that must react to it. A node that is dropped runs
+//! no sequence: its background commits keep it running until they end.
 //!
 //! Invariant: step 5 never overtakes a value or an initializer or action that is still running, so
 //! it is skipped if one remains. The leases then expire, like those of a node that has crashed.

@@ -113,7 +113,38 @@ use start::Node;
 /// }
 /// ```
 ///
-/// That needs a node with a thread of its own, which one from [`new`](Self::new) lacks.
+/// That needs a node with a thread of its own, which one from [`new`](Self::new) lacks. A tokio
+/// runtime that makes calls must have its time driver enabled.
+///
+/// # Overload
+///
+/// A node limits how many requests it has in flight, and lowers that limit when responses take
+/// longer than 250 ms and several times as long as the fastest recent one. Its other requests wait
+/// for *admission*, in the order of this table; the lower rows still get occasional turns, so none
+/// starves. A call that ends in the queue has sent nothing, and [`NetworkStatus::overload`] reports
+/// the condition.
+///
+/// | Request | If the wait is long | If 100,000 are waiting |
+/// |---|---|---|
+/// | Heartbeats | keeps waiting | is retried |
+/// | Work that has begun: an initializer's or reservation's value, a release, an outcome, and up to eight concurrent calls inside an initializer or an action | keeps waiting | `Offline`; the library's own requests are retried |
+/// | Calls of one request, such as `claim`, `get`, `try_acquire` and `try_reserve` | `Offline` after the write timeout | `Offline` |
+/// | Calls that wait anyway, and any further calls inside an initializer or an action | keeps waiting while the cluster responds | `get_or_init` returns `ClaimError::Unreached`; `get_or_init_exclusive`, `reserve` and `acquire` return `Full`; `run` and `ensure` return `TaskError::Busy` |
+///
+/// Heartbeats are load too: each running task sends one every 3 s, and each
+/// [`Leases`](crate::lease::Leases) handle with a held lease one every 5 s, so share a handle among
+/// many locks.
+///
+/// # File descriptors and threads
+///
+/// A node shares its process's file descriptors and threads, and outlasts a shortage of either. A
+/// voter keeps about 20 descriptors open, and briefly needs one or two more to save its state or to
+/// extend its log. If none is free, it logs a warning and waits, as for a slow disk, and a backup
+/// fails meanwhile.
+///
+/// A node starts the threads that it depends on when it starts, and fails to start if it cannot.
+/// Without further threads, disk reads take turns, and host names are resolved again once a thread
+/// is available.
 #[derive(Clone)]
 pub struct Network {
     node: Arc<Node>,
@@ -247,7 +278,8 @@ impl Network {
         self.node.diagnose()
     }
 
-    /// Returns the name of the cluster.
+    /// Returns the name of the cluster, which all its nodes share. This is not the node's own
+    /// [name](NetworkBuilder::name).
     pub fn name(&self) -> &str {
         &self.node.network
     }
@@ -355,6 +387,9 @@ impl Network {
     /// request to the leader. That takes a round trip or two, and gives up after about four
     /// seconds without a response. On an observer, it only checks the state.
     ///
+    /// **Without a quorum, the check fails on every replica**, although they can still read decided
+    /// values. A service that only reads those may stay ready once the check has passed.
+    ///
     /// ```
     /// use raft_once::Network;
     ///
@@ -421,12 +456,14 @@ impl Network {
     }
 
     /// Returns this node's view of the voters and its cells. See also [`NetworkStatus::probe`].
+    ///
+    /// On a voter, this [can block](crate::Once#blocking) like a cell's first read.
     pub fn status(&self) -> NetworkStatus {
         status::snapshot(&self.node)
     }
 
     /// Returns the pairs of voters that cannot reach each other, as reported by every connected
-    /// voter that runs a later release than 0.1.0. This method is cancel safe.
+    /// voter that supports the request. This method is cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }
@@ -449,8 +486,9 @@ impl Network {
     ///
     /// Start new voters first, with an empty data directory and a voter list that also names a
     /// running voter. They wait until this call adds them. Voters that stay keep their data. Voters
-    /// that are not listed are removed permanently: they stop, and their data directories can be
-    /// deleted.
+    /// that are not listed are removed permanently, and stop. **Keep them from starting again
+    /// before you delete their data directories**: restarted empty, they could bootstrap a second
+    /// cluster, in which a holder of an old ticket gets a second value.
     ///
     /// Writes continue during the change. New voters first receive a snapshot of all data, which
     /// can take a long time.
@@ -542,8 +580,10 @@ impl Network {
     ///    [grace period](NetworkBuilder::shutdown_grace), one second by default, to finish. They
     ///    keep their locks, and their own calls are not new work. That applies to the calls inside
     ///    an initializer or an action and, while a reservation is held, to all others except
-    ///    `lead`. A reservation that is granted meanwhile does not admit further reservations, and
-    ///    `share` always fails.
+    ///    `lead`. A task that an initializer or an action spawns is not inside it. A reservation
+    ///    that is granted meanwhile does not admit further reservations, and `share` always fails.
+    ///    Reads, writes and claims still run, and so does every call that finds its cell decided or
+    ///    its task done.
     /// 3. Every lease and reservation reports that it is lost, exclusive initializers are dropped,
     ///    and jobs are interrupted. Work that remains gets one more second, and a job's command ten.
     /// 4. Computed values, outcomes and releases are committed while the cluster makes progress,
@@ -561,6 +601,8 @@ impl Network {
     /// node's tasks, sockets or files remain. Handles can still read the values they have, and all
     /// their other operations fail with `NetworkDown`.
     ///
+    /// Drop any call that you no longer poll first, because it may hold a lock or a reservation.
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the shutdown continues. Call this again to wait for its end.
@@ -570,8 +612,10 @@ impl Network {
 
     /// Waits until this node has stopped because it was shut down, its disk failed, its history
     /// diverged, or the cluster removed it. An observer also stops if its cluster was replaced, in
-    /// which case start a new node. [`state`](Self::state) gives the reason. This method is
-    /// cancel safe.
+    /// which case start a new node. [`state`](Self::state) gives the reason.
+    ///
+    /// The process keeps running without its node, so a service should exit with an error when this
+    /// returns unexpectedly, and let its supervisor restart it. This method is cancel safe.
     pub async fn stopped(&self) {
         self.stop_token().cancelled().await;
         // A loop around this call would otherwise never yield.

@@ -60,7 +60,12 @@ pub enum NodeState {
         cause: String,
     },
     /// The voters reject this node, for example because of a wrong secret, a revoked ticket or a
-    /// restored disk. Retrying does not help until an operator has acted.
+    /// restored disk. Retrying does not help until an operator has acted: correct the secret, start
+    /// a new node with a new ticket, or [replace](crate::Network::replace_voter) the voter.
+    ///
+    /// A wrong secret counts as a refusal only once every other voter has rejected it, because a
+    /// stale address that leads to another cluster looks the same. While one voter is unreachable,
+    /// calls such as `get_or_init_exclusive` therefore keep waiting.
     #[non_exhaustive]
     Refused {
         #[doc(hidden)]

@@ -3,6 +3,62 @@
 //!
 //! A node starts every thread that it depends on before it serves, because the process may later be
 //! unable to start one. Further blocking threads only add concurrency.
+//!
+//! # Threads and tasks
+//!
+//! A voter with a data directory starts the four threads of this table, and an observer only the
+//! first two. The other rows are the tokio tasks that last as long as the node or one of its links.
+//! All of them run on the node's thread. Most are named after their functions, so `proposer` is
+//! `run_proposer`. A dash means that the task is not the only writer of any shared state.
+//!
+//! | Thread or task | Woken by | What it alone changes |
+//! |---|---|---|
+//! | **Threads** | | |
+//! | `once-node` | Sockets, timers and the program's requests | The state of the tasks below |
+//! | The blocking pool, which grows on demand | Reads from the disk, long batches to apply, writes of the identity file | - |
+//! | `once-log` (`engine/storage/log/group_commit.rs`) | Queued records, or a test of the disk | The log's segments |
+//! | The state's writer (`engine/raft/blocking.rs`) | A flush, or a step of background work | The redb file, between startup and shutdown |
+//! | **Every node: connections** (`engine/transport`, `engine/peer`) | | |
+//! | The transport's `acceptor` | A QUIC handshake, or the loss of the socket | Which endpoint replaces a lost one |
+//! | The peer layer's `acceptor` | A new connection, which it authenticates | - |
+//! | `dialer`, and one `redial_loop` per voter | A new voter; a lost link, or the end of a backoff | - |
+//! | `serve`, one per link | An incoming request or stream, for which it spawns a task | - |
+//! | **Every node: calls** (`engine/client`, `node/monitor.rs`) | | |
+//! | `requests` | An admitted request, or its response | The set of running requests |
+//! | `subscriber` | An update from a voter, or a change of the watched keys | The watch stream |
+//! | `trial_reads` and, on a voter, `reloads`, in the subscriber's task | A timer, while the subscription has no quorum | - |
+//! | `monitor` | A change of the links, which it reports to the node's state; an outage, which it logs | - |
+//! | **An observer** (`node/start.rs`) | | |
+//! | `observer` | A cluster that turns out to be replaced or split, for which it stops the node | - |
+//! | **A voter, from its start** (`node`, `engine/peer`, `engine/storage/log`) | | |
+//! | `voter` | The steps of bootstrap, after which it starts Raft; a new membership; a fatal condition, for which it stops the node | - |
+//! | `polls` | Every 5 s, to collect the health of all voters | The measured round trip to a quorum |
+//! | `rebind_loop` | About every 2 s, to replace the socket if the transport requests that | - |
+//! | `sync_reports`, one per link to a voter | Every second, to report new records to that witness | - |
+//! | `idle_flush` | Every 500 ms, to fsync the peers' record counts once the log is idle | - |
+//! | `warnings`, `data_dir_check` | Every second and every 5 s, to log slow fsyncs and a deleted directory | - |
+//! | **A voter that runs Raft** (`engine/raft`) | | |
+//! | openraft's core and its replication tasks | Raft messages, proposals, finished fsyncs and its own timer | The term, the vote and the commit index |
+//! | openraft's state machine worker (`state_store.rs`) | Committed entries, or a snapshot | The applied index |
+//! | `proposer` | A queued proposal | The next batch |
+//! | `status_publisher`, `core_monitor` | A change of the core's metrics | `RaftStatus`, and the signal that the core has stopped |
+//! | `election_timer` | The election deadline, at which it starts a pre-vote | - |
+//! | `check_quorum` | A timer, to make a leader without a quorum step down | - |
+//! | `membership_reconciler` | Every 200 ms, to complete changes of the membership on the leader | - |
+//! | `snapshot_policy` | Every second, to trigger snapshots and purge the log | How much log is kept |
+//! | `fill_trigger` | Applied entries, to trigger a snapshot when the memtable fills | - |
+//! | `scrubber` | The end of its pause, to verify more of the state | The result of the last verification |
+//! | **A voter that serves requests** (`engine/server`) | | |
+//! | `read_loop` | A linearizable read | The reads that wait for a read index |
+//! | `contact_monitor` | A change of `RaftStatus`, of the links or of a stall | `LeaderContact`: whether this voter reaches the leader and a quorum |
+//! | `stall_monitor` | Every 500 ms | Whether this voter is stalled |
+//! | `clock_sync` | Every 10 s, a jump of the local clock, or a change of `LeaderContact` | The readings behind the cluster clock |
+//! | `liveness_monitor` | Every 500 ms or a change of `RaftStatus`, to end expired sessions on the leader | - |
+//! | `sweep` | Every 200 ms while this voter leads and expiring maps have entries, to remove those that are due | - |
+//!
+//! Other tasks exist only while they are needed, such as those that renew leases or send a
+//! catch-up. The same holds for the threads that resolve host names. A process that calls the
+//! library from outside tokio also gets one thread for its timers (`executor.rs`).
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -11,7 +11,13 @@
 //!   *search* that all commands share finds it (`search.rs`).
 //!
 //! `stop.rs` has the order of the signals, and `marks.rs` what makes a process an exception.
-//! Without `/proc`, only the command is known, or its process group if it has its own session.
+//! Without `/proc`, only the command is known, or its process group if it has its own session. The
+//! same holds while `/proc` cannot be read. A kernel without `CONFIG_PROC_CHILDREN` makes each walk
+//! read all of `/proc`, so beside thousands of processes only the command is signaled promptly.
+//!
+//! Two cases are attributed wrongly. A subreaper leaves its earlier children alone, as after
+//! `sidecar & exec once run`, but takes an orphan that they leave for a descendant. A worker misses
+//! an orphan that has lost both its session and its variable, as after `setsid -f env -i`.
 //!
 //! Invariants:
 //!

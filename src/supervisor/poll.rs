@@ -9,6 +9,14 @@ use super::tree::Tree;
 
 /// How long the processes of an exited command get to end by themselves, as a log filter does when
 /// it has written the last lines of its input.
+///
+/// It applies after a failure, and in two cases after a success:
+///
+/// - In a job, until they close its output. A filter is therefore not awaited if the script has
+///   redirected all its output, as with `exec >>log 2>&1`.
+/// - Before the exit of a `once` that is PID 1, which ends its container. `once lock` keeps its
+///   lock meanwhile. `once run` records the outcome first, so other callers may see an unfinished
+///   file.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The wait for the process tree's end polls with a backoff, because a worker may wait for a

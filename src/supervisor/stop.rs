@@ -7,6 +7,10 @@
 //!    and has yet to record its outcome and release its lock.
 //! 3. [`RECORD_TIMEOUT`] later, a nested `once` gets SIGKILL too.
 //!
+//! The stop request is a signal and needs no environment variable, so it also works behind `sudo`.
+//! A process still gets a second SIGTERM from a wrapper that forwards signals, such as `timeout` or
+//! `sudo`, and from a nested `once` that is an orphan in a job's process group.
+//!
 //! A walk or search is abandoned when the next phase begins, so it delays no SIGKILL. The first
 //! SIGTERM does follow a walk, because a parent that dies takes the path to its children with it.
 

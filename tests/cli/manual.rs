@@ -17,11 +17,10 @@ use crate::support::once::{Cluster, Lab, NAMES, kill, signal};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
-const PAGES: [&str; 20] = [
+const PAGES: [&str; 19] = [
     "README.md",
     "docs/authorization.md",
     "docs/deploy.md",
-    "docs/edge-cases.md",
     "docs/http.md",
     "docs/jobs.md",
     "docs/kubectl.md",
@@ -50,7 +49,7 @@ const PROGRAMS: [&str; 6] = [
     "start-app",
 ];
 
-fn text(page: &str) -> String {
+pub(super) fn text(page: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).expect("a page")
 }
 
@@ -64,7 +63,7 @@ fn blocks(page: &str) -> Vec<String> {
 
 /// Returns the first code block that contains `part`.
 #[track_caller]
-pub(super) fn block(page: &str, part: &str) -> String {
+fn block(page: &str, part: &str) -> String {
     let found = blocks(page).into_iter().find(|block| block.contains(part));
     found.unwrap_or_else(|| panic!("no block of {page} contains {part:?}"))
 }
@@ -203,7 +202,7 @@ fn three_voters_start_and_run_a_task() {
     shell.run(before);
     for name in ["a", "b", "c"] {
         let line = serve.replace("--voter a", &format!("--voter {name}"));
-        shell.serve(&line.replace("/var/lib/once", name));
+        shell.serve(&line.replace("/var/lib/once/voter", name));
     }
     shell.run(after);
     shell.run(after);
@@ -284,7 +283,7 @@ fn webhook_recipe_records_a_silent_a_verbose_and_an_interrupted_delivery() {
 fn nginx_leaves_a_frozen_voter_and_lets_long_polls_wait() {
     let (cluster, proxy) = (Cluster::start_with("--http 127.0.0.1:0"), free_addr());
     let lab = &cluster.lab;
-    let mut config = block("docs/http.md", "upstream once");
+    let mut config = text("examples/deploy/nginx.conf");
     config = config.replace("server {", &format!("server {{ listen {proxy};"));
     for (host, name) in (1..).zip(NAMES) {
         let addr = addr_of(lab, &format!("{name}.log")).to_string();

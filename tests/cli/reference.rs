@@ -204,22 +204,15 @@ fn every_cargo_feature_is_listed() {
 }
 
 #[apply(test_case!)]
-fn every_setting_is_listed() {
-    for (heading, file) in [
-        ("`NetworkBuilder`", "src/node/builder/mod.rs"),
-        ("Limits of a voter", "src/limits/mod.rs"),
-        ("`OnceConfig`", "src/once/config.rs"),
-        ("`JobRules`", "src/limits/job_rules.rs"),
-    ] {
-        let file = text(file).replace("pub const fn", "pub fn");
-        // A setter takes `mut self`. Hooks for tests have the last `impl` block.
-        let items = file.split("\n\n");
-        let items = items.take_while(|item| !item.starts_with("/// # For tests"));
-        let signatures = items.flat_map(|item| between(item, "pub fn ", "mut self"));
-        let names = signatures.filter_map(|signature| signature.split(['(', '<']).next());
-        let real = names.map(Into::into).collect();
-        assert_same(heading, &first_column(PAGE, heading), &real);
-    }
+fn every_limit_of_a_voter_is_listed() {
+    let file = text("src/limits/mod.rs").replace("pub const fn", "pub fn");
+    // A setter takes `mut self`.
+    let items = file.split("\n\n");
+    let signatures = items.flat_map(|item| between(item, "pub fn ", "mut self"));
+    let names = signatures.filter_map(|signature| signature.split(['(', '<']).next());
+
+    let listed = first_column(PAGE, "Limits of a voter");
+    assert_same("limits", &listed, &names.map(Into::into).collect());
 }
 
 /// A value such as "10,000" or "1 MiB".

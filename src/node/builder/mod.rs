@@ -257,6 +257,10 @@ impl NetworkBuilder {
     /// The timers adapt to slow links and disks, so no hint is required. A higher value sends fewer
     /// heartbeats and tolerates longer pauses from the start, but replaces a dead leader later.
     /// Give all voters the same value.
+    ///
+    /// With the default, the leader sends a heartbeat every 100 ms, and the election timeout is 375
+    /// to 500 ms. After a leader has paused for up to 2 s, as in a VM migration, the timeout rises
+    /// to cover such a pause, and then halves every 10 minutes.
     pub fn round_trip_ms(mut self, ms: u64) -> Self {
         self.timing = Timing::for_round_trip_ms(ms);
         self

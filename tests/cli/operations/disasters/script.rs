@@ -1,4 +1,4 @@
-//! Runs the recovery script of docs/recovery.md, of which only the settings are changed.
+//! Runs `examples/deploy/recover.sh`, of which only the settings are changed.
 //!
 //! `ssh` and `systemctl` are stand-ins on the PATH. The latter passes each request to the test in a
 //! file, so that the voters remain children of the test.
@@ -10,7 +10,7 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use super::hosts::{ALL, DATA_DIR, Hosts};
-use crate::manual::block;
+use crate::manual;
 use crate::support::once::KillOnDrop;
 use crate::support::wait::{Polling, REAL_TIME, SESSION_TIMEOUT};
 
@@ -72,7 +72,7 @@ fn spawn(hosts: &Hosts, edits: &[(&str, &str)]) -> KillOnDrop {
     lab.stub("ssh", SSH);
     lab.stub("systemctl", SYSTEMCTL);
 
-    let mut text = block("docs/recovery.md", "# recover.sh");
+    let mut text = manual::text("examples/deploy/recover.sh");
     let voters = hosts.voters.join(",");
     let settings = [
         ("a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400", &*voters),
