@@ -332,8 +332,8 @@ impl Network {
         tickets::list(self).await
     }
 
-    /// Permanently revokes all tickets with this name. The voters disconnect their holders
-    /// immediately.
+    /// Permanently revokes all tickets with this name. Each voter disconnects their holders when it
+    /// applies the revocation, so one that is partitioned still accepts them.
     ///
     /// # Errors
     ///
