@@ -86,6 +86,9 @@
 //! logs these inside the caller's span, with the store ID. Keys, values and secrets are never
 //! logged.
 //!
+//! iroh opens a span per packet. A node drops those spans unless `iroh=debug` is enabled, provided
+//! that your subscriber is installed first. [`Network::new`] does not filter them.
+//!
 //! [`Network::status`] returns a node's state and its [`Metrics`]. The same metrics go to the
 //! [`metrics`](https://docs.rs/metrics) facade; install your recorder before the node starts.
 
