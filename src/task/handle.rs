@@ -181,6 +181,11 @@ impl Task {
     /// Otherwise the call waits for a quorum, for up to [`wait_at_most`](Self::wait_at_most). It
     /// stops waiting if the voters reject this node.
     ///
+    /// If the action has succeeded on this node, the call tries for 60 s to record that. It then
+    /// returns `Ok` even if the outage continues, and likewise if its ticket was revoked or has
+    /// expired meanwhile. Other replicas may see the task as abandoned, which
+    /// `once resolve NAME --succeeded` corrects.
+    ///
     /// # Errors
     ///
     /// An [`EnsureError`] means that the task has not succeeded or that its outcome is unknown, so

@@ -326,7 +326,8 @@ impl Tasks {
         &self.shared.when
     }
 
-    /// Returns the highest version of the namespace that this node has seen.
+    /// Returns the highest version of the namespace that this node has seen. On a voter, this
+    /// [can block](crate::Once#blocking) like a cell's first read.
     pub fn version(&self) -> Version {
         self.subscription().view().version()
     }

@@ -4,6 +4,10 @@
 //! directly. Every worker observes every job, but only the owner of the blocking run sends the
 //! notification. If that worker dies, the run is either abandoned, which is reported as a failure,
 //! or retried by another worker, which then sends the notification.
+//!
+//! A job that is blocked because every worker is full has no such owner. Its first missed tick is
+//! reported instead, and if no tick is missed within the hour, each worker sends the notification,
+//! all with the same idempotency key.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -68,7 +68,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "IP:PORT", env = "ONCE_BIND")]
     pub(crate) bind: Option<SocketAddr>,
     /// A hint of the round-trip time between voters. The timers adapt without it; a higher value
-    /// means fewer heartbeats and slower failover [default: 25ms]
+    /// means fewer heartbeats and slower failover. The default gives a heartbeat every 100 ms and
+    /// an election timeout of 375 to 500 ms [default: 25ms]
     #[arg(long, value_name = "DURATION", value_parser = duration, env = "ONCE_ROUND_TRIP")]
     pub(crate) round_trip: Option<Duration>,
     /// Maximum concurrent observer connections; each running `once` uses one [default: 1024]

@@ -9,6 +9,23 @@ use clap::Args;
 /// Report which source is the newest, whether their histories conflict, and what choosing each
 /// would lose. No source is changed, and no cluster, ticket or secret is needed. Exit with 0 if the
 /// sources could be compared, even if they conflict.
+///
+/// Cells, entries of maps, tasks and jobs are compared; leases, tickets, failure notifications and
+/// the audit history are not. A source loses an entry of another unless it has the same value or
+/// state, has changed or deleted the entry later, or the entry has expired. A directory may hold
+/// writes that were never acknowledged. Sources with different cluster names are refused.
+///
+/// A source that loses nothing is recommended. If the histories conflict within one cluster ID, the
+/// highest term and then the highest version is recommended, as in a Raft election. That loses only
+/// writes that were never acknowledged, unless a voter has run on a restored disk. Between cluster
+/// IDs, as after a restore or a split brain, the source that loses the fewest entries is
+/// recommended, and clients may have acted on the values that it loses.
+///
+/// The verdict on cells and permanent maps is exact. Tasks and jobs keep only their last state, so
+/// their history is inferred. Two histories may be taken for one if they differ only in the ticks
+/// or edits of a job, or in a task that one of them has deleted. A task may be reported as lost if
+/// it expired after its TTL was shortened, or if a restored cluster deleted it more than 256
+/// operator actions ago.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,6 +1,9 @@
 //! Suspends the command's process tree before Ctrl-Z suspends `once`, which then cannot renew its
 //! lock. The terminal itself stops only the processes of its foreground group that do not ignore
 //! the signal.
+//!
+//! If the lock is lost meanwhile, `fg` kills the process tree without a grace period, although the
+//! processes in the terminal's group run for a few milliseconds first.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -27,7 +27,8 @@ const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(900);
 /// The number of consecutive checks without a quorum after which a long wait reports an outage.
 const OUTAGE_THRESHOLD: u32 = 5;
 
-/// How long an in-doubt claim is retried to learn its result.
+/// How long an in-doubt claim is retried to learn its result. A signal that arrives before the
+/// command starts waits for that too, so that the claim can be released.
 const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long an exiting process may take to release what it holds.
