@@ -8,6 +8,9 @@
 //! A job that is blocked because every worker is full has no such owner. Its first missed tick is
 //! reported instead, and if no tick is missed within the hour, each worker sends the notification,
 //! all with the same idempotency key.
+//!
+//! A worker that restarts can send one notification for the run that it had when it was killed,
+//! although that run has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
