@@ -1,5 +1,5 @@
 //! What a stopping voter does for its cluster: it hands over its leadership, and stays in the
-//! quorum for as long as the work of other nodes needs it. docs/design.md has the diagram.
+//! quorum for as long as the work of other nodes needs it.
 //!
 //! The voter polls the others for their `Standing`, and leaves as soon as those that are ready form
 //! a quorum without it. Voters that decide at the same moment cannot all leave: each has stopped
@@ -8,6 +8,20 @@
 //! Until then it is needed, and also polls all nodes until none has work. It waits for a node that
 //! is not stopping too, because signals do not arrive at the same moment, and a service may finish its
 //! requests before it calls `shutdown`. Such a node may never become idle, so that wait is shorter.
+//!
+//! The stay has these limits:
+//!
+//! - A node's last report stands while its responses are late, but a node that does not respond in
+//!   the first second counts as idle.
+//! - A new observer has dialed only one voter, which alone knows of its work. That voter waits
+//!   until the observer has had time for a second dial, but one that starts later, or is far away
+//!   or overloaded, may have reached only a voter that leaves early.
+//! - A lease alone keeps no voter unless its holder is stopping, because a lease that expires
+//!   repeats no work. The same holds for what an HTTP client holds, because no node knows whether
+//!   that client is stopping. A sole voter treats a `once run` like a lease until its command has
+//!   ended, because that call survives the voter's restart.
+//! - A voter can be ready through the one that stops. If the others cannot reach each other, it
+//!   still leaves, and their work cannot commit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

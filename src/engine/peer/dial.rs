@@ -145,7 +145,8 @@ pub(crate) async fn is_responsive(links: &Links, node: NodeId) -> bool {
 /// take over 1 Mbit/s, and would keep a slow link's queue so long that all of them time out.
 ///
 /// Nothing tells a voter that the link has recovered, so the cap also delays the end of an outage.
-/// It is therefore as low as the number of links allows.
+/// It is therefore as low as the number of links allows: three voters take up to 8 s to reconnect,
+/// and more take up to 32 s, or about a minute if their link stays slow.
 struct Congestion {
     /// The transport's count after the previous dial.
     failed_handshakes: u64,

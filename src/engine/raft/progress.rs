@@ -33,6 +33,10 @@ pub(crate) fn has_unsaved_term(raft: &Raft) -> bool {
 }
 
 /// Returns how long the request with the entry at `index` may take to reach the followers.
+///
+/// A leader whose entries do not arrive gets this much more time before it counts as stalled,
+/// because its link may only be slow: up to 4 s per follower, and as much again for every 64 kB of
+/// a large value. With three voters and a value of 1 MB, that is over two minutes.
 pub(crate) fn replication_time_max(raft: &Raft, index: u64) -> Duration {
     let unsent = raft.log.bytes_after(index.saturating_sub(1));
     let entry = unsent - raft.log.bytes_after(index).min(unsent);

@@ -15,7 +15,7 @@
 //! log that has not returned for [`HANG_TIMEOUT`] therefore counts as work without progress too.
 //!
 //! A stalled voter ends its watch sessions, so that their subscribers move to a voter that learns
-//! of decisions. A stalled leader also steps aside, which is harmless if the others cannot elect
+//! of decisions. A stalled leader also steps down, which is harmless if the others cannot elect
 //! a leader without it.
 
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 //! like any other, because the final fsync does not report the error again.
 //!
 //! Without them, the slowest write in `peers --only tails --events none` took 96 ms instead of
-//! 44 ms (see CONTRIBUTING.md#pacing-rules).
+//! 44 ms (see `storage::state::pacing`).
 
 use std::collections::VecDeque;
 use std::io;

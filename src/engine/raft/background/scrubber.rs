@@ -20,7 +20,7 @@ const BYTES_PER_SECOND: usize = 4 * 1024 * 1024;
 /// apply only to the pause after a pass.
 ///
 /// Without the pause after a step, the slowest write in `peers --only tails --events none` took
-/// 78 ms instead of 44 ms (see CONTRIBUTING.md#pacing-rules).
+/// 78 ms instead of 44 ms (see `storage::state::pacing`).
 const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -187,7 +187,7 @@ async fn trigger_snapshot(raft: &Raft) {
 /// memtable takes the writes during the flush.
 ///
 /// That raises the rate of claims in `peers --only tails` by 20% (see
-/// CONTRIBUTING.md#pacing-rules).
+/// `storage::state::pacing`).
 fn has_many_changes(voter: NodeId, unsaved: Range<u64>, memtable_percent: u64) -> bool {
     // Fibonacci hashing, which needs no state and is the same in every run of a simulation.
     let hash = (voter.as_u64() ^ unsaved.start).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -1,4 +1,4 @@
-//! CheckQuorum: makes a leader that has lost its quorum step aside.
+//! CheckQuorum: makes a leader that has lost its quorum step down.
 //!
 //! A follower honors its leader for as long as heartbeats arrive. If a fault delivers them but
 //! loses the responses, nothing would ever be committed again.
@@ -20,7 +20,8 @@ use crate::id::NodeId;
 const QUORUM_TIMEOUT_LEASES: u32 = 4;
 
 /// The [`quorum_timeout`] while a quorum is linked. With the pings and an election, it still ends
-/// within the default write timeout.
+/// within the default write timeout. A queue that takes the round trip above 3 s therefore makes
+/// the leader step down again and again.
 pub(crate) const LINKED_QUORUM_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Checks the leader's quorum periodically until the voter is dropped.

@@ -1,5 +1,5 @@
 //! Failure detection: when a voter campaigns, how a leader shows that it is alive, and when it
-//! steps aside. These timers replace openraft's single election timeout.
+//! steps down. These timers replace openraft's single election timeout.
 
 pub(super) mod check_quorum;
 pub(super) mod election;

@@ -41,7 +41,7 @@ const PAGE_SLOTS_MAX: usize = 4_096;
 ///
 /// Without the pause, the slowest write during a mass expiry took 196 ms instead of 137 ms, in the
 /// mean of short turns of `peers --only tails --events expiry` (see
-/// CONTRIBUTING.md#pacing-rules).
+/// `storage::state::pacing`).
 const COOLDOWN_FACTOR: u32 = 3;
 
 /// The longest pause between two pages. Full pages then still keep up with 40,000 claims a second.

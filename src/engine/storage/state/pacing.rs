@@ -11,6 +11,22 @@
 //! | during the flush | if the writes outrun it, apply slows down gradually |
 //!
 //! Rows that are being flushed do not count toward the limit, so the memory is at most twice that.
+//!
+//! # Adding a rule
+//!
+//! A rule that paces background work, here or elsewhere, must gain 5% of the rate or a fifth of the
+//! highest latency, and its comment gives the figure. Measure it with the workload `tails` of
+//! benches/peers, switching the rule off and on in turns of 8 to 45 s. Use a map of about a million
+//! entries and an eighth of the usual memtable, so that a flush touches as many pages per key as
+//! with ten million. The figures in the comments are estimates that were taken in this way on the
+//! machine of docs/benchmarks.md.
+//!
+//! A rule that protects a full memtable needs a simulated test instead, because that machine's CPU
+//! cannot outrun a flush. There are two: the sweep's pause above the high-water mark, and the
+//! gradual delay of apply.
+//!
+//! Do not pace a thread by lowering its priority, because a sandbox may kill a process that changes
+//! one.
 
 use std::time::Duration;
 
@@ -26,7 +42,7 @@ const GROWTH_MAX: usize = 3;
 
 /// After a flush, a large state waits for this multiple of its duration before the next one, unless
 /// the memtable fills first. Larger flushes write fewer bytes per key, which raises the rate of
-/// claims in `peers --only tails` by 39% (see CONTRIBUTING.md#pacing-rules).
+/// claims in `peers --only tails` by 39%.
 const COOLDOWN_FACTOR: u32 = 4;
 
 /// The least time of a flush in which new rows may take half of the limit.
