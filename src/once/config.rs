@@ -66,6 +66,20 @@ impl OnceConfig {
     /// </div>
     ///
     /// To change the type under a fixed name, also set the [`encoding`](Self::encoding).
+    ///
+    /// # Pinning the name later, or after a rename
+    ///
+    /// A node logs a warning when it decides or waits on a store ID that also exists under another
+    /// type name. It checks at most 100 decisions a second, so it can miss a conflict.
+    ///
+    /// 1. Run `once cells` with an admin ticket. It lists each decided cell with its store ID and
+    ///    type name. It omits maps, but the warning gives a map's old name as `decided_as`.
+    /// 2. Pass exactly the old name to this method, and deploy that build.
+    ///
+    /// If the store ID is listed under both names, the new cell is already decided too, and the two
+    /// cannot be merged or deleted. Compare their values with `once cells get`, and pin the name of
+    /// the one that you keep. Replicas may have acted on the other value, so check what they have
+    /// done.
     #[must_use]
     pub fn type_name(mut self, name: impl Into<String>) -> Self {
         self.type_name = Some(name.into());

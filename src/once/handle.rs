@@ -75,6 +75,13 @@ use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
 /// Only a quorum can confirm that a cell is empty. Without one, no initializer starts, no
 /// reservation is granted, and [`read_linearizable`](Self::read_linearizable) never returns `None`.
 ///
+/// # Reads after a restart
+///
+/// A voter that restarts without a quorum reads the values on its disk, but only those that it
+/// knows to be committed. It saves that knowledge with its next write, at shutdown, or after ten
+/// idle seconds. If it crashes before that, it cannot read the last value until it reaches a voter
+/// that has applied it, or a quorum has confirmed it again.
+///
 /// # Values that this node cannot decode
 ///
 /// The cell may have been written with another type, either under the same
@@ -352,7 +359,8 @@ where
     ///
     /// Returns the version at which the write was committed, **even if the cell ignored it**. To
     /// learn whether your value won, use [`claim`](Self::claim). After this returns,
-    /// [`read`](Once::read) sees the cell's value through every handle on this node.
+    /// [`read`](Once::read) sees the cell's value through every handle on this node. For handles
+    /// that are opened later, the node remembers its last 8,192 cells and maps, up to 16 MiB.
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -396,7 +404,8 @@ where
     /// [`Claim::Won`]; the others return [`Claim::Lost`] with the winning value.
     ///
     /// A claim that times out may still have won. Retry its [`Pending`] to find out, which returns
-    /// `Won` if it did.
+    /// `Won` if it did. Because this method takes a value or a `Pending`, write `"a".to_string()`
+    /// rather than `"a".into()`.
     ///
     /// If the winner crashes, the cell stays decided and [`decision`](Self::decision) names the
     /// winner, but only the side effects of its action can show whether that ran. Move on to
@@ -738,6 +747,19 @@ where
     ///
     /// If this node knows the value, the call returns it without a message, even during an outage.
     /// Reservations are not reentrant: a second call waits for the caller's own reservation too.
+    ///
+    /// # The limit on reservations
+    ///
+    /// Each reservation or exclusive initializer is a lease, which `once -n raft-once.init locks`
+    /// shows until shortly after its commit. A cluster holds 20,000 of them, and divides them so
+    /// that one busy map cannot stop the others. Without room, `reserve` and exclusive initializers
+    /// wait, and `try_reserve` returns [`ReserveError::Full`].
+    ///
+    /// | Reservations in the cluster | Who gets another |
+    /// |---|---|
+    /// | up to 18,000 | Any caller |
+    /// | 18,000 to 19,000 | Each map may add 250, and so may all cells together |
+    /// | the last 1,000 | Only calls inside an initializer or an action, which may need them to finish |
     ///
     /// # Errors
     ///

@@ -162,6 +162,9 @@ impl When {
     /// Waits until this node has seen the cell at `version` or later. Resolves immediately if it
     /// already has, even after shutdown.
     ///
+    /// To read your write on another node, pass the version that [`write`](crate::Once::write) has
+    /// returned to that node, and wait for it there.
+    ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.

@@ -3,6 +3,9 @@
 //!
 //! The network duplicates a request only within its delay, and never on a stream, so clients also
 //! send late copies of claims that have returned.
+//!
+//! `testing::expiring` checks the history against true simulated time. No entry may end early if at
+//! most one of several voters has a skewed clock, and a late copy must never win.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,10 @@
 //! each other voter a fault that does not end. All nodes may also share a slow link, on which the
 //! quorum sends a burst.
 //!
+//! Each write by the quorum or an observer, and its notification on another node, must finish
+//! within the time that P6 states. A slow link adds 15 s and twice the time that it needs for the
+//! burst. A faulty voter that cannot write for that long must not have been `Serving` throughout.
+//!
 //! - `scenario`: what a seed selects, and how long a client may wait
 //! - `faults`: the faults of the voters outside the quorum
 //! - `clients`: the calls that must be served

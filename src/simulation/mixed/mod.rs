@@ -9,6 +9,9 @@
 //!
 //! Nothing here depends on simulated time, so `mixed_run` plays it in the simulator and `threads`
 //! on real threads and sockets.
+//!
+//! Every third run has the usual faults too. Without a fault, no computed value or lock may be
+//! lost, and at the end of every run nothing may be held, subscribed or queued.
 
 mod caller;
 mod episode;
