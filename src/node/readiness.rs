@@ -4,9 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::health::HealthMonitor;
 use crate::engine::node_state::{Reach, Service, State, StateCell};
 use crate::engine::server::Server;
 use crate::engine::storage::HANG_TIMEOUT;
+use crate::id::NodeId;
 
 /// How long a ready voter may take to apply committed entries, in addition to its leader's latency.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -27,8 +29,8 @@ pub enum ReadinessError {
         cause: String,
     },
     /// This voter lacks committed entries, could not confirm in time that it has them all, or has
-    /// been waiting for an fsync for 10 s. It becomes ready when it has caught up. Do not stop
-    /// another voter before then.
+    /// been waiting for an fsync for 10 s while the others have not. It becomes ready when it has
+    /// caught up. Do not stop another voter before then.
     #[error("{cause}")]
     #[non_exhaustive]
     Behind {
@@ -49,26 +51,36 @@ pub enum ReadinessError {
 }
 
 /// Returns whether the node is serving. A voter must also be connected to a quorum itself, and have
-/// applied all committed entries: while it lags or its disk hangs, stopping another voter is unsafe.
+/// applied all committed entries: while it lags, stopping another voter is unsafe.
 pub(super) async fn is_ready(state: &StateCell, server: Option<&Arc<Server>>) -> bool {
     let Some(server) = server else {
         return state.get().is_ready();
     };
 
-    let reaches_quorum = server.leader_contact().borrow().reaches_quorum;
-    let is_candidate = state.get().is_ready() && reaches_quorum && !has_hung_disk(server);
+    let is_candidate = state.get().is_ready() && server.leader_contact().borrow().reaches_quorum;
     let has_caught_up = is_candidate && server.has_caught_up(CATCH_UP_TIMEOUT).await;
 
     // Read the state again, because it may have changed during the request.
     has_caught_up && state.get().is_ready()
 }
 
-/// Returns whether this voter is not ready because its disk hangs. A sole voter stays ready, because
-/// it still serves reads, and no other voter could take its clients.
-pub(super) fn has_hung_disk(server: &Server) -> bool {
-    let raft = server.raft().filter(|raft| !raft.is_sole_voter());
-    let write_started_at = raft.and_then(|raft| raft.log.write_started_at());
-    write_started_at.is_some_and(|at| at.elapsed() >= HANG_TIMEOUT)
+/// Returns whether this voter's disk hangs while the other voters may form a quorum that can fsync.
+///
+/// Without such a quorum, as on a sole voter or when shared storage stalls, no voter could serve its
+/// clients better. It then stays ready, because it still serves reads.
+pub(super) fn hangs_alone(server: &Server, local_id: NodeId, health: &HealthMonitor) -> bool {
+    let Some(raft) = server.raft() else {
+        return false;
+    };
+    let write_started_at = raft.log.write_started_at();
+    if write_started_at.is_none_or(|at| at.elapsed() < HANG_TIMEOUT) {
+        return false;
+    }
+
+    let reports = health.latest();
+    let is_stalled = |id| reports.get(&id).is_some_and(|it| it.is_disk_stalled);
+    let members = raft.status().borrow().members.clone();
+    members.is_quorum(|id| *id != local_id && !is_stalled(*id))
 }
 
 /// Works like [`is_ready`] for a stopping voter that asks. That voter knows of the entries up to

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 
-use super::readiness::{ReadinessError, has_hung_disk, is_ready};
+use super::readiness::{ReadinessError, hangs_alone, is_ready};
 use super::start::Node;
 use super::status::{is_connected, leader};
 use crate::engine::node_state::{Service, State, StopCause};
@@ -117,9 +117,13 @@ impl NodeState {
 
 /// Implements [`Network::check_readiness`](super::Network::check_readiness).
 pub(super) async fn check_readiness(node: &Node) -> Result<(), ReadinessError> {
-    let checking = is_ready(&node.state, node.server.as_ref());
+    let server = node.server.as_ref();
+    let local_id = node.links.local.id();
+    let has_hung_disk = server.is_some_and(|server| hangs_alone(server, local_id, &node.health));
+
+    let checking = is_ready(&node.state, server);
     let stopped = node.context.shutdown_token();
-    if stopped.run_until_cancelled(checking).await == Some(true) {
+    if !has_hung_disk && stopped.run_until_cancelled(checking).await == Some(true) {
         return Ok(());
     }
 
@@ -129,7 +133,7 @@ pub(super) async fn check_readiness(node: &Node) -> Result<(), ReadinessError> {
             ReadinessError::Faulty { cause }
         }
         State::Draining(..) | State::Stopped(_) => ReadinessError::Stopping,
-        State::Running(_) if node.server.as_deref().is_some_and(has_hung_disk) => {
+        State::Running(_) if has_hung_disk => {
             let cause =
                 "its disk hangs: an fsync has not returned; do not stop another voter".into();
             ReadinessError::Behind { cause }

@@ -415,7 +415,7 @@ impl Raft {
     }
 
     /// Returns whether the cluster has a single voter, which is its own quorum.
-    pub(crate) fn is_sole_voter(&self) -> bool {
+    fn is_sole_voter(&self) -> bool {
         let status = self.status.borrow();
         status.members.voters.iter().all(|voters| voters.len() == 1)
     }

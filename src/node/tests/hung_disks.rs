@@ -241,7 +241,7 @@ async fn slow_disks_do_not_delay_a_rolling_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn disks_that_stall_together_cause_no_election() {
+async fn disks_that_stall_together_cause_no_election_and_leave_all_voters_ready() {
     for seconds in [6, 11, 12, 30] {
         let voters = TunedCluster::voters("abc").await;
         let terms = || ['a', 'b', 'c'].map(|name| voters.node(name).status().term);
@@ -252,14 +252,16 @@ async fn disks_that_stall_together_cause_no_election() {
             .for_each(|name| voters.disk(name).hold_syncs());
         let cell = Once::<u64>::writer(voters.node('a'), "stalled");
         let _ = tokio::join!(cell.write(1), sleep(seconds * SECOND));
+        for name in "abc".chars() {
+            let readiness = voters.node(name).check_readiness().await;
+            assert_eq!(readiness, Ok(()), "{seconds} s");
+        }
+
         "abc"
             .chars()
             .for_each(|name| voters.disk(name).release_syncs());
 
         sleep(5 * SECOND).await;
         assert_eq!(terms(), before, "{seconds} s");
-        for name in "abc".chars() {
-            assert_eq!(voters.node(name).check_readiness().await, Ok(()));
-        }
     }
 }
