@@ -9,13 +9,14 @@
 //! the slowest link needs, up to half of its caller's.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::peer::{Links, is_responsive};
 use crate::engine::protocol::{HOPS_MAX, RequestBody};
@@ -32,6 +33,10 @@ const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A command above this size is large: it needs more than one packet.
 const SMALL_BYTES_MAX: usize = 1_024;
+
+fn is_large(body: &RequestBody) -> bool {
+    matches!(body, RequestBody::Commit(command) if command.len() > SMALL_BYTES_MAX)
+}
 
 /// Returns how long a command's bytes take on the slowest link, which they cross for each hop and
 /// again for the followers. A copy that is sent earlier may only double that load.
@@ -83,19 +88,28 @@ impl Hedging {
             return sleep(STEP_TIMEOUT).await;
         }
 
-        let is_large =
-            matches!(body, RequestBody::Commit(command) if command.len() > SMALL_BYTES_MAX);
+        let late = self.wait_until_late(voter, body, sent_at);
+        if !is_large(body) {
+            return late.await;
+        }
 
+        // A large command can have a stream of its own, which small ones overtake, and only the path
+        // to this voter may be slow. Always leave time for a copy.
+        let link_time = slow_link_time(body).min((deadline - sent_at) / 2);
+        let _ = timeout_at(sent_at + STEP_TIMEOUT + link_time, late).await;
+    }
+
+    /// Waits until `voter` seems dead, or has made no progress for a while.
+    async fn wait_until_late(&self, voter: NodeId, body: &RequestBody, sent_at: Instant) {
         let mut waiting_since = sent_at;
         loop {
             let ping_at = waiting_since + PING_DELAY + body.transfer_time();
             sleep_until(ping_at).await;
             if self.has_responded_since(voter, waiting_since).await {
                 sleep_until(ping_at + STEP_TIMEOUT).await;
-            } else if is_large && !self.has_another_responded(voter, waiting_since).await {
-                // Leave time for a copy, because the link may not be the only cause.
-                let link_time = slow_link_time(body).min((deadline - sent_at) / 2);
-                sleep_until(sent_at + STEP_TIMEOUT + link_time).await;
+            } else if is_large(body) && !self.has_another_responded(voter, waiting_since).await {
+                // The link is full, so a missed ping proves nothing.
+                return pending().await;
             }
 
             // Commands are served in order, so this one's turn will come as long as the voter

@@ -193,6 +193,21 @@ async fn observer_hedges_a_large_write_in_time_if_the_leader_responds_only_to_pi
 
     let cell = Once::<String>::writer(&observer, "large");
     cell.write("x".repeat(200_000)).await.unwrap();
+
+    // Small writes that overtake a large one must not keep it waiting.
+    let small_writes = async {
+        for number in 0.. {
+            let small = Once::<u64>::writer(&observer, format!("small {number}"));
+            small.write(1).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let cell = Once::<String>::writer(&observer, "overtaken");
+    tokio::select! {
+        biased;
+        () = small_writes => {}
+        written = cell.write("x".repeat(20_000)) => assert!(written.is_ok()),
+    }
 }
 
 #[tokio::test(start_paused = true)]
