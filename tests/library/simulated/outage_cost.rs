@@ -35,7 +35,7 @@ async fn start_waiting(cluster: &Cluster, observers: u64, cells: u64) -> JoinSet
 
         waiting.spawn(async move {
             join_all(cells.iter().map(Once::wait)).await;
-            std::future::pending().await
+            std::future::pending::<()>().await;
         });
     }
     waiting

@@ -178,18 +178,19 @@ impl Wire {
             (LargeLoss::BlocksConnection, _) => self.kill_link(net, id),
             (LargeLoss::BlocksStream, &Message::Piece { stream, .. }) => {
                 net.blocked_streams.insert((id, stream));
-
-                let this = self.clone();
-                spawn(async move {
-                    tokio::time::sleep(BLOCKED_STREAM_TIMEOUT).await;
-                    let mut net = this.lock();
-                    if net.blocked_streams.remove(&(id, stream)) {
-                        this.kill_link(&mut net, id);
-                    }
-                });
+                spawn(self.clone().time_out_if_blocked(id, stream));
             }
             // The caller of a single request gives up and resets it before that timeout.
             (LargeLoss::BlocksStream, _) => {}
+        }
+    }
+
+    async fn time_out_if_blocked(self, id: u64, stream: StreamId) {
+        tokio::time::sleep(BLOCKED_STREAM_TIMEOUT).await;
+
+        let mut net = self.lock();
+        if net.blocked_streams.remove(&(id, stream)) {
+            self.kill_link(&mut net, id);
         }
     }
 
