@@ -22,6 +22,10 @@ use tokio::time::{Instant, timeout_at};
 const BURST_TIMEOUT: Duration = Duration::from_secs(1);
 const OVERLOAD_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// After a gap this long between two responses, the backlog gets its time anew. It is below
+/// `BURST_TIMEOUT`, because an election that just fits into that would leave no time to drain.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+
 /// Why a request did not pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GateError {
@@ -55,9 +59,8 @@ struct State {
 }
 
 impl State {
-    fn is_progressing(&self, now: Instant) -> bool {
-        self.last_progress_at
-            .is_some_and(|at| now - at < BURST_TIMEOUT)
+    fn has_progressed_within(&self, limit: Duration, now: Instant) -> bool {
+        self.last_progress_at.is_some_and(|at| now - at < limit)
     }
 }
 
@@ -128,7 +131,7 @@ impl Gate {
         let now = Instant::now();
         let may_wait = now < deadline && state.queue.len() <= self.stalled_max;
 
-        if !state.is_progressing(now) {
+        if !state.has_progressed_within(BURST_TIMEOUT, now) {
             return if may_wait {
                 Ok(now + BURST_TIMEOUT)
             } else {
@@ -148,7 +151,7 @@ impl Pass {
     pub(super) fn finish(self) {
         let mut state = lock(&self.gate.state);
         let now = Instant::now();
-        if !state.is_progressing(now) {
+        if !state.has_progressed_within(PAUSE_MIN, now) {
             state.resumed_at.get_or_insert(now);
         }
         state.last_progress_at = Some(now);
@@ -265,13 +268,16 @@ mod tests {
     }
 
     /// Sends `per_second` requests for six seconds to a gate that admits ten at a time. Each takes
-    /// `work`, which starts no earlier than the end of the stall. Returns each result and wait.
+    /// `work`, which starts no earlier than the end of the stall. The gate has served a request just
+    /// before. Returns each result and wait.
     async fn load_with_stall(
         per_second: u32,
         work: Duration,
         stall: Duration,
     ) -> Vec<(Result<(), GateError>, Duration)> {
         let gate = Gate::new(|| 10, usize::MAX);
+        gate.enter(Instant::now()).await.unwrap().finish();
+
         let stall_ends_at = Instant::now() + stall;
         let arrive = |n| {
             let gate = gate.clone();
@@ -299,6 +305,14 @@ mod tests {
             let refused = results.iter().filter(|(result, _)| result.is_err());
             assert_eq!(refused.count(), 0, "{stall:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlog_of_a_stall_of_almost_a_second_is_served_whole() {
+        // The gate serves 200 a second, so the backlog needs most of another second.
+        let results = load_with_stall(100, SECOND / 20, SECOND * 94 / 100).await;
+        let refused = results.iter().filter(|(result, _)| result.is_err());
+        assert_eq!(refused.count(), 0);
     }
 
     #[tokio::test(start_paused = true)]
