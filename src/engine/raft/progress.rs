@@ -46,8 +46,12 @@ pub(crate) fn replication_time_max(raft: &Raft, index: u64) -> Duration {
     Duration::from_secs(request * followers as u64) / BANDWIDTH_MIN
 }
 
+/// Makes this voter let the others campaign first for a while.
+pub(crate) fn defer_campaigns(raft: &Raft) {
+    raft.election.on_stalled();
+}
+
 /// Lets the other voters elect a new leader, unless `recovery` resolves first.
 pub(crate) async fn step_aside_until(raft: &Raft, recovery: impl Future) {
-    raft.election.on_stalled();
     step_aside(&raft.gate, raft.timing, recovery).await;
 }

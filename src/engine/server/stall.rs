@@ -32,7 +32,8 @@ use super::{STEP_TIMEOUT, Server, backpressure};
 use crate::engine::peer::Links;
 use crate::engine::raft::Raft;
 use crate::engine::raft::progress::{
-    applied_index, has_unsaved_term, known_commit_index, replication_time_max, step_aside_until,
+    applied_index, defer_campaigns, has_unsaved_term, known_commit_index, replication_time_max,
+    step_aside_until,
 };
 use crate::engine::storage::HANG_TIMEOUT;
 use crate::id::NodeId;
@@ -175,6 +176,12 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
         {
             is_stalled.send_replace(true);
             if is_leader {
+                // A voter whose log still hangs cannot save a vote, and one whose log has recovered
+                // may be needed as a successor.
+                if matches!(current.target, Target::Apply(_)) {
+                    defer_campaigns(raft);
+                }
+
                 tracing::warn!(
                     "this leader completes no commands or no fsync although another voter is \
                      healthy, and lets the others elect a new one if they can; check its disk, its \

@@ -108,6 +108,24 @@ async fn leader_with_a_hung_disk_leaves_before_a_write_fails() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_whose_disk_has_recovered_can_succeed_the_next_one_that_hangs() {
+    let voters = TunedCluster::voters("abc").await;
+
+    for round in 0..3 {
+        let (leader, others) = voters.roles().await;
+        voters.disk(leader).hold_syncs();
+        write(voters.node(others[0]), &format!("round {round}")).await;
+
+        sleep(12 * SECOND).await;
+        let mut others = others.iter().map(|name| voters.server(*name).raft());
+        assert!(others.any(|raft| raft.unwrap().is_leader()), "{round}");
+
+        voters.disk(leader).release_syncs();
+        sleep(2 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn voter_is_not_ready_while_its_disk_hangs() {
     for is_leader in [true, false] {
         let voters = TunedCluster::voters("abc").await;
