@@ -1,35 +1,44 @@
-//! Ports of 127.0.0.1 that are currently free.
+//! Ports of 127.0.0.1 that stay free until a server binds them.
+//!
+//! A port that the kernel has chosen can become the source port of any connection before its server
+//! has started, or while that server restarts. These come from below the kernel's own range instead,
+//! and a process takes them in turn.
 
-use std::net::{TcpListener, UdpSocket};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+
+/// Linux chooses its ports from 32,768 on by default, and other systems from 49,152.
+const PORTS: Range<u16> = 10_000..32_768;
+
+/// It starts at random, so that concurrent benchmarks are unlikely to try the same ports.
+static NEXT_INDEX: LazyLock<AtomicUsize> =
+    LazyLock::new(|| AtomicUsize::new(rand::random_range(0..PORTS.len())));
 
 pub fn free_tcp<const N: usize>() -> Result<[u16; N]> {
-    let bind = || {
-        let socket = TcpListener::bind("127.0.0.1:0")?;
-        let port = socket.local_addr()?.port();
-        Ok((socket, port))
-    };
-    free(bind)
+    free(|address| TcpListener::bind(address).map(drop))
 }
 
 pub fn free_udp<const N: usize>() -> Result<[u16; N]> {
-    let bind = || {
-        let socket = UdpSocket::bind("127.0.0.1:0")?;
-        let port = socket.local_addr()?.port();
-        Ok((socket, port))
-    };
-    free(bind)
+    free(|address| UdpSocket::bind(address).map(drop))
 }
 
-/// All are bound before any is released, so that no two are the same.
-fn free<S, const N: usize>(bind: impl Fn() -> Result<(S, u16)>) -> Result<[u16; N]> {
-    let mut sockets = Vec::new();
+fn free<const N: usize>(bind: fn(SocketAddr) -> io::Result<()>) -> Result<[u16; N]> {
     let mut ports = [0; N];
     for slot in &mut ports {
-        let (socket, port) = bind()?;
-        sockets.push(socket);
-        *slot = port;
+        let mut candidates = std::iter::repeat_with(next_port).take(PORTS.len());
+        *slot = candidates
+            .find(|port| bind((Ipv4Addr::LOCALHOST, *port).into()).is_ok())
+            .with_context(|| format!("no port in {PORTS:?} can be bound on 127.0.0.1"))?;
     }
     Ok(ports)
+}
+
+fn next_port() -> u16 {
+    let index = NEXT_INDEX.fetch_add(1, Ordering::Relaxed) % PORTS.len();
+    PORTS.start + index as u16
 }
