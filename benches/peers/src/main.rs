@@ -221,6 +221,7 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "steady" => workloads::steady::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
         "failover" => workloads::failover::measure(run).await,
+        "outage" => workloads::outage::measure(run).await,
         "reads" => workloads::reads::measure(run).await,
         _ => bail!("{workload}: no such workload"),
     }

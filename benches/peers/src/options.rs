@@ -14,8 +14,8 @@ Measures raft-once beside etcd, hiqlite and Redis on this machine, and prints Ma
 
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
-  --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, expiring,
-                   idempotency, overload, concurrency, steady, tails, claims, reads
+  --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, outage,
+                   expiring, idempotency, overload, concurrency, steady, tails, claims, reads
                    [default: all but steady and tails]
   --out DIR        Also save the report as DIR/benchmarks.md
   --baseline FILE  Instead, compare CPU per claim in loopback and zone with another build of this

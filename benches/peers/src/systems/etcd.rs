@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use etcd_client::{
-    Client, Compare, CompareOp, ConnectOptions, KvClient, LockOptions, PutOptions, Txn, TxnOp,
+    Client, Compare, CompareOp, ConnectOptions, GetOptions, KvClient, LockOptions, PutOptions, Txn,
+    TxnOp,
 };
 use futures::FutureExt;
 use hyper::Request;
@@ -34,6 +35,15 @@ pub enum Leases {
     PerKey,
     /// All keys of a measurement expire together.
     Shared,
+}
+
+/// The kinds of read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Consistency {
+    /// The default, which a quorum confirms.
+    Linearizable,
+    /// One member responds from its own state, which may be stale.
+    Serializable,
 }
 
 pub struct Etcd {
@@ -318,6 +328,23 @@ impl Etcd {
             file.write_all(piece.blob()).await?;
         }
         Ok(file.sync_all().await?)
+    }
+
+    /// Reads a numbered key over a new connection to member `n`, and returns whether it has a value.
+    pub async fn connect_and_read(
+        &self,
+        n: usize,
+        number: u64,
+        consistency: Consistency,
+    ) -> Result<bool> {
+        let options = match consistency {
+            Consistency::Linearizable => GetOptions::new(),
+            Consistency::Serializable => GetOptions::new().with_serializable(),
+        };
+
+        let mut client = self.members[n].connect().await?;
+        let response = client.get(numbered_key(number), Some(options)).await?;
+        Ok(!response.kvs().is_empty())
     }
 
     /// Writes every key of `load`, or fails.

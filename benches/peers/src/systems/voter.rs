@@ -79,6 +79,10 @@ impl Voter {
                 Ok(String::new())
             }
             ["leads"] => Ok(ours::leads_in_term(&self.network).to_string()),
+            ["applied", number] => {
+                ours::cell(&self.network, number.parse()?).wait().await?;
+                Ok(String::new())
+            }
             ["claim", store, ref load @ ..] => {
                 let samples = claim(&self.network, store.parse()?, Load::from_words(load)?).await?;
                 Ok(samples.to_line())

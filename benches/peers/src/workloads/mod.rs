@@ -9,6 +9,7 @@ pub mod footprint;
 pub mod http;
 pub mod idempotency;
 pub mod native;
+pub mod outage;
 pub mod overload;
 pub mod reads;
 pub mod steady;
@@ -21,12 +22,13 @@ use crate::format;
 use crate::systems::{ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 13] = [
+pub const ALL: [(&str, &[&str]); 14] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
     ("footprint", &[OURS, ETCD]),
     ("failover", &[OURS, ETCD]),
+    ("outage", &[OURS, ETCD]),
     ("overload", &[OURS, ETCD]),
     ("concurrency", &[OURS]),
     ("expiring", &[OURS, ETCD, REDIS]),
