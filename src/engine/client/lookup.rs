@@ -13,6 +13,8 @@
 //! - A lookup only ever adds a record to a view. A response without one is discarded, because the
 //!   voter may have missed the decision.
 //! - No queue exists while the subscription has a quorum, so a healthy cluster gets no lookups.
+//! - No lookup is sent while a configured voter is known to belong to another cluster, because only
+//!   a quorum shows which of the two is current.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use super::lookup_queues::Queue;
 use super::reload::RELOAD_INTERVAL;
 use crate::backoff::Backoff;
 use crate::engine::node_state::State;
+use crate::engine::peer::wait_for_split_brain_resolution;
 use crate::engine::protocol::{AsOf, HOPS_MAX, Request, RequestBody, Response, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::id::{NodeId, Version};
@@ -122,6 +125,8 @@ async fn serve_queue(client: &Client, voter: NodeId, queue: &Queue<'_>) {
     let mut backoff = LOOKUP_BACKOFF;
     loop {
         let key = queue.pop().await;
+        wait_for_split_brain_resolution(&client.links, |_| ()).await;
+
         let Some(view) = client.views.get(&key).filter(|view| view.needs_lookup()) else {
             continue;
         };

@@ -186,6 +186,35 @@ async fn restored_voter_stops_when_old_cluster_returns() {
     assert!(raft(&restored).is_none());
 }
 
+/// One machine has started a new cluster, and one voter of the old cluster returns.
+#[tokio::test(start_paused = true)]
+async fn single_voter_provides_no_value_while_another_cluster_is_in_reach() {
+    let mut cluster = SimCluster::voters(1, "abc").await;
+    cluster.write('c', "cell", 1).await;
+    sleep(Duration::from_secs(30)).await;
+    "abc".chars().for_each(|name| cluster.kill(name));
+
+    cluster.disks.remove(&'a');
+    cluster.start('a', "a").await;
+    cluster.ready('a').await;
+    cluster.write('a', "cell", 2).await;
+    cluster.start('c', "abc").await;
+
+    // Each observer joins the cluster that it reaches first.
+    for _ in 0..10 {
+        let observer = join(&cluster, "abc").await;
+        let cell = Once::<u64>::writer(&observer, "cell");
+        let read = cell.read_linearizable().await;
+        assert!(read.is_err(), "{read:?}");
+        observer.shutdown().await;
+    }
+
+    cluster.kill('a');
+    let observer = join(&cluster, "abc").await;
+    let cell = Once::<u64>::writer(&observer, "cell");
+    assert_eq!(cell.read_linearizable().await.unwrap(), Some(1));
+}
+
 #[tokio::test(start_paused = true)]
 async fn observer_stops_when_its_network_was_replaced() {
     let mut cluster = SimCluster::voters(1, "abc").await;
