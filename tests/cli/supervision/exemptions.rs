@@ -80,6 +80,22 @@ fn setsid_keeps_its_exit_code_where_a_service_gets_its_own_session() {
 }
 
 #[apply(test_case!)]
+fn setsid_puts_the_service_of_a_job_in_the_background() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    lab.stub("worker", WORKER);
+    let work = "#!/bin/sh
+        bin/once exempt -- setsid bin/worker > /dev/null 2>&1
+        until [ -s workers ]; do sleep 0.01; done";
+    lab.stub("work", work);
+
+    run_job(lab, "job", json!({}));
+    wait_for_status(lab, "job", "SUCCESS");
+    assert_eq!(running_workers(lab).len(), 1);
+    end_services(lab);
+}
+
+#[apply(test_case!)]
 fn missing_interpreter_is_named_as_a_cause() {
     let lab = Lab::new();
     let failed = lab.script(r"printf '#!/bin/sh\r\n' > db; chmod +x db; once exempt -- ./db");

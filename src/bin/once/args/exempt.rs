@@ -17,8 +17,8 @@ use clap::Args;
 /// The daemon inherits only the standard streams, so it does not keep a local lock. In a task or
 /// under a lock, it keeps its session, so Ctrl-C and Ctrl-Z reach it unless you add `setsid`. It
 /// gets its own session in a job, and wherever it has neither a terminal nor the variables of a
-/// surrounding `once`. If `setsid` then runs behind another program, as in `env A=1 setsid`, it
-/// needs `--wait` to return the exit code.
+/// surrounding `once`. In a job, `setsid` therefore forks, and needs `--wait` to return the exit
+/// code. In the other case, it does so only behind another program, as in `env A=1 setsid`.
 ///
 /// A `once` in the daemon waits for the surrounding task or lock like any other caller, so the
 /// surrounding command must not wait for that `once`.

@@ -33,10 +33,8 @@ pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
 
     // Leave the process group, because a worker signals its command's whole group. `setsid` fails
     // only in a group leader, which is either outside the command's group already or is the command
-    // itself. setsid(1) leaves the group anyway, and as a group leader it would fork and lose its
-    // command's exit code.
-    let is_setsid = Path::new(program).ends_with("setsid");
-    if may_be_in_job() && !is_setsid {
+    // itself.
+    if needs_own_session(Path::new(program)) {
         let _ = setsid();
     }
 
@@ -62,11 +60,17 @@ pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
     ))
 }
 
-/// Returns whether this process may be part of a job. Elsewhere it keeps its session: a prompt needs
-/// the terminal, and a group leader cannot call `setsid`, which makes setsid(1) fork.
-fn may_be_in_job() -> bool {
+/// Returns whether `program` must get its own session, because it may be part of a job. Elsewhere it
+/// keeps the session, whose terminal a prompt needs.
+fn needs_own_session(program: &Path) -> bool {
     if std::env::var_os(MARKER_ENV).is_some() {
         return true;
+    }
+
+    // setsid(1) leaves the group anyway, and as a group leader it would fork and lose its command's
+    // exit code. Only the scripts of jobs have always been able to rely on that fork.
+    if program.ends_with("setsid") {
+        return false;
     }
 
     // `sudo` removes the variables of jobs, tasks and locks alike, but a job never has a terminal.
