@@ -18,8 +18,7 @@
 //!   or overloaded, may have reached only a voter that leaves early.
 //! - A lease alone keeps no voter unless its holder is stopping, because a lease that expires
 //!   repeats no work. The same holds for what an HTTP client holds, because no node knows whether
-//!   that client is stopping. A sole voter treats a `once run` like a lease until its command has
-//!   ended, because that call survives the voter's restart.
+//!   that client is stopping.
 //! - A voter can be ready through the one that stops. If the others cannot reach each other, it
 //!   still leaves, and their work cannot commit.
 

@@ -78,21 +78,20 @@ fn only_a_voter_that_the_quorum_needs_stays_for_a_stopping_caller() {
 }
 
 #[apply(test_case!)]
-fn sole_voter_does_not_stay_for_a_run_which_survives_its_restart() {
+fn sole_voter_stays_for_a_run_whose_signal_comes_later() {
     let mut voter = Voter::start("exec 2> log", "");
     let lab = voter.lab.clone();
     let caller = lab.start_line("run backup -- echo > started; until_go");
     lab.until_written("started");
 
     signal(&voter.process, Signal::SIGTERM);
-    until("the voter exits", || voter.process.try_wait().unwrap());
-    let log = lab.lines("log").concat();
+    until("the voter stays", || {
+        lab.lines("log").concat().contains(STAYS)
+    });
+    signal(&caller, Signal::SIGTERM);
 
-    fs::write(lab.path("go"), "").unwrap();
-    voter.restart();
-    ended(caller).expect(0);
-    assert_eq!(lab.state_of("backup"), "succeeded");
-    assert!(!log.contains(STAYS), "{log}");
+    ended(caller).expect(143);
+    until("the voter exits", || voter.process.try_wait().unwrap());
 }
 
 #[apply(test_case!)]

@@ -528,8 +528,6 @@ impl Runner<'_> {
         outcome: Outcome,
     ) -> (Result<Status, CliError>, bool) {
         let store = self.store;
-        let _recording = store.network().map(CommandGuard::for_outcome);
-
         let stop = CancellationToken::new();
         let record_timeout = self.args.record_within;
         let record = store.record(&self.name, claim, outcome, record_timeout, &stop);
