@@ -103,6 +103,26 @@ async fn retry_after_a_shutdown_waits_no_longer_than_after_a_crash() {
     }
 }
 
+/// The job would fail if its last attempt started on a worker that the rollout has yet to stop.
+#[tokio::test(start_paused = true)]
+async fn last_retry_keeps_its_delay_after_a_shutdown() {
+    let cluster = start_cluster(5).await;
+    let _first = HangingWorkers::start_on(&cluster, 0..1);
+    let operator = jobs(cluster.node('b'));
+    let mut job = every("1m", "AT_LEAST_ONCE");
+    job["retryDelay"] = "40s".into();
+    job["maxRetryCount"] = 1.into();
+    apply(&operator, job).await;
+    sleep(65 * SECOND).await;
+
+    let next = HangingWorkers::start_on(&cluster, 1..3);
+    cluster.node('a').shutdown().await;
+    sleep(39 * SECOND).await;
+    assert_eq!(next.started(), 0);
+    sleep(3 * SECOND).await;
+    assert_eq!(next.started(), 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn worker_that_is_no_longer_polled_does_not_delay_the_shutdown() {
     let cluster = start_cluster(2).await;

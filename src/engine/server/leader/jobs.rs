@@ -313,7 +313,9 @@ impl JobLeader<'_> {
 
         // A shutdown is no fault of the job, so its retry waits no longer than after a crash. An
         // immediate one would start on the worker that a rollout stops next, and use up an attempt.
-        if is_shutdown(&end.result) {
+        // That can still happen, so the last retry keeps its delay, which may outlast the rollout.
+        let is_last_retry = failed.attempt >= job.retries();
+        if is_shutdown(&end.result) && !is_last_retry {
             backoff = backoff.min(LIVENESS_TIMEOUT);
         }
 
