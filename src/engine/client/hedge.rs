@@ -4,9 +4,10 @@
 //! request pings the voter. It must stay with a voter that is merely busy, because the copy would
 //! only add load on the same leader. Late requests come in bursts, so they share their pings.
 //!
-//! On a full link all pings are late, and each copy of a large command would cross that link to
-//! every follower. If no voter responds to a ping, such a command therefore first gets the time that
-//! the slowest link needs, up to half of its caller's.
+//! A large command may be late only because its link is busy, and each copy would cross that link to
+//! every follower. It therefore first gets the time that the slowest link needs, up to half of its
+//! caller's, unless there is evidence against the voter: it misses a ping that another responds to,
+//! or it responds but cannot reach a quorum.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -19,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::peer::{Links, is_responsive};
-use crate::engine::protocol::{HOPS_MAX, RequestBody};
+use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
 use crate::engine::raft::BANDWIDTH_MIN;
 use crate::engine::server::STEP_TIMEOUT;
 use crate::id::NodeId;
@@ -53,8 +54,34 @@ pub(super) struct Hedging {
     links: Arc<Links>,
     /// The voter that last served a command, and when.
     last_commit: Mutex<Option<(NodeId, Instant)>>,
-    /// The latest ping of each voter.
-    pings: Mutex<BTreeMap<NodeId, Ping>>,
+    /// The latest ping of each voter and kind.
+    pings: Mutex<BTreeMap<(NodeId, PingKind), Ping>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PingKind {
+    /// The voter itself responds.
+    Voter,
+    /// A ReadIndex, which takes the route of a command and needs a quorum, but is small.
+    Quorum,
+}
+
+impl PingKind {
+    /// Sends a ping of this kind, and returns whether the response arrives in time.
+    async fn send(self, links: &Links, voter: NodeId) -> bool {
+        match self {
+            Self::Voter => timeout(PING_TIMEOUT, is_responsive(links, voter)).await == Ok(true),
+            Self::Quorum => {
+                let deadline = Instant::now() + STEP_TIMEOUT;
+                let request = Request::new(RequestBody::ReadIndex, HOPS_MAX, deadline);
+                let Ok(Ok(frame)) = timeout_at(deadline, links.call(voter, request.encode())).await
+                else {
+                    return false;
+                };
+                matches!(Response::decode(&frame), Ok(Response::ReadIndex(_)))
+            }
+        }
+    }
 }
 
 struct Ping {
@@ -105,8 +132,16 @@ impl Hedging {
         loop {
             let ping_at = waiting_since + PING_DELAY + body.transfer_time();
             sleep_until(ping_at).await;
-            if self.has_responded_since(voter, waiting_since).await {
+
+            let responds = |kind| self.has_responded_since(voter, kind, waiting_since);
+            if responds(PingKind::Voter).await {
+                let has_quorum = is_large(body) && responds(PingKind::Quorum).await;
                 sleep_until(ping_at + STEP_TIMEOUT).await;
+
+                if has_quorum {
+                    waiting_since = Instant::now();
+                    continue;
+                }
             } else if is_large(body) && !self.has_another_responded(voter, waiting_since).await {
                 // The link is full, so a missed ping proves nothing.
                 return pending().await;
@@ -130,21 +165,26 @@ impl Hedging {
         let mut others = self.links.linked_voters();
         others.retain(|other| *other != voter);
 
-        let pings = others.iter().map(|id| self.has_responded_since(*id, since));
-        join_all(pings).await.contains(&true)
+        let responds = |id| self.has_responded_since(id, PingKind::Voter, since);
+        join_all(others.into_iter().map(responds))
+            .await
+            .contains(&true)
     }
 
     /// Returns whether the voter responds to a ping that was sent after `since`.
-    async fn has_responded_since(&self, voter: NodeId, since: Instant) -> bool {
-        let mut ping = self.ping(voter, since);
+    async fn has_responded_since(&self, voter: NodeId, kind: PingKind, since: Instant) -> bool {
+        let mut ping = self.ping(voter, kind, since);
         let result = ping.wait_for(Option::is_some).await;
         result.is_ok_and(|has_responded| *has_responded == Some(true))
     }
 
     /// Returns the result of a ping that was sent after `since`, and sends one if there is none.
-    fn ping(&self, voter: NodeId, since: Instant) -> watch::Receiver<Option<bool>> {
+    fn ping(&self, voter: NodeId, kind: PingKind, since: Instant) -> watch::Receiver<Option<bool>> {
         let mut pings = lock(&self.pings);
-        if let Some(ping) = pings.get(&voter).filter(|ping| ping.sent_at > since) {
+        if let Some(ping) = pings
+            .get(&(voter, kind))
+            .filter(|ping| ping.sent_at > since)
+        {
             return ping.result.clone();
         }
 
@@ -152,13 +192,12 @@ impl Hedging {
         let sent_at = Instant::now();
         let result = rx.clone();
         pings.retain(|_, ping| sent_at - ping.sent_at < STEP_TIMEOUT);
-        pings.insert(voter, Ping { sent_at, result });
+        pings.insert((voter, kind), Ping { sent_at, result });
         drop(pings);
 
         let links = self.links.clone();
         self.links.context.spawn(async move {
-            let ping = timeout(PING_TIMEOUT, is_responsive(&links, voter).boxed()).await;
-            tx.send_replace(Some(ping == Ok(true)));
+            tx.send_replace(Some(kind.send(&links, voter).boxed().await));
         });
         rx
     }

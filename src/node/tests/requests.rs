@@ -302,3 +302,35 @@ async fn observer_sends_no_copies_of_a_burst_through_a_full_link() {
     let logged = last_index() - before;
     assert!(confirmed > 10 && logged < VALUES, "{confirmed} of {logged}");
 }
+
+/// The queue is short, so the leader responds to every ping while the values are on their way.
+#[tokio::test(start_paused = true)]
+async fn observer_sends_no_copies_of_large_writes_that_share_a_busy_link() {
+    for (values, bytes) in [(3, 180_000), (10, 50_000)] {
+        let net = SimNet::new(1);
+        let (nodes, observer) = voters_and_observer(&net).await;
+        let count = |node: &Network| node.client().metrics.snapshot().proposals_of_others;
+        let received = || nodes.iter().map(count).sum::<u64>();
+
+        // Each has its own node, which does not see that the others' writes complete.
+        let mut writers = Vec::new();
+        for number in 0..values {
+            let node = Network::join_simulated(observer.ticket(), &net);
+            let node = node.await.unwrap();
+            let first = Once::<u64>::writer(&node, format!("first {number}"));
+            first.write(1).await.unwrap();
+            writers.push(node);
+        }
+        let before = received();
+
+        net.set_bottleneck(10_000_000 / 8, Duration::from_millis(80));
+        let writes = writers.iter().enumerate().map(async |(number, node)| {
+            let cell = Once::<String>::writer(node, number.to_string());
+            cell.write("x".repeat(bytes)).await.is_ok()
+        });
+        assert!(!join_all(writes).await.contains(&false), "{bytes} bytes");
+
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(received() - before, values, "{bytes} bytes");
+    }
+}
