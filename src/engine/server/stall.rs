@@ -13,6 +13,8 @@
 //! A leader keeps applying entries while its log hangs, because the followers form a quorum. It
 //! would thus seem healthy until its disk queue is full and it refuses every command. A write of its
 //! log that has not returned for [`HANG_TIMEOUT`] therefore counts as work without progress too.
+//! No write fails yet, so that must not cause an election in which some would: the others must
+//! fsync quickly, and must not have stalled themselves during that time.
 //!
 //! A stalled voter ends its watch sessions, so that their subscribers move to a voter that learns
 //! of decisions. A stalled leader also steps down, which is harmless if the others cannot elect
@@ -42,6 +44,10 @@ use crate::id::NodeId;
 /// next entries.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The longest fsync of voters that replace a leader while it still commits. An election takes
+/// several fsyncs in a row, and must end within the default write timeout.
+const QUICK_FSYNC_MAX: Duration = Duration::from_millis(500);
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a leader that steps aside checks whether it can stop doing so.
@@ -54,6 +60,8 @@ struct Backlog {
     /// The commit index at that moment, which a healthy voter has applied by now.
     committed: u64,
     target: Target,
+    /// The longest fsync with which another voter counts as healthy.
+    fsync_max: Duration,
     /// When the other voters are probed next.
     due: Instant,
 }
@@ -81,25 +89,28 @@ impl Backlog {
             term: raft.status().borrow().term,
             committed,
             target: Target::Apply(target),
+            fsync_max: Duration::MAX,
             due: Instant::now() + PROGRESS_TIMEOUT + transfer_time,
         }
     }
 
-    /// Returns a backlog that is already due if this voter is the leader and its log hangs.
-    fn of_hung_log(server: &Server, raft: &Raft) -> Option<Self> {
+    /// Returns a backlog that is already due if this voter is the leader and its log hangs. The time
+    /// before `since` does not count.
+    fn of_hung_log(server: &Server, raft: &Raft, since: Instant) -> Option<Self> {
         let started_at = raft.log.write_started_at().filter(|_| raft.is_leader())?;
 
         // Under heavy load the queue is full sooner, and the refused callers cannot wait that long.
-        let timeout = if backpressure::is_overloaded(raft, &server.limits) {
-            PROGRESS_TIMEOUT
+        let (timeout, fsync_max) = if backpressure::is_overloaded(raft, &server.limits) {
+            (PROGRESS_TIMEOUT, Duration::MAX)
         } else {
-            HANG_TIMEOUT
+            (HANG_TIMEOUT, QUICK_FSYNC_MAX)
         };
 
-        (started_at.elapsed() >= timeout).then(|| Self {
+        (started_at.max(since).elapsed() >= timeout).then(|| Self {
             term: raft.status().borrow().term,
             committed: known_commit_index(raft),
             target: Target::Write(started_at),
+            fsync_max,
             due: Instant::now(),
         })
     }
@@ -132,6 +143,7 @@ fn has_work(server: &Server, raft: &Raft) -> bool {
 /// Applies the rule until the server is dropped, and publishes whether this voter is stalled.
 pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::Sender<bool>) {
     let mut backlog: Option<Backlog> = None;
+    let mut probe_failed_at = Instant::now();
 
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -154,13 +166,12 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
         let term = raft.status().borrow().term;
         backlog = backlog.filter(|backlog| backlog.term == term || *is_stalled.borrow());
 
-        if let Some(hung) = Backlog::of_hung_log(&server, raft)
-            && backlog.is_none_or(|backlog| backlog.target != hung.target)
-        {
-            backlog = Some(hung);
-        }
+        // A hung log replaces the backlog only once it has caused a stall, because it demands more of
+        // the others, and would hide a lack of progress until then.
+        let hung = Backlog::of_hung_log(&server, raft, probe_failed_at)
+            .filter(|hung| backlog.is_none_or(|backlog| backlog.target != hung.target));
 
-        let Some(current) = &mut backlog else {
+        let Some(current) = hung.or(backlog) else {
             backlog = has_work(&server, raft).then(|| Backlog::new(raft));
             continue;
         };
@@ -171,9 +182,10 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
             continue;
         }
 
-        if are_others_healthy(&server, raft, current.committed).await
-            && current.remains(&server, raft)
-        {
+        if !are_others_healthy(&server, raft, current).await {
+            probe_failed_at = Instant::now();
+        } else if current.remains(&server, raft) {
+            backlog = Some(current);
             is_stalled.send_replace(true);
             if is_leader {
                 // A voter whose log still hangs cannot save a vote, and one whose log has recovered
@@ -193,21 +205,24 @@ pub(super) async fn run_stall_monitor(server: Weak<Server>, is_stalled: watch::S
                 tracing::info!("this voter lags behind the others, so its subscribers use them");
             }
         }
-        current.due = Instant::now() + PROGRESS_TIMEOUT;
+
+        if let Some(probed) = backlog.as_mut().filter(|it| it.target == current.target) {
+            probed.due = Instant::now() + PROGRESS_TIMEOUT;
+        }
     }
 }
 
 /// Returns whether another voter is healthy, and a quorum without this one may be.
 ///
 /// A voter that this one cannot reach counts toward that quorum, because the fault may be here.
-async fn are_others_healthy(server: &Server, raft: &Raft, committed: u64) -> bool {
+async fn are_others_healthy(server: &Server, raft: &Raft, backlog: Backlog) -> bool {
     let members = raft.status().borrow().members.clone();
     let others = members.nodes.keys().copied();
     let (linked, mut candidates): (BTreeSet<_>, BTreeSet<_>) = others
         .filter(|id| *id != server.local_id && members.is_voter(*id))
         .partition(|id| server.links.is_linked(*id));
 
-    let probe = async |id| (id, is_healthy(&server.links, id, committed).await);
+    let probe = async |id| (id, is_healthy(&server.links, id, backlog).await);
     let mut probes: FuturesUnordered<_> = linked.into_iter().map(probe).collect();
     while let Some((id, is_healthy)) = probes.next().await {
         if is_healthy {
@@ -221,10 +236,10 @@ async fn are_others_healthy(server: &Server, raft: &Raft, committed: u64) -> boo
     false
 }
 
-/// Returns whether a voter has applied `committed` and can fsync.
-async fn is_healthy(links: &Links, voter: NodeId, committed: u64) -> bool {
+/// Returns whether a voter has applied what was committed before `backlog`, and can fsync.
+async fn is_healthy(links: &Links, voter: NodeId, backlog: Backlog) -> bool {
     let request = HealthRequest {
-        committed,
+        committed: backlog.committed,
         probe: true,
     };
     let call = links.call(voter, request.encode());
@@ -233,10 +248,12 @@ async fn is_healthy(links: &Links, voter: NodeId, committed: u64) -> bool {
     };
 
     // A release before 0.1.2 responds without a report, which is all that can be known of it.
-    match HealthReport::decode(&response) {
-        Ok(report) => !report.is_behind && !report.is_disk_stalled,
-        Err(_) => true,
-    }
+    let Ok(report) = HealthReport::decode(&response) else {
+        return true;
+    };
+
+    let fsync = Duration::from_micros(report.fsync_us.unwrap_or_default());
+    !report.is_behind && !report.is_disk_stalled && fsync <= backlog.fsync_max
 }
 
 #[cfg(test)]

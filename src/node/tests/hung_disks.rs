@@ -107,6 +107,74 @@ async fn leader_with_a_hung_disk_leaves_before_a_write_fails() {
     }
 }
 
+/// An election on these disks would outlast the write timeout.
+#[tokio::test(start_paused = true)]
+async fn leader_with_a_hung_disk_leaves_only_once_the_others_fsync_quickly() {
+    let voters = TunedCluster::voters("abc").await;
+    let (leader, others) = voters.roles().await;
+    let set_sync_ms = |ms| {
+        for name in &others {
+            voters.disk(*name).set_sync_ms(ms, ms);
+        }
+    };
+    let is_leader = |name: &char| voters.server(*name).raft().unwrap().is_leader();
+
+    set_sync_ms(1_000);
+    let load = Load::start(others.iter().map(|name| voters.node(*name)), 100);
+    voters.disk(leader).hold_syncs();
+    sleep(30 * SECOND).await;
+    assert!(!others.iter().any(is_leader));
+
+    set_sync_ms(0);
+    sleep(15 * SECOND).await;
+    assert!(others.iter().any(is_leader));
+
+    // The slow disks alone cost a write up to three fsyncs.
+    let longest = load.longest_write();
+    assert!(longest <= 3 * SECOND, "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_whose_queue_is_full_leaves_even_if_the_others_fsync_slowly() {
+    let limits = Limits::default().disk_queue_bytes_max(1 << 20);
+    let voters = TunedCluster::with("abc", |_, node| node.limits(limits)).await;
+    let (leader, others) = voters.roles().await;
+    for name in &others {
+        voters.disk(*name).set_sync_ms(1_000, 1_000);
+    }
+
+    // The queue is full after about 20 s.
+    let _load = Load::start(others.iter().map(|name| voters.node(*name)), 2_500);
+    voters.disk(leader).hold_syncs();
+    sleep(40 * SECOND).await;
+
+    let mut others = others.iter().map(|name| voters.server(*name).raft());
+    assert!(others.any(|raft| raft.unwrap().is_leader()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_whose_disk_returns_last_from_a_shared_stall_keeps_leading() {
+    let voters = TunedCluster::voters("abc").await;
+    let (leader, others) = voters.roles().await;
+    let terms = || ['a', 'b', 'c'].map(|name| voters.node(name).status().term);
+    let before = terms();
+
+    for name in "abc".chars() {
+        voters.disk(name).hold_syncs();
+    }
+    let cell = Once::<u64>::writer(voters.node(leader), "stalled");
+    let _ = tokio::join!(cell.write(1), sleep(12 * SECOND));
+
+    for name in &others {
+        voters.disk(*name).release_syncs();
+    }
+    sleep(3 * SECOND).await;
+    voters.disk(leader).release_syncs();
+
+    sleep(15 * SECOND).await;
+    assert_eq!(terms(), before);
+}
+
 #[tokio::test(start_paused = true)]
 async fn leader_whose_disk_has_recovered_can_succeed_the_next_one_that_hangs() {
     let voters = TunedCluster::voters("abc").await;
