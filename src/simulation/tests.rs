@@ -208,6 +208,13 @@ fn lagging_voter_serves_no_expired_entry_in_seeds_5917_8417_and_9985() {
     }
 }
 
+/// An election begins with a burst on the slowest link, whose requests then wait in their streams.
+#[test]
+fn abandoned_requests_do_not_starve_replication_in_seed_247() {
+    let report = run(&Plan::from_seed(247).with_liveness());
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
 #[test]
 fn no_mix_of_faults_breaks_a_guarantee() {
     run_seeds(plan, 1, &MIN_COVERAGE);

@@ -4,11 +4,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
+use super::{REQUEST_TIMEOUT_MAX, STEP_TIMEOUT};
 use crate::codec::AtMost;
 use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer, Purpose};
 use crate::engine::protocol::{Request, RequestBody, Response};
@@ -43,13 +46,26 @@ struct VoterQueue {
 
 #[derive(Default)]
 struct QueuedRequests {
-    waiting: VecDeque<(Vec<u8>, ResponseSender)>,
+    waiting: VecDeque<Waiting>,
     /// The length of `waiting` after canceled requests were last removed from it.
     waiting_after_purge: usize,
-    /// The response channels of sent requests, by request ID. A canceled request stays until its
-    /// response arrives, because the voter still works on it.
-    in_flight: BTreeMap<u64, ResponseSender>,
+    /// The sent requests, by request ID. A canceled request stays until its response arrives,
+    /// because the voter still works on it.
+    in_flight: BTreeMap<u64, InFlight>,
     last_id: u64,
+}
+
+struct Waiting {
+    frame: Vec<u8>,
+    /// The time after which the voter responds even without a result.
+    timeout: Duration,
+    response_tx: ResponseSender,
+}
+
+struct InFlight {
+    /// When the response would have arrived on a link without a backlog.
+    overdue_at: Instant,
+    response_tx: ResponseSender,
 }
 
 impl RequestQueue {
@@ -74,9 +90,15 @@ impl RequestQueue {
         let supports_streams = |peer: Arc<Peer>| peer.level > level::INITIAL;
 
         let response = if is_small && self.links.peer(to).is_some_and(supports_streams) {
-            let (tx, rx) = oneshot::channel();
-            self.enqueue(to, frame, tx);
-            rx.await.ok()
+            let (response_tx, response_rx) = oneshot::channel();
+            let waiting = Waiting {
+                frame,
+                timeout: Duration::from_millis(request.timeout_ms).min(REQUEST_TIMEOUT_MAX),
+                response_tx,
+            };
+
+            self.enqueue(to, waiting);
+            response_rx.await.ok()
         } else {
             // A ReadIndex stands for all of a voter's reads, so like a heartbeat it must not wait
             // behind other requests.
@@ -101,7 +123,7 @@ impl RequestQueue {
     }
 
     /// Queues a request for the stream to `to`, and starts that stream if there is none.
-    fn enqueue(self: &Arc<Self>, to: NodeId, frame: Vec<u8>, response_tx: ResponseSender) {
+    fn enqueue(self: &Arc<Self>, to: NodeId, request: Waiting) {
         let mut new_stream = None;
         let mut voters = lock(&self.voters);
         let queue = voters.entry(to).or_insert_with(|| {
@@ -115,7 +137,7 @@ impl RequestQueue {
         });
 
         // Push while holding both locks, or the stream could end in between and lose the request.
-        lock(&queue.requests).push(frame, response_tx);
+        lock(&queue.requests).push(request);
         queue.changed.notify_one();
         drop(voters);
 
@@ -129,8 +151,12 @@ impl RequestQueue {
 
 /// The batching stream to one voter, which runs until it fails.
 ///
-/// It is never replaced for being silent. If the path drops large packets, only their retransmission
-/// makes the connection time out, and a reset would discard them.
+/// It also ends if a response arrives while a request is overdue. The link then works but is full,
+/// and the reset discards the requests whose callers have left, which would take the bandwidth that
+/// replication needs.
+///
+/// It never ends for being silent. If the path drops large packets, only their retransmission makes
+/// the connection time out.
 struct RequestStream {
     requests: Arc<RequestQueue>,
     to: NodeId,
@@ -198,10 +224,14 @@ impl VoterQueue {
 
             let mut requests = lock(&self.requests);
             for (id, response) in responses.into_vec() {
-                if let Some(response_tx) = requests.in_flight.remove(&id) {
+                if let Some(request) = requests.in_flight.remove(&id) {
                     // The caller may have canceled.
-                    let _ = response_tx.send(response);
+                    let _ = request.response_tx.send(response);
                 }
+            }
+
+            if requests.has_stale_backlog() {
+                return;
             }
 
             // The responses have made room for requests that were waiting.
@@ -213,36 +243,58 @@ impl VoterQueue {
 }
 
 impl QueuedRequests {
-    fn push(&mut self, frame: Vec<u8>, response_tx: ResponseSender) {
+    fn push(&mut self, request: Waiting) {
         // Admission bounds the live requests, but canceled ones would pile up while the voter is
         // unresponsive. The threshold grows with the live requests, which keeps this scan rare.
         if self.waiting.len() >= IN_FLIGHT_MAX + 2 * self.waiting_after_purge {
-            self.waiting.retain(|(_, tx)| !tx.is_closed());
+            self.waiting
+                .retain(|waiting| !waiting.response_tx.is_closed());
             self.waiting_after_purge = self.waiting.len();
         }
 
-        self.waiting.push_back((frame, response_tx));
+        self.waiting.push_back(request);
+    }
+
+    /// Returns whether the oldest request in flight is overdue.
+    fn has_stale_backlog(&self) -> bool {
+        let oldest = self.in_flight.values().next();
+        oldest.is_some_and(|oldest| oldest.overdue_at <= Instant::now())
     }
 
     /// Moves waiting requests into flight, as many as the frame and the in-flight limit allow.
     fn take_batch(&mut self) -> Vec<(u64, Vec<u8>)> {
-        let mut batch = Vec::new();
+        let room = ITEMS_MAX.min(IN_FLIGHT_MAX.saturating_sub(self.in_flight.len()));
+        let mut requests = Vec::new();
         let mut bytes = 0;
 
-        while batch.len() < ITEMS_MAX && bytes < FRAME_BYTES && self.in_flight.len() < IN_FLIGHT_MAX
-        {
-            let Some((frame, response_tx)) = self.waiting.pop_front() else {
+        while requests.len() < room && bytes < FRAME_BYTES {
+            let Some(request) = self.waiting.pop_front() else {
                 break;
             };
+
             // Skip canceled requests, whose callers may already have retried.
-            if response_tx.is_closed() {
-                continue;
+            if !request.response_tx.is_closed() {
+                bytes += request.frame.len();
+                requests.push(request);
             }
+        }
+
+        // The voter gives all commands of a frame the longest of their timeouts.
+        let Some(timeout) = requests.iter().map(|request| request.timeout).max() else {
+            return Vec::new();
+        };
+        let overdue_at = Instant::now() + timeout + STEP_TIMEOUT;
+
+        let mut batch = Vec::with_capacity(requests.len());
+        for request in requests {
+            let sent = InFlight {
+                overdue_at,
+                response_tx: request.response_tx,
+            };
 
             self.last_id += 1;
-            bytes += frame.len();
-            self.in_flight.insert(self.last_id, response_tx);
-            batch.push((self.last_id, frame));
+            self.in_flight.insert(self.last_id, sent);
+            batch.push((self.last_id, request.frame));
         }
         batch
     }
@@ -275,6 +327,8 @@ fn expand_response(response: Response, request: &Request, proposal: Option<&Prop
 mod tests {
     use super::*;
 
+    const TIMEOUT: Duration = Duration::from_secs(3);
+
     /// Queues `count` requests of `bytes` bytes. Dropping a returned receiver cancels its request.
     fn queue(
         requests: &mut QueuedRequests,
@@ -282,9 +336,13 @@ mod tests {
         bytes: usize,
     ) -> Vec<impl Future + use<>> {
         let enqueue = |_| {
-            let (tx, rx) = oneshot::channel();
-            requests.push(vec![0; bytes], tx);
-            rx
+            let (response_tx, response_rx) = oneshot::channel();
+            requests.push(Waiting {
+                frame: vec![0; bytes],
+                timeout: TIMEOUT,
+                response_tx,
+            });
+            response_rx
         };
         (0..count).map(enqueue).collect()
     }
@@ -305,6 +363,25 @@ mod tests {
         assert_eq!(requests.take_batch().len(), 0);
         requests.in_flight.pop_first();
         assert_eq!(requests.take_batch().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlog_is_stale_a_step_after_the_longest_timeout_of_its_oldest_frame() {
+        let mut requests = QueuedRequests::default();
+        let _callers = queue(&mut requests, 2, 1);
+        requests.waiting[0].timeout = Duration::ZERO;
+        assert_eq!(requests.take_batch().len(), 2);
+
+        tokio::time::sleep(TIMEOUT + STEP_TIMEOUT / 2).await;
+        let _later = queue(&mut requests, 1, 1);
+        assert_eq!(requests.take_batch().len(), 1);
+        assert!(!requests.has_stale_backlog());
+
+        tokio::time::sleep(STEP_TIMEOUT / 2).await;
+        assert!(requests.has_stale_backlog());
+
+        requests.in_flight.retain(|id, _| *id > 2);
+        assert!(!requests.has_stale_backlog());
     }
 
     #[test]
