@@ -309,8 +309,7 @@ async fn observer_sends_no_copies_of_large_writes_that_share_a_busy_link() {
     for (values, bytes) in [(3, 180_000), (10, 50_000)] {
         let net = SimNet::new(1);
         let (nodes, observer) = voters_and_observer(&net).await;
-        let count = |node: &Network| node.client().metrics.snapshot().proposals_of_others;
-        let received = || nodes.iter().map(count).sum::<u64>();
+        let last_index = || machines::raft(&nodes[0]).unwrap().log.last().unwrap().index;
 
         // Each has its own node, which does not see that the others' writes complete.
         let mut writers = Vec::new();
@@ -321,7 +320,8 @@ async fn observer_sends_no_copies_of_large_writes_that_share_a_busy_link() {
             first.write(1).await.unwrap();
             writers.push(node);
         }
-        let before = received();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let before = last_index();
 
         net.set_bottleneck(10_000_000 / 8, Duration::from_millis(80));
         let writes = writers.iter().enumerate().map(async |(number, node)| {
@@ -331,6 +331,6 @@ async fn observer_sends_no_copies_of_large_writes_that_share_a_busy_link() {
         assert!(!join_all(writes).await.contains(&false), "{bytes} bytes");
 
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert_eq!(received() - before, values, "{bytes} bytes");
+        assert_eq!(last_index() - before, values, "{bytes} bytes");
     }
 }
