@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::burst::{CallKind, Caller};
 use super::world::World;
@@ -36,6 +36,9 @@ const GOODPUT_MIN: f64 = 0.7;
 const BACKLOG_MAX: Duration = Duration::from_millis(1_500);
 
 const RECOVERY_DELAY: Duration = Duration::from_secs(2);
+
+/// The most reservations that share a session with the earlier initializer: see `lease::pool`.
+const DEFERRED_RELEASES_MAX: usize = 255;
 
 /// The latency of a claim without load, with a margin for the other workloads.
 const NORMAL_LATENCY_MAX: Duration = Duration::from_millis(300);
@@ -136,7 +139,7 @@ async fn apply(world: &World, load: Overload) -> Result<(), String> {
     if let Some(key) = caller.repeated_key() {
         return Err(format!("the work of key {key} started twice"));
     }
-    sleep(RECOVERY_DELAY).await;
+    wait_for_recovery(other, load).await;
     let claim = timeout(NORMAL_LATENCY_MAX, claim(source, "afterward")).await;
     claim.map_err(|_| "claims are still slow after the load")??;
     earlier.check(other).await?;
@@ -185,6 +188,28 @@ async fn make_calls(caller: &Arc<Caller>, load: Overload) -> Result<(), String> 
     Err(format!(
         "{successes} of {calls} calls succeeded instead of {successes_min}; one error: {error:?}"
     ))
+}
+
+/// Waits until latency must be normal again.
+///
+/// The earlier initializer keeps its session from ending, so the other reservations of that session
+/// are released singly, up to 2 s after the last call. Those requests belong to the load, and the
+/// voters get the time to serve them.
+async fn wait_for_recovery(node: &Network, load: Overload) {
+    let recovered_at = Instant::now() + RECOVERY_DELAY;
+
+    // Every session without a running initializer has ended by then.
+    sleep(RECOVERY_DELAY / 2).await;
+    let reservations = Leases::new(node, "raft-once.init");
+    let held = match timeout_at(recovered_at, reservations.holders()).await {
+        Ok(Ok(holders)) => holders.len(),
+        _ => 0,
+    };
+
+    // One is the earlier initializer's own.
+    let releases = held.saturating_sub(1).min(DEFERRED_RELEASES_MAX) as u32;
+    tracing::info!(target: "simulation", releases, "releases outlast the calls");
+    sleep_until(recovered_at + Duration::from_secs(1) * releases / load.service_rate).await;
 }
 
 /// Claims new cells at intervals, and returns the first error.
