@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::disks::has_log;
 use super::plan::{NAMES, VoterClocks};
 use super::world::{World, addr};
+use crate::engine::raft::MembersRefused;
 use crate::engine::storage::SimDisk;
 use crate::{MemberRole, MemberStatus, MembersError, Network};
 
@@ -177,6 +178,15 @@ impl World {
 async fn restore(network: &Network, voters: &[usize]) -> Result<(), String> {
     let to_error = |error: &dyn std::fmt::Display| error.to_string();
     let set = timeout(CHANGE_TIMEOUT, network.set_voters(voter_list(voters))).await;
+
+    // A voter that has lost its disk counts as down until it is replaced, which can prevent the
+    // change. The replacement fails harmlessly for a name that is not a voter yet.
+    if let Ok(Err(MembersError::Refused(MembersRefused::NoMajority))) = set {
+        for n in voters {
+            let _ = timeout(CHANGE_TIMEOUT, network.replace_voter(NAMES[*n])).await;
+        }
+    }
+
     set.map_err(|error| to_error(&error))?
         .map_err(|error| to_error(&error))?;
     for n in voters {

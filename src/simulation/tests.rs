@@ -208,6 +208,13 @@ fn lagging_voter_serves_no_expired_entry_in_seeds_5917_8417_and_9985() {
     }
 }
 
+/// Two voters are to be added while one of the other three has lost its disk.
+#[test]
+fn lost_disk_is_replaced_before_the_cluster_grows_in_seed_756() {
+    let report = run(&Plan::from_seed(756).with_reservations());
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
 /// An election begins with a burst on the slowest link, whose requests then wait in their streams.
 #[test]
 fn abandoned_requests_do_not_starve_replication_in_seed_247() {
