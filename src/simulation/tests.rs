@@ -222,6 +222,20 @@ fn abandoned_requests_do_not_starve_replication_in_seed_247() {
     assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
+/// The reservations that share a session with a running initializer are released after the load.
+#[test]
+fn claims_recover_after_deferred_releases_in_seed_106() {
+    let report = run(&Plan::from_seed(106).with_overload());
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
+/// The sessions of a burst of HTTP reservations are still ending during the next burst.
+#[test]
+fn earlier_sessions_are_no_cost_of_a_burst_in_seed_1668() {
+    let report = run(&Plan::from_seed(1_668).with_mix());
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
 #[test]
 fn no_mix_of_faults_breaks_a_guarantee() {
     run_seeds(plan, 1, &MIN_COVERAGE);

@@ -6,6 +6,7 @@
 //!    of all nodes has begun: see `stops`.
 //! 4. All of it must have cost a bounded number of log entries per call.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use super::ledger::{open_cell, subscriptions};
 use super::script::{BURST_CALLS, Call, Episode, Kind, Store, Work};
 use super::stops::shut_down;
 use crate::Network;
+use crate::engine::state_machine::lease::{self, SessionId};
 
 /// Several times what the slowest burst needs.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,7 +46,7 @@ pub(in crate::simulation) async fn play(
     let witness = nodes
         .iter()
         .find(|it| it.node_id() != caller.network.node_id());
-    let before = measure(&caller, witness).await;
+    let before = measure(&caller, witness, &nodes).await;
     let burst = Arc::new(Burst {
         caller: caller.clone(),
         episode: episode.clone(),
@@ -69,8 +71,12 @@ pub(in crate::simulation) async fn play(
     if timeout(STUCK_TIMEOUT, running.join_next()).await.is_err() && ledger.is_calm {
         ledger.report("a burst is stuck", &episode);
     }
-    if let (Some(before), Some(after)) = (before, measure(&caller, witness).await) {
-        let (entries, entries_max) = (after.0 - before.0, after.1 - before.1);
+
+    if let (Some(before), Some(after)) = (before, measure(&caller, witness, &nodes).await) {
+        // The sessions of earlier HTTP clients outlast their calls, and take an entry each to end.
+        let ended = before.sessions.difference(&after.sessions).count() as u64;
+        let entries = (after.entries - before.entries).saturating_sub(ended);
+        let entries_max = after.entries_max - before.entries_max;
         if entries > entries_max + OTHER_ENTRIES_MAX {
             ledger.report(
                 "calls cost too many log entries",
@@ -80,11 +86,41 @@ pub(in crate::simulation) async fn play(
     }
 }
 
-/// Returns the length of the log and what the calls may have cost, unless faults add retries.
-async fn measure(caller: &Caller, witness: Option<&Network>) -> Option<(u64, u64)> {
+/// What a run has cost up to some moment.
+struct Costs {
+    entries: u64,
+    /// How many log entries the calls may have cost.
+    entries_max: u64,
+    /// The sessions that have yet to end.
+    sessions: BTreeSet<SessionId>,
+}
+
+/// Returns the costs so far, unless faults add retries.
+async fn measure(caller: &Caller, witness: Option<&Network>, nodes: &[Network]) -> Option<Costs> {
     let cell = open_cell(witness.filter(|_| caller.ledger.is_calm)?, "log length");
     let version = cell.write(0).await.ok()?;
-    Some((version.as_u64(), caller.ledger.records().entries_max))
+
+    Some(Costs {
+        entries: version.as_u64(),
+        entries_max: caller.ledger.records().entries_max,
+        sessions: stored_sessions(nodes),
+    })
+}
+
+/// Reads the running voters' states directly, because a request would wait behind the load.
+fn stored_sessions(nodes: &[Network]) -> BTreeSet<SessionId> {
+    let running = nodes.iter().filter(|it| !it.stop_token().is_cancelled());
+    let mut sessions = BTreeSet::new();
+    for server in running.filter_map(|it| it.server()) {
+        let rows = server.state.read().expect("no fault was injected");
+        let mut cursor = Some(Vec::new());
+        while let Some(from) = cursor {
+            let (page, next) = lease::sessions(&rows, from).expect("no fault was injected");
+            sessions.extend(page.into_iter().map(|(_, session, _)| session));
+            cursor = next;
+        }
+    }
+    sessions
 }
 
 struct Burst {
