@@ -127,6 +127,25 @@ mod tests {
     }
 
     #[test]
+    fn only_cells_and_keys_of_permanent_maps_are_permanent() {
+        let map = GroupId::of_map("id", "T");
+        let cell = WatchKey::for_group(GroupId::of_once("id", "T"));
+        assert!(is_permanent_slot(&cell));
+        assert!(is_permanent_slot(&WatchKey::for_name(map, "key")));
+        assert!(!is_permanent_slot(&WatchKey::for_group(map)));
+
+        for group in [
+            GroupId::of_expiring_map("id", "T"),
+            GroupId::of_leases("id"),
+            GroupId::of_tasks("id"),
+            GroupId::of_jobs("id"),
+        ] {
+            let key = WatchKey::for_name(group, "key");
+            assert!(!is_permanent_slot(&key), "{key:?}");
+        }
+    }
+
+    #[test]
     fn each_voter_gets_each_key_once_and_needed_keys_first() {
         let queues = LookupQueues::default();
         queues.push(&key(0), Urgency::Needed);

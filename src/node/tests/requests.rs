@@ -147,23 +147,48 @@ async fn slow_write_of_an_observer_is_sent_once() {
     assert_eq!(received(), before + 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn late_writes_share_their_pings() {
+    const DELAY: Duration = Duration::from_millis(60);
+    let net = SimNet::new(1);
+    let (_nodes, observer) = voters_and_observer(&net).await;
+    net.set_delay(DELAY, DELAY);
+
+    let before = net.counts().delivered;
+    let writes = (0..200).map(async |number| {
+        let cell = Once::<u64>::writer(&observer, number.to_string());
+        cell.write(1).await.unwrap();
+    });
+    join_all(writes).await;
+
+    // With a ping for each write, those alone would be 200 messages.
+    let messages = net.counts().delivered - before;
+    assert!(messages < 200, "{messages} messages");
+}
+
 /// The ping is sent 150 ms after the write and fails 250 ms later.
 #[tokio::test(start_paused = true)]
 async fn observer_hedges_a_write_to_an_unresponsive_leader_after_one_ping() {
-    let net = SimNet::new(1);
-    let (nodes, observer) = voters_and_observer(&net).await;
-    let is_leader = |node: &&Network| node.status().leader == Some(node.node_id());
-    let leader = nodes.iter().find(is_leader).unwrap();
-    net.cut(observer.local_addr(), leader.local_addr());
-    let started_at = Instant::now();
-    assert!(
-        Once::<u64>::writer(&observer, "hedged")
-            .write(1)
-            .await
-            .is_ok()
-    );
-    let elapsed_ms = started_at.elapsed().as_millis();
-    assert!((400..500).contains(&elapsed_ms), "{elapsed_ms} ms");
+    for bytes in [1, 2_000] {
+        let net = SimNet::new(1);
+        let (nodes, observer) = voters_and_observer(&net).await;
+        let is_leader = |node: &&Network| node.status().leader == Some(node.node_id());
+        let leader = nodes.iter().find(is_leader).unwrap().local_addr();
+
+        // The leader responds to the ping of this late write, which says nothing about the next.
+        net.set_latency(leader, observer.local_addr(), Duration::from_millis(200));
+        let late = Once::<u64>::writer(&observer, "late");
+        late.write(1).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+
+        net.cut(observer.local_addr(), leader);
+        let started_at = Instant::now();
+        let cell = Once::<String>::writer(&observer, "hedged");
+        cell.write("x".repeat(bytes)).await.unwrap();
+
+        let ms = started_at.elapsed().as_millis();
+        assert!((400..500).contains(&ms), "{bytes} bytes: {ms} ms");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -254,6 +254,26 @@ async fn calls_that_wait_for_the_quorum_do_not_delay_decided_values() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn unused_handles_do_not_delay_decided_values() {
+    let mut cluster = Cluster::start(3).await.unwrap();
+    decide_all(cluster.voter(1)).await;
+    kill_all_but(&mut cluster, &[0]);
+    cluster.net().set_delay(ms(10), ms(10));
+
+    // Looking up all of these takes ten seconds.
+    let observer = cluster.observer().await.unwrap();
+    let unused = (0..2_000).map(|n| Once::<u32>::reader(&observer, format!("unused {n}")));
+    let _unused = Vec::from_iter(unused);
+
+    let waits = CALLS.map(async |call| {
+        let cell = call.cell(&observer);
+        let value = timeout(VALUE_TIMEOUT, cell.wait()).await;
+        assert_eq!(value, Ok(Ok(&VALUE)), "{call:?}");
+    });
+    join_all(waits).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn listed_cell_has_its_value_without_a_quorum() {
     let mut cluster = crate::support::simulated::Cluster::start(1, 3).await;
     let cell = Once::<u8>::writer(&cluster.voters[1], "seed");

@@ -25,6 +25,13 @@ async fn messages(cluster: &Cluster, duration: Duration) -> u64 {
     cluster.net().counts().delivered - before
 }
 
+async fn decide_cells(cluster: &Cluster) {
+    for n in 0..CELLS {
+        let cell = Once::<u32>::writer(cluster.voter(0), format!("cell {n}"));
+        cell.write(1).await.unwrap();
+    }
+}
+
 /// Starts observers, each of which waits for the same `cells`.
 async fn start_waiting(cluster: &Cluster, observers: u64, cells: u64) -> JoinSet<()> {
     let mut waiting = JoinSet::new();
@@ -78,13 +85,25 @@ async fn empty_cell_costs_no_request_in_an_election_and_one_in_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn known_value_costs_no_request_in_an_outage() {
+    let outage = async |cells| {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        decide_cells(&cluster).await;
+        let _waiting = start_waiting(&cluster, OBSERVERS, cells).await;
+        sleep(PHASE).await;
+
+        cluster.kill(0);
+        cluster.kill(1);
+        messages(&cluster, PHASE).await
+    };
+    assert_requests_per_cell(outage(CELLS).await, outage(1).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn observer_that_joins_a_healthy_cluster_sends_no_request_for_a_cell() {
     let joining = async |cells| {
         let cluster = Cluster::start(3).await.unwrap();
-        for n in 0..CELLS {
-            let cell = Once::<u32>::writer(cluster.voter(0), format!("cell {n}"));
-            cell.write(1).await.unwrap();
-        }
+        decide_cells(&cluster).await;
         sleep(PHASE).await;
 
         let before = cluster.net().counts().delivered;

@@ -131,3 +131,32 @@ impl FsyncLatency {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK: Duration = Duration::from_millis(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn fsync_vouches_for_the_disk_until_the_next_one_could_be_overdue() {
+        for (fsync, timeout) in [
+            (TICK, OVERDUE_TIMEOUT_MIN),
+            (Duration::from_secs(2), Duration::from_secs(4)),
+            (Duration::from_secs(60), HANG_TIMEOUT),
+        ] {
+            let latency = FsyncLatency::default();
+            assert!(!latency.has_just_synced() && !latency.is_overdue());
+
+            latency.record(fsync);
+            latency.set_busy(true);
+            sleep(timeout - TICK).await;
+            assert!(latency.has_just_synced(), "{fsync:?}");
+            assert!(!latency.is_overdue(), "{fsync:?}");
+
+            sleep(TICK).await;
+            assert!(!latency.has_just_synced(), "{fsync:?}");
+            assert!(latency.is_overdue(), "{fsync:?}");
+        }
+    }
+}
