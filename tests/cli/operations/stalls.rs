@@ -99,19 +99,22 @@ fn stopping_voter_takes_no_more_requests_while_a_job_cleans_up() {
     let mut persistent = TcpStream::connect(voter.api).unwrap();
     persistent.write_all(request).unwrap();
     persistent.peek(&mut [0]).unwrap();
+
+    // The end of `--drain` closes the port and signals the job, in either order. The job cannot
+    // finish its cleanup until the port has closed, so a port that stays open gets it killed.
     signal(&voter.voter.process, Signal::SIGTERM);
     lab.until_written("cleaning");
-    let connected = TcpStream::connect(voter.api).map(drop);
+    until("new connections are refused", || {
+        TcpStream::connect(voter.api)
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    });
     let response = io::read_to_string(persistent).unwrap().to_lowercase();
     assert!(response.starts_with("http/1.1 200") && !response.contains("connection: close"));
+
     fs::write(lab.path("go"), "").unwrap();
-    assert_eq!(
-        connected.map_err(|error| error.kind()),
-        Err(ErrorKind::ConnectionRefused)
-    );
     assert!(until("it exits", || voter.voter.process.try_wait().unwrap()).success());
     assert!(
         lab.path("cleaned").exists(),
-        "the connection stayed open for the job's whole grace period"
+        "the port or the connection stayed open for the job's whole grace period"
     );
 }
