@@ -168,9 +168,13 @@ fn voter_serves_health_checks_and_exits_cleanly_on_sigterm() {
         free_addr()
     );
     let mut voter = lab.start_line(&line);
+
+    // The voter may log its election before the startup message.
     let mut log = BufReader::new(voter.stderr.take().unwrap()).lines();
-    let log = log.next().unwrap().unwrap();
-    let health = log.rsplit(' ').next().unwrap().to_owned();
+    let health = log
+        .find_map(|line| Some(line.unwrap().split_once("probes at ")?.1.to_owned()))
+        .expect("the voter logs its health port");
+
     let get = |path: &str| -> std::io::Result<String> {
         let mut stream = std::net::TcpStream::connect(&health)?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")?;
