@@ -13,7 +13,7 @@ use axum::middleware::from_fn;
 use axum::response::Response;
 use axum::routing::get;
 use hyper::StatusCode;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use prometheus_exporter_018::{Matcher, PrometheusBuilder, PrometheusHandle};
 use raft_once::Network;
 use raft_once::internal::QUORUM_TIMEOUT;
 use tokio::runtime::Builder;
