@@ -13,6 +13,21 @@
 //! - `run`: runs one seed and checks the result
 //!
 //! Start reading at `run::run`.
+//!
+//! # What is not simulated
+//!
+//! - QUIC and threads. A slow link is simply kept full, without congestion control, and background
+//!   work runs inline.
+//! - A disk swap or a membership change before bootstrap, and the loss of all disks. During
+//!   membership changes, a disk is emptied only while all voters are up.
+//! - Snapshot transfers, because the runs are too short for them. They have scripted tests.
+//! - A process that really stops: a paused one keeps running without its network and disk.
+//! - Clocks that run behind, except in runs with an expiring map.
+//! - In the liveness mode, a membership change or a blocked identity file. Only the log and the
+//!   state are blocked.
+//!
+//! `rollbacks` and `mixed` state their own limits. openraft's debug assertions are slow, so they
+//! are on only in the stage `seeds`.
 
 mod burst;
 mod client;

@@ -4,6 +4,10 @@
 //! a *witness*, a voter that remembers a later record of that disk, within reach of the copy or of
 //! the voter that it meets. While there is one, the copy must not take part and every guarantee
 //! holds. Without one the history is excused, but the voters still must not disagree silently.
+//!
+//! A voter counts as a witness if its log remembers such a record. While messages are lost, and for
+//! [`LOSS_AFTEREFFECT`] afterward, none counts, because a loss may have delayed a handshake. The
+//! oracle would therefore miss a failure to detect a rollback during that time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -12,6 +12,9 @@
 //!
 //! Every third run has the usual faults too. Without a fault, no computed value or lock may be
 //! lost, and at the end of every run nothing may be held, subscribed or queued.
+//!
+//! This workload neither rolls back disks nor changes the voters, and it does not reach the limit
+//! of reservations.
 
 mod caller;
 mod episode;
