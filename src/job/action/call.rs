@@ -165,7 +165,9 @@ impl ActionRunner {
         }
 
         match &spec.action {
-            Action::Call(call) => first_of(self.run_call(call, key, time_limit), interrupt).await,
+            Action::Call(call) => {
+                first_of(self.run_call(call, key, attempt, time_limit), interrupt).await
+            }
             // Check again, because the job may have changed since this worker decided to claim it.
             Action::Command(argv) if !argv.first().is_some_and(|name| self.rules.allows(name)) => {
                 ActionResult::failed(COMMAND_NOT_ALLOWED)
@@ -179,13 +181,19 @@ impl ActionRunner {
         }
     }
 
-    async fn run_call(&self, call: &HttpCall, key: &str, time_limit: Duration) -> ActionResult {
+    async fn run_call(
+        &self,
+        call: &HttpCall,
+        key: &str,
+        attempt: u32,
+        time_limit: Duration,
+    ) -> ActionResult {
         let deadline = Instant::now() + time_limit;
         match timeout_at(deadline, self.call(&self.client, call, key)).await {
             Ok(Ok(response)) => response::read_success(response, deadline).await,
             // Read the body outside the timeout, so that a slow body cannot hide the status.
             Ok(Err(RequestFailure::Rejected(reason, response))) => {
-                response::read_failure(*response, reason).await
+                response::read_failure(*response, reason, attempt).await
             }
             Ok(Err(RequestFailure::NoResponse(reason))) => ActionResult::failed(reason),
             Err(_) => ActionResult::failed(timeout_reason(time_limit)),

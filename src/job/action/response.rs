@@ -22,8 +22,8 @@ const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// Builds the result of a failed call from `reason`, which describes the status, and the response's
-/// body and `Retry-After`.
-pub(crate) async fn read_failure(response: Response, reason: String) -> ActionResult {
+/// body and `Retry-After`. The first `attempt` is 1.
+pub(crate) async fn read_failure(response: Response, reason: String, attempt: u32) -> ActionResult {
     let status = response.status();
     let header = |name| {
         let value = response.headers().get(name);
@@ -43,7 +43,7 @@ pub(crate) async fn read_failure(response: Response, reason: String) -> ActionRe
     };
 
     ActionResult {
-        retry: retry_decision(status, &retry_after, Timestamp::now()),
+        retry: retry_decision(status, attempt, &retry_after, Timestamp::now()),
         ..ActionResult::failed(reason).with_output(&body)
     }
 }
@@ -94,12 +94,20 @@ async fn read_body(mut response: Response) -> Vec<u8> {
 }
 
 /// Returns the retry decision that a response implies, or `None` to use the job's backoff. Client
-/// errors and unfollowed redirects are permanent, except for 408, 425 and 429.
-fn retry_decision(status: StatusCode, retry_after: &str, now: Timestamp) -> Option<Retry> {
-    let is_transient = matches!(
-        status,
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS
-    );
+/// errors and unfollowed redirects are permanent, except for 408, 425, 429 and the 409 of a retry.
+fn retry_decision(
+    status: StatusCode,
+    attempt: u32,
+    retry_after: &str,
+    now: Timestamp,
+) -> Option<Retry> {
+    let is_transient = match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS => true,
+        // A target that honors `Idempotency-Key` responds with 409 while it still works on an
+        // earlier attempt, which a timeout or a shutdown has aborted only on this side.
+        StatusCode::CONFLICT => attempt > 1,
+        _ => false,
+    };
     if (status.is_client_error() || status.is_redirection()) && !is_transient {
         return Some(Retry::Never);
     }
@@ -184,11 +192,19 @@ mod tests {
         ] {
             let status = StatusCode::from_u16(status).unwrap();
             assert_eq!(
-                retry_decision(status, retry_after, now),
+                retry_decision(status, 1, retry_after, now),
                 expected,
                 "{status} {retry_after}"
             );
         }
+    }
+
+    #[test]
+    fn only_a_conflict_depends_on_the_attempt() {
+        let decide = |status, attempt| retry_decision(status, attempt, "", Timestamp::UNIX_EPOCH);
+        assert_eq!(decide(StatusCode::CONFLICT, 1), Some(Retry::Never));
+        assert_eq!(decide(StatusCode::CONFLICT, 2), None);
+        assert_eq!(decide(StatusCode::BAD_REQUEST, 2), Some(Retry::Never));
     }
 
     #[test]

@@ -9,5 +9,6 @@ mod files;
 mod killed_voters;
 mod notifications;
 mod proxies;
+mod retries;
 mod screenshot;
 mod termination;
