@@ -59,7 +59,7 @@ pub fn explain(job: &Status) -> Vec<String> {
 }
 
 /// Explains why a requested run has not started, if a retry comes first. This is no
-/// [`Status::note`], because the job is not stuck.
+/// [`Status::note`], because the job is not stuck. The dashboard finds it by its first words.
 pub fn explain_waiting_run(job: &Status) -> Option<String> {
     let row = job.row();
     let earlier = row.exclusive_run()?;

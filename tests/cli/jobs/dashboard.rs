@@ -3,7 +3,8 @@
 //! Buttons have `data-act`, and `data-job` if they are about a job; entries have `data-job`,
 //! `data-task`, `data-voter` or `data-trouble`.
 
-use std::net::SocketAddr;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 
@@ -498,4 +499,58 @@ fn traceback_keeps_its_lines_times_use_one_zone_and_jobs_are_on_the_first_screen
     browser.until_shows(".history .error", lines);
     browser.until_shows(".history .upcoming", "07:00:00");
     assert!(!browser.text(".history").contains("12:00:00 Asia/Tokyo"));
+}
+
+/// Returns the URL of a server that responds once, with 402 and `body`.
+fn refuse_one_call(body: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut head = BufReader::new(&stream).lines().map_while(Result::ok);
+        head.find(String::is_empty);
+
+        write!(stream, "HTTP/1.1 402 Payment Required\r\n\r\n{body}").unwrap();
+    });
+    url
+}
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn alert_of_a_call_shows_the_status_above_a_long_body() {
+    let node = Node::start(1, "--jobs default --allow-local-calls");
+    let body = json!({"error": {"cause": "the card has expired", "details": {"links": []}}});
+    let url = refuse_one_call(format!("{body:#}"));
+    let job = json!({"schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE", "api": url});
+    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
+
+    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    browser.click(&button(id, "run-now"));
+    browser.until_shows("#summary", "1 job failed");
+
+    let error = browser.text("#trouble .error");
+    assert!(error.contains("402"), "{error}");
+    assert!(error.contains("the card has expired"), "{error}");
+}
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn run_that_waits_for_a_retry_is_explained_and_the_retries_are_counted() {
+    let node = Node::start(1, "--jobs default --allow-commands");
+    let job = json!({"name": "import", "schedule": "0 0 0 1 1 *", "type": "AT_LEAST_ONCE",
+        "maxRetryCount": 3, "retryDelay": "1h", "command": ["false"]});
+    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
+    node.lab.once("jobs run-now import").expect(0);
+
+    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    browser.until_shows("#jobs li[data-job] .next", "waiting to retry");
+    browser.click(&button(id, "run-now"));
+    browser.until_shows(
+        "#jobs .said",
+        "The requested run waits for the retry of an earlier one, \
+         which once jobs stop import drops.",
+    );
+
+    browser.click(&button(id, "history"));
+    browser.until_shows(".history dl", "each time with up to 3 retries");
 }

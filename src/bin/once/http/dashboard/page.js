@@ -4,7 +4,7 @@ import { render, h, headings, sanitize } from "./page_dom.js";
 import { leaseRow, taskRow, voterRow } from "./page_cluster.js";
 import { button, jobRow, nameOf } from "./page_jobs.js";
 import { isQuorumAvailable, dismiss, summary, alertRow, collectAlerts } from "./page_trouble.js";
-import { capitalize, code, count, number, now, syncClock, since, countdown } from "./page_words.js";
+import { capitalize, code, count, number, now, sentence, syncClock, since, countdown } from "./page_words.js";
 
 const POLL_INTERVAL_MS = 2000;
 // A background tab keeps polling, so that its title stays current.
@@ -273,8 +273,14 @@ function showTasks({ first: list, total }) {
 
 // ---- Actions
 
+// Of the voter's sentences about a job, one says why the requested run waits (`explain_waiting_run`).
+function describeRequestedRun({ explained = [] }) {
+  const reason = explained.find((text) => text.startsWith("the requested run "));
+  return reason ? sentence(reason) : "It runs as soon as a worker takes it.";
+}
+
 const SUCCESS_MESSAGES = {
-  "run-now": () => "It runs as soon as a worker takes it.",
+  "run-now": describeRequestedRun,
   pause: () => "It is paused.",
   resume: () => "It is scheduled again.",
   stop: ({ executions }) => (executions.length ? `${count(executions.length, "run")} ended.` : "Nothing was running."),

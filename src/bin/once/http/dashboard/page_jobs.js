@@ -151,8 +151,10 @@ export function history(job, section, page) {
       button("older", "Older", { "aria-disabled": String(olderCursor === null) })));
 }
 
+const retries = (amount) => count(amount, "retry").replace("retrys", "retries");
+
 const policy = (job) =>
-  job.type === "AT_MOST_ONCE" ? "each time at most once" : "each time until it succeeds";
+  job.type === "AT_MOST_ONCE" ? "each time at most once" : `each time with up to ${retries(job.maxRetryCount)}`;
 
 const executionRow = (run) => h("li", { key: run.version },
   h("span", { class: "how" }, mark(run), statusOf(run)),
@@ -160,7 +162,7 @@ const executionRow = (run) => h("li", { key: run.version },
   h("span", { class: "soft" }, [
     run.durationMs !== null && run.durationMs !== undefined && duration(run.durationMs),
     run.worker && `on ${run.worker}`,
-    run.retryCount > 0 && count(run.retryCount, "retry").replace("retrys", "retries"),
+    run.retryCount > 0 && retries(run.retryCount),
   ].filter(Boolean).join(", ")),
   run.errorLines ? errorLines(run.errorLines) : run.error && h("span", { class: "error" }, run.error),
   run.output && h("span", { class: "output" }, run.output));

@@ -172,8 +172,10 @@ export const taskError = ({ error, exitCode }) => error ?? (exitCode ? `exit cod
 
 // A longer error gets its own block of at most three lines.
 const LONG_ERROR_CHARS = 100;
-// An alert shows only the end of a traceback, which names the error.
 const ERROR_LINES_MAX = 4;
+
+// A call's status is in its first line, whereas a command's traceback names the error at its end.
+const excerpt = (lines, job) => (job?.api ? lines.slice(0, ERROR_LINES_MAX) : lines.slice(-ERROR_LINES_MAX));
 
 export function alertRow({ key, title, error, lines, hint, advice, job, blockedJob, isRetried, dismissKey }, page) {
   const isOpen = page.advice.has(key);
@@ -182,7 +184,7 @@ export function alertRow({ key, title, error, lines, hint, advice, job, blockedJ
   return h("li", { key, class: isRetried ? "retried" : null, "data-trouble": key },
     h("div", { class: "what" },
       h("p", { class: "head" }, head),
-      lines ? errorLines(lines.slice(-ERROR_LINES_MAX))
+      lines ? errorLines(excerpt(lines, job))
         : error && h("span", { key: "error", class: errorClass, title: error }, inlineCode(sentence(error)), " "),
       hint && h("span", { key: "hint", class: "soft" }, hint)),
     h("div", { class: "buttons" },
