@@ -221,3 +221,38 @@ fn run_now_and_the_list_say_that_the_run_waits_for_a_retry() {
         noted.expect(0);
     }
 }
+
+#[apply(test_case!)]
+#[requires(JQ)]
+fn recipe_for_failed_jobs_leaves_paused_and_stopped_ones_alone() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    let lab = &voter.lab;
+    for name in ["broken", "paused"] {
+        apply(lab, name, "exit 1", r#", "isRecurring": true"#);
+        run(lab, name);
+    }
+    lab.once("jobs pause paused").expect(0);
+
+    apply(lab, "stopped", "echo > started; sleep 1000", "");
+    lab.once("jobs run-now stopped").expect(0);
+    lab.until_written("started");
+    lab.once("jobs stop stopped").expect(0);
+
+    let page = crate::manual::text("docs/jobs.md");
+    let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("sh\n"));
+    let recipe = blocks.find(|block| block.contains("| jq ")).unwrap();
+
+    // This checks only which jobs it selects. `manual.rs` lets it run them.
+    let selected = lab.script(&recipe.replace("once jobs run-now", "echo"));
+    let broken = lab.json("jobs get broken")["id"].clone();
+    assert_eq!(selected.expect(0), format!("{broken}\n"));
+}
+
+#[apply(test_case!)]
+fn command_runs_in_the_working_directory_of_its_worker() {
+    let voter = Voter::start(":", "--jobs default --allow-commands");
+    apply(&voter.lab, "where", "pwd -P", "");
+    let directory = voter.lab.path("").canonicalize().unwrap();
+    let output = run(&voter.lab, "where")["output"].clone();
+    assert_eq!(output, directory.to_str().unwrap());
+}
