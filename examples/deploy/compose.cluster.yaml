@@ -27,6 +27,7 @@ services:
     image: audit-archiver:1.0.0 # with COPY --from=once /once /usr/local/bin/once
     restart: "no"
     profiles: [jobs] # `up` does not start it.
+    # Any command, even a dry run, counts as the day's archive, unless you pass `--entrypoint env`.
     entrypoint: ["once", "run", "archiver", "--every", "day", "--"]
     command: ["python", "-m", "archiver.main", "--config", "/app/config.yaml"]
     environment:

@@ -1,6 +1,9 @@
 # One host, no server: `up` starts the app when the migration is done. `run --rm archiver` archives
-# once a day, however often it is called. The volume holds the task state. `once` is the entrypoint, so
-# it guards any other command, too: docker compose run --rm archiver OTHER COMMAND
+# once a day, however often it is called. The volume holds the task state.
+#
+# `once` is the entrypoint, so any command given after `migrate` or `archiver`, even a dry run, counts
+# as the migration or as the day's archive. To run a command without `once`, replace the entrypoint:
+#   docker compose run --rm --entrypoint env archiver COMMAND
 x-once: &once
   image: my-app:latest # with COPY --from=once /once /usr/local/bin/once
   restart: "no"

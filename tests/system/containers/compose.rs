@@ -96,6 +96,22 @@ fn app_starts_after_the_migration() {
     }
 }
 
+#[apply(test_case!)]
+#[requires(DOCKER, COMPOSE)]
+fn dry_run_without_the_entrypoint_leaves_the_archive_to_be_done() {
+    let engine = Engine::with_image();
+    let project = one_host(&engine, "host");
+    let file = example("compose.yaml");
+    let advice = file.lines().find_map(|line| line.strip_prefix("#   "));
+    let dry_run = "python -m archiver.main --config /app/config.yaml --dry-run";
+    let dry_run = replaced(advice.expect("a command"), "COMMAND", dry_run);
+
+    let rehearsed = project.sh(&dry_run).expect(0);
+    assert_eq!(rehearsed.trim(), "archived: s3 --dry-run");
+    let archived = project.sh("docker compose run --rm archiver").expect(0);
+    assert_eq!(archived.trim(), "archived: s3");
+}
+
 /// Kills the migration while it runs. The next one does not hang.
 fn kill_migration(engine: &Engine, project: &Project) {
     project
