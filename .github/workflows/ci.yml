@@ -29,7 +29,7 @@ jobs:
         # The scheduled run adds the stages of `.ci/run long`.
         stage: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["gate", "slow", "bugs", "seeds", "features", "newest", "platforms", "releases", "programs", "system", "package", "benches"]'
+          && '["gate", "slow", "bugs", "seeds", "features", "newest", "platforms", "releases", "programs", "system", "package", "dist", "benches"]'
           || '["gate"]') }}
     steps:
       - uses: actions/checkout@v4

@@ -3,27 +3,23 @@
 #   docker build -f examples/deploy/Dockerfile -t once .
 FROM rust:1.95-slim AS build
 WORKDIR /src
-COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT ./
+COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT README.md ./
 COPY .cargo .cargo
+COPY .ci/dist .ci/dist
 COPY benches benches
+COPY docs docs
 COPY src src
 COPY tests tests
-# Static, so that it runs in any Linux image. glibc still resolves names by DNS and /etc/hosts.
-RUN cargo install --path . --features cli --locked --root /out \
-    --config 'build.rustflags=["-Ctarget-feature=+crt-static"]' \
-    --target "$(uname -m)-unknown-linux-gnu"
+# The binary is static, so that it runs in any Linux image. It resolves names by /etc/hosts and DNS.
+ARG PROFILE=release
+RUN .ci/dist/archive "$PROFILE"
 # The image must include the licenses of everything in the binary.
-RUN mkdir /out/state /out/licences \
-    && cp LICENSE-* /usr/share/common-licenses/LGPL-2.1 /out/licences \
-    && cp /usr/share/doc/libc6/copyright /out/licences/glibc \
-    && cp "$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html" /out/licences \
-    && cd /usr/local/cargo/registry/src/* \
-    && find . -maxdepth 2 \( -iname 'licen[sc]e*' -o -iname 'copying*' -o -iname 'notice*' \) \
-    -exec cp -r --parents {} /out/licences \; \
-    && tar -czf /out/licences.tar.gz -C /out licences
+RUN mkdir -p /out/state \
+    && tar -xzf target/dist/*.tar.gz -C /out --strip-components 1 \
+    && tar -czf /out/licences.tar.gz -C /out LICENSE-APACHE LICENSE-MIT licenses
 
 FROM busybox:1.37-musl
-COPY --from=build /out/bin/once /once
+COPY --from=build /out/once /once
 COPY --from=build /out/licences.tar.gz /licences.tar.gz
 # The CA certificates for jobs that call HTTPS URLs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt

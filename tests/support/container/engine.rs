@@ -103,6 +103,11 @@ impl Engine {
         format!("{}-{part}", self.prefix)
     }
 
+    /// A line for a Dockerfile, by which the unnamed images of its build are removed at the end.
+    pub fn label() -> String {
+        format!("LABEL oncetest-{}=", std::process::id())
+    }
+
     /// The name of the image with `once`.
     pub fn image(&self) -> &str {
         &self.image
@@ -204,6 +209,17 @@ fn remove_all_at_end() {
 
 /// Puts `once`, busybox and their libraries into a directory that becomes the root of containers.
 pub fn fill_root(root: &Path) {
+    fill_with_busybox(root);
+
+    let once = Path::new(env!("CARGO_BIN_EXE_once"));
+    copy_program(once, root, "usr/local/bin");
+    // Debug information is most of its size.
+    let copy = root.join("usr/local/bin/once");
+    succeeds(&format!("strip --strip-debug '{}'", copy.display()));
+}
+
+/// Puts busybox and the usual directories into a directory that becomes the root of containers.
+pub fn fill_with_busybox(root: &Path) {
     for dir in ["bin", "etc", "root", "tmp", "usr/bin", "usr/local/bin"] {
         fs::create_dir_all(root.join(dir)).expect("a directory");
     }
@@ -211,11 +227,7 @@ pub fn fill_root(root: &Path) {
     let users = "root:x:0:0:root:/root:/bin/sh\n";
     fs::write(root.join("etc/passwd"), users).expect("a file");
     fs::write(root.join("etc/group"), "root:x:0:\n").expect("a file");
-    let once = Path::new(env!("CARGO_BIN_EXE_once"));
-    copy_program(once, root, "usr/local/bin");
-    // Debug information is most of its size.
-    let copy = root.join("usr/local/bin/once");
-    succeeds(&format!("strip --strip-debug '{}'", copy.display()));
+
     let busybox = output("command -v busybox");
     copy_program(Path::new(busybox.trim()), root, "bin");
     for applet in output("busybox --list").lines() {

@@ -1,7 +1,8 @@
-//! The images of `examples/deploy`: `once`, by its Dockerfile, and applications with the binary.
+//! The images of `examples/deploy`: `once`, and applications with the binary.
 //!
-//! No registry is contacted. Local images stand in for the base images, and these programs are stubs:
-//! `cargo`, which copies the `once` of this test run; `rustc`; `python`; the programs of `my-app`.
+//! No registry is contacted, and nothing is compiled: `once` is the last stage of its Dockerfile,
+//! with the binary of this test run. `system/containers/distribution.rs` builds the whole file.
+//! `python` and the programs of `my-app` are stubs.
 
 use std::fs;
 use std::path::Path;
@@ -22,14 +23,9 @@ pub fn replaced(text: &str, old: &str, new: &str) -> String {
     text.replace(old, new)
 }
 
-const CARGO: &str = r#"#!/bin/sh
-set -e
-[ "$1 $2 $3" = "install --path ." ]
-[ -e Cargo.toml ] && [ -e Cargo.lock ] && [ -e src/bin/once/main.rs ] && [ -e .cargo/config.toml ]
-while [ "$1" != --root ]; do shift; done
-mkdir -p "$2/bin"
-cp /usr/local/bin/once "$2/bin/once"
-"#;
+/// What the Dockerfile's first stage leaves for the second.
+const BUILD_STAGE: &str = "RUN mkdir -p /out/state /etc/ssl/certs && cp /usr/local/bin/once /out \
+    && touch /out/licences.tar.gz /etc/ssl/certs/ca-certificates.crt";
 
 /// The images that the examples name.
 pub struct Images {
@@ -58,45 +54,17 @@ impl Images {
 }
 
 fn build_once(engine: &Engine, name: &str) {
-    let stubs = [
-        ("usr/local/cargo/bin/cargo", CARGO),
-        ("usr/local/cargo/bin/rustc", "#!/bin/sh\necho /sysroot\n"),
-        (
-            "sysroot/share/doc/rust/COPYRIGHT-library.html",
-            "of the library",
-        ),
-        (
-            "usr/local/cargo/registry/src/index/serde-1.0.0/LICENSE-MIT",
-            "of serde",
-        ),
-        ("usr/share/common-licenses/LGPL-2.1", "of glibc"),
-        ("usr/share/doc/libc6/copyright", "of glibc"),
-        ("etc/ssl/certs/ca-certificates.crt", "certificates"),
-    ];
-    for (path, text) in stubs {
-        engine.write(&format!("base/rust/{path}"), text);
-    }
-    // By the label the engine finds what the build leaves.
-    let path = "ENV PATH=/usr/local/cargo/bin:/usr/local/bin:/bin";
-    let label = format!("LABEL oncetest-{}=", std::process::id());
-    let rust = format!("FROM {}\nCOPY rust /\n{path}\n{label}\n", engine.image());
-    engine.write("base/Dockerfile", &rust);
-    let build = "chmod 755 base/rust/usr/local/cargo/bin/* && docker build -q -t $P-rust base";
-    engine.sh(build).expect(0);
+    let dockerfile = example("Dockerfile");
+    let (_, last_stage) = dockerfile
+        .split_once("FROM busybox:1.37-musl\n")
+        .expect("a second stage");
 
-    let checkout = env!("CARGO_MANIFEST_DIR");
-    let files = "Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT .cargo benches src tests";
-    let copy = format!("mkdir checkout && tar -C '{checkout}' -c {files} | tar -C checkout -x");
-    engine.sh(&copy).expect(0);
-    let dockerfile = replaced(
-        &example("Dockerfile"),
-        "rust:1.95-slim",
-        &engine.name("rust"),
-    );
-    let dockerfile = replaced(&dockerfile, "busybox:1.37-musl", engine.image());
-    engine.write("checkout/examples/deploy/Dockerfile", &dockerfile);
-    let build = replaced(&page::block("docker build"), "once:latest", name);
-    engine.sh(&format!("cd checkout && {build}")).expect(0);
+    let (base, label) = (engine.image(), Engine::label());
+    let dockerfile =
+        format!("FROM {base} AS build\n{label}\n{BUILD_STAGE}\nFROM {base}\n{last_stage}");
+    engine.write("once-image/Dockerfile", &dockerfile);
+    let build = format!("docker build -q -t {name} once-image");
+    engine.sh(&build).expect(0);
 }
 
 /// It hangs while a test wants that.

@@ -1,11 +1,8 @@
-//! The image `once`: what it holds, and `once` as process 1 of a container.
+//! The image `once`: its user and volume, and `once` as process 1 of a container.
 
 use crate::support::container::engine::{Engine, until};
 use crate::support::container::images::Images;
 use crate::support::container::page;
-
-/// Of the whole image; busybox takes 1.5 MB of it.
-const BYTES_MAX: u64 = 25_000_000 - 1_500_000;
 
 #[apply(test_case!)]
 #[requires(DOCKER)]
@@ -28,29 +25,6 @@ fn image_runs_a_command_once_without_root() {
     run("run fails -- sh -c 'exit 3'").expect(3);
     run("run fails -- true").expect(3);
     run("run missing -- nonesuch").expect(127);
-
-    let licenses = format!(
-        "docker run --rm --entrypoint tar {} -tzf /licences.tar.gz",
-        once
-    );
-    let licenses = engine.sh(&licenses).expect(0);
-    for name in [
-        "LICENSE-MIT",
-        "LGPL-2.1",
-        "glibc",
-        "serde-1.0.0/LICENSE-MIT",
-    ] {
-        assert!(licenses.contains(name), "{name} is not in {licenses}");
-    }
-    if !cfg!(debug_assertions) {
-        let size = |name: &str| {
-            let line = format!("docker image inspect -f '{{{{.Size}}}}' {name}");
-            let size = engine.sh(&line).expect(0);
-            size.trim().parse::<u64>().expect("a number")
-        };
-        let bytes = size(once) - size(engine.image());
-        assert!(bytes < BYTES_MAX, "the image grows by {bytes} bytes");
-    }
 }
 
 #[apply(test_case!)]

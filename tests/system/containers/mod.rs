@@ -1,6 +1,8 @@
 //! `once` in containers: the files of `examples/deploy`, as Docker runs them.
 
+mod build_context;
 mod compose;
+mod distribution;
 mod excerpts;
 mod image;
 mod memory;
