@@ -1,10 +1,18 @@
 //! Write-once cells replicated with Raft. The first committed write wins and survives crashes,
 //! restarts and network partitions.
 //!
-//! A [`Once<T>`] is to a cluster what `tokio::sync::OnceCell` is to a process. It is embedded in
-//! your service, so there is no separate server to operate. One, three or five nodes, the *voters*,
-//! replicate a log on their disks. The other nodes, the *observers*, read and write through them; a
-//! voter admits 1,024 by default.
+//! Start with these three types, or with the [example](#example):
+//!
+//! - [`Once<T>`] is a cell. It is to a cluster what `tokio::sync::OnceCell` is to a process.
+//! - [`Network`] is this process's node of the cluster, on which it opens cells.
+//! - [`When`] waits until a cell is online, offline, updated or at a given version.
+//!
+//! The nodes are embedded in your service, so there is no separate server to operate. One, three or
+//! five of them, the *voters*, replicate a log on their disks. The others, the *observers*, read
+//! and write through the voters, each of which admits 1,024 by default.
+//!
+//! The package also has runnable programs in its directory `examples`, and in `docs` a manual that
+//! covers deployment, monitoring and recovery.
 //!
 //! # Choosing a type
 //!
