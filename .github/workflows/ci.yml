@@ -41,7 +41,7 @@ jobs:
         with:
           tool: cargo-deny,cargo-nextest
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.stage == 'system'
+        if: matrix.stage == 'system' || matrix.stage == 'dist'
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.stage }}
