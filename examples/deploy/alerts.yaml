@@ -1,4 +1,5 @@
-# Alerting rules for Prometheus, which scrapes /metrics at the address of `once serve --health`.
+# Alerting rules for Prometheus, which scrapes /metrics at the address of `once serve --health`, or
+# at each replica of a service. Scrape replicas that are not ready, too.
 groups:
 - name: raft-once
   rules:
@@ -31,18 +32,38 @@ groups:
     annotations:
       summary: "The clock of {{ $labels.node }} of {{ $labels.network }} is {{ $value }} s off. Check NTP."
   - alert: OnceVoterNotLinked
-    # The number of other voters: 2 of three, 4 of five.
-    expr: raft_once_links{kind="voter"} < 2
+    # The number of other voters is 2 of three, and 4 of five. The second part spares a sole voter,
+    # which has a leader without any connection.
+    expr: >-
+      (0 < raft_once_links{kind="voter"} < 2 and ignoring (kind) raft_once_is_voter == 1)
+      or (raft_once_links{kind="voter"} == 0 and ignoring (kind) raft_once_has_leader == 0)
     for: 5m
     annotations:
       summary: "{{ $labels.node }} of {{ $labels.network }} does not reach all voters. Run `once status`."
+  - alert: OnceVoterEmptyOrBehind
+    # Such a voter is connected, so the cluster looks repaired, but it cannot lose another voter.
+    expr: raft_once_has_leader == 0 and raft_once_is_voter == 1
+    for: 10m
+    annotations:
+      summary: "{{ $labels.node }} of {{ $labels.network }} has no data, lags or is partitioned. Run `once status`."
+  - alert: OnceCredentialRefused
+    expr: increase(raft_once_refusals_total{reason="secret"}[15m]) > 0
+    annotations:
+      summary: "{{ $labels.node }} of {{ $labels.network }} refuses an expired or revoked ticket, or a wrong secret."
+  - alert: OnceCertificateExpiring
+    # Lower the 14 days if your certificates are renewed later than that.
+    expr: raft_once_http_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+    for: 5m
+    annotations:
+      summary: "The HTTP certificate of {{ $labels.node }} of {{ $labels.network }} has under 14 days left. Renew it."
   - alert: OnceWritesNotConfirmed
     expr: rate(raft_once_proposals_unconfirmed_total[5m]) > 0
     for: 5m
     annotations:
       summary: "Writes at {{ $labels.node }} of {{ $labels.network }} time out without a quorum."
   - alert: OnceLeaderChanges
-    expr: increase(raft_once_leader_changes_total[15m]) > 3
+    # A rolling restart of three voters counts up to 4. For five voters, write 7.
+    expr: increase(raft_once_leader_changes_total[15m]) > 5
     annotations:
       summary: "The Raft leader of {{ $labels.network }} changes often: the network or disks are slow."
   - alert: OnceJobFailed

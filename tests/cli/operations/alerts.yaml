@@ -33,11 +33,11 @@ tests:
   - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}
   - {series: 'raft_once_is_voter{network="shop",node="a"}', values: 1x20}
   - {series: 'raft_once_is_voter{network="shop",node="b"}', values: 1x20}
-  - {series: 'raft_once_has_leader{network="shop",node="a"}', values: 0x20}
+  - {series: 'raft_once_has_leader{network="shop",node="a"}', values: 1x5 0x15}
   - {series: 'raft_once_has_leader{network="shop",node="b"}', values: 1x10 0x10}
   promql_expr_test:
-  - {expr: ALERTS, eval_time: 10m, exp_samples: []}
-  - expr: ALERTS
+  - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: []}
+  - expr: ALERTS{alertstate="firing"}
     eval_time: 13m
     exp_samples:
     - {labels: 'ALERTS{alertname="OnceNoLeader",alertstate="firing",network="shop"}', value: 1}

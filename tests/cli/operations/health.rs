@@ -13,16 +13,16 @@ use crate::support::wait::until;
 use crate::voter::Voter;
 
 /// Starts a cluster whose disks [`stall`] can stop. The lab holds the library that does it.
-fn cluster() -> (Cluster, Lab) {
+pub(super) fn stallable_cluster(more: &'static str) -> (Cluster, Lab) {
     let lab = Lab::new();
     fs::write(lab.path("stall.c"), include_str!("../stall_fsync.c")).unwrap();
     lab.script("cc -shared -fPIC -o stall.so stall.c").expect(0);
     let library = lab.path("stall.so").display().to_string();
-    (Cluster::start_in(vec![("LD_PRELOAD", library)], ""), lab)
+    (Cluster::start_in(vec![("LD_PRELOAD", library)], more), lab)
 }
 
 /// Stalls the voter's log until the returned file is removed.
-fn stall(cluster: &Cluster, at: usize) -> PathBuf {
+pub(super) fn stall(cluster: &Cluster, at: usize) -> PathBuf {
     let pid = cluster.nodes[at].as_ref().unwrap().id();
     let marker = cluster.lab.path(&format!("stall-{pid}"));
     fs::write(&marker, "").unwrap();
@@ -45,7 +45,7 @@ fn until_healthy(cluster: &Cluster) -> Value {
 #[apply(test_case!)]
 #[requires(PRELOAD)]
 fn status_exits_with_1_while_the_disk_of_the_leader_is_stalled() {
-    let (cluster, _library) = cluster();
+    let (cluster, _library) = stallable_cluster("");
     let status = until_healthy(&cluster);
     let name = status["leader"].as_str().unwrap();
     let leader = Cluster::at(name);
@@ -79,7 +79,7 @@ fn status_exits_with_1_while_the_disk_of_the_leader_is_stalled() {
 #[apply(test_case!)]
 #[requires(PRELOAD)]
 fn replace_prints_progress_until_the_voter_has_caught_up() {
-    let (mut cluster, _library) = cluster();
+    let (mut cluster, _library) = stallable_cluster("");
     until_healthy(&cluster);
     cluster.kill(2);
     fs::remove_dir_all(cluster.lab.path("data-c")).unwrap();
@@ -118,8 +118,9 @@ fn every_metric_of_the_example_alerts_and_dashboard_is_exported() {
         include_str!("../../../examples/deploy/grafana.json"),
     );
     let words = examples.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    // A job has metrics only after it has run.
-    for name in words.filter(|word| word.starts_with("raft_once_") && !word.contains("by_job")) {
+    // A job has metrics only after it has run, and a certificate only if it is the operator's.
+    let is_optional = |name: &str| name.contains("by_job") || name.contains("certificate");
+    for name in words.filter(|word| word.starts_with("raft_once_") && !is_optional(word)) {
         assert!(
             metrics.contains(&format!("\n{name}{{")),
             "{name}: {metrics}"
