@@ -4,10 +4,10 @@
 # First create the secret and the ticket. Keep them safe:
 #   once secret --out secret
 #   (umask 077; once ticket --name pods --secret-file secret \
-#       --voters once-0=once-0.once:7400,once-1=once-1.once:7400,once-2=once-2.once:7400 > ticket)
+#       --voters once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400 > ticket)
 #   kubectl create secret generic once-secret --from-file=secret
 #   kubectl create secret generic once-ticket --from-file=ticket
-# The names of the voters resolve in this namespace only. Otherwise write once-0.once.NAMESPACE.svc.
+# The names of the voters resolve in this namespace only. Otherwise write once-0.NAMESPACE.svc.
 # A pod whose volume was lost is not ready, and logs the reason. Then run:
 #   kubectl exec once-0 -- sh -c \
 #       'ONCE_TICKET=$(/once ticket --may admin) /once members replace once-2'
@@ -23,10 +23,40 @@ kind: Service
 metadata:
   name: once
 spec:
-  clusterIP: None
-  # Voters find each other before they are ready.
+  clusterIP: None # Gives each pod a DNS name, such as once-0.once, which older tickets contain.
   publishNotReadyAddresses: true
   selector: {app: once}
+  ports:
+  - {name: quic, port: 7400, protocol: UDP}
+---
+# Each voter has a Service, whose address never changes, so that DNS caches do not matter.
+apiVersion: v1
+kind: Service
+metadata:
+  name: once-0
+spec:
+  publishNotReadyAddresses: true # Voters find each other before they are ready.
+  selector: {statefulset.kubernetes.io/pod-name: once-0}
+  ports:
+  - {name: quic, port: 7400, protocol: UDP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: once-1
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: once-1}
+  ports:
+  - {name: quic, port: 7400, protocol: UDP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: once-2
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: once-2}
   ports:
   - {name: quic, port: 7400, protocol: UDP}
 ---
@@ -53,12 +83,12 @@ spec:
   serviceName: once
   replicas: 3 # Must equal the number of voters below.
   podManagementPolicy: Parallel # Bootstrap needs all voters.
-  minReadySeconds: 30 # A rollout waits until DNS caches have the new address of each voter.
   selector:
     matchLabels: {app: once}
   template:
     metadata:
       labels: {app: once}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7401"}
     spec:
       # Volumes and secrets belong to root: this gives them to the user of the image.
       securityContext:
@@ -90,7 +120,7 @@ spec:
         env:
         - name: ONCE_VOTER
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
-        - {name: ONCE_VOTERS, value: "once-0=once-0.once:7400,once-1=once-1.once:7400,once-2=once-2.once:7400"}
+        - {name: ONCE_VOTERS, value: "once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400"}
         - {name: ONCE_SECRET_FILE, value: /etc/once/secret}
         - {name: ONCE_DATA_DIR, value: /state/voter}
         - {name: ONCE_BIND, value: "0.0.0.0:7400"} # and [::]:7400
@@ -114,6 +144,8 @@ spec:
       name: data
     spec:
       accessModes: [ReadWriteOnce]
+      # This holds about 250,000 small cells. Choose the size before you apply the file: see
+      # docs/sizing.md#disk-space.
       resources: {requests: {storage: 1Gi}}
 ---
 apiVersion: apps/v1

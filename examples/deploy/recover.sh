@@ -4,7 +4,7 @@
 #
 # Copy this file into a new directory, edit the next paragraph, and run it with sh.
 
-export ONCE_CLUSTER=once ONCE_VOTERS=a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400
+export ONCE_CLUSTER=once ONCE_VOTERS=a=a.internal:7400,b=b.internal:7400,c=c.internal:7400
 first=a others="b c"
 dir=/var/lib/once/voter secret=/etc/once/secret
 on() { ssh "root@$1" "$2"; }

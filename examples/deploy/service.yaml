@@ -1,7 +1,6 @@
-# A service that embeds raft-once: examples/service.rs or examples/idempotency.rs. Three replicas are
-# voters. If you raise `replicas` and leave the voter list unchanged, the others are observers. Each
-# replica needs a node of its own. The `sleep` hook needs Kubernetes 1.30, and versions before 1.34
-# ignore `minReadySeconds` here: see docs/deploy.md#deploying-a-service.
+# A service that embeds raft-once: examples/service.rs or examples/idempotency.rs. Its three replicas
+# are voters, and each needs a node of its own. For more replicas, add observers.yaml. The `sleep`
+# hook needs Kubernetes 1.30.
 #
 # Put `once` into your image, which also needs `sh`, and set the image's name below:
 #   COPY --from=once /once /usr/local/bin/once
@@ -9,20 +8,48 @@
 #   once secret --out secret
 #   kubectl create secret generic orders-secret --from-file=secret
 #
-# A pod whose volume was lost is not ready, and logs the reason. Then run:
-#   kubectl exec orders-0 -- sh -c 'ONCE_TICKET=$(once ticket --may admin \
-#       --voters $RAFT_ONCE_VOTERS --secret-file $RAFT_ONCE_SECRET_FILE) once members replace orders-2'
-# For status, rollouts and backups, see docs/deploy.md#operating-a-service.
+# For status, rollouts, lost volumes and backups, see docs/deploy.md#operating-a-service.
 apiVersion: v1
 kind: Service
 metadata:
   name: orders
 spec:
   clusterIP: None # Gives each pod a DNS name.
-  publishNotReadyAddresses: true # Voters find each other before they are ready.
+  publishNotReadyAddresses: true
   selector: {app: orders}
   ports:
   - {name: http, port: 8080} # To reach one replica. Clients use orders-http.
+  - {name: raft-once, port: 7400, protocol: UDP}
+---
+# Each voter has a Service, whose address never changes, so that DNS caches do not matter.
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-0
+spec:
+  publishNotReadyAddresses: true # Voters find each other before they are ready.
+  selector: {statefulset.kubernetes.io/pod-name: orders-0}
+  ports:
+  - {name: raft-once, port: 7400, protocol: UDP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-1
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: orders-1}
+  ports:
+  - {name: raft-once, port: 7400, protocol: UDP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-2
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: orders-2}
+  ports:
   - {name: raft-once, port: 7400, protocol: UDP}
 ---
 # Clients use this Service, because its address never changes and leads only to ready replicas.
@@ -43,6 +70,8 @@ spec:
   maxUnavailable: 1 # Evicting a second voter would lose the quorum.
   selector:
     matchLabels: {app: orders}
+    matchExpressions: # Observers lack this label.
+    - {key: statefulset.kubernetes.io/pod-name, operator: Exists}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -50,14 +79,15 @@ metadata:
   name: orders
 spec:
   serviceName: orders
-  replicas: 3
+  replicas: 3 # Must equal the number of voters. Scale observers.yaml instead.
   podManagementPolicy: Parallel # Bootstrap needs all voters.
-  minReadySeconds: 30 # A rollout waits until DNS caches have the new address of each voter.
   selector:
     matchLabels: {app: orders}
   template:
     metadata:
       labels: {app: orders}
+      # idempotency.rs serves /metrics. Remove this if your service does not.
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8080"}
     spec:
       securityContext:
         runAsUser: 65532 # Set this to the user of your image.
@@ -76,11 +106,14 @@ spec:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
               matchLabels: {app: orders}
+              matchExpressions:
+              - {key: statefulset.kubernetes.io/pod-name, operator: Exists}
       containers:
       - name: orders
         image: orders:latest
-        # For the voter. Add what your service needs.
-        resources: {requests: {memory: 256Mi}, limits: {memory: 1Gi}}
+        # For the voter. Add what your service needs. Without a CPU request, busy observers on the same
+        # node would starve it.
+        resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
         # The replica keeps listening until orders-http sends it no new requests.
         lifecycle: {preStop: {sleep: {seconds: 5}}}
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
@@ -88,11 +121,10 @@ spec:
         # The default is the host name, and a replica whose name is not listed becomes an observer.
         - name: RAFT_ONCE_NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
-        - name: RAFT_ONCE_VOTERS
-          value: "orders-0=orders-0.orders:7400,orders-1=orders-1.orders:7400,orders-2=orders-2.orders:7400"
+        - {name: RAFT_ONCE_VOTERS, value: "orders-0=orders-0:7400,orders-1=orders-1:7400,orders-2=orders-2:7400"}
         - {name: RAFT_ONCE_SECRET_FILE, value: /etc/orders/secret}
         - {name: RAFT_ONCE_DATA_DIR, value: /data/raft-once}
-        - {name: RAFT_ONCE_BIND, value: "0.0.0.0:7400"} # A new pod's own name may not resolve yet.
+        - {name: RAFT_ONCE_BIND, value: "0.0.0.0:7400"} # The listed name is that of a Service.
         - {name: HTTP, value: "0.0.0.0:8080"}
         ports:
         - {name: http, containerPort: 8080}
@@ -113,4 +145,6 @@ spec:
       name: data
     spec:
       accessModes: [ReadWriteOnce]
+      # This holds about 400,000 responses of idempotency.rs, which keeps them for a day: four
+      # payments a second. Choose the size before you apply the file: see docs/sizing.md#disk-space.
       resources: {requests: {storage: 1Gi}}

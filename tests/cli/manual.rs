@@ -63,7 +63,7 @@ fn blocks(page: &str) -> Vec<String> {
 
 /// Returns the first code block that contains `part`.
 #[track_caller]
-fn block(page: &str, part: &str) -> String {
+pub(super) fn block(page: &str, part: &str) -> String {
     let found = blocks(page).into_iter().find(|block| block.contains(part));
     found.unwrap_or_else(|| panic!("no block of {page} contains {part:?}"))
 }

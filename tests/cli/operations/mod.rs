@@ -13,6 +13,7 @@ mod members;
 mod refusals;
 mod relay;
 mod restored_disks;
+mod scheduled_backups;
 mod scrapes;
 mod shutdown;
 mod split_brain;

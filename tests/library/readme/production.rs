@@ -149,7 +149,6 @@ impl Example {
 
         let status = deployment.follow_manual("in_pod once status\n");
         assert!(status.contains(NAMES[2]), "{status}");
-        deployment.follow_manual("once backup");
     }
 
     pub fn wrong_secret(&self) {
@@ -203,7 +202,7 @@ impl Deployment {
             "PATH='{}':$PATH\nkubectl() {{ shift 3; \"$@\"; }}\n{}{}",
             programs.display(),
             block("in_pod() {"),
-            block(part).replace("/data/", "./"),
+            block(part),
         );
 
         let mut shell = std::process::Command::new("sh");

@@ -185,15 +185,14 @@ fn three_hosts_run_the_archiver_once() {
     });
     let mut settings = page::block("HOST_ADDRESS=");
     for (at, address) in addresses.iter().enumerate() {
-        settings = replaced(&settings, &format!("10.0.0.{}", at + 1), address);
+        settings = replaced(&settings, &format!("{}.internal", NAMES[at]), address);
     }
     let mut hosts = Vec::new();
     for (name, address) in NAMES.into_iter().zip(&addresses) {
         let dir = format!("host-{name}");
         let host = Project::new(&engine, &dir, "compose.cluster.yaml", &services);
         let settings = replaced(&settings, "ONCE_VOTER=a", &format!("ONCE_VOTER={name}"));
-        let first = format!("HOST_ADDRESS={}", addresses[0]);
-        let settings = replaced(&settings, &first, &format!("HOST_ADDRESS={address}"));
+        let settings = replaced(&settings, "10.0.0.1", address);
         engine.write(&format!("{dir}/.env"), &settings);
         hosts.push(host);
     }

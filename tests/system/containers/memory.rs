@@ -26,7 +26,7 @@ fn manual_and_examples_give_the_tested_figures() {
     assert!(manual.contains(&format!("memory limit of {LIMIT_GIB} GiB")));
     assert!(manual.contains(&format!("at most {OWN_MIB} MiB, half of that")));
 
-    let resources = format!("{{memory: {OWN_MIB}Mi}}, limits: {{memory: {LIMIT_GIB}Gi}}");
+    let resources = format!("memory: {OWN_MIB}Mi}}, limits: {{memory: {LIMIT_GIB}Gi}}");
     for (file, setting) in [
         ("kubernetes.yaml", resources.clone()),
         ("service.yaml", resources),

@@ -20,7 +20,9 @@ fn manifests_apply_over_those_of_every_release() {
                  git -C $ROOT -c safe.directory=$ROOT show {commit}:$file > released.yaml
                  kubectl -n {commit} apply -f released.yaml
                  kubectl -n {commit} apply -f $ROOT/$file
-             done"
+             done
+             kubectl -n {commit} apply -f $ROOT/examples/deploy/observers.yaml \
+                 -f $ROOT/examples/deploy/backup.yaml"
         ));
     }
 }

@@ -73,7 +73,7 @@ def main():
         for document in documents:
             name = document["metadata"]["name"]
             for path, value in values(document, f"{document['kind']}/{name}"):
-                print(path, value, sep="\t")
+                print(path, str(value).replace("\n", "\\n"), sep="\t")
         return
     if subcommand == "restricted":
         found = [(path, pod) for document in documents for path, pod in pods(document)]

@@ -4,6 +4,17 @@ use std::process::Command;
 
 use crate::support::output::Finished;
 
+/// The files that have pods.
+const WORKLOADS: [&str; 4] = [
+    "kubernetes.yaml",
+    "service.yaml",
+    "observers.yaml",
+    "backup.yaml",
+];
+
+/// The label that Kubernetes gives to the pods of a StatefulSet, and to no others.
+const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
+
 /// Each value with its path, such as `StatefulSet/once/spec/replicas`.
 pub struct Manifest(Vec<(String, String)>);
 
@@ -49,7 +60,7 @@ impl Manifest {
 #[apply(test_case!)]
 #[requires(KUBERNETES_VALIDATE)]
 fn manifest_has_the_schema_of_kubernetes() {
-    for file in ["kubernetes.yaml", "service.yaml", "apiservice.yaml"] {
+    for file in WORKLOADS.into_iter().chain(["apiservice.yaml"]) {
         println!("{}", script(file, "check").expect(0));
     }
 }
@@ -57,7 +68,7 @@ fn manifest_has_the_schema_of_kubernetes() {
 #[apply(test_case!)]
 #[requires(PYTHON_YAML)]
 fn pods_are_allowed_in_namespaces_with_the_level_restricted() {
-    for file in ["kubernetes.yaml", "service.yaml"] {
+    for file in WORKLOADS {
         script(file, "restricted").expect(0);
     }
 }
@@ -76,7 +87,6 @@ fn voters_keep_their_quorum_through_rollouts_and_evictions() {
 
         for (path, expected) in [
             (format!("{set}/template/metadata/labels/app"), name),
-            (format!("{set}/minReadySeconds"), "30"),
             (format!("{pod}/terminationGracePeriodSeconds"), "60"),
             (format!("{budget}/maxUnavailable"), "1"),
             (format!("{budget}/selector/matchLabels/app"), name),
@@ -89,6 +99,82 @@ fn voters_keep_their_quorum_through_rollouts_and_evictions() {
         let hook = format!("{pod}/containers/{name}/lifecycle/preStop");
         assert!(!manifest.below(&hook).is_empty(), "{file} has no {hook}");
     }
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON_YAML)]
+fn voters_are_listed_by_addresses_that_never_change() {
+    for (file, name, variable) in [
+        ("kubernetes.yaml", "once", "ONCE_VOTERS"),
+        ("service.yaml", "orders", "RAFT_ONCE_VOTERS"),
+    ] {
+        let manifest = Manifest::read(file);
+        let container = format!("StatefulSet/{name}/spec/template/spec/containers/{name}");
+        let voters = manifest.value(&format!("{container}/env/{variable}/value"));
+
+        for voter in voters.split(',') {
+            let (pod, address) = voter.split_once('=').expect("a name and an address");
+            let (host, port) = address.split_once(':').expect("a host and a port");
+            let service = |path: &str| format!("Service/{host}/spec/{path}");
+            let value = |path: &str| manifest.value(&service(path));
+
+            assert_eq!(manifest.find(&service("clusterIP")), None);
+            assert_eq!(value(&format!("selector/{POD_NAME}")), pod);
+            assert_eq!(value("publishNotReadyAddresses"), "True");
+
+            let port_name = manifest.below(&service("ports"))[0];
+            assert_eq!(value(&format!("ports/{port_name}/port")), port);
+            assert_eq!(value(&format!("ports/{port_name}/protocol")), "UDP");
+        }
+    }
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON_YAML)]
+fn observers_serve_requests_but_block_neither_drains_nor_voters() {
+    let (service, observers) = (
+        Manifest::read("service.yaml"),
+        Manifest::read("observers.yaml"),
+    );
+    let deployment = "Deployment/orders-observers/spec";
+    assert_eq!(observers.find(&format!("{deployment}/replicas")), None);
+
+    let clients = "Service/orders-http/spec/selector";
+    for key in service.below(clients) {
+        let label = observers.value(&format!("{deployment}/template/metadata/labels/{key}"));
+        assert_eq!(label, service.value(&format!("{clients}/{key}")));
+    }
+
+    let spread = "StatefulSet/orders/spec/template/spec/affinity/podAntiAffinity/\
+        requiredDuringSchedulingIgnoredDuringExecution/0/labelSelector";
+    for selector in ["PodDisruptionBudget/orders/spec/selector", spread] {
+        let value = |field| service.value(&format!("{selector}/matchExpressions/0/{field}"));
+        assert_eq!((value("key"), value("operator")), (POD_NAME, "Exists"));
+    }
+}
+
+#[apply(test_case!)]
+#[requires(PYTHON_YAML)]
+fn observers_and_backups_use_the_list_and_the_secret_of_the_voters() {
+    let settings = |file, pod: &str, container, variable| {
+        let manifest = Manifest::read(file);
+        [
+            format!("{pod}/containers/{container}/env/{variable}/value"),
+            format!("{pod}/volumes/secret/secret/secretName"),
+        ]
+        .map(|path| manifest.value(&path).to_owned())
+    };
+
+    let pod = "StatefulSet/orders/spec/template/spec";
+    let of_voters = settings("service.yaml", pod, "orders", "RAFT_ONCE_VOTERS");
+
+    let pod = "Deployment/orders-observers/spec/template/spec";
+    let of_observers = settings("observers.yaml", pod, "orders", "RAFT_ONCE_VOTERS");
+    assert_eq!(of_observers, of_voters);
+
+    let pod = "CronJob/orders-backup/spec/jobTemplate/spec/template/spec";
+    let of_backups = settings("backup.yaml", pod, "backup", "ONCE_VOTERS");
+    assert_eq!(of_backups, of_voters);
 }
 
 fn script(file: &str, subcommand: &str) -> Finished {

@@ -1,7 +1,7 @@
 //! Emulates Kubernetes: starts the pods of `examples/deploy/kubernetes.yaml` as containers.
 //!
 //! Volumes, secrets and probes behave as under the kubelet. A `hosts` file that all pods share
-//! replaces DNS, so that a test controls when a name resolves.
+//! replaces DNS and the Services, so that a test controls when a name resolves.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -99,17 +99,16 @@ impl Kubernetes {
         }
     }
 
-    /// The DNS learns the addresses of the voters.
+    /// The Service of each voter learns the address of its pod.
     pub fn publish_names(&self) {
-        let service = self.manifest.value(&format!("{SET}/serviceName"));
-        let all = format!("Service/{service}/spec/publishNotReadyAddresses");
-        let all = self.manifest.find(&all) == Some("True");
         let mut hosts = String::from("127.0.0.1 localhost\n");
         for pod in self.voters() {
+            let all = format!("Service/{pod}/spec/publishNotReadyAddresses");
+            let all = self.manifest.find(&all) == Some("True");
             let address = self.address(&pod);
             let is_shown = all || self.probe(&pod, "readinessProbe").is_ok();
             for address in address.iter().filter(|_| is_shown) {
-                hosts += &format!("{address} {pod}.{service}\n");
+                hosts += &format!("{address} {pod}\n");
             }
         }
         // In place, since the file is mounted.

@@ -16,7 +16,8 @@ fn systemd_accepts_the_units() {
     let hosts = Hosts::boot(&["a"]);
     let checked = hosts.on(
         "a",
-        "systemd-analyze verify /files/*.service /files/*.timer",
+        "install /files/once-backup.sh /usr/local/bin
+         systemd-analyze verify /files/*.service /files/*.timer",
     );
     assert_eq!(checked.err, "");
     checked.expect(0);
@@ -216,4 +217,52 @@ fn timer_on_three_hosts_runs_one_job() {
     // Each has the date in its name, and midnight may have come between.
     let names: BTreeSet<_> = runs.iter().collect();
     assert_eq!(runs.len(), names.len(), "{runs:?}");
+}
+
+const BACKUP: &str = "once-backup.service";
+
+/// Its time tells the alert rule when the last backup succeeded.
+const SUCCESS_FILE: &str = "/var/lib/prometheus/node-exporter/once-backup.prom";
+
+/// Makes the timer fire once, immediately, instead of every night.
+const BACK_UP_NOW: &str = "mkdir /etc/systemd/system/once-backup.timer.d
+cat > /etc/systemd/system/once-backup.timer.d/now.conf <<END
+[Timer]
+OnCalendar=
+OnActiveSec=1ms
+AccuracySec=1ms
+END
+systemctl daemon-reload && systemctl restart once-backup.timer";
+
+#[apply(test_case!)]
+#[requires(DOCKER, SYSTEMD)]
+fn timer_keeps_seven_backups_and_records_only_a_success() {
+    let hosts = Hosts::boot(&NAMES);
+    hosts.install_voters();
+    hosts.install_backups("a");
+    let in_backups = |line: &str| hosts.on("a", &format!("cd /var/backups/once && {line}"));
+    let has_succeeded = || in_backups(&format!("test -e {SUCCESS_FILE}")).code == Some(0);
+    assert!(has_succeeded());
+
+    // The first backup becomes seven old ones.
+    let age = "mv *.backup first; for day in $(seq 7); do cp first once-2001010$day.backup; done";
+    in_backups(&format!("{age}; rm first {SUCCESS_FILE}")).expect(0);
+    hosts.on("a", BACK_UP_NOW).expect(0);
+    until("the timer has taken a backup", || {
+        has_succeeded().then_some(())
+    });
+    hosts.until_state("a", BACKUP, "inactive");
+
+    let kept = in_backups("ls").expect(0);
+    let names: Vec<&str> = kept.lines().collect();
+    assert_eq!((names.len(), names[0]), (7, "once-20010102.backup"));
+    in_backups(&format!("once inspect {}", names[6])).expect(0);
+    let modes = in_backups(&format!("stat -c %a {} {SUCCESS_FILE}", names[6]));
+    assert_eq!(modes.expect(0), "600\n644\n");
+
+    let revoke = "once --ticket-file /files/admin tickets revoke backup";
+    in_backups(&format!("{revoke} && rm {SUCCESS_FILE}")).expect(0);
+    in_backups("systemctl start once-backup").expect(1);
+    assert!(!has_succeeded());
+    assert_eq!(in_backups("ls").expect(0), kept);
 }

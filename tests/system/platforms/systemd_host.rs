@@ -11,6 +11,16 @@ use crate::support::output::Finished;
 
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
 
+/// The files of `examples/deploy` that the guide installs.
+const EXAMPLES: [&str; 6] = [
+    "once.service",
+    "archiver.service",
+    "archiver.timer",
+    "once-backup.service",
+    "once-backup.timer",
+    "once-backup.sh",
+];
+
 /// What a host needs besides `/usr`.
 const FILES: [(&str, &str); 5] = [
     ("passwd", "root:x:0:0:root:/root:/bin/sh\n"),
@@ -36,7 +46,7 @@ exec /usr/lib/systemd/systemd --unit=multi-user.target --show-status=no";
 const DOCKER: &str = "#!/bin/sh\necho \"$ONCE_KEY by docker $*\"\n";
 
 /// The voters on the guide.
-const VOTERS: &str = "a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400";
+const VOTERS: &str = "a=a.internal:7400,b=b.internal:7400,c=c.internal:7400";
 
 /// The hosts `a`, `b` and `c`. The directory `/files` has what the guide says to copy to all of them.
 pub struct Hosts {
@@ -89,8 +99,8 @@ impl Hosts {
         symlink("/run", root.join("var/run")).expect("a link");
         self.engine.import("image", &root, &[]);
         self.engine.write("docker", DOCKER);
-        for unit in ["once.service", "archiver.service", "archiver.timer"] {
-            self.engine.write(&format!("files/{unit}"), &example(unit));
+        for file in EXAMPLES {
+            self.engine.write(&format!("files/{file}"), &example(file));
         }
         let secrets = self.block("--voters a=");
         let line = format!(
@@ -145,6 +155,13 @@ impl Hosts {
     /// Does what the guide says about a timer.
     pub fn install_timer(&self, name: &str) {
         let code = page::block("cp archiver.service");
+        self.on(name, &format!("set -e; cd /files; {code}"))
+            .expect(0);
+    }
+
+    /// Does what the guide says about backups, which takes the first one.
+    pub fn install_backups(&self, name: &str) {
+        let code = page::block("install once-backup.sh");
         self.on(name, &format!("set -e; cd /files; {code}"))
             .expect(0);
     }

@@ -75,7 +75,10 @@ fn spawn(hosts: &Hosts, edits: &[(&str, &str)]) -> KillOnDrop {
     let mut text = manual::text("examples/deploy/recover.sh");
     let voters = hosts.voters.join(",");
     let settings = [
-        ("a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400", &*voters),
+        (
+            "a=a.internal:7400,b=b.internal:7400,c=c.internal:7400",
+            &*voters,
+        ),
         ("/var/lib/once/voter", DATA_DIR),
         ("/etc/once/secret", "secret"),
     ];

@@ -1,0 +1,22 @@
+#!/bin/sh
+# Saves a backup in $BACKUPS, and keeps the newest $KEEP. once-backup.service sets the variables.
+set -eu
+mkdir -p "$BACKUPS" "$TEXTFILES"
+cd "$BACKUPS"
+
+# A stored ticket would stop working after a restore, which replaces the secret.
+ONCE_TICKET=$(once ticket --may admin --name backup)
+export ONCE_TICKET
+
+# This verifies the file. With a fixed name, it also removes what a killed run left. After a boot,
+# the timer may fire before the voters are up.
+once backup --answer-within 10m next
+backup=once-$(date -u +%Y%m%d-%H%M%S).backup
+mv next "$backup"
+
+# Encrypt and upload "$backup" here, with your own tools. If they fail, so does the unit.
+
+ls -r once-*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
+
+# node_exporter reports the time of this file, which the alerting rule reads.
+touch "$TEXTFILES/once-backup.prom"
