@@ -12,8 +12,11 @@
 //!
 //! As in the IETF draft of the header, a duplicate gets the first response, or 409 while that is in
 //! progress. A missing key gets 400, and the same key with a different request gets 422. Without a
-//! quorum, new keys get 503. A replica still replays stored responses then, but its `GET /readyz`
-//! fails, so a load balancer soon sends it no requests.
+//! quorum, new keys get 503, and so can duplicates, because an expiring map may need a quorum to
+//! read. `GET /readyz` then fails, so a load balancer soon sends the replica no requests.
+//!
+//! `GET /metrics` serves the node's metrics, for the rules in `examples/deploy/alerts.yaml`. It is
+//! unauthenticated, so do not route it to the public.
 //!
 //! In a rolling restart, stop the next replica when the previous one is ready. On Kubernetes, deploy
 //! it with `examples/deploy/service.yaml`. A copy of this file needs these dependencies besides
@@ -22,6 +25,7 @@
 //! ```toml
 //! axum = "0.8"
 //! blake3 = "1"
+//! metrics-exporter-prometheus = { version = "0.19", default-features = false }
 //! rand = "0.10"
 //! serde = { version = "1", features = ["derive"] }
 //! tokio = { version = "1", features = ["full"] }
@@ -45,10 +49,11 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Router, extract::State};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use raft_once::{CommitError, Encoding, OnceConfig, OnceMap, Reservation, Reserve};
 use raft_once::{Network, NetworkBuilder};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_appender::non_blocking::WorkerGuard;
 
@@ -64,6 +69,15 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for the requests in progress, so it should cover the longest one. The
 /// supervisor must allow twice this time and another 27 seconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often histogram samples are drained into their buckets.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Bucket bounds in seconds, from an NVMe fsync to beyond the write timeout.
+const LATENCY_BUCKETS: [f64; 16] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0,
+];
 
 /// The first response for a key, and a hash of the request that it belongs to.
 #[derive(Serialize, Deserialize)]
@@ -93,6 +107,7 @@ where
     F: Future<Output = Result<Response, BoxError>> + Send + 'static,
 {
     let _log = start_log();
+    let metrics = start_metrics()?;
     let signal = stop_signal()?;
 
     // If all replicas stop together, the voters stay for this long to commit the others' payments.
@@ -123,6 +138,7 @@ where
         .route("/payments", post(handler))
         .route("/livez", get(|| async {}))
         .route("/readyz", get(ready))
+        .route("/metrics", get(|| async move { metrics.render() }))
         .with_state(network.clone());
     let server = axum::serve(listener, routes);
     let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
@@ -162,6 +178,8 @@ async fn pay<F: Future<Output = Result<Response, BoxError>>>(
     let key = headers.get("idempotency-key").and_then(|v| v.to_str().ok());
     let key = key.filter(|key| (1..=255).contains(&key.len()));
     let key = key.ok_or(StatusCode::BAD_REQUEST)?.to_owned();
+
+    // If a second route shares the map, hash the method and the path too.
     let fingerprint = *blake3::hash(order.as_bytes()).as_bytes();
 
     let reserved = responses.try_reserve(key.clone()).await;
@@ -225,6 +243,24 @@ fn start_log() -> WorkerGuard {
         .with_ansi(false)
         .init();
     guard
+}
+
+/// Installs the Prometheus recorder. Call it before the node starts and registers its metrics.
+fn start_metrics() -> Result<PrometheusHandle, BoxError> {
+    // Without buckets, a histogram is exported as a summary, which `histogram_quantile` cannot use.
+    let latencies = Matcher::Suffix("_seconds".into());
+    let builder = PrometheusBuilder::new().set_buckets_for_metric(latencies, &LATENCY_BUCKETS)?;
+    let metrics = builder.install_recorder()?;
+
+    // Without upkeep, samples accumulate in memory for as long as nothing scrapes them.
+    let recorder = metrics.clone();
+    tokio::spawn(async move {
+        loop {
+            sleep(UPKEEP_INTERVAL).await;
+            recorder.run_upkeep();
+        }
+    });
+    Ok(metrics)
 }
 
 /// Catches SIGTERM and SIGINT from now on, and returns a future that waits for the first of them.

@@ -4,9 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use ::metrics::{Key, KeyName, Label, Recorder, SharedString, Unit};
-
-use super::METADATA;
+use super::facade::{CounterPair, Key};
 use crate::id::GroupId;
 use crate::sync::lock;
 
@@ -20,45 +18,34 @@ const JOBS_MAX: usize = 1_000;
 const OVERFLOW_LABEL: &str = "others";
 
 pub(crate) struct JobMetrics {
-    node_labels: [Label; 2],
+    node_labels: [(&'static str, String); 2],
     tracked_jobs: Mutex<BTreeSet<(GroupId, u64)>>,
 }
 
 impl JobMetrics {
-    pub(super) fn register(recorder: &dyn Recorder, network: &str, node: &str) -> Self {
-        recorder.describe_counter(
-            KeyName::from_const_str(NAME),
-            Some(Unit::Count),
-            "Executions that this node ran or found missed, by job and outcome.".into(),
+    pub(super) fn register(network: &str, node: &str) -> Self {
+        CounterPair::describe(
+            NAME,
+            "Executions that this node ran or found missed, by job and outcome.",
         );
 
         Self {
-            node_labels: [
-                Label::new("network", network.to_owned()),
-                Label::new("node", node.to_owned()),
-            ],
+            node_labels: [("network", network.into()), ("node", node.into())],
             tracked_jobs: Mutex::default(),
         }
     }
 
-    /// Counts executions with the current recorder.
+    /// Counts executions with the current recorders.
     pub(crate) fn add(&self, group: GroupId, job: u64, outcome: &'static str, amount: u64) {
         let mut labels = self.node_labels.to_vec();
-        let (group, job): (SharedString, SharedString) = if self.has_own_series(group, job) {
-            (group.to_string().into(), job.to_string().into())
+        let (group, job) = if self.has_own_series(group, job) {
+            (group.to_string(), job.to_string())
         } else {
             (OVERFLOW_LABEL.into(), OVERFLOW_LABEL.into())
         };
-        labels.extend([
-            Label::new("group", group),
-            Label::new("id", job),
-            Label::from_static_parts("outcome", outcome),
-        ]);
+        labels.extend([("group", group), ("id", job), ("outcome", outcome.into())]);
 
-        let key = Key::from_parts(NAME, labels);
-        ::metrics::with_recorder(|recorder| {
-            recorder.register_counter(&key, &METADATA).increment(amount);
-        });
+        CounterPair::register(&Key { name: NAME, labels }).increment(amount);
     }
 
     /// Returns whether a job has its own series, and gives it one if the limit permits.
@@ -82,7 +69,7 @@ mod tests {
 
     #[test]
     fn per_job_series_are_capped() {
-        let metrics = JobMetrics::register(&::metrics::NoopRecorder, "", "");
+        let metrics = JobMetrics::register("", "");
         let group = GroupId::of_jobs("shop");
         for job in 0..JOBS_MAX as u64 {
             assert!(metrics.has_own_series(group, job));

@@ -1,17 +1,16 @@
 //! A node's metrics. Each row of the table below generates the live value, its series in the
 //! `metrics` facade, and its field in [`Metrics`], which `Network::status` returns. Only this
-//! module depends on the `metrics` crate.
+//! module depends on the `metrics` crate, of which it serves two versions (see `facade`).
 
 #[cfg(feature = "jobs")]
 mod by_job;
+mod facade;
 mod series;
-
-use ::metrics::{Key, Label, Level, Metadata, NoopRecorder, Recorder};
 
 pub use series::Histogram;
 pub(crate) use series::{Counter, Gauge, Latencies, Sizes};
 
-static METADATA: Metadata<'static> = Metadata::new("raft_once", Level::INFO, None);
+use facade::Key;
 
 /// Descriptions of the metrics that several rows share. Any other metric uses its row's doc
 /// comment.
@@ -40,6 +39,9 @@ const FAMILIES: [(&str, &str); 7] = [
     ),
 ];
 
+/// This counter is only exported, and has no field in [`Metrics`].
+const AUTOMATIC_REPLACEMENTS: &str = "raft_once_automatic_replacements_total";
+
 macro_rules! define_metrics {
     ($($(#[doc = $doc:literal])+ $field:ident: $series:ident, $name:literal
         $([$label:literal = $value:literal])?;)+) => {
@@ -47,12 +49,15 @@ macro_rules! define_metrics {
         pub(crate) struct NodeMetrics {
             #[cfg(feature = "jobs")]
             pub(crate) by_job: by_job::JobMetrics,
+            #[expect(dead_code)]
+            pub(crate) automatic_replacements: Counter,
             $(pub(crate) $field: $series,)+
         }
 
         /// A snapshot of a node's counters, gauges and histograms. The same values go to the
-        /// [`metrics`](https://docs.rs/metrics) facade, under the names listed in
-        /// `docs/monitoring.md`. Each value is exact, but they are not read atomically as a set.
+        /// [`metrics`](https://docs.rs/metrics) facade in versions 0.24 and 0.25, under the names
+        /// listed in `docs/monitoring.md`. Each value is exact, but they are not read atomically as
+        /// a set.
         #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
         #[non_exhaustive]
         pub struct Metrics {
@@ -60,22 +65,26 @@ macro_rules! define_metrics {
         }
 
         impl NodeMetrics {
-            fn register(recorder: &dyn Recorder, network: &str, node: &str) -> Self {
+            /// Registers the metrics with the current recorders. Handles are created once; without
+            /// a recorder they are no-ops, and recording costs only a few atomic additions.
+            pub(crate) fn new(network: &str, node: &str) -> Self {
                 let key = |name: &'static str, label: Option<(&'static str, &'static str)>| {
-                    let mut labels = vec![
-                        Label::new("network", network.to_owned()),
-                        Label::new("node", node.to_owned()),
-                    ];
-                    labels.extend(label.map(|(key, value)| Label::from_static_parts(key, value)));
-                    Key::from_parts(name, labels)
+                    let mut labels = vec![("network", network.into()), ("node", node.into())];
+                    labels.extend(label.map(|(key, value)| (key, value.into())));
+                    Key { name, labels }
                 };
 
-                $($series::describe(recorder, $name, description_of($name, concat!($($doc),+)));)+
+                Counter::describe(
+                    AUTOMATIC_REPLACEMENTS,
+                    "Voters that this Raft leader has replaced automatically.",
+                );
+                $($series::describe($name, description_of($name, concat!($($doc),+)));)+
 
                 Self {
                     #[cfg(feature = "jobs")]
-                    by_job: by_job::JobMetrics::register(recorder, network, node),
-                    $($field: $series::new(recorder, &key($name, label!($($label, $value)?))),)+
+                    by_job: by_job::JobMetrics::register(network, node),
+                    automatic_replacements: Counter::new(&key(AUTOMATIC_REPLACEMENTS, None)),
+                    $($field: $series::new(&key($name, label!($($label, $value)?))),)+
                 }
             }
 
@@ -89,6 +98,7 @@ macro_rules! define_metrics {
         /// The name of every series, and its label.
         #[cfg(test)]
         const SERIES: &[(&str, Option<(&str, &str)>)] = &[
+            (AUTOMATIC_REPLACEMENTS, None),
             $(($name, label!($($label, $value)?)),)+
         ];
     };
@@ -257,12 +267,6 @@ fn description_of(name: &str, field_doc: &'static str) -> &'static str {
 }
 
 impl NodeMetrics {
-    /// Registers the metrics with the current recorder. Handles are created once; without a
-    /// recorder they are no-ops, and recording costs only a few atomic additions.
-    pub(crate) fn new(network: &str, node: &str) -> Self {
-        ::metrics::with_recorder(|recorder| Self::register(recorder, network, node))
-    }
-
     pub(crate) fn record_link_opened(&self, is_voter: bool) {
         let (total, current) = if is_voter {
             (&self.voter_links_made, &self.voter_links)
@@ -287,7 +291,7 @@ impl NodeMetrics {
 /// Creates metrics that are not exported.
 impl Default for NodeMetrics {
     fn default() -> Self {
-        Self::register(&NoopRecorder, "", "")
+        facade::without_recorders(|| Self::new("", ""))
     }
 }
 

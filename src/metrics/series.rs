@@ -1,42 +1,26 @@
 //! The metric types. Each keeps a local value for `Network::status`, and mirrors it to the
-//! application's `metrics` recorder.
+//! application's `metrics` recorders.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ::metrics::{Key, KeyName, Recorder, Unit};
-
-use super::METADATA;
-
-fn unit_of(name: &str) -> Option<Unit> {
-    Some(if name.ends_with("_bytes") {
-        Unit::Bytes
-    } else if name.contains("_seconds") {
-        Unit::Seconds
-    } else {
-        Unit::Count
-    })
-}
+use super::facade::{CounterPair, GaugePair, HistogramPair, Key};
 
 /// A monotonic counter.
 pub(crate) struct Counter {
     value: AtomicU64,
-    exported: ::metrics::Counter,
+    exported: CounterPair,
 }
 
 impl Counter {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
-        recorder.describe_counter(
-            KeyName::from_const_str(name),
-            unit_of(name),
-            description.into(),
-        );
+    pub(super) fn describe(name: &'static str, description: &'static str) {
+        CounterPair::describe(name, description);
     }
 
-    pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
+    pub(super) fn new(key: &Key) -> Self {
         Self {
             value: AtomicU64::new(0),
-            exported: recorder.register_counter(key, &METADATA),
+            exported: CounterPair::register(key),
         }
     }
 
@@ -57,22 +41,18 @@ impl Counter {
 /// A current value. A gauge that counts live items is updated under their lock, so it never drifts.
 pub(crate) struct Gauge {
     value: AtomicU64,
-    exported: ::metrics::Gauge,
+    exported: GaugePair,
 }
 
 impl Gauge {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
-        recorder.describe_gauge(
-            KeyName::from_const_str(name),
-            unit_of(name),
-            description.into(),
-        );
+    pub(super) fn describe(name: &'static str, description: &'static str) {
+        GaugePair::describe(name, description);
     }
 
-    pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
+    pub(super) fn new(key: &Key) -> Self {
         Self {
             value: AtomicU64::new(0),
-            exported: recorder.register_gauge(key, &METADATA),
+            exported: GaugePair::register(key),
         }
     }
 
@@ -123,24 +103,20 @@ pub(crate) struct Sizes {
     buckets: [AtomicU64; BUCKETS],
     sum: AtomicU64,
     max: AtomicU64,
-    exported: ::metrics::Histogram,
+    exported: HistogramPair,
 }
 
 impl Sizes {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
-        recorder.describe_histogram(
-            KeyName::from_const_str(name),
-            unit_of(name),
-            description.into(),
-        );
+    pub(super) fn describe(name: &'static str, description: &'static str) {
+        HistogramPair::describe(name, description);
     }
 
-    pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
+    pub(super) fn new(key: &Key) -> Self {
         Self {
             buckets: [const { AtomicU64::new(0) }; BUCKETS],
             sum: AtomicU64::new(0),
             max: AtomicU64::new(0),
-            exported: recorder.register_histogram(key, &METADATA),
+            exported: HistogramPair::register(key),
         }
     }
 
@@ -178,12 +154,12 @@ impl Sizes {
 pub(crate) struct Latencies(Sizes);
 
 impl Latencies {
-    pub(super) fn describe(recorder: &dyn Recorder, name: &'static str, description: &'static str) {
-        Sizes::describe(recorder, name, description);
+    pub(super) fn describe(name: &'static str, description: &'static str) {
+        Sizes::describe(name, description);
     }
 
-    pub(super) fn new(recorder: &dyn Recorder, key: &Key) -> Self {
-        Self(Sizes::new(recorder, key))
+    pub(super) fn new(key: &Key) -> Self {
+        Self(Sizes::new(key))
     }
 
     pub(crate) fn record(&self, elapsed: Duration) {
@@ -217,9 +193,14 @@ pub struct Histogram {
 mod tests {
     use super::*;
 
+    fn key(name: &'static str) -> Key {
+        let labels = Vec::new();
+        Key { name, labels }
+    }
+
     #[test]
     fn sizes_fall_into_power_of_two_buckets() {
-        let sizes = Sizes::new(&::metrics::NoopRecorder, &Key::from_name("sizes"));
+        let sizes = Sizes::new(&key("sizes"));
         for size in [0, 1, 2, 3, 4, 5, 8, 9, 1 << 31, (1 << 31) + 1, usize::MAX] {
             sizes.record(size);
         }
@@ -240,7 +221,7 @@ mod tests {
 
     #[test]
     fn gauge_tracks_additions_and_subtractions() {
-        let gauge = Gauge::new(&::metrics::NoopRecorder, &Key::from_name("gauge"));
+        let gauge = Gauge::new(&key("gauge"));
         gauge.add(3);
         gauge.sub(1);
         assert_eq!(gauge.get(), 2);

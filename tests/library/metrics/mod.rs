@@ -2,6 +2,7 @@
 //! is refused and counted.
 
 mod recorder;
+mod versions;
 
 use std::collections::BTreeSet;
 

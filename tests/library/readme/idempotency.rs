@@ -1,5 +1,6 @@
 //! `examples/idempotency.rs` as three processes, with a charge that the tests observe and delay.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
@@ -345,6 +346,33 @@ fn expired_key_serves_another_request() {
         Some(b.pay_with_retries("k", "second")).filter(|(status, _)| *status != 422)
     });
     assert_eq!(second, charged_by("ab"));
+}
+
+#[test]
+fn replica_exports_the_series_of_the_alert_rules() {
+    if replica::is_child() {
+        return example::main().unwrap();
+    }
+    let (_service, [a, _b, _c]) = Service::start();
+    let (status, exported) = a.get("/metrics");
+    assert_eq!(status, 200);
+
+    let rules = include_str!("../../../examples/deploy/alerts.yaml");
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let mut names: BTreeSet<_> = words
+        .filter(|word| word.starts_with("raft_once_"))
+        .collect();
+    assert!(names.contains("raft_once_commit_seconds_bucket"));
+
+    // The service has neither jobs nor the HTTP API of `once serve`.
+    names.remove("raft_once_executions_by_job_total");
+    names.retain(|name| !name.starts_with("raft_once_http_"));
+    for name in names {
+        assert!(
+            exported.contains(&format!("\n{name}{{")),
+            "{name} is missing"
+        );
+    }
 }
 
 #[test]
