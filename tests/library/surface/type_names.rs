@@ -1,10 +1,12 @@
-//! The names of the library's serializable types, which are hashed into the identity of users' maps.
+//! The names of the library's serializable types, which are hashed into the identity of users' cells
+//! and maps.
 //!
-//! Moving or renaming one of them would silently open an empty map for every program that uses it.
+//! Moving or renaming one of them would silently open an empty cell or map for every program that
+//! uses it.
 
 use std::any::type_name;
 
-use raft_once::{OnceMap, Ticket, UniqueId, Version};
+use raft_once::{GroupId, NodeId, OnceMap, Ticket, UniqueId, Version};
 
 use super::network;
 
@@ -12,6 +14,13 @@ use super::network;
 fn key_types_keep_their_released_names() {
     assert_eq!(type_name::<Version>(), "raft_once::id::Version");
     assert_eq!(type_name::<UniqueId>(), "raft_once::id::UniqueId");
+}
+
+/// These can be values, as in `Once<NodeId>`, and the value type's name is hashed too.
+#[test]
+fn ids_keep_their_released_names() {
+    assert_eq!(type_name::<NodeId>(), "raft_once::id::NodeId");
+    assert_eq!(type_name::<GroupId>(), "raft_once::id::GroupId");
 }
 
 /// A ticket can be a map's value, and the value type's name is hashed too.
