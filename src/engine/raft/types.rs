@@ -12,6 +12,7 @@ use openraft::alias::{
     WriteResponderOf,
 };
 use openraft::{EntryPayload, Membership};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::engine::peer::Member;
@@ -46,7 +47,7 @@ const MEMBERSHIP: u8 = 255;
 const MEMBERSHIP_VERSION: u8 = 1;
 
 /// An encoded command. The proposing node encodes it once, and each voter decodes it to apply it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Payload(pub(crate) Arc<[u8]>);
 
 impl fmt::Debug for Payload {
@@ -60,6 +61,30 @@ impl fmt::Display for Payload {
         write!(f, "a command of {} bytes", self.0.len())
     }
 }
+
+/// Implements serde's traits with the bytes of a type's own encoding.
+///
+/// openraft requires them if any crate in the build enables its feature `serde`. Nothing calls them.
+macro_rules! impl_serde {
+    ($($type:ty),+) => {$(
+        impl Serialize for $type {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                codec::encode(SERDE_VERSION, self).serialize(serializer)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $type {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let bytes = Vec::<u8>::deserialize(deserializer)?;
+                codec::decode(SERDE_VERSION, &bytes).map_err(serde::de::Error::custom)
+            }
+        }
+    )+};
+}
+
+const SERDE_VERSION: u8 = 1;
+
+impl_serde!(Payload, Reply, Member);
 
 /// The contents of a snapshot.
 pub(crate) enum SnapshotData {
