@@ -1,12 +1,13 @@
 //! Reserving a cell or one slot of a map: one holder at a time in the cluster.
 //!
 //! The callers of one node that find no value form a line, so that they send one acquisition
-//! between them. The first takes two locks, always in this order:
+//! between them. The first reads a cell that an observer has just opened, because a decided cell
+//! needs no lease. It then takes two locks, always in this order:
 //!
 //! 1. A lease that is named after the slot, which excludes the other nodes.
 //! 2. The view's `initializing` mutex, which excludes every other initializer on this node.
 //!
-//! It then reads the slot again (`read_under`), because the previous holder may have committed a
+//! With both, it reads the slot again (`read_under`), because the previous holder may have committed a
 //! value and released the lease since the first read. Only if the slot is still empty does it get a
 //! [`Grant`]. A waiting caller also subscribes to the slot, and returns as soon as that is decided.
 //! A holder does not, so a reservation costs the voters nothing but its lease.
@@ -247,6 +248,13 @@ async fn lock_as_first(
         wait_until_unlocked(network, &view.initializing).await;
     }
 
+    // An online view would have the value. If this read fails, the next step reports the error.
+    if !view.is_online()
+        && let Ok(Some(record)) = read_cell_on_observer(slot).await
+    {
+        return Ok(Break(record));
+    }
+
     loop {
         network.state_cell().wait_for_quorum().await?;
         let acquired = pool.acquire(target, on_wait).await;
@@ -268,6 +276,18 @@ async fn lock_as_first(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Makes a stale read if the slot is a cell and this node an observer, which does not have the value
+/// of a cell that it has just opened. That needs no lease, and in an outage is faster than a lookup.
+async fn read_cell_on_observer(slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
+    let view = slot.subscription.view();
+    if !view.key.group.is_cell() || slot.subscription.network().client().is_voter() {
+        return Ok(None);
+    }
+
+    let stale = AsOf::AtLeast(view.cached_version());
+    slot.writer().read_decision(stale).await
 }
 
 /// Waits for `mutex` without taking it.
@@ -296,15 +316,9 @@ async fn try_lock(
 ) -> Result<Option<DecidedOr<Locks>>, ReserveError> {
     check_supported(slot).await?;
     let network = slot.subscription.network();
-    let view = slot.subscription.view();
 
-    // An observer that has just opened a cell does not have its value. A stale read finds that
-    // without a lease, and in an outage sooner than a lookup.
-    if view.key.group.is_cell() && !network.client().is_voter() {
-        let stale = AsOf::AtLeast(view.cached_version());
-        if let Some(record) = slot.writer().read_decision(stale).await? {
-            return Ok(Some(Break(record)));
-        }
+    if let Some(record) = read_cell_on_observer(slot).await? {
+        return Ok(Some(Break(record)));
     }
 
     // Send nothing during an outage, so that the call leaves no acquisition to be released.

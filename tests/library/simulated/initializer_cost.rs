@@ -1,4 +1,5 @@
-//! Exclusive initializers share a session, and their leases are released together.
+//! Exclusive initializers share a session, and their leases are released together. A decided cell
+//! needs no lease.
 
 use std::future::pending;
 use std::time::Duration;
@@ -6,10 +7,13 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use raft_once::lease::Leases;
 use raft_once::testing::Cluster;
-use raft_once::{Network, Once, OnceMap};
+use raft_once::{Network, Once, OnceMap, Reserve};
 use tokio::time::{Instant, sleep};
 
 use crate::support::simulated::ms;
+
+/// How long a message takes in the tests that count round trips.
+const DELAY: Duration = Duration::from_millis(10);
 
 async fn initialize(node: &Network, number: u32) -> Result<(), String> {
     let cell = Once::<u32>::writer(node, format!("cell {number}"));
@@ -40,6 +44,75 @@ async fn initialization_costs_two_log_entries() {
         assert_eq!(held_leases(node).await, 0);
         assert_eq!(applied() - before, 2 * 300 + 2, "two sessions end");
     }
+}
+
+/// Starts a cluster whose cell 0 is decided, and an observer that has never opened it.
+async fn with_decided_cell() -> (Cluster, Network) {
+    let cluster = Cluster::start(3).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    initialize(cluster.voter(0), 0).await.unwrap();
+    cluster.net().set_delay(DELAY, DELAY);
+    sleep(ms(5_000)).await;
+    (cluster, observer)
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_handle_of_a_decided_cell_costs_one_round_trip_and_no_log_entry() {
+    let (cluster, observer) = with_decided_cell().await;
+    let applied = || cluster.voter(0).status().metrics.commands_applied;
+    let open = || Once::<u32>::writer(&observer, "cell 0");
+    let before = applied();
+
+    let started_at = Instant::now();
+    let reserved = open().try_reserve().await;
+    assert!(matches!(reserved, Ok(Some(Reserve::Decided(0)))));
+    let round_trip = started_at.elapsed();
+
+    let started_at = Instant::now();
+    assert!(matches!(open().reserve().await, Ok(Reserve::Decided(0))));
+    let initialized = open().get_or_init_exclusive(async || 1).await.copied();
+    assert_eq!(initialized.unwrap(), 0);
+    let elapsed = started_at.elapsed();
+
+    sleep(ms(5_000)).await;
+    assert_eq!(applied(), before);
+    assert_eq!(elapsed, 2 * round_trip);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_callers_of_a_decided_cell_share_one_read() {
+    let messages = async |callers| {
+        let (cluster, observer) = with_decided_cell().await;
+        let before = cluster.net().counts().delivered;
+        let calls = (0..callers).map(|_| initialize(&observer, 0));
+        try_join_all(calls).await.unwrap();
+
+        assert_eq!(observer.status().metrics.proposals, 0);
+        cluster.net().counts().delivered - before
+    };
+
+    let (few, many) = (messages(2).await, messages(200).await);
+    assert!(many < few + 20, "{many} messages instead of {few}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_cell_costs_an_observer_one_more_round_trip_unless_it_is_online() {
+    let (_cluster, observer) = with_decided_cell().await;
+    let time_to_reserve = async |cell: Once<u32>| {
+        let started_at = Instant::now();
+        let reserved = cell.reserve().await;
+        assert!(matches!(reserved, Ok(Reserve::Granted(_))));
+        (started_at.elapsed(), reserved)
+    };
+
+    // The first reservation also opens the session that the others share.
+    let _first = time_to_reserve(Once::writer(&observer, "first")).await;
+    let online = Once::writer(&observer, "online");
+    online.when().online().await;
+
+    let (when_online, _held) = time_to_reserve(online).await;
+    let (when_new, _held) = time_to_reserve(Once::writer(&observer, "new")).await;
+    assert_eq!(when_new, when_online + 2 * DELAY);
 }
 
 #[tokio::test(start_paused = true)]
