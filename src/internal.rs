@@ -86,6 +86,10 @@ pub mod duration {
     pub use crate::job::duration::{format, parse};
 }
 
+pub mod file_system {
+    pub use crate::engine::storage::file_system::{ephemeral_storage, network_type};
+}
+
 pub mod permissions {
     pub use crate::engine::storage::permissions::{create_dir, is_open_to_others, open};
 }

@@ -6,6 +6,7 @@ mod aborting;
 mod atomic_file;
 mod disk;
 mod error;
+pub(crate) mod file_system;
 mod files;
 mod health;
 mod log;

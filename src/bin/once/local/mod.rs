@@ -14,7 +14,6 @@ mod cells;
 mod claim_locks;
 mod database;
 mod error;
-mod file_system;
 pub(super) mod lock_heirs;
 pub(super) mod name_lock;
 pub(super) mod own_voter;
@@ -109,7 +108,7 @@ impl LocalTasks {
 
     /// Describes the state directory's file system if it is ephemeral.
     pub(super) fn ephemeral_storage(&self) -> Option<&'static str> {
-        state_dir::ephemeral_storage(&self.state_dir)
+        raft_once::internal::file_system::ephemeral_storage(&self.state_dir)
     }
 
     fn transaction<'a>(

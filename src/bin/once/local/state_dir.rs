@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
+use raft_once::internal::file_system;
 
-use super::file_system;
 use crate::error::{CliError, UNAVAILABLE};
 use crate::files::owner::{FileOwner, OwnedDir, PrivilegeGuard, act_as};
 use crate::files::trusted_dir;
@@ -237,12 +237,4 @@ impl StateDir {
 /// Returns whether this user owns the file and its mode differs from `mode`.
 fn needs_chmod(metadata: &fs::Metadata, mode: u32) -> bool {
     metadata.uid() == geteuid().as_raw() && metadata.permissions().mode() & 0o7777 != mode
-}
-
-/// Describes the directory's file system if it is ephemeral. In a new container the directory does
-/// not exist yet, so its nearest existing ancestor is checked.
-pub(super) fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
-    let path = std::path::absolute(dir).ok()?;
-    let mut ancestors = path.ancestors();
-    ancestors.find_map(|ancestor| file_system::ephemeral_type(ancestor).ok())?
 }

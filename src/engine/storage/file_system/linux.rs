@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use nix::sys::statfs::statfs;
+use rustix::fs::statfs;
 
 /// The statfs(2) magic numbers of file systems that other machines may share, and whose locks or
 /// fsync may be unreliable.
@@ -65,7 +65,7 @@ const EPHEMERAL: [(i64, &str); 3] = [
 ];
 
 /// Returns the name of the directory's file system if other machines may share it.
-pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
+pub(super) fn network_type(dir: &Path) -> io::Result<Option<String>> {
     let kind = magic_number(dir)?;
     if kind == FUSE {
         return Ok(fuse_mount(dir).and_then(remote_driver));
@@ -76,7 +76,7 @@ pub(in crate::local) fn network_type(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Describes the directory's file system if its contents are lost with the container or on reboot.
-pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
+pub(super) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static str>> {
     let kind = magic_number(dir)?;
     if kind == FUSE && fuse_mount(dir).is_some_and(|(driver, _)| driver == CONTAINER_FUSE) {
         return Ok(Some(CONTAINER_DESCRIPTION));
@@ -88,7 +88,7 @@ pub(in crate::local) fn ephemeral_type(dir: &Path) -> io::Result<Option<&'static
 
 fn magic_number(dir: &Path) -> io::Result<i64> {
     // Magic numbers have 32 bits, but the field is signed on some platforms.
-    Ok(i64::from(statfs(dir)?.filesystem_type().0 as u32))
+    Ok(i64::from(statfs(dir)?.f_type as u32))
 }
 
 /// The driver name and the source of a FUSE mount.

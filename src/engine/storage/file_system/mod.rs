@@ -1,0 +1,32 @@
+//! Classifies the file system of a directory. Each operating system reports its type differently.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_vendor = "apple")]
+mod macos;
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+mod unknown;
+
+use std::io;
+use std::path::Path;
+
+#[cfg(target_os = "linux")]
+use linux as system;
+#[cfg(target_vendor = "apple")]
+use macos as system;
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+use unknown as system;
+
+/// Returns the name of the directory's file system if other machines may share it.
+#[cfg_attr(not(all(feature = "cli", unix)), expect(dead_code))]
+pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
+    system::network_type(dir)
+}
+
+/// Describes the directory's file system if its contents are lost with the container or on reboot.
+/// In a new container the directory does not exist yet, so its nearest existing ancestor is checked.
+pub fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
+    let path = std::path::absolute(dir).ok()?;
+    let mut ancestors = path.ancestors();
+    ancestors.find_map(|ancestor| system::ephemeral_type(ancestor).ok())?
+}
