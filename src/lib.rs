@@ -165,7 +165,7 @@ pub mod task;
 pub mod testing;
 
 pub use codec::{DecodeError, EncodeError, Encoding};
-pub use engine::peer::{Secret, SecretError, Ticket, TicketError};
+pub use engine::peer::{EmptyDisk, Secret, SecretError, Ticket, TicketError};
 pub use id::{StoreId, Version};
 pub use map::{Change, Changes, Entries, MapKey, OnceMap, OnceMapReader, OnceMapWriter};
 pub use node::{Network, NetworkBuilder, NetworkError, NodeState, ReadinessError};

@@ -39,9 +39,6 @@ const FAMILIES: [(&str, &str); 7] = [
     ),
 ];
 
-/// This counter is only exported, and has no field in [`Metrics`].
-const AUTOMATIC_REPLACEMENTS: &str = "raft_once_automatic_replacements_total";
-
 macro_rules! define_metrics {
     ($($(#[doc = $doc:literal])+ $field:ident: $series:ident, $name:literal
         $([$label:literal = $value:literal])?;)+) => {
@@ -49,8 +46,6 @@ macro_rules! define_metrics {
         pub(crate) struct NodeMetrics {
             #[cfg(feature = "jobs")]
             pub(crate) by_job: by_job::JobMetrics,
-            #[expect(dead_code)]
-            pub(crate) automatic_replacements: Counter,
             $(pub(crate) $field: $series,)+
         }
 
@@ -74,16 +69,11 @@ macro_rules! define_metrics {
                     Key { name, labels }
                 };
 
-                Counter::describe(
-                    AUTOMATIC_REPLACEMENTS,
-                    "Voters that this Raft leader has replaced automatically.",
-                );
                 $($series::describe($name, description_of($name, concat!($($doc),+)));)+
 
                 Self {
                     #[cfg(feature = "jobs")]
                     by_job: by_job::JobMetrics::register(network, node),
-                    automatic_replacements: Counter::new(&key(AUTOMATIC_REPLACEMENTS, None)),
                     $($field: $series::new(&key($name, label!($($label, $value)?))),)+
                 }
             }
@@ -98,7 +88,6 @@ macro_rules! define_metrics {
         /// The name of every series, and its label.
         #[cfg(test)]
         const SERIES: &[(&str, Option<(&str, &str)>)] = &[
-            (AUTOMATIC_REPLACEMENTS, None),
             $(($name, label!($($label, $value)?)),)+
         ];
     };
@@ -231,6 +220,10 @@ define_metrics! {
 
     /// 1 on a voter, 0 on an observer.
     is_voter: Gauge, "raft_once_is_voter";
+    /// 1 on a member that does not vote yet, otherwise 0.
+    is_learner: Gauge, "raft_once_is_learner";
+    /// Voters that this Raft leader has replaced automatically.
+    automatic_replacements: Counter, "raft_once_automatic_replacements_total";
     /// 1 if this voter is connected to a quorum and to the Raft leader, otherwise 0.
     has_leader: Gauge, "raft_once_has_leader";
     /// Committed log entries that this voter has not applied, sampled every five seconds.

@@ -181,13 +181,14 @@ impl Network {
     ///
     /// | Variable | Value |
     /// |---|---|
-    /// | `RAFT_ONCE_VOTERS` | 1, 3 or 5 voters: `a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400` |
+    /// | `RAFT_ONCE_VOTERS` | 1, 3 or 5 voters: `a=host-a:7400,b=host-b:7400,c=host-c:7400` |
     /// | `RAFT_ONCE_NAME` | the name of this replica; by default its host name |
     /// | `RAFT_ONCE_SECRET_FILE` | the file with the secret; needed if voters are on several machines |
     /// | `RAFT_ONCE_OTHER_SECRET_FILE` | the file with a [second secret](NetworkBuilder::other_secret), during a rotation |
     /// | `RAFT_ONCE_TICKET_FILE`, `RAFT_ONCE_TICKET` | the [`Ticket`] with which an observer joins instead of the secret |
     /// | `RAFT_ONCE_ROUND_TRIP_MS` | a [hint](NetworkBuilder::round_trip_ms) for a voter's timers; rarely needed |
     /// | `RAFT_ONCE_DATA_DIR` | a voter's own data directory, on a local disk |
+    /// | `RAFT_ONCE_EMPTY_DISK` | what a voter does [with an empty data directory](crate::EmptyDisk): `bootstrap` (the default), `wait` or `rejoin` |
     /// | `RAFT_ONCE_BIND` | the address to bind if it is not the listed one: `0.0.0.0:7400` |
     /// | `RAFT_ONCE_NETWORK` | the name of the cluster; by default `once` |
     /// | `RAFT_ONCE_RELAY` | the URL of a [relay](NetworkBuilder::relay); by default none |
@@ -378,7 +379,7 @@ impl Network {
         self.node.state.get().is_ready()
     }
 
-    /// Checks that this node is serving and, if it is a voter, that it has caught up with the log.
+    /// Checks that this node is serving and, if it is a voter, that it votes and has caught up.
     /// Use it as a replica's readiness check, so that a rolling restart stops the next voter only
     /// when this one can take its place in the quorum.
     ///
@@ -466,6 +467,23 @@ impl Network {
     /// voter that supports the request. This method is cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
+    }
+
+    /// Returns the connected voters that refuse to bootstrap a cluster, unless one of the connected
+    /// voters has data.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub async fn guarded_empty_voters(&self) -> Vec<String> {
+        let links = &self.node.links;
+        boxed_in_runtime(peer::guarded_empty_voters(links)).await
+    }
+
+    /// Dials a voter at this address without waiting for the dial of another address to time out.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub async fn dial_voter(&self, name: &str, addr: &str) {
+        // The regular dials continue, and report their errors.
+        let _ = boxed_in_runtime(peer::link_voter(&self.node.links, name, addr)).await;
     }
 
     /// Returns the cluster's members as its leader currently sees them.

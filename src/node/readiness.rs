@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::health::HealthMonitor;
 use crate::engine::node_state::{Reach, Service, State, StateCell};
+use crate::engine::peer::Member;
 use crate::engine::server::Server;
 use crate::engine::storage::HANG_TIMEOUT;
 use crate::id::NodeId;
@@ -28,9 +29,9 @@ pub enum ReadinessError {
         #[doc(hidden)]
         cause: String,
     },
-    /// This voter lacks committed entries, could not confirm in time that it has them all, or has
-    /// been waiting for an fsync for 10 s while the others have not. It becomes ready when it has
-    /// caught up. Do not stop another voter before then.
+    /// This voter lacks committed entries, could not confirm in time that it has them all, has been
+    /// waiting for an fsync for 10 s while the others have not, or is a learner that does not vote
+    /// yet. It becomes ready when it has caught up and votes. Do not stop another voter before then.
     #[error("{cause}")]
     #[non_exhaustive]
     Behind {
@@ -62,6 +63,27 @@ pub(super) async fn is_ready(state: &StateCell, server: Option<&Arc<Server>>) ->
 
     // Read the state again, because it may have changed during the request.
     has_caught_up && state.get().is_ready()
+}
+
+/// Describes this node if it is a member that does not vote yet, with the command that promotes it.
+///
+/// Such a member may be up to date, but no quorum can count on it.
+pub(super) fn describe_learner(server: &Server, local: &Member) -> Option<String> {
+    let members = server.raft()?.status().borrow().members.clone();
+    if members.voters.is_empty() || members.is_voter(local.id) {
+        return None;
+    }
+
+    let replaces_voter = members.target_voters().any(|it| it.name == local.name);
+    let command = if replaces_voter {
+        format!("`once members replace {}`", local.name)
+    } else {
+        "`once members set` with all voters".into()
+    };
+    Some(format!(
+        "it does not vote yet, so do not stop another voter; if its membership change was \
+         interrupted, run {command}"
+    ))
 }
 
 /// Returns whether this voter's disk hangs while the other voters may form a quorum that can fsync.

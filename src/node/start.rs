@@ -27,7 +27,8 @@ use crate::engine::context::Context;
 use crate::engine::node_state::{DrainStep, Event, State, StateCell, StopCause};
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
 use crate::engine::peer::{
-    self, Access, Contact, Diagnosis, Links, REACTION_TIMEOUT, Ticket, VoterConfig, VoterStore,
+    self, Access, Contact, Diagnosis, EmptyDisk, Guard, Links, REACTION_TIMEOUT, Ticket,
+    VoterConfig, VoterStore,
 };
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
@@ -59,6 +60,7 @@ pub(super) struct NodeConfig {
     pub(super) network: String,
     /// The voter's name and data location, or `None` for an observer.
     pub(super) voter: Option<(String, DataLocation)>,
+    pub(super) empty_disk: EmptyDisk,
     pub(super) voters: Vec<Contact>,
     pub(super) access: Access,
     pub(super) ticket: Ticket,
@@ -419,6 +421,10 @@ fn open_store(
             .unwrap_or_default(),
         store: store.clone() as Arc<dyn VoterStore>,
         retirement: store.retirement(),
+        guard: Guard {
+            setting: config.empty_disk,
+            temporary_storage: location.temporary_storage(),
+        },
     };
     Ok((Some(store), Some(voter)))
 }
@@ -546,11 +552,14 @@ async fn run_raft(
     }
 }
 
-/// Passes a membership to the peer layer, unless this voter has not learned one yet.
+/// Passes a membership to the peer layer and the metrics, unless this voter has not learned one yet.
 fn publish_members(links: &Links, members: &Members) {
     if members.voters.is_empty() {
         return;
     }
+
+    let is_learner = !members.is_voter(links.local.id());
+    links.config.metrics.is_learner.set(is_learner.into());
 
     let voters: Vec<_> = members.target_voters().cloned().collect();
     let non_voters = members

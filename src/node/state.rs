@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 
-use super::readiness::{ReadinessError, hangs_alone, is_ready};
+use super::readiness::{ReadinessError, describe_learner, hangs_alone, is_ready};
 use super::start::Node;
 use super::status::{is_connected, leader};
 use crate::engine::node_state::{Service, State, StopCause};
@@ -123,7 +123,11 @@ pub(super) async fn check_readiness(node: &Node) -> Result<(), ReadinessError> {
 
     let checking = is_ready(&node.state, server);
     let stopped = node.context.shutdown_token();
-    if !has_hung_disk && stopped.run_until_cancelled(checking).await == Some(true) {
+    let is_ready = !has_hung_disk && stopped.run_until_cancelled(checking).await == Some(true);
+
+    // This comes after the check, during which this voter may have received its promotion.
+    let learner = server.and_then(|server| describe_learner(server, &node.links.local.member()?));
+    if is_ready && learner.is_none() {
         return Ok(());
     }
 
@@ -142,7 +146,10 @@ pub(super) async fn check_readiness(node: &Node) -> Result<(), ReadinessError> {
             let cause = node.diagnose().reason();
             ReadinessError::NoQuorum { cause }
         }
-        State::Running(_) => describe_lag(node),
+        State::Running(_) => match learner {
+            Some(cause) => ReadinessError::Behind { cause },
+            None => describe_lag(node),
+        },
     })
 }
 

@@ -19,6 +19,7 @@ use super::NetworkError;
 use crate::codec::{self, MalformedError};
 use crate::engine::peer::{Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
+use crate::engine::storage::file_system::ephemeral_storage;
 use crate::engine::storage::{
     AtomicFile, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, MemoryDisk, OpenError,
     Overlay, StateConfig, VoterState,
@@ -146,6 +147,18 @@ impl DataLocation {
             #[cfg(feature = "testing")]
             Self::Aborting(dir, _) => dir.clone(),
             _ => PathBuf::from("memory"),
+        }
+    }
+
+    /// Describes the storage if its contents are lost with the process, the container or on reboot.
+    pub(super) fn temporary_storage(&self) -> Option<&'static str> {
+        match self {
+            Self::Memory => Some("in memory"),
+            Self::Dir(dir) => ephemeral_storage(dir),
+            #[cfg(feature = "testing")]
+            Self::Aborting(dir, _) => ephemeral_storage(dir),
+            #[cfg(any(test, feature = "testing"))]
+            Self::Simulated(_) => None,
         }
     }
 

@@ -156,7 +156,7 @@ impl World {
                 is_up
             }
             "backup" if self.plan.has_rollbacks => self.back_up(n),
-            "disk away" => self.unmount(n).await?,
+            "disk away" if !self.plan.loses_disks => self.unmount(n).await?,
             "old disk" => self.roll_back(n).await?,
             "disk returned" => self.restore_disks().await?,
             "voters set" => self.change_voters(),

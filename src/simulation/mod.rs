@@ -9,6 +9,7 @@
 //!   `burst`: workloads
 //! - `mixed`, `mixed_run`: a workload that combines calls with load, cancellation and shutdown
 //! - `liveness`: faults that never end, beside a quorum that must make progress
+//! - `lost_disks`: disks that are lost together or in turn, under each setting for an empty disk
 //! - `states`: checks each node's state against its errors and health checks
 //! - `run`: runs one seed and checks the result
 //!
@@ -18,8 +19,8 @@
 //!
 //! - QUIC and threads. A slow link is simply kept full, without congestion control, and background
 //!   work runs inline.
-//! - A disk swap or a membership change before bootstrap, and the loss of all disks. During
-//!   membership changes, a disk is emptied only while all voters are up.
+//! - A disk swap or a membership change before bootstrap, and the loss of all disks without a
+//!   guard. During membership changes, a disk is emptied only while all voters are up.
 //! - Snapshot transfers, because the runs are too short for them. They have scripted tests.
 //! - A process that really stops: a paused one keeps running without its network and disk.
 //! - Clocks that run behind, except in runs with an expiring map.
@@ -43,6 +44,7 @@ mod jobs;
 mod lease_check;
 mod leases;
 mod liveness;
+mod lost_disks;
 mod members;
 mod mixed;
 mod mixed_run;

@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::mixed::Mix;
+use crate::EmptyDisk;
 use crate::engine::storage::StateConfig;
 
 pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -45,6 +46,10 @@ pub(super) struct Plan {
     pub(super) changes_members: bool,
     /// Whether disks are rolled back. That can excuse a run, so most runs have none.
     pub(super) has_rollbacks: bool,
+    /// Each machine's setting for an empty disk, from its first restart after the bootstrap on.
+    pub(super) empty_disk: [EmptyDisk; MACHINES],
+    /// Whether episodes of lost disks replace the other faults.
+    pub(super) loses_disks: bool,
     /// Whether the lease workload runs.
     pub(super) has_leases: bool,
     /// Whether the job workload runs. No seed sets it, so that a seed means the same under all
@@ -109,6 +114,9 @@ impl Plan {
             steps: if changes_members { 2 * STEPS } else { STEPS },
             changes_members,
             has_rollbacks: StdRng::seed_from_u64(seed ^ 0x01D).random_bool(0.4),
+            // Without membership changes, an empty disk must never join.
+            empty_disk: draw_empty_disk(seed, changes_members),
+            loses_disks: false,
             has_leases,
             #[cfg(feature = "jobs")]
             has_jobs: false,
@@ -208,6 +216,26 @@ impl Plan {
         }
     }
 
+    /// Replaces the faults with episodes of lost disks. In every third run, all voters have `rejoin`.
+    pub(super) fn with_lost_disks(self) -> Self {
+        let empty_disk = match self.seed % 3 {
+            0 => [EmptyDisk::Rejoin; MACHINES],
+            _ => draw_empty_disk(self.seed, true),
+        };
+
+        Self {
+            empty_disk,
+            loses_disks: true,
+            voters: if self.seed % 4 == 3 { 5 } else { 3 },
+            // The episodes take minutes, so heartbeats are rare.
+            round_trip_ms: 100,
+            segment_bytes: self.segment_bytes,
+            has_overload: false,
+            has_rollbacks: false,
+            ..self.with_overload()
+        }
+    }
+
     /// Replaces the workloads with the mixed one. Every third run also has faults.
     pub(super) fn with_mix(self) -> Self {
         Self {
@@ -221,6 +249,15 @@ impl Plan {
             ..self.with_overload()
         }
     }
+}
+
+/// Draws each machine's setting for an empty disk.
+fn draw_empty_disk(seed: u64, may_rejoin: bool) -> [EmptyDisk; MACHINES] {
+    let settings = [EmptyDisk::Bootstrap, EmptyDisk::Wait, EmptyDisk::Rejoin];
+    let count = if may_rejoin { 3 } else { 2 };
+
+    let mut rng = StdRng::seed_from_u64(seed ^ 0xE3D);
+    std::array::from_fn(|_| settings[rng.random_range(0..count)])
 }
 
 pub(super) const MACHINES: usize = NAMES.len();

@@ -12,7 +12,9 @@ use super::handle::{Handle, is_slot, open};
 use super::overload::{self, Overload};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
-use super::{expiring_check, lease_check, liveness, mixed_run, polls, slow, states, tasks};
+use super::{
+    expiring_check, lease_check, liveness, lost_disks, mixed_run, polls, slow, states, tasks,
+};
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
 use crate::{Error, Network};
@@ -220,6 +222,9 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
     }
     if world.plan.has_lasting_faults {
         liveness::check(world).await?;
+    }
+    if world.plan.loses_disks {
+        lost_disks::check(world).await?;
     }
     if let Some(mix) = world.plan.mix.clone() {
         mixed_run::play_episodes(world, &mix).await?;

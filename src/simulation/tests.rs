@@ -112,6 +112,16 @@ const MIN_LIVENESS_COVERAGE: [(&str, u64); 11] = [
     ("faults in a running cluster", 4),
 ];
 
+/// The minimum counts per 16 seeds with lost disks.
+const MIN_LOST_DISK_COVERAGE: [(&str, u64); 6] = [
+    ("all disks lost", 5),
+    ("quorum of disks lost", 2),
+    ("disk mounted late", 2),
+    ("disk replaced automatically", 2),
+    ("disk replaced by the operator", 1),
+    ("old disk returned", 1),
+];
+
 fn from_env(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().expect("a number"))
@@ -260,6 +270,12 @@ fn no_mix_of_faults_expires_an_entry_early() {
 fn no_mix_of_faults_grants_a_key_twice() {
     let with_reservations = |seed| plan(seed).with_reservations();
     run_seeds(with_reservations, 2, &MIN_RESERVATION_COVERAGE);
+}
+
+#[test]
+fn no_loss_of_disks_starts_a_second_cluster_or_needs_an_operator() {
+    let with_lost_disks = |seed| Plan::from_seed(seed).with_lost_disks();
+    run_seeds(with_lost_disks, 2, &MIN_LOST_DISK_COVERAGE);
 }
 
 #[test]

@@ -381,7 +381,10 @@ impl World {
             return Ok(());
         }
         let clock = self.voters[n].clock.clone();
-        let node = self.node_builder(NAMES[n], &clock);
+        let mut node = self.node_builder(NAMES[n], &clock);
+        if self.is_bootstrapped {
+            node = node.empty_disk(self.plan.empty_disk[n]);
+        }
         let mut started = node.clone().on_disk(&self.voters[n].disk).start().await;
         if let Err(NetworkError::Removed { .. }) = &started {
             self.wipe_disk(n);

@@ -11,3 +11,9 @@ pub(crate) const KEEP_DATA_ADVICE: &str =
 /// The advice once it is known that no Raft leader can replace a voter.
 pub const RECOVERY_ADVICE: &str =
     "keep every data directory, and follow docs/recovery.md#disaster-recovery";
+
+/// The advice once it is known that no voter has data, and that a guard prevents a bootstrap. A
+/// restore refuses a directory in which an empty voter has started.
+pub const ALL_EMPTY_ADVICE: &str = "put the original disks back, or move the data directories \
+    aside and restore a backup (docs/recovery.md#recovery-procedure). If this really is a new \
+    cluster, restart every voter with `bootstrap` in RAFT_ONCE_EMPTY_DISK or --empty-disk";

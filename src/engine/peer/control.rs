@@ -2,7 +2,8 @@
 //! queries about a node. They need no `Handler`, so they work on observers and before Raft has
 //! started.
 //!
-//! Only voters may send these requests, except for `Unreachable`, which any linked node may send.
+//! Only voters may send these requests. Any linked node may send `Unreachable`, and may learn from
+//! `State` that a voter is guarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
+use crate::engine::peer::guard::{Consent, is_guarded, local_consent};
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Link, Peer, kind};
@@ -70,6 +72,12 @@ pub(crate) enum ControlResponse {
     },
     Work(Work),
     Standing(Standing),
+    /// The response to `State` and `Propose` of a voter that must not bootstrap a cluster. It
+    /// `consents` if it wants to replace its old disk. A release before 0.1.8 cannot decode this, and
+    /// therefore proposes nothing.
+    Guarded {
+        consents: bool,
+    },
 }
 
 /// The state that decides whether a voter can found a cluster.
@@ -176,11 +184,47 @@ pub(crate) async fn request_standing(
     }
 }
 
+/// Asks a voter whether it wants to replace its old disk. Returns `None` if it does not respond.
+pub(crate) async fn request_consent(links: &Links, voter: NodeId) -> Option<bool> {
+    let response = request_state(links, voter).await?;
+    Some(response == ControlResponse::Guarded { consents: true })
+}
+
+/// Returns the names of the linked voters that refuse a bootstrap, sorted. The result is empty if
+/// any linked voter has a cluster.
+#[cfg(feature = "cli")]
+pub(crate) async fn guarded_empty_voters(links: &Links) -> Vec<String> {
+    let peers = links.peers();
+    let voters: Vec<_> = peers.iter().filter(|peer| peer.is_voter()).collect();
+    if voters.iter().any(|voter| voter.network.is_some()) {
+        return Vec::new();
+    }
+
+    let requests = voters.iter().map(async |voter| {
+        let response = request_state(links, voter.id).await?;
+        let is_guarded = matches!(response, ControlResponse::Guarded { .. });
+        voter.name().filter(|_| is_guarded).map(str::to_owned)
+    });
+    let names: BTreeSet<_> = join_all(requests).await.into_iter().flatten().collect();
+    names.into_iter().collect()
+}
+
+async fn request_state(links: &Links, voter: NodeId) -> Option<ControlResponse> {
+    let link = links.link(voter)?;
+    let request = link.request(kind::CONTROL, ControlRequest::State.encode());
+    let response = timeout(REACTION_TIMEOUT, request).await.ok()?.ok()?;
+    ControlResponse::decode(&response).ok()
+}
+
 /// Handles an encoded request. A malformed or unauthorized one is rejected.
 pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u8]) -> Vec<u8> {
     let response = match ControlRequest::decode(request) {
         Ok(ControlRequest::Unreachable) => {
             ControlResponse::Unreachable(AtMost::new(unreachable_voters(links)))
+        }
+        Ok(ControlRequest::State | ControlRequest::Propose { .. }) if is_guarded(links) => {
+            let consents = local_consent(links) == Consent::Given;
+            ControlResponse::Guarded { consents }
         }
         Ok(ControlRequest::Work) if peer.is_voter() => {
             ControlResponse::Work(report_work(links).await)

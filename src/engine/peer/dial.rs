@@ -97,8 +97,15 @@ pub(crate) async fn link_voter(
     name: &str,
     addr: &str,
 ) -> Result<(), LinkError> {
+    // Without the secret, only the keys that a ticket or the membership lists are known.
+    let mut keys = links.voter_keys(name);
+    if keys.is_empty() {
+        let contacts = links.contacts.candidates(name);
+        keys.extend(contacts.first().map(|contact| contact.key));
+    }
+
     let mut last_error = Refusal::NotAVoter.into();
-    for key in links.voter_keys(name) {
+    for key in keys {
         let name = name.to_owned();
         let addr = addr.to_owned();
         let unresponsive = LinkError::Unresponsive { addr: addr.clone() };

@@ -19,6 +19,7 @@ mod dial;
 mod establish;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) mod fuzzing;
+mod guard;
 mod identity;
 mod limits;
 mod link;
@@ -47,15 +48,19 @@ pub use auth::secret::{Secret, SecretError};
 pub use auth::ticket::{Ticket, TicketError};
 pub use broken_links::BrokenLink;
 pub use diagnosis::Diagnosis;
+pub use guard::EmptyDisk;
 pub use voter_list::VoterListError;
 
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
-pub(crate) use control::{REACTION_TIMEOUT, request_standing};
+#[cfg(feature = "cli")]
+pub(crate) use control::guarded_empty_voters;
+pub(crate) use control::{REACTION_TIMEOUT, request_consent, request_standing};
 pub(crate) use diagnosis::{Presence, permanent_refusal};
 pub(crate) use dial::{is_responsive, link_voter, wait_for_new_observers, wait_for_voter_link};
 pub(crate) use establish::check_presented_ticket;
+pub(crate) use guard::Guard;
 pub(crate) use identity::{Identity, Member};
 pub(crate) use limits::{HEARTBEAT_STREAMS, client_requests_max};
 pub(crate) use link::checked::Purpose;
@@ -230,6 +235,7 @@ pub(crate) struct VoterConfig {
     pub(crate) store: Arc<dyn VoterStore>,
     /// Set if an earlier process has retired this disk.
     pub(crate) retirement: Option<Retirement>,
+    pub(crate) guard: Guard,
 }
 
 /// The configuration of the peer layer.

@@ -15,9 +15,10 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::types::position;
-use super::{Members, OpenRaft, Raft, WriteError, change_result};
+use super::{Members, OpenRaft, Raft, RaftStatus, WriteError, change_result};
 use crate::codec::{Decode, Encode};
 use crate::engine::peer::{Member, is_responsive, link_voter};
+use crate::engine::storage::LogPosition;
 use crate::id::NodeId;
 
 /// A learner is promoted once it lags by fewer entries than this.
@@ -141,7 +142,7 @@ pub(super) async fn set_voters(
             .any(|voter| voter.name == name && members.is_voter(voter.id))
     };
     let is_abandoned = |learner: &Member| !stays(&learner.name);
-    change_voters(raft, &members, &voters, is_abandoned, deadline).await
+    change_voters(raft, &members, &voters, is_abandoned, deadline, deadline).await
 }
 
 /// Implements `Raft::replace_voter`.
@@ -174,7 +175,37 @@ pub(super) async fn replace_voter(
     }
 
     let is_abandoned = |learner: &Member| learner.name == name;
-    change_voters(raft, &members, &voters, is_abandoned, deadline).await
+    change_voters(raft, &members, &voters, is_abandoned, deadline, deadline).await
+}
+
+/// Takes one step of replacing the voter `old` with `new`, which was decided in the status
+/// `decided_in`: adds `new` as a learner, or promotes it if it has caught up.
+///
+/// This never waits for the learner, so one that is stuck delays no other change.
+pub(super) async fn advance_replacement(
+    raft: &Raft,
+    decided_in: &RaftStatus,
+    old: NodeId,
+    new: &Member,
+    deadline: Instant,
+) -> Result<(), ChangeError> {
+    let (_guard, members) = begin_change(raft, deadline).await?;
+
+    // Anything may have happened while another change held the lock.
+    if *raft.status.borrow() != *decided_in {
+        return Err(MembersRefused::Busy.into());
+    }
+    if raft.links.is_linked(old) {
+        let name = new.name.clone();
+        return Err(MembersRefused::OldDiskRuns { name }.into());
+    }
+
+    let remaining = members.target_voters().filter(|voter| voter.id != old);
+    let voters: Vec<Member> = remaining.chain([new]).cloned().collect();
+
+    let is_abandoned = |learner: &Member| learner.name == new.name;
+    let now = Instant::now();
+    change_voters(raft, &members, &voters, is_abandoned, now, deadline).await
 }
 
 /// Takes the membership lock and completes any joint configuration that another leader left behind.
@@ -273,23 +304,29 @@ async fn resolve_voter(
 /// Finds a connected voter of this name that started with an empty disk and has not been promoted
 /// yet.
 pub(super) fn joining_voter(raft: &Raft, members: &Members, name: &str) -> Option<Member> {
+    joining_voters(raft, members).find(|voter| voter.name == name)
+}
+
+/// Returns the connected voters that started with an empty disk and have not been promoted yet.
+pub(super) fn joining_voters(raft: &Raft, members: &Members) -> impl Iterator<Item = Member> {
     let peers = raft.links.peers().into_iter();
-    let mut candidates = peers.filter(|peer| {
+    let candidates = peers.filter(|peer| {
         // A learner that was invited earlier already belongs to the cluster.
         let is_new_or_member = peer.network.is_none() || members.nodes.contains_key(&peer.id);
         is_new_or_member && !members.is_voter(peer.id)
     });
-    candidates.find_map(|peer| peer.voter.clone().filter(|voter| voter.name == name))
+    candidates.filter_map(|peer| peer.voter.clone())
 }
 
-/// Makes `voters` the voter set: adds the new ones as learners, waits until they have caught up,
-/// and promotes them. Learners that match `is_abandoned` remain from an earlier change and are
-/// removed.
+/// Makes `voters` the voter set: adds the new ones as learners, waits until they have caught up or
+/// `catch_up_deadline` has passed, and promotes them. Learners that match `is_abandoned` remain from
+/// an earlier change and are removed.
 async fn change_voters(
     raft: &Raft,
     members: &Members,
     voters: &[Member],
     is_abandoned: impl Fn(&Member) -> bool,
+    catch_up_deadline: Instant,
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     check_availability(raft, members, voters).await?;
@@ -318,16 +355,11 @@ async fn change_voters(
     let mut expected_at = members.at;
     for voter in &new_voters {
         if !members.nodes.contains_key(&voter.id) {
-            let id = voter.id.as_u64();
-            let member = voter.clone();
-            let add = |core: OpenRaft| async move { core.add_learner(id, member, false).await };
-            let added = timeout_at(deadline, raft.call(add)).await;
-            let added = change_result(added.map_err(|_| WriteError::Indeterminate)?)?;
-            expected_at = Some(position(&added.log_id));
+            expected_at = Some(add_learner(raft, members, voter, deadline).await?);
         }
     }
 
-    wait_until_caught_up(raft, &new_voters, deadline).await?;
+    wait_until_caught_up(raft, &new_voters, catch_up_deadline).await?;
 
     let learners = members
         .nodes
@@ -356,6 +388,28 @@ async fn change_voters(
         return Err(WriteError::NotLeader.into());
     }
     change_membership(raft, change, deadline).await
+}
+
+/// Adds a learner, and returns the position of that entry. It displaces earlier learners of its
+/// name, which would otherwise accumulate while new disks keep failing during the copy.
+async fn add_learner(
+    raft: &Raft,
+    members: &Members,
+    learner: &Member,
+    deadline: Instant,
+) -> Result<LogPosition, ChangeError> {
+    let is_displaced = |other: &&Member| other.name == learner.name && !members.is_voter(other.id);
+    let displaced = members.nodes.values().filter(is_displaced);
+
+    let change = ChangeMembers::Batch(vec![
+        ChangeMembers::RemoveNodes(displaced.map(|other| other.id.as_u64()).collect()),
+        ChangeMembers::AddNodes(BTreeMap::from([(learner.id.as_u64(), learner.clone())])),
+    ]);
+    let add = |core: OpenRaft| async move { core.change_membership(change, true).await };
+
+    let added = timeout_at(deadline, raft.call(add)).await;
+    let added = change_result(added.map_err(|_| WriteError::Indeterminate)?)?;
+    Ok(position(&added.log_id))
 }
 
 /// Waits until `members` are committed, and fails if another membership has replaced them.

@@ -25,6 +25,7 @@ mod membership_reconciler;
 mod messages;
 mod offline;
 pub(crate) mod progress;
+mod rejoin;
 mod replication;
 mod replication_gate;
 mod runtime;
@@ -115,6 +116,8 @@ pub(crate) struct Raft {
 
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
+    /// Why this leader has not replaced the empty voters that want to rejoin, by name.
+    rejoin_obstacles: Mutex<BTreeMap<String, rejoin::Obstacle>>,
 
     incoming_pages: Arc<background::catch_up::IncomingPages>,
     blocked_transfers: background::catch_up::BlockedTransfers,
@@ -234,6 +237,7 @@ impl Raft {
             blocking,
             runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
+            rejoin_obstacles: Mutex::default(),
             incoming_pages: Arc::default(),
             blocked_transfers,
             history: history::HistoryCheck::new(stored.at),
@@ -262,6 +266,7 @@ impl Raft {
         spawn(background::snapshots::run_fill_trigger(weak()));
         spawn(background::scrubber::run_scrubber(weak()));
         spawn(membership_reconciler::run_membership_reconciler(weak()));
+        spawn(rejoin::run_automatic_replacement(weak()));
         spawn(leadership::election::run_election_timer(
             weak(),
             self.election.clone(),
@@ -306,6 +311,12 @@ impl Raft {
         deadline: Instant,
     ) -> Result<(), ChangeError> {
         members::replace_voter(self, name, deadline).await
+    }
+
+    /// Returns why this leader has not replaced the named voter yet, if an empty one wants to rejoin
+    /// in its place.
+    pub(crate) fn rejoin_obstacle(&self, name: &str) -> Option<rejoin::Obstacle> {
+        lock(&self.rejoin_obstacles).get(name).cloned()
     }
 
     /// Commits a command if this voter is the leader. Without a quorum it waits indefinitely, so

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 
 use super::NetworkBuilder;
-use crate::engine::peer::Ticket;
+use crate::engine::peer::{EmptyDisk, Ticket};
 #[cfg(unix)]
 use crate::engine::storage::permissions;
 use crate::engine::transport::RelayUrl;
@@ -18,6 +18,7 @@ const TICKET: &str = "RAFT_ONCE_TICKET";
 const TICKET_FILE: &str = "RAFT_ONCE_TICKET_FILE";
 const ROUND_TRIP_MS: &str = "RAFT_ONCE_ROUND_TRIP_MS";
 const DATA_DIR: &str = "RAFT_ONCE_DATA_DIR";
+const EMPTY_DISK: &str = "RAFT_ONCE_EMPTY_DISK";
 const BIND: &str = "RAFT_ONCE_BIND";
 const NETWORK: &str = "RAFT_ONCE_NETWORK";
 const RELAY: &str = "RAFT_ONCE_RELAY";
@@ -73,6 +74,15 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         let parsed = self.get(variable).map(|value| value.trim().parse());
         let parse_error = |_| invalid(variable, format!("expected {expected}"));
         parsed.transpose().map_err(parse_error)
+    }
+
+    fn empty_disk(&self) -> Result<EmptyDisk, NetworkError> {
+        let Some(name) = self.get(EMPTY_DISK) else {
+            return Ok(EmptyDisk::default());
+        };
+
+        let unknown = || invalid(EMPTY_DISK, format!("expected {}", EmptyDisk::NAMES));
+        EmptyDisk::from_name(name.trim()).ok_or_else(unknown)
     }
 
     /// Returns the trimmed contents of the file that `variable` names.
@@ -167,6 +177,7 @@ fn configure(
         if let Some(ms) = variables.parse(ROUND_TRIP_MS, "milliseconds, such as 80")? {
             builder = builder.round_trip_ms(ms);
         }
+        builder = builder.empty_disk(variables.empty_disk()?);
     } else {
         tracing::info!(
             name,
@@ -268,6 +279,21 @@ mod tests {
         let node = configured(&[(OTHER_SECRET_FILE, path), (ROUND_TRIP_MS, "80")], "a").unwrap();
         assert!(node.contains("other_secret: Some(Ok("), "{node}");
         assert!(node.contains("heartbeat_ms: 320"), "{node}");
+    }
+
+    #[test]
+    fn only_a_voter_reads_the_setting_for_an_empty_disk() {
+        for (value, parsed) in [("", "Bootstrap"), ("wait", "Wait"), (" rejoin\n", "Rejoin")] {
+            let node = configured(&[(EMPTY_DISK, value)], "a").unwrap();
+            assert!(node.contains(&format!("empty_disk: {parsed}")), "{node}");
+        }
+
+        let error = configured(&[(EMPTY_DISK, "join")], "a").unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "RAFT_ONCE_EMPTY_DISK: expected bootstrap, wait or rejoin"
+        );
+        assert!(configured(&[(EMPTY_DISK, "join")], "web-7").is_ok());
     }
 
     #[test]

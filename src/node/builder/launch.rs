@@ -214,6 +214,7 @@ async fn spawn_node(
         let result = Node::start(NodeConfig {
             network: builder.network,
             voter,
+            empty_disk: builder.empty_disk,
             voters: ticket.voters.clone(),
             access,
             ticket,

@@ -14,7 +14,7 @@ use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
 use crate::engine::peer::voter_list::VoterList;
-use crate::engine::peer::{Contact, Secret, SecretError, Ticket, TicketScope};
+use crate::engine::peer::{Contact, EmptyDisk, Secret, SecretError, Ticket, TicketScope};
 use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
@@ -61,6 +61,7 @@ pub struct NetworkBuilder {
     other_secret: Option<Result<Secret, SecretError>>,
 
     storage: Option<DataLocation>,
+    empty_disk: EmptyDisk,
     bind: Option<SocketAddr>,
     pub(super) relay: Option<Result<RelayUrl, String>>,
 
@@ -89,6 +90,7 @@ impl NetworkBuilder {
             secret: None,
             other_secret: None,
             storage: None,
+            empty_disk: EmptyDisk::default(),
             bind: None,
             relay: None,
             write_timeout: DEFAULT_WRITE_TIMEOUT,
@@ -209,6 +211,20 @@ impl NetworkBuilder {
     /// tokio runtime that starts it, and stops with that runtime.
     pub fn in_memory(mut self) -> Self {
         self.storage = Some(DataLocation::Memory);
+        self
+    }
+
+    /// Sets what this voter does if its data directory is empty, which it is until the voter has
+    /// joined a cluster. The default, [`Bootstrap`](EmptyDisk::Bootstrap), suits the first start.
+    ///
+    /// **After the first start, choose [`Wait`](EmptyDisk::Wait) or
+    /// [`Rejoin`](EmptyDisk::Rejoin).** Otherwise voters that have all lost their disks start a new
+    /// cluster, in which cells get second values. One such voter in the list prevents that.
+    /// Restoring a backup and changing the voters work with every value.
+    ///
+    /// An observer has no disk, so all replicas can be given the same value.
+    pub fn empty_disk(mut self, empty_disk: EmptyDisk) -> Self {
+        self.empty_disk = empty_disk;
         self
     }
 

@@ -1,13 +1,15 @@
 //! What the tests of this crate add to [`SimCluster`]: default settings, faults and waits.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::{MembersError, Network, NetworkBuilder, NetworkError};
 use crate::clock::Clock;
-use crate::engine::raft::Raft;
+use crate::engine::peer::EmptyDisk;
+use crate::engine::raft::{Members, Raft};
 use crate::engine::storage::{Log, SimDisk};
 use crate::engine::transport::sim::SimNet;
 use crate::once::Once;
@@ -47,6 +49,18 @@ impl SimCluster {
         self.try_start(name, listed).await.unwrap()
     }
 
+    /// Works like [`start`](Self::start), with this setting for an empty disk.
+    pub(super) async fn start_as(
+        &mut self,
+        name: char,
+        listed: &str,
+        setting: EmptyDisk,
+    ) -> Network {
+        let settings = settings(listed).clock(self.clock.clone());
+        let started = self.start_with(name, settings.empty_disk(setting)).await;
+        started.unwrap()
+    }
+
     pub(super) async fn try_start(
         &mut self,
         name: char,
@@ -70,9 +84,10 @@ impl SimCluster {
         self.crash(name, SimDisk::cut_power);
     }
 
-    pub(super) fn lose_disk(&mut self, name: char) {
+    /// Kills a voter, and takes its disk away.
+    pub(super) fn lose_disk(&mut self, name: char) -> SimDisk {
         self.kill(name);
-        self.disks.remove(&name);
+        self.disks.remove(&name).unwrap()
     }
 
     /// Waits until exactly one running voter considers itself the leader, and returns it.
@@ -87,6 +102,12 @@ impl SimCluster {
             assert!(started_at.elapsed() < Duration::from_secs(30), "no leader");
             sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Returns the leader's membership.
+    pub(super) async fn members(&self) -> Arc<Members> {
+        let leader = raft(self.node(self.leader().await)).unwrap();
+        leader.status().borrow().members.clone()
     }
 
     /// Changes the voters through the leader, as an operator would.

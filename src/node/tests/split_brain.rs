@@ -220,7 +220,9 @@ async fn observer_stops_when_its_network_was_replaced() {
     let mut cluster = SimCluster::voters(1, "abc").await;
     let observer = join(&cluster, "abc").await;
     assert!(observer.ready().await);
-    "abc".chars().for_each(|name| cluster.lose_disk(name));
+    for name in "abc".chars() {
+        cluster.lose_disk(name);
+    }
     sleep(Duration::from_secs(60)).await;
     assert_eq!(observer.status().failure, None);
     for name in "abc".chars() {

@@ -76,6 +76,45 @@ fn status_exits_with_1_while_the_disk_of_the_leader_is_stalled() {
     });
 }
 
+/// A client dials the ticket's voters in a random order, and learns the new address only from the
+/// first that responds.
+#[apply(test_case!)]
+#[requires(PRELOAD)]
+fn status_tests_a_voter_that_has_left_the_address_in_the_ticket() {
+    let (mut cluster, _library) = stallable_cluster("");
+    until_healthy(&cluster);
+    let (others, old) = cluster.voters.split_once(",c=").unwrap();
+    let outdated = format!("this ticket names c at {old}, an address that no member has");
+    cluster.voters = format!("{others},c={}", free_addr());
+
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.lab.path("data-c")).unwrap();
+    cluster.serve(2);
+    let replaced = cluster.lab.once("members replace c");
+    assert!(replaced.err.contains(&outdated), "{replaced:?}");
+    replaced.expect(0);
+    until_healthy(&cluster);
+    assert!(cluster.lab.once("status").expect(0).contains(&outdated));
+
+    stall(&cluster, 2);
+    cluster.lab.once("cell seed 1").expect(0);
+    until("the stall is logged", || {
+        cluster.has_logged(2, "the disk is stalled")
+    });
+
+    let checks = [(); 8].map(|()| cluster.lab.start_line("status"));
+    for status in checks.map(ended) {
+        assert!(status.out.contains("c cannot fsync"), "{status:?}");
+    }
+}
+
+#[apply(test_case!)]
+fn status_without_any_voter_suspects_the_ticket_before_a_disaster() {
+    let status = Cluster::prepare("").lab.once("status").expect(69);
+    let (before_recovery, _) = status.split_once("disaster-recovery").unwrap();
+    assert!(before_recovery.contains("ticket is outdated"), "{status}");
+}
+
 #[apply(test_case!)]
 #[requires(PRELOAD)]
 fn replace_prints_progress_until_the_voter_has_caught_up() {

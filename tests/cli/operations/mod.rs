@@ -5,6 +5,7 @@ mod alerts;
 mod backup;
 mod corruption;
 mod disasters;
+mod empty_disks;
 mod failed_disk;
 mod file_permissions;
 mod health;

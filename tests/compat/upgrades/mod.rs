@@ -4,6 +4,7 @@
 //! `older_releases` to the long tier.
 
 mod client;
+mod empty_disks;
 mod exclusive;
 mod finalize;
 mod jobs;

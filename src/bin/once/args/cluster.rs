@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
-use raft_once::Permission;
 use raft_once::internal::duration::parse as duration;
+use raft_once::{EmptyDisk, Permission};
 use url::Url;
 
 /// The voters of a cluster, and its secret.
@@ -43,6 +43,10 @@ fn parse_voter(text: &str) -> Result<(String, String), String> {
     }
 }
 
+fn parse_empty_disk(text: &str) -> Result<EmptyDisk, String> {
+    EmptyDisk::from_name(text.trim()).ok_or_else(|| format!("expected {}", EmptyDisk::NAMES))
+}
+
 /// Run a voter of a cluster. SIGTERM, SIGINT and SIGHUP stop it gracefully.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -52,7 +56,7 @@ Example, on one machine:
   once --ticket-file ticket run db-init --fail-on-signal -- run-migrations
 
 Example, on each of three hosts with its own name:
-  once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\
+  once serve --voter a --voters a=host-a:7400,b=host-b:7400,c=host-c:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once --health 127.0.0.1:7401")]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
@@ -64,6 +68,15 @@ pub(crate) struct ServeArgs {
     /// [default: `serve` in this user's state directory]
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// What this voter does if its data directory is empty: bootstrap, wait or rejoin. After the
+    /// first start, choose wait or rejoin.
+    ///
+    /// With `bootstrap`, voters that are all empty start a new cluster, even if they have only lost
+    /// their disks. `wait` never starts a cluster, and waits for `once members replace`. `rejoin`
+    /// never starts one either, and replaces this voter's old disk permanently once that has been
+    /// unresponsive for a minute.
+    #[arg(long, value_name = "ACTION", default_value = "bootstrap", value_parser = parse_empty_disk, env = "ONCE_EMPTY_DISK")]
+    pub(crate) empty_disk: EmptyDisk,
     /// The address to bind, if it differs from this voter's address in --voters.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_BIND")]
     pub(crate) bind: Option<SocketAddr>,
@@ -298,7 +311,7 @@ pub(crate) struct SecretArgs {
 #[command(after_help = "\
 Examples:
   once members
-  once members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400
+  once members set a=host-a:7400,b=host-b:7400,c=host-c:7400
   once members replace c        # c lost its disk, and runs with an empty one")]
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
@@ -323,7 +336,7 @@ pub(crate) enum MembersCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example, to add two voters:
-  once members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400,d=10.0.0.4:7400,e=10.0.0.5:7400")]
+  once members set a=host-a:7400,b=host-b:7400,c=host-c:7400,d=host-d:7400,e=host-e:7400")]
 pub(crate) struct SetVotersArgs {
     /// All voters with their addresses.
     #[arg(value_name = "NAME=HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_voter)]
@@ -373,11 +386,11 @@ pub(crate) struct BackupArgs {
 #[command(after_help = "\
 Example, after all voters of the old cluster have stopped permanently:
   once restore /backup/once --voter a --data-dir /var/lib/once
-  once serve --voter a --voters a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400 \\
+  once serve --voter a --voters a=host-a:7400,b=host-b:7400,c=host-c:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once
   # generate a new secret and ticket first. When `once status` shows a as the leader,
   # move the data directories of b and c aside, start them, then
-  once --ticket-file ticket members set a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400")]
+  once --ticket-file ticket members set a=host-a:7400,b=host-b:7400,c=host-c:7400")]
 pub(crate) struct RestoreArgs {
     /// The backup file.
     pub(crate) file: PathBuf,

@@ -8,6 +8,7 @@ use raft_once::{MemberRole, MemberStatus, MembersError, NetworkStatus};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use super::outdated_ticket;
 use crate::args::CommonArgs;
 use crate::args::cluster::{MembersArgs, MembersCommand, SetVotersArgs};
 use crate::error::{CliError, ExitResult};
@@ -64,6 +65,11 @@ pub(crate) async fn members(
 
     if let Some(MembersCommand::Set(args)) = &args.command
         && let Some(text) = address_mismatch_warning(&members, args)
+    {
+        console::note(common.json, &text);
+    }
+    if args.command.is_some()
+        && let Some(text) = outdated_ticket::warning(&cluster.ticket_voters, &members)
     {
         console::note(common.json, &text);
     }

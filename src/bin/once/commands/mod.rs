@@ -11,6 +11,7 @@ pub(crate) mod inspect;
 pub(crate) mod jobs;
 pub(crate) mod lock;
 pub(crate) mod members;
+mod outdated_ticket;
 mod ports;
 pub(crate) mod repair;
 pub(crate) mod run;

@@ -77,7 +77,8 @@ pub(crate) async fn serve(
     let budget = FileBudget::claim(args.http.is_some(), args.jobs.is_some());
     let builder = voter_builder(args, common, &budget)?
         .name(name)
-        .data_dir(&data_dir);
+        .data_dir(&data_dir)
+        .empty_disk(args.empty_disk);
 
     // Open the API before the voter starts, unless that would add files to a data directory that
     // the voter may still refuse. In that case, the second `open_api` below opens it.

@@ -3,12 +3,13 @@
 //! It combines the leader's view of the members with a probe of each voter, and falls back to this
 //! node's own view if no leader responds. Failure tolerance accounts for partial partitions.
 
+mod moved_voters;
 mod next_step;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_once::internal::{Diagnosis, ReportedFault};
+use raft_once::internal::{ALL_EMPTY_ADVICE, Diagnosis, ReportedFault};
 use raft_once::{
     BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth, VoterStatus,
 };
@@ -17,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::next_step::Condition;
 use super::members::{is_blocked, members_json, require_cluster, role};
+use super::outdated_ticket;
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::console;
@@ -43,10 +45,13 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     let listing = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
     let response = timeout(STATUS_TIMEOUT, listing).await;
 
+    let listed = response.ok().and_then(Result::ok);
+
     // After this wait, each voter is normally either connected or has a known error.
     wait_for_connection_errors(cluster).await;
-    let listed = response.ok().and_then(Result::ok);
+    moved_voters::dial(cluster, listed.as_deref().unwrap_or_default()).await;
     let (mut members, mut status) = with_health(cluster, listed).await;
+    let is_guarded = members.is_none() && mark_guarded(cluster, &mut status).await;
     let reports = cluster.network.broken_links().await;
     let diverged = mark_diverged(&reports, members.as_deref_mut(), &mut status);
     let broken = broken_pairs(&status, reports);
@@ -79,7 +84,13 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         return Ok(code);
     }
 
-    let next = choose_next_step(members.as_deref(), &status);
+    let warnings = warnings(cluster, members.as_deref(), &status, &broken);
+    let are_all_empty = is_guarded && status.voters.iter().all(|voter| voter.node_id.is_some());
+    let next = if are_all_empty {
+        Some(ALL_EMPTY_ADVICE.into())
+    } else {
+        choose_next_step(members.as_deref(), &status)
+    };
     let next = match next {
         Some(step) if !summary.ends_with(&step) => format!("next: {}\n", console::escape(&step)),
         _ => String::new(),
@@ -89,6 +100,17 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         None => local_view_table(&status),
     };
 
+    console::print(&format!("{table}{warnings}{summary}\n{next}"))?;
+    Ok(code)
+}
+
+/// Returns the lines between the table and the summary.
+fn warnings(
+    cluster: &Cluster,
+    members: Option<&[MemberStatus]>,
+    status: &NetworkStatus,
+    broken: &[BrokenLink],
+) -> String {
     let broken = broken.iter().map(|link| {
         let from = &link.from;
         let to = &link.to;
@@ -98,19 +120,43 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         } else {
             ""
         };
-        let text = format!("{from} and {to} do not reach each other: {reason}{advice}");
-        console::escape(&text) + "\n"
+        format!("{from} and {to} do not reach each other: {reason}{advice}")
     });
-    let broken: String = broken.collect();
 
     let skewed = status.voters.iter().filter_map(|voter| {
-        let text = format!("{}: {}", voter.name, voter.health?.clock_warning()?);
-        Some(console::escape(&text) + "\n")
+        let warning = voter.health?.clock_warning()?;
+        Some(format!("{}: {warning}", voter.name))
     });
-    let skewed: String = skewed.collect();
 
-    console::print(&format!("{table}{broken}{skewed}{summary}\n{next}"))?;
-    Ok(code)
+    // The leader's view shows that a voter responds, but not that its disk works.
+    let is_untested =
+        |member: &&MemberStatus| member.error.is_none() && health_of(member, status).is_none();
+    let voters = members.into_iter().flatten().filter(is_voter);
+    let untested = voters.filter(is_untested).map(|member| {
+        let name = &member.name;
+        format!("{name}: its disk was not tested, because it has sent this client no report")
+    });
+
+    let ticket = members.and_then(|it| outdated_ticket::warning(&cluster.ticket_voters, it));
+
+    let lines = broken.chain(skewed).chain(untested).chain(ticket);
+    lines.map(|line| console::escape(&line) + "\n").collect()
+}
+
+/// Finds out whether voters without data refuse to bootstrap a cluster. If so, sets that as what the
+/// cluster waits for, and returns `true`.
+async fn mark_guarded(cluster: &Cluster, status: &mut NetworkStatus) -> bool {
+    let guarded = cluster.network.guarded_empty_voters().await;
+    if guarded.is_empty() {
+        return false;
+    }
+
+    status.waiting_for = format!(
+        "no voter that responds has data, and the setting for an empty disk forbids a new cluster \
+         on {}",
+        console::escape(&guarded.join(", "))
+    );
+    true
 }
 
 /// Returns what the operator should do next, if a voter needs attention.
@@ -230,7 +276,7 @@ async fn with_health(
     let Some(mut members) = members else {
         return (None, NetworkStatus::refresh(network, true).await);
     };
-    let Ok(status) = NetworkStatus::probe(network).await else {
+    let Ok(status) = moved_voters::probe(cluster, &members).await else {
         return (None, network.status());
     };
 

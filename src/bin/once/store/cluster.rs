@@ -1,6 +1,7 @@
 //! The CLI's connection to a cluster: an observer that lives for one invocation, with retries and
 //! outage reporting.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -100,6 +101,8 @@ pub(crate) struct Cluster {
     pub(crate) namespace: String,
     /// The cluster's ID, derived from its secret. Cluster names are not unique.
     pub(crate) id: String,
+    /// The name and the address of each voter in the ticket, which may be outdated.
+    pub(crate) ticket_voters: BTreeSet<(String, String)>,
     /// How long requests are retried (`--answer-within`).
     pub(crate) retry_timeout: Duration,
     pub(crate) json: bool,

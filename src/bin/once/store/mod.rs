@@ -181,6 +181,7 @@ impl TaskStore {
         };
 
         let cluster_id = data_encoding::HEXLOWER.encode(&ticket.cluster);
+        let ticket_voters = ticket.voter_addresses();
         let network = join(ticket, common).await?;
         let tasks = Tasks::new(&network, common.namespace()).identity(executor);
         deliver_saved(&network, &cluster_id).await;
@@ -191,6 +192,7 @@ impl TaskStore {
             tasks,
             namespace,
             id: cluster_id,
+            ticket_voters,
             retry_timeout: common.answer_within,
             json: common.json,
             has_reported_slow: Default::default(),

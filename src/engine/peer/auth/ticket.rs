@@ -146,6 +146,16 @@ impl Ticket {
         &self.network
     }
 
+    /// Returns the name and the address of each voter that the ticket names.
+    #[cfg(feature = "cli")]
+    #[doc(hidden)]
+    pub fn voter_addresses(&self) -> BTreeSet<(String, String)> {
+        let voters = self.voters.iter();
+        voters
+            .map(|voter| (voter.name.clone(), voter.addr.clone()))
+            .collect()
+    }
+
     /// Returns the voters that the ticket names.
     pub(crate) fn voter_list(&self) -> Result<VoterList, VoterListError> {
         let mut voters: Vec<(String, String)> = Vec::new();

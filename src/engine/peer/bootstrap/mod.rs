@@ -13,6 +13,8 @@
 //!
 //! Every step is durable before any peer learns of it. After a crash a voter resumes from its saved
 //! identity, and a new proposal replaces one that no voter has joined.
+//!
+//! A voter with a [`guard`] neither proposes nor accepts, so no cluster starts.
 
 pub(crate) mod wait_reason;
 
@@ -23,12 +25,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::MembershipPosition;
 use super::control::{self, BootstrapState, ControlRequest, ControlResponse};
 use super::identity::{Identity, Member, NetworkProposal};
 use super::link::checked::Purpose;
 use super::link::registry::Links;
 use super::link::{CallError, Peer, kind};
+use super::{MembershipPosition, guard};
 use crate::id::{NetworkId, NodeId};
 use wait_reason::{MissingReason, WaitReason, not_linked_reason};
 
@@ -172,6 +174,10 @@ async fn try_bootstrap(
         return Ok(Some(unjoined_reason(links, local, members)));
     }
 
+    if guard::is_guarded(links) {
+        return Ok(Some(guarded_reason(links, local)));
+    }
+
     // Phase one: check that every other voter is empty, and learn which proposal it last accepted.
     let configured = links.contacts.configured_names();
     let others = configured.iter().filter(|name| **name != local.name);
@@ -218,8 +224,26 @@ fn unjoined_reason(links: &Links, local: &Identity, members: Vec<String>) -> Wai
     if is_quorum_empty {
         WaitReason::QuorumUnjoined { members }
     } else {
-        let name = local.name.clone();
-        WaitReason::Unjoined { name, members }
+        WaitReason::Unjoined {
+            name: local.name.clone(),
+            members,
+            consent: guard::local_consent(links),
+        }
+    }
+}
+
+/// Explains the wait of a guarded voter that reaches no voter with a cluster.
+fn guarded_reason(links: &Links, local: &Identity) -> WaitReason {
+    let configured = links.contacts.configured_names().into_iter();
+    let unreached = configured
+        .filter(|name| *name != local.name && links.peer_named(name).is_none())
+        .map(|name| {
+            let reason = not_linked_reason(links, &name);
+            (name, reason)
+        });
+
+    WaitReason::Guarded {
+        unreached: unreached.collect(),
     }
 }
 
@@ -234,9 +258,10 @@ async fn query_state(
         .peer_named(name)
         .ok_or_else(|| not_linked_reason(links, name))?;
 
-    let response = send_request(links, peer.id, ControlRequest::State).await;
-    let Some(ControlResponse::State(peer_state)) = response else {
-        return Err(MissingReason::Unresponsive);
+    let peer_state = match send_request(links, peer.id, ControlRequest::State).await {
+        Some(ControlResponse::State(state)) => state,
+        Some(ControlResponse::Guarded { .. }) => return Err(MissingReason::Guarded),
+        _ => return Err(MissingReason::Unresponsive),
     };
 
     if peer_state.configured != local_state.configured {
@@ -283,6 +308,7 @@ async fn propose(
             let reason = match send_request(links, peer.id, request).await {
                 Some(ControlResponse::Accepted) => return None,
                 Some(ControlResponse::Rejected(reason)) => MissingReason::Rejected(reason),
+                Some(ControlResponse::Guarded { .. }) => MissingReason::Guarded,
                 _ => MissingReason::Unresponsive,
             };
             Some((peer.name().unwrap_or_default().to_owned(), reason))

@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::engine::peer::advice::{KEEP_DATA_ADVICE, RECOVERY_ADVICE};
+use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, KEEP_DATA_ADVICE, RECOVERY_ADVICE};
 use crate::engine::peer::contacts::LinkError;
+use crate::engine::peer::guard::Consent;
 use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
@@ -24,13 +25,27 @@ pub(crate) enum WaitReason {
         format_missing(_0)
     )]
     MissingVoters(Vec<(String, MissingReason)>),
+    /// This voter is empty and must not bootstrap. No voter that it reaches has a cluster, but one
+    /// of the `unreached` may.
+    #[error(
+        "this voter has no data, and its setting for an empty disk forbids a new cluster. {}",
+        guarded_advice(unreached)
+    )]
+    Guarded {
+        unreached: Vec<(String, MissingReason)>,
+    },
     /// This voter has an empty disk, but the voters in `members` already form a cluster.
     #[error(
-        "the cluster was bootstrapped with {}, and this voter's data directory is empty; {}",
+        "the cluster was bootstrapped with {}, and this voter's data directory is empty; \
+         {}{consent}",
         members.join(", "),
         unjoined_advice(name)
     )]
-    Unjoined { name: String, members: Vec<String> },
+    Unjoined {
+        name: String,
+        members: Vec<String>,
+        consent: Consent,
+    },
     /// The voters in `members` already form a cluster, but a quorum of the configured voters,
     /// including this one, have empty disks.
     #[error(
@@ -55,6 +70,20 @@ fn format_missing(missing: &[(String, MissingReason)]) -> String {
     voters.collect::<Vec<_>>().join(", ")
 }
 
+/// Advises a restore only if no voter can have the data, because the restored cluster would
+/// otherwise run beside the old one.
+fn guarded_advice(unreached: &[(String, MissingReason)]) -> String {
+    if unreached.is_empty() {
+        return format!("No other voter has data either: {ALL_EMPTY_ADVICE}");
+    }
+
+    format!(
+        "These voters may still have the data, so start them or repair the network: {}. If they \
+         have none either: {ALL_EMPTY_ADVICE}",
+        format_missing(unreached)
+    )
+}
+
 /// Why a particular voter blocks the bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MissingReason {
@@ -68,6 +97,8 @@ pub(crate) enum MissingReason {
     ListMismatch(Vec<String>),
     #[error("has a log but no cluster ID; {KEEP_DATA_ADVICE}")]
     HasLog,
+    #[error("has no data, and its setting for an empty disk forbids a new cluster; see its log")]
+    Guarded,
     #[error("is about to bootstrap the cluster")]
     IsProposer,
     #[error("{0}")]

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::super::bootstrap::wait_reason::{MissingReason, WaitReason};
 use super::super::bootstrap::{BootstrapError, BootstrapOutcome, InitialMembership, invite, run};
 use super::super::control::{ControlRequest, ControlResponse};
+use super::super::guard::Consent;
 use super::super::identity::{NetworkProposal, ProposalRejection};
 use super::super::link::kind;
 use super::*;
@@ -242,6 +243,7 @@ async fn unjoined_voter_waits_for_invitation() {
     let is_unjoined = |is_unjoined: &WaitReason| {
         *is_unjoined
             == WaitReason::Unjoined {
+                consent: Consent::NotConfigured,
                 name: "c".into(),
                 members: vec!["a".into(), "b".into()],
             }

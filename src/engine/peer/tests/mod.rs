@@ -179,6 +179,7 @@ pub(super) fn voter_config(
         addr: addr.to_string(),
         store: Arc::new(disk.clone()),
         retirement: None,
+        guard: Default::default(),
     });
     config
 }

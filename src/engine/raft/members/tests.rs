@@ -39,7 +39,7 @@ async fn change_from_outdated_membership_is_aborted() {
         .collect();
     // The first list equals the outdated membership, so it needs no entry. The second one does.
     for list in [voters, without_c] {
-        let result = change_voters(raft, &old, &list, |_| false, deadline).await;
+        let result = change_voters(raft, &old, &list, |_| false, deadline, deadline).await;
         assert_eq!(result, Err(WriteError::NotLeader.into()));
         let current = members(&machines).await;
         assert_eq!(names(&current), names(&new));
@@ -113,7 +113,7 @@ async fn learner_that_does_not_catch_up_is_reported_just_before_the_deadline() {
         .cloned()
         .chain([unreachable_member('x')])
         .collect();
-    let changed = change_voters(leader, &current, &list, |_| false, deadline).await;
+    let changed = change_voters(leader, &current, &list, |_| false, deadline, deadline).await;
     assert_eq!(changed, Err(MembersRefused::NotCaughtUp.into()));
     assert!((deadline - SECOND / 10..deadline).contains(&Instant::now()));
 }

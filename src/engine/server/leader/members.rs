@@ -187,6 +187,16 @@ fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Opti
     })
 }
 
+/// Describes a voter under whose name an empty disk runs.
+fn describe_empty_voter(leader: &Leader, name: &str) -> String {
+    let rejoining = match leader.raft.rejoin_obstacle(name) {
+        Some(obstacle) => format!(", and it waits to rejoin because {obstacle}"),
+        None => String::new(),
+    };
+    let advice = unjoined_advice(name);
+    format!("its data directory is empty{rejoining}; {advice}")
+}
+
 /// Lists the members and unjoined voters: voters first, then by name.
 async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
     let unresponsive = unresponsive_members(leader).await;
@@ -219,10 +229,7 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
             // An empty disk runs under this member's name. It is reported here, and not listed
             // separately.
             unjoined.swap_remove(index);
-            Some(format!(
-                "its data directory is empty; {}",
-                unjoined_advice(&member.name)
-            ))
+            Some(describe_empty_voter(leader, &member.name))
         } else {
             match links.link_error(&member.name) {
                 Some(error) => Some(error.to_string()),

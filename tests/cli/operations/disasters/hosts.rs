@@ -31,6 +31,8 @@ pub struct Hosts {
     pub lab: Lab,
     /// Each voter as `--voters` names it.
     pub voters: [String; 3],
+    /// The value of `--empty-disk` for the voters that start from now on.
+    pub empty_disk: &'static str,
     /// Each cell and value that a cluster has acknowledged. All values differ.
     pub acknowledged: Vec<(String, String)>,
     /// The operator's commands with their output, which are printed if the test fails.
@@ -55,6 +57,7 @@ impl Hosts {
             processes: Default::default(),
             lab: Lab::new(),
             voters: three_voters(),
+            empty_disk: "bootstrap",
             acknowledged: Vec::new(),
             transcript: Vec::new(),
         };
@@ -118,6 +121,7 @@ impl Hosts {
             .args(args.split(' '))
             .current_dir(self.path(at, ""))
             .env_remove("ONCE_TICKET_FILE")
+            .env("ONCE_EMPTY_DISK", self.empty_disk)
             .stdout(Stdio::null())
             .stderr(log.unwrap());
         self.processes[at] = Some(KillOnDrop(command.spawn().unwrap()));

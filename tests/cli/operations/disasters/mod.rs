@@ -17,6 +17,7 @@ use rand::{RngExt, SeedableRng};
 use self::hosts::{ALL, DATA_DIR, Hosts};
 use self::operator::Operator;
 use crate::support::once::NAMES;
+use crate::support::wait::until;
 
 /// Calls `test` with each seed, and with the voters in a random order.
 fn for_each_seed(test: impl Fn(&mut StdRng, [usize; 3])) {
@@ -137,6 +138,25 @@ fn one_lost_disk() {
 #[apply(test_case!)]
 fn two_lost_disks() {
     check(|rng, order| lose_disks(rng, &order[..2]));
+}
+
+/// The empty voters have started, and have written files that a restore would refuse.
+#[apply(test_case!)]
+fn all_disks_lost_with_rejoin() {
+    let mut hosts = Hosts::running();
+    let backup = "mkdir recovery && once backup recovery/nightly.backup";
+    hosts.lab.script(backup).expect(0);
+
+    hosts.empty_disk = "rejoin";
+    ALL.into_iter().for_each(|at| hosts.lose_disk(at));
+    ALL.into_iter().for_each(|at| hosts.start(at));
+    until("the status advises a restore", || {
+        hosts.lab.once("status").out.contains("restore a backup")
+    });
+
+    script::recover(&mut hosts);
+    hosts.wait_until_healthy();
+    assert_all_served(&hosts);
 }
 
 /// The only disk that survives is a deposed leader's, with more unacknowledged writes than a backup

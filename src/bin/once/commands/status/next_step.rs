@@ -96,8 +96,15 @@ pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Op
     } else if unreachable.is_empty() {
         None
     } else {
+        // Any voter that responds would have named the current members.
+        let ticket = if unreachable.len() == voters.len() {
+            " If the voters have moved or were replaced, this ticket is outdated: make a new one \
+             with `once ticket`."
+        } else {
+            ""
+        };
         Some(format!(
-            "start {}, or repair the network. If no quorum can start with its data, \
+            "start {}, or repair the network.{ticket} If no quorum can start with its data, \
              {RECOVERY_ADVICE}",
             unreachable.join(" and ")
         ))

@@ -179,6 +179,7 @@ async fn config(seed: [u8; 32], name: &str, id: u64, others: &[(&str, SocketAddr
             addr: transport.local_addr().to_string(),
             store: Arc::new(disk),
             retirement: None,
+            guard: Default::default(),
         }),
         voters: voters.collect(),
         transport,

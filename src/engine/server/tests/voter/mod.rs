@@ -113,6 +113,7 @@ fn voter_links(net: &SimNet, name: char, listed: &str, level: u32) -> Arc<Links>
         addr: addr_of(name).to_string(),
         store: Arc::new(NoopStore),
         retirement: None,
+        guard: Default::default(),
     };
     peer::start(peer::Config {
         voter: Some(voter),

@@ -1,0 +1,69 @@
+//! Compares the voters that a ticket names with the cluster's members.
+//!
+//! A client finds its cluster only through its ticket. An outdated ticket keeps working while one of
+//! its voters responds, so it would otherwise decay unnoticed as machines are replaced.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use raft_once::MemberStatus;
+
+/// Returns a warning if the ticket names a voter that is no member, or an IP address that no member
+/// has. A host name is not compared, because it can lead to a new machine.
+pub(super) fn warning(
+    ticket_voters: &BTreeSet<(String, String)>,
+    members: &[MemberStatus],
+) -> Option<String> {
+    let addresses: Vec<SocketAddr> = members
+        .iter()
+        .filter_map(|member| member.addr.parse().ok())
+        .collect();
+
+    let outdated = ticket_voters.iter().filter_map(|(name, addr)| {
+        if !members.iter().any(|member| member.name == *name) {
+            return Some(format!("{name}, which is no member"));
+        }
+
+        let is_unused = !addresses.contains(&addr.parse().ok()?);
+        is_unused.then(|| format!("{name} at {addr}, an address that no member has"))
+    });
+    let outdated: Vec<String> = outdated.collect();
+    if outdated.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "this ticket names {}; unless that is intended, replace the tickets with `once ticket`, \
+         preferably with host names",
+        outdated.join(", and ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_once::internal::fixtures::member;
+
+    use super::*;
+
+    /// Returns the warning in a cluster whose only member is `a` at `[::1]:7400`.
+    fn warning_for(name: &str, addr: &str) -> Option<String> {
+        let mut a = member("a", None);
+        a.addr = "[::1]:7400".into();
+        warning(&BTreeSet::from([(name.into(), addr.into())]), &[a])
+    }
+
+    #[test]
+    fn host_names_and_other_spellings_of_an_address_are_current() {
+        assert_eq!(warning_for("a", "a.example:7400"), None);
+        assert_eq!(warning_for("a", "[0:0:0:0:0:0:0:1]:7400"), None);
+    }
+
+    #[test]
+    fn former_voters_and_addresses_are_named() {
+        let moved = warning_for("a", "[::1]:7401").unwrap();
+        assert!(moved.contains("a at [::1]:7401, an address"), "{moved}");
+
+        let removed = warning_for("b", "b.example:7400").unwrap();
+        assert!(removed.contains("b, which is no member"), "{removed}");
+    }
+}

@@ -1,0 +1,136 @@
+//! `once serve --empty-disk`: voters that have lost their disks start no second cluster, and can
+//! rejoin by themselves.
+
+use std::fs;
+
+use crate::support::once::{Cluster, Lab, NAMES};
+use crate::support::wait::until;
+
+const NO_DATA: &str = "this voter has no data";
+
+/// Bootstraps a cluster whose cell `seed` has the value `first`. Voters that start later get `more`.
+fn cluster_then(more: &'static str) -> Cluster {
+    let mut cluster = Cluster::start_with("");
+    cluster.lab.once("cell seed first").expect(0);
+    until_all_are_up(&cluster);
+    cluster.more = more;
+    cluster
+}
+
+fn until_all_are_up(cluster: &Cluster) {
+    until("all voters are up", || {
+        cluster.lab.once("status").code == Some(0)
+    });
+}
+
+/// Kills a voter, and moves its data directory to `old-NAME`.
+fn lose_disk(cluster: &mut Cluster, at: usize) {
+    cluster.kill(at);
+    let path = |prefix| cluster.lab.path(&format!("{prefix}-{}", NAMES[at]));
+    fs::rename(path("data"), path("old")).unwrap();
+}
+
+fn seed(cluster: &Cluster) -> String {
+    cluster.lab.once("cell seed").expect(0).trim().into()
+}
+
+#[apply(test_case!)]
+fn unknown_value_is_refused_with_the_three_that_exist() {
+    let lab = Lab::new();
+    for script in [
+        "once serve --empty-disk join",
+        "ONCE_EMPTY_DISK=join once serve",
+    ] {
+        let output = lab.script(script);
+        assert!(
+            output.err.contains("bootstrap, wait or rejoin"),
+            "{output:?}"
+        );
+        output.expect(64);
+    }
+}
+
+#[apply(test_case!)]
+fn guarded_voters_that_lost_all_disks_accept_no_write_and_say_why() {
+    let mut cluster = cluster_then("--empty-disk wait");
+    (0..3).for_each(|at| lose_disk(&mut cluster, at));
+    (0..3).for_each(|at| cluster.serve(at));
+
+    for at in 0..3 {
+        until("the voter says why it waits", || {
+            cluster.has_logged(at, NO_DATA)
+        });
+    }
+    let status = until("the status says why", || {
+        let status = cluster.lab.once("status").expect(69);
+        status.contains("new cluster on a, b, c").then_some(status)
+    });
+    let next = status.lines().last().unwrap();
+    for advice in ["next: ", "aside and restore a backup", "with `bootstrap`"] {
+        assert!(next.contains(advice), "{status}");
+    }
+
+    let write = "cell seed second --answer-within 2s";
+    cluster.lab.once(write).expect(69);
+
+    for (at, name) in NAMES.into_iter().enumerate() {
+        cluster.kill(at);
+        let back = format!("mv data-{name} empty-{name} && mv old-{name} data-{name}");
+        cluster.lab.script(&back).expect(0);
+    }
+    (0..3).for_each(|at| cluster.serve(at));
+    assert_eq!(seed(&cluster), "first");
+}
+
+#[apply(test_case!)]
+fn first_start_that_is_stuck_gets_no_advice_to_restore() {
+    // The lists differ, so all voters are up and empty for as long as the status waits.
+    let mut cluster = Cluster::prepare("");
+    (0..2).for_each(|at| cluster.serve(at));
+    cluster.voters = cluster.voters.replace("b=", "x=");
+    cluster.serve(2);
+    until("the bootstrap is stuck", || {
+        cluster.has_logged(0, "was started with the voters")
+    });
+
+    let status = cluster.lab.once("status").expect(69);
+    assert!(!status.contains("restore"), "{status}");
+}
+
+#[apply(test_case!)]
+fn empty_voter_rejoins_after_a_minute_while_writes_go_on() {
+    let mut cluster = cluster_then("--empty-disk rejoin");
+    lose_disk(&mut cluster, 2);
+    cluster.serve(2);
+
+    let mut count = 0;
+    until("c has replaced its disk", || {
+        count += 1;
+        cluster.lab.once(&format!("cell {count} value")).expect(0);
+        cluster.lab.once("status").code == Some(0)
+    });
+    until("the replacement is logged", || {
+        (0..2).any(|at| cluster.has_logged(at, "replaced the lost disk of a voter"))
+    });
+
+    // The new disk is needed for the quorum now.
+    cluster.kill(0);
+    cluster.lab.once("cell last value").expect(0);
+    assert_eq!(seed(&cluster), "first");
+}
+
+#[apply(test_case!)]
+#[requires(SHARED_MEMORY_DIR)]
+fn voter_on_tmpfs_says_that_it_does_not_rejoin() {
+    let mut cluster = cluster_then("--empty-disk rejoin");
+    lose_disk(&mut cluster, 2);
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    std::os::unix::fs::symlink(memory.path(), cluster.lab.path("data-c")).unwrap();
+    cluster.serve(2);
+
+    until("c says why it waits", || {
+        cluster.has_logged(2, "temporary file system (in memory)")
+    });
+    cluster.lab.once("members replace c").expect(0);
+    until_all_are_up(&cluster);
+}
