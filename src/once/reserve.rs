@@ -85,6 +85,7 @@ pub(crate) async fn reserve(
             record = decision => Ok(Break(record)),
             locked = lock(&slot, &pool, &on_wait) => locked,
             reason = network.state_cell().wait_for_refusal() => Err(ReserveError::Refused(reason)),
+            never = network.client().count_wait(view) => match never {},
         };
 
         let locked = read_if_shutting_down(&slot, locked).await;

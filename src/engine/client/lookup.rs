@@ -1,4 +1,4 @@
-//! Fetches decided values from single voters while the subscription has no quorum.
+//! Fetches decided values from single voters during an outage, as `outage` defines it.
 //!
 //! A watch reports a key only after a read barrier, which needs a quorum. A decided value never
 //! changes, however, so the copy of any voter will do. A *lookup* is a stale read of one slot at one
@@ -6,13 +6,14 @@
 //!
 //! Each connected voter has its own queue of slots, so one that lags or hangs hides nothing that
 //! another has. The queue starts with every open slot whose value this node lacks. After that, a
-//! slot enters it only when it is opened or a call needs it, so a long outage causes no polling.
+//! slot enters it only when it is opened, goes offline or a call needs it, so a long outage causes
+//! no polling.
 //!
 //! Invariants:
 //!
 //! - A lookup only ever adds a record to a view. A response without one is discarded, because the
 //!   voter may have missed the decision.
-//! - No queue exists while the subscription has a quorum, so a healthy cluster gets no lookups.
+//! - No queue exists outside an outage, so a healthy cluster gets no lookups.
 //! - No lookup is sent while a configured voter is known to belong to another cluster, because only
 //!   a quorum shows which of the two is current.
 
@@ -27,17 +28,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Client;
 use super::lookup_queues::Queue;
-use super::reload::RELOAD_INTERVAL;
+use super::outage::OUTAGE_DELAY;
 use crate::backoff::Backoff;
-use crate::engine::node_state::State;
 use crate::engine::peer::wait_for_split_brain_resolution;
 use crate::engine::protocol::{AsOf, HOPS_MAX, Request, RequestBody, Response, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::id::{NodeId, Version};
 
-/// How long a voter must be connected, while the subscription has no quorum, before it gets
-/// lookups. That outlasts an ordinary election, and a new node's first subscription.
-const LOOKUP_DELAY: Duration = RELOAD_INTERVAL;
+/// How long a voter must be connected before it gets lookups. That outlasts a new node's first
+/// subscription.
+const LOOKUP_DELAY: Duration = OUTAGE_DELAY;
 
 /// The maximum number of lookups in flight to one voter.
 ///
@@ -52,22 +52,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff after a lookup that the voter has not served, for example because it is starting.
 const LOOKUP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 
-/// Makes lookups whenever the subscription has no quorum, for the lifetime of the node.
+/// Makes lookups at each connected voter during each outage, for the lifetime of the node.
 pub(super) async fn run_lookups(client: Arc<Client>) {
-    let state = &client.state;
-    loop {
-        state.wait_until(|state| !state.has_subscription()).await;
-
-        tokio::select! {
-            biased;
-            _ = state.wait_until(State::has_subscription) => {}
-            () = look_up_at_every_voter(&client) => {}
-        }
-    }
-}
-
-/// Makes lookups at each voter for as long as it is connected.
-async fn look_up_at_every_voter(client: &Client) {
+    let client = &*client;
     let mut changes = client.links.changes();
     let mut voters = BTreeSet::new();
     let mut running = FuturesUnordered::new();
@@ -79,7 +66,7 @@ async fn look_up_at_every_voter(client: &Client) {
                     tokio::select! {
                         biased;
                         () = wait_until_disconnected(client, voter) => voter,
-                        () = look_up_at(client, voter) => voter,
+                        () = look_up_in_outages(client, voter) => voter,
                     }
                 });
             }
@@ -104,9 +91,23 @@ async fn wait_until_disconnected(client: &Client, voter: NodeId) {
     }
 }
 
+/// Makes lookups during each outage at `voter`, which has just connected.
+async fn look_up_in_outages(client: &Client, voter: NodeId) {
+    let outage = client.views.outage();
+    sleep(LOOKUP_DELAY).await;
+
+    loop {
+        outage.wait_for_start().await;
+        tokio::select! {
+            biased;
+            () = outage.wait_for_end() => {}
+            () = look_up_at(client, voter) => {}
+        }
+    }
+}
+
 /// Looks up every open slot at `voter`, and then each slot that is opened or needed.
 async fn look_up_at(client: &Client, voter: NodeId) {
-    sleep(LOOKUP_DELAY).await;
     tracing::debug!(%voter, "no quorum; reading decided values from a single voter");
 
     // Open the queue before listing the views, or a view that is opened in between would be missed.
@@ -130,6 +131,10 @@ async fn serve_queue(client: &Client, voter: NodeId, queue: &Queue<'_>) {
         let Some(view) = client.views.get(&key).filter(|view| view.needs_lookup()) else {
             continue;
         };
+        // The subscription will deliver this value, or else the view goes offline and is queued again.
+        if view.is_online() && client.state.get().has_subscription() {
+            continue;
+        }
 
         match send_lookup(client, voter, key).await {
             Some(Response::Key(state)) => {

@@ -19,6 +19,7 @@ mod contention;
 mod hedge;
 mod lookup;
 mod lookup_queues;
+mod outage;
 mod own_writes;
 mod pending_loads;
 mod reload;
@@ -31,6 +32,7 @@ mod views;
 mod write;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -159,11 +161,12 @@ impl Client {
             client: client.clone(),
             failed_rounds: 0,
         };
+        let outages = outage::run_outage_detection(client.clone());
         let reloading = reload::run_reloads(client.clone());
         let lookups = lookup::run_lookups(client.clone());
         let trial_reads = trial_read::run_trial_reads(client.clone());
         (client, async {
-            tokio::join!(subscriber.run(), trial_reads, reloading, lookups);
+            tokio::join!(subscriber.run(), trial_reads, outages, reloading, lookups);
         })
     }
 
@@ -314,8 +317,8 @@ impl Client {
             .await
     }
 
-    /// Waits until the subscription has no quorum and the record of `key` has arrived anyway. Race
-    /// it against a request that a single voter may be unable to serve. `name` is set for cells.
+    /// Waits until the quorum is lost or has stalled, and the record of `key` has arrived anyway.
+    /// Race it against a request that a single voter may be unable to serve. `name` is set for cells.
     ///
     /// This never returns for an empty slot, or for a key that is not a permanent slot. It is
     /// cancel safe.
@@ -327,12 +330,37 @@ impl Client {
         if !is_permanent_slot(key) {
             return pending().await;
         }
-        self.state
-            .wait_until(|state| !state.has_subscription())
-            .await;
 
-        let guard = self.open_view(key.clone(), name.cloned(), Interest::Local);
-        guard.view().look_up().await.clone()
+        let outage = self.views.outage();
+        let find = async {
+            tokio::select! {
+                biased;
+                _ = self.state.wait_until(|state| !state.has_subscription()) => {}
+                () = outage.wait_for_start() => {}
+            }
+
+            let guard = self.open_view(key.clone(), name.cloned(), Interest::Local);
+            guard.view().look_up().await.clone()
+        };
+
+        tokio::select! {
+            biased;
+            record = find => record,
+            never = outage.count_call() => match never {},
+        }
+    }
+
+    /// Counts a call as waiting for the slot of `view` until that is online, so that the view gets
+    /// lookups if the quorum stalls. Race it against a call that may not subscribe to its slot.
+    pub(crate) async fn count_wait(&self, view: &View) -> Infallible {
+        if view.needs_lookup() {
+            tokio::select! {
+                biased;
+                () = view.wait_until_online() => {}
+                never = self.views.outage().count_call() => match never {},
+            }
+        }
+        pending().await
     }
 
     /// Sends a request, retrying until a voter serves it or the deadline passes.
@@ -579,12 +607,22 @@ impl Client {
                     return Err(RequestError::Offline(OfflineCause::Refused(reason.into())));
                 }
                 response => {
-                    if let RequestBody::Commit(_) = body {
-                        self.record_commit(voter, &response);
-                    }
+                    self.record_response(voter, body, &response);
                     return Ok(response);
                 }
             }
+        }
+    }
+
+    /// Records that `voter` has served a request.
+    fn record_response(&self, voter: NodeId, body: &RequestBody, response: &Response) {
+        let has_passed_read_barrier = match body {
+            RequestBody::Commit(_) => return self.record_commit(voter, response),
+            RequestBody::Read { as_of, .. } => *as_of == AsOf::Now,
+            _ => matches!(body, RequestBody::ReadIndex),
+        };
+        if has_passed_read_barrier {
+            self.views.outage().record_success();
         }
     }
 
@@ -592,6 +630,7 @@ impl Client {
     fn record_commit(&self, voter: NodeId, response: &Response) {
         if let Response::Committed { leader, .. } = response {
             *lock(&self.leader) = Some(*leader);
+            self.views.outage().record_success();
         }
         self.hedging.record_commit(voter);
     }

@@ -1,4 +1,4 @@
-//! Updates the views from this voter's own state while it has no quorum.
+//! Updates the views from this voter's own state during an outage.
 //!
 //! An entry can be applied between a view's first load and its subscription. The watch reports it
 //! only after a read barrier, which needs a quorum, so a program could wait indefinitely for a
@@ -12,9 +12,8 @@ use tokio::time::sleep;
 use super::Client;
 use crate::engine::server::Server;
 
-/// The delay before each reload. It is longer than an election at the default timing, so an
-/// election causes no reads.
-pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a voter checks whether it has applied more entries, while an outage lasts.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of keys in one step on a blocking thread. Steps must be short, because a
 /// shutdown cannot cancel one.
@@ -26,21 +25,18 @@ pub(super) async fn run_reloads(client: Arc<Client>) {
 
     let mut reloaded_at = None;
     loop {
-        client
-            .state
-            .wait_until(|state| !state.has_subscription())
-            .await;
-        sleep(RELOAD_INTERVAL).await;
+        client.views.outage().wait_for_start().await;
 
         let Ok(applied) = server.state.applied() else {
             return;
         };
 
         // A view that is opened later loads this state itself, so each state needs one pass.
-        if !client.state.get().has_subscription() && applied.at != reloaded_at {
+        if applied.at != reloaded_at {
             reloaded_at = applied.at;
             reload(&client, server).await;
         }
+        sleep(RELOAD_INTERVAL).await;
     }
 }
 

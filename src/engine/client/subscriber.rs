@@ -206,7 +206,9 @@ impl Subscriber {
                     }
 
                     if update.refused > 0 {
-                        resubscribe_at.get_or_insert_with(|| Instant::now() + RESUBSCRIBE_BACKOFF);
+                        let at = resubscribe_at.get_or_insert(Instant::now() + RESUBSCRIBE_BACKOFF);
+                        // The rejected keys wait for capacity, which is no sign of an outage.
+                        self.client.views.count_waits_from(*at);
                         if !has_warned {
                             has_warned = true;
                             tracing::warn!(

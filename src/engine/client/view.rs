@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::admission::Admission;
 use super::contention::Contention;
 use super::lookup_queues::{LookupQueues, Urgency, is_permanent_slot};
+use super::outage::Outage;
 use super::pending_loads::{LoadFlag, PendingLoads};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::KeyState;
@@ -31,6 +32,7 @@ pub(crate) struct ViewContext {
     pub(super) newly_awaited: std::sync::Mutex<BTreeSet<WatchKey>>,
     pub(super) pending_loads: Arc<PendingLoads>,
     pub(super) lookups: LookupQueues,
+    pub(super) outage: Outage,
     /// Shows whether calls wait for admission, which delays new subscriptions.
     pub(super) admission: Option<Arc<Admission>>,
 }
@@ -277,6 +279,13 @@ impl View {
     pub(crate) fn online(&self) -> watch::Receiver<bool> {
         self.mark_awaited();
         self.online.subscribe()
+    }
+
+    /// Waits until the view is online, without making this node subscribe to it any sooner.
+    pub(super) async fn wait_until_online(&self) {
+        let mut online = self.online.subscribe();
+        // This cannot fail, because the view owns the sender.
+        let _ = online.wait_for(|is_online| *is_online).await;
     }
 
     pub(crate) fn is_online(&self) -> bool {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::lookup_queues::LookupQueues;
+use super::outage::Outage;
 use super::own_writes::OwnWrites;
 use super::view::{View, ViewContext};
 use crate::engine::peer::Denied;
@@ -49,6 +50,9 @@ struct ViewTable {
 
     /// When the subscriber next checks for changes on its own. `None` if it waits to be woken.
     wake_at: Option<Instant>,
+
+    /// A view that is not online counts as waiting for a quorum from this time at the earliest.
+    waits_count_from: Option<Instant>,
 
     own_writes: OwnWrites,
 }
@@ -176,6 +180,7 @@ impl Views {
             *openings += 1;
             entry.opening = (Instant::now(), *openings);
             view.reset_subscription();
+            self.context.outage.resume_checks();
             if !view.is_subscribed_only_if_awaited() {
                 delayed.insert(entry.opening, view.key.clone());
             }
@@ -333,6 +338,28 @@ impl Views {
         &self.context.lookups
     }
 
+    pub(super) fn outage(&self) -> &Outage {
+        &self.context.outage
+    }
+
+    /// Returns since when a handle has waited for a slot that is not online and has no known value.
+    pub(super) fn oldest_wait(&self) -> Option<Instant> {
+        let table = self.table();
+        let is_waiting = |entry: &&ViewEntry| {
+            entry.subscribers > 0 && entry.view.needs_lookup() && !entry.view.is_online()
+        };
+
+        let waiting = table.views.values().filter(is_waiting);
+        let opened_at = waiting.map(|entry| entry.opening.0).min()?;
+        Some(opened_at).max(table.waits_count_from)
+    }
+
+    /// Makes [`oldest_wait`](Self::oldest_wait) ignore the time before `at`.
+    pub(super) fn count_waits_from(&self, at: Instant) {
+        let mut table = self.table();
+        table.waits_count_from = table.waits_count_from.max(Some(at));
+    }
+
     pub(super) fn for_each(&self, mut visit: impl FnMut(&View)) {
         // Copy the views first, because `visit` may open or drop handles.
         let views: Vec<_> = self
@@ -363,11 +390,29 @@ impl Views {
     }
 
     pub(super) fn set_all_offline(&self) {
-        self.for_each(|view| view.set_online(false));
+        let mut was_any_online = false;
+        self.for_each(|view| {
+            if view.is_online() {
+                was_any_online = true;
+                view.set_online(false);
+                view.queue_lookup();
+            }
+        });
+
+        // These views have only now begun to wait. A voter that keeps losing its quorum cannot
+        // restart the wait again, because they stay offline until a read barrier passes.
+        if was_any_online {
+            self.count_waits_from(Instant::now());
+            self.context.outage.resume_checks();
+        }
     }
 
     /// Merges an update from the watch into the views that still exist.
     pub(super) fn apply_update(&self, update: &WatchUpdate) {
+        if update.keys.iter().any(|key_update| key_update.is_current) {
+            self.context.outage.record_success();
+        }
+
         for key_update in update.keys.iter() {
             let Some(view) = self.get(&key_update.key) else {
                 continue;

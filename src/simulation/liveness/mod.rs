@@ -13,11 +13,13 @@
 //! - `faults`: the faults of the voters outside the quorum
 //! - `clients`: the calls that must be served
 //! - `outage`: in half of the runs, a final outage that leaves one voter
+//! - `flapping`: in the other half, a final phase in which the rest of the quorum keeps failing
 //!
 //! The usual workloads run too, and the run ends with the usual healing and safety checks.
 
 mod clients;
 mod faults;
+mod flapping;
 mod outage;
 mod scenario;
 
@@ -97,9 +99,10 @@ async fn play(world: &mut World, scenario: &Scenario) -> Result<(), String> {
     tracing::info!(target: "liveness", seed = world.plan.seed, ?longest, ?limit, ?scenario);
 
     if world.with_probability(0.5) {
-        outage::check(world, scenario, voters, &faulty).await?;
+        outage::check(world, scenario, voters, &faulty).await
+    } else {
+        flapping::check(world, scenario, voters, &faulty).await
     }
-    Ok(())
 }
 
 /// Waits for the moment at which the faults begin, and returns the voters that get them.

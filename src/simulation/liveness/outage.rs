@@ -1,7 +1,7 @@
 //! An outage that leaves one voter, on top of the scenario's faults and workloads.
 //!
-//! Every node that reaches this voter must get the values that it has applied, and none may take a
-//! slot for empty.
+//! Every node that reaches this voter must get the values that it has applied (P13), and none may
+//! take a slot for empty.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const EMPTY_SLOT_TIME: Duration = Duration::from_secs(6);
 
 /// The slots below this number are decided, and as many above it stay empty. Each number stands for
 /// one call: see `attempt`.
-const CALLS: u32 = 10;
+pub(super) const CALLS: u32 = 10;
 
 /// Decides slots, leaves one of the healthy `voters` without a quorum, and makes every call there,
 /// on the running observer and on a new one. The other voters are `faulty`.
@@ -40,9 +40,7 @@ pub(super) async fn check(
     let (survivor, writer) = (chosen[0], chosen[1]);
 
     let progress_timeout = scenario.progress_timeout(voters.len());
-    let deciding = decide(&voters[writer], &voters[survivor]);
-    let decided = timeout(VALUE_TIMEOUT + 2 * progress_timeout, deciding).await;
-    decided.map_err(|_| "the slots for the outage were not decided")?;
+    decide(&voters[writer], &voters[survivor], progress_timeout).await?;
 
     tracing::info!(target: "simulation", survivor, "an outage leaves one voter");
     world.count("outage with one voter");
@@ -56,7 +54,7 @@ pub(super) async fn check(
     }
     world.start_observer().await?;
 
-    let limit = VALUE_TIMEOUT + extra_delay(scenario, voters.len());
+    let limit = value_timeout(scenario, voters.len());
     let observers = world.observers.iter().map(|observer| &observer.network);
     let nodes = observers.chain([&voters[survivor]]);
     let checks = nodes.flat_map(|node| (0..2 * CALLS).map(move |slot| require(node, slot, limit)));
@@ -64,10 +62,10 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Returns how much longer a value may take in this scenario.
-fn extra_delay(scenario: &Scenario, voters: usize) -> Duration {
+/// Returns how long a decided value may take in this scenario.
+pub(super) fn value_timeout(scenario: &Scenario, voters: usize) -> Duration {
     if scenario.slow_link.is_some() {
-        return scenario.progress_timeout(voters);
+        return VALUE_TIMEOUT + scenario.progress_timeout(voters);
     }
 
     // An observer that subscribes to a paused voter learns of the outage that much later.
@@ -75,11 +73,15 @@ fn extra_delay(scenario: &Scenario, voters: usize) -> Duration {
         Fault::Pauses { paused, .. } => *paused,
         _ => Duration::ZERO,
     });
-    pauses.sum()
+    VALUE_TIMEOUT + pauses.sum::<Duration>()
 }
 
 /// Decides each slot with its own number, and waits until `survivor` has applied them all.
-async fn decide(writer: &Network, survivor: &Network) {
+pub(super) async fn decide(
+    writer: &Network,
+    survivor: &Network,
+    progress_timeout: Duration,
+) -> Result<(), String> {
     let decisions = (0..CALLS).map(async |slot| {
         let (cell, map) = open(writer, slot);
         let version = loop {
@@ -93,14 +95,22 @@ async fn decide(writer: &Network, survivor: &Network) {
         let raft = raft(survivor).expect("a voter that has served");
         raft.wait_until_applied(version.as_u64()).await;
     });
-    join_all(decisions).await;
+
+    let decided = timeout(VALUE_TIMEOUT + 2 * progress_timeout, join_all(decisions)).await;
+    decided.map_err(|_| "the slots for the outage were not decided")?;
+    Ok(())
 }
 
 /// Separates voter `n` from all other voters. Observers may still reach it, although it may lag.
-fn take_out(world: &mut World, n: usize, is_faulty: bool) {
+pub(super) fn separate(world: &mut World, n: usize) {
     for other in (0..world.plan.voters).filter(|other| *other != n) {
         world.net.cut(addr(n), addr(other));
     }
+}
+
+/// Separates voter `n` from all other voters, and may crash it.
+fn take_out(world: &mut World, n: usize, is_faulty: bool) {
+    separate(world, n);
 
     // A faulty voter keeps running with its fault.
     if !is_faulty && world.with_probability(0.7) {
@@ -110,7 +120,7 @@ fn take_out(world: &mut World, n: usize, is_faulty: bool) {
 
 /// Checks that the call of a decided slot returns its value within `limit`, and that the call of an
 /// empty one never succeeds.
-async fn require(node: &Network, slot: u32, limit: Duration) -> Result<(), String> {
+pub(super) async fn require(node: &Network, slot: u32, limit: Duration) -> Result<(), String> {
     let (limit, expected) = if slot < CALLS {
         (limit, Some(Some(slot)))
     } else {

@@ -176,6 +176,113 @@ async fn every_node_gets_decided_values_from_the_last_voter() {
     }
 }
 
+/// How a voter keeps failing. It runs for this long each time, which may suffice to connect but not
+/// to confirm a read.
+#[derive(Debug, Clone, Copy)]
+enum Flapping {
+    CrashLoop(Duration),
+    Pauses(Duration),
+}
+
+impl Flapping {
+    async fn run(self, cluster: &mut Cluster, voter: usize) -> Infallible {
+        let addr = cluster.voter(voter).local_addr();
+        loop {
+            match self {
+                Self::CrashLoop(uptime) => {
+                    cluster.kill(voter);
+                    sleep(ms(600)).await;
+                    cluster.restart(voter).await.unwrap();
+                    sleep(uptime).await;
+                }
+                Self::Pauses(uptime) => {
+                    cluster.net().isolate(addr);
+                    sleep(ms(2_000)).await;
+                    cluster.net().rejoin(addr);
+                    sleep(uptime).await;
+                }
+            }
+        }
+    }
+}
+
+/// Delays the messages between `node` and a voter, in both directions.
+fn set_latency(cluster: &Cluster, node: &Network, voter: usize, latency: Duration) {
+    let (one, other) = (node.local_addr(), cluster.voter(voter).local_addr());
+    cluster.net().set_latency(one, other, latency);
+    cluster.net().set_latency(other, one, latency);
+}
+
+#[tokio::test(start_paused = true)]
+async fn observers_get_decided_values_while_the_quorum_flaps() {
+    let uptimes = [20, 100, 200, 350, 500].map(ms);
+    let crash_loops = uptimes.map(Flapping::CrashLoop);
+    let mut failures = Vec::new();
+
+    for flapping in crash_loops.into_iter().chain(uptimes.map(Flapping::Pauses)) {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        let leader = cluster.leader().await;
+        let (dead, flapper) = ((leader + 1) % 3, (leader + 2) % 3);
+        decide_all(cluster.voter(leader)).await;
+
+        // Each observer makes its calls in another phase of the flapping.
+        let mut observers = Vec::new();
+        for _ in 0..5 {
+            observers.push(running_observer(&cluster).await);
+        }
+        let calls = join_all((0..).zip(&observers).map(async |(phase, observer)| {
+            sleep(ms(1_300 * phase)).await;
+            without_value(observer).await
+        }));
+
+        set_latency(&cluster, cluster.voter(leader), flapper, ms(60));
+        cluster.kill(dead);
+
+        let missing = tokio::select! {
+            biased;
+            never = flapping.run(&mut cluster, flapper) => match never {},
+            missing = calls => missing.concat(),
+        };
+        if !missing.is_empty() {
+            failures.push((flapping, missing));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:?}");
+}
+
+/// The key is decided after the reservation's first read, and the quorum begins to flap before its
+/// acquisition arrives. Such a call has not subscribed to its key.
+#[tokio::test(start_paused = true)]
+async fn reservation_finds_a_key_that_was_decided_just_before_the_quorum_flaps() {
+    const LATENCY: Duration = Duration::from_millis(100);
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let leader = cluster.leader().await;
+    let (dead, flapper) = ((leader + 1) % 3, (leader + 2) % 3);
+
+    let observer = running_observer(&cluster).await;
+    let map = open_map(&observer);
+    set_latency(&cluster, &observer, leader, LATENCY);
+    set_latency(&cluster, cluster.voter(leader), flapper, ms(60));
+    sleep(SETTLE_TIME).await;
+
+    let decide_and_flap = async {
+        sleep(LATENCY + ms(10)).await;
+        let on_leader = open_map(cluster.voter(leader));
+        on_leader.write(0, VALUE).await.unwrap();
+
+        cluster.kill(dead);
+        Flapping::CrashLoop(ms(200))
+            .run(&mut cluster, flapper)
+            .await
+    };
+    let reserved = tokio::select! {
+        biased;
+        never = decide_and_flap => match never {},
+        reserved = timeout(VALUE_TIMEOUT, map.reserve(0)) => reserved,
+    };
+    assert_eq!(decided(reserved.unwrap().unwrap()), Some(VALUE));
+}
+
 #[tokio::test(start_paused = true)]
 async fn last_voter_may_lack_the_newest_key_which_then_never_seems_empty() {
     const NEWEST: u32 = 100;

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use raft_once::Once;
-use raft_once::testing::Cluster;
+use raft_once::testing::{Cluster, SimNet};
+use raft_once::{Limits, Network, Once};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+
+use crate::support::simulated::{voter, voter_list};
 
 const OBSERVERS: u64 = 4;
 const CELLS: u64 = 50;
@@ -82,6 +84,30 @@ async fn empty_cell_costs_no_request_in_an_election_and_one_in_an_outage() {
     assert_requests_per_cell(with_cells[0], with_one_cell[0], 0);
     assert_requests_per_cell(with_cells[1], with_one_cell[1], 1);
     assert_requests_per_cell(with_cells[2], with_one_cell[2], 0);
+}
+
+/// Such cells never come online, and the observer's writes are too rare to show a quorum throughout.
+#[tokio::test(start_paused = true)]
+async fn cell_above_the_subscription_limit_is_not_looked_up() {
+    let net = SimNet::new(1);
+    let limits = Limits::default().subscriptions_per_observer_max(1);
+    let builder = voter(&net, "a").voters(voter_list(1)).limits(limits);
+    let node = builder.start().await.unwrap();
+    Once::<u32>::writer(&node, "refused")
+        .write(1)
+        .await
+        .unwrap();
+
+    let observer = Network::join_simulated(node.ticket(), &net).await.unwrap();
+    let accepted = Once::<u32>::writer(&observer, "accepted");
+    accepted.when().online().await;
+    let refused = Once::<u32>::reader(&observer, "refused");
+
+    for _ in 0..10 {
+        sleep(PHASE / 2).await;
+        accepted.write(1).await.unwrap();
+    }
+    assert_eq!(refused.read(), None);
 }
 
 #[tokio::test(start_paused = true)]

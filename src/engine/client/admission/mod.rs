@@ -464,6 +464,14 @@ impl Admission {
         lock(&self.state).scheduler.queued() > 0
     }
 
+    /// Returns whether a request waits for admission in a lane that still gets responses.
+    pub(super) fn has_moving_backlog(&self) -> bool {
+        !lock(&self.state)
+            .scheduler
+            .longest_wait(Instant::now())
+            .is_zero()
+    }
+
     /// Returns when a command last got a response.
     pub(super) fn last_commit_at(&self) -> Option<Instant> {
         lock(&self.state).scheduler.last_response_at(Lane::Commit)
