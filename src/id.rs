@@ -147,6 +147,9 @@ pub enum GroupKind {
 /// `from(s)` decodes `s` if it is 64 hexadecimal digits and otherwise hashes it with BLAKE3, and
 /// `derive(x)` is `blake3(self || x)`. The store ID `"cell-0"` with the type `u64` gives
 /// `acab3b27c7fd6bc2548bc4b45163c63059a1ac2981ea52cb8ccf3818555cefab`.
+///
+/// The first string comes from the crate mosaik, whose `Once` was the model for this library's.
+/// Every stored cell's ID depends on it, so it can never change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct GroupId(UniqueId);
 

@@ -78,7 +78,7 @@
 //!
 //! # Work sharing
 //!
-//! [`Leases::share`] balances numbered slots across the participating processes:
+//! [`Leases::share`] balances numbered shards across the participating processes:
 //!
 //! ```
 //! # use raft_once::Network;
@@ -92,8 +92,8 @@
 //! let mut mine = Vec::new();
 //! while let Some(change) = share.next().await {
 //!     match change {
-//!         Change::Gained(slot, _token) => mine.push(slot),
-//!         Change::Lost(slot) => mine.retain(|own| *own != slot),
+//!         Change::Gained(shard, _token) => mine.push(shard),
+//!         Change::Lost(shard) => mine.retain(|own| *own != shard),
 //!     }
 //!     # if mine.len() == 8 { break }
 //! }
@@ -293,6 +293,32 @@ impl Leases {
 
     /// Acquires a lease if it is free, and returns `None` if it is held.
     ///
+    /// This elects one holder for each number of a range, such as the worker IDs of a Snowflake
+    /// generator. Stop using the number when its lease is [lost](Lease::lost).
+    ///
+    /// ```
+    /// use raft_once::lease::{Lease, LeaseError, Leases};
+    ///
+    /// async fn any_free_id(workers: &Leases) -> Result<Option<(u16, Lease)>, LeaseError> {
+    ///     for id in 0..1024_u16 {
+    ///         if let Some(lease) = workers.try_acquire(id.to_string()).await? {
+    ///             return Ok(Some((id, lease)));
+    ///         }
+    ///     }
+    ///     Ok(None)
+    /// }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = raft_once::Network::new("demo").await?;
+    /// # let workers = Leases::new(&network, "workers");
+    /// # let first = any_free_id(&workers).await?.ok_or("none is free")?;
+    /// # let second = any_free_id(&workers).await?.ok_or("none is free")?;
+    /// # assert_eq!((first.0, second.0), (0, 1));
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Fails like [`acquire`](Self::acquire), and also with [`LeaseError::Offline`].
@@ -429,11 +455,11 @@ impl Leases {
         }
     }
 
-    /// Joins a group of processes that divide `slots` evenly: each slot has one holder, and
+    /// Joins a group of processes that divide `shards` evenly: each shard has one holder, and
     /// members' counts differ by at most one. See [`Share`].
     ///
-    /// Each slot is the lease named by its number. All members must pass the same range, of at most
-    /// 10,000 slots.
+    /// Each shard is the lease named by its number. All members must pass the same range, of at
+    /// most 10,000 shards.
     ///
     /// # Errors
     ///
@@ -443,10 +469,10 @@ impl Leases {
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn share(&self, slots: Range<u32>) -> Result<Share, LeaseError> {
+    pub async fn share(&self, shards: Range<u32>) -> Result<Share, LeaseError> {
         // Members are identified by session, so each share needs its own, and only one.
         let leases = self.derive(|options| options.session_acquisitions_max = usize::MAX);
-        acquire::unless_stopping(self, Share::join(leases, slots)).await
+        acquire::unless_stopping(self, Share::join(leases, shards)).await
     }
 
     /// Returns the current holder of every held lease, ordered by lease name.

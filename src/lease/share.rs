@@ -1,4 +1,5 @@
-//! `Share`: this process's part of a range of slots, rebalanced by a background task.
+//! `Share`: this process's part of a range of shards, rebalanced by a background task. The code
+//! calls them slots.
 //!
 //! Invariant: a slot that the program has gained is released only after the program has
 //! acknowledged its loss by polling again, or has dropped the share.
@@ -39,21 +40,21 @@ const FULL_BACKOFF: Duration = Duration::from_secs(5);
 
 const CONCURRENT_ACQUIRES_MAX: usize = 32;
 
-/// A change to the slots of a [`Share`].
+/// A change to the shards of a [`Share`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// This process now holds the slot, with this fencing token: see [`Lease::token`].
+    /// This process now holds the shard, with this fencing token: see [`Lease::token`].
     Gained(u32, Version),
-    /// This process must give up the slot. Stop working on it, then call [`next`](Share::next),
+    /// This process must give up the shard. Stop working on it, then call [`next`](Share::next),
     /// which releases it to other processes. If this node has been partitioned for long, another
     /// process may already hold it.
     Lost(u32),
 }
 
-/// The slots that are assigned to this process. Returned by [`Leases::share`].
+/// The shards that are assigned to this process. Returned by [`Leases::share`].
 ///
-/// When a member joins, leaves or dies, the minimum number of slots moves. Dropping the share
-/// releases all its slots in the background.
+/// When a member joins, leaves or dies, the minimum number of shards moves. Dropping the share
+/// releases all its shards in the background.
 pub struct Share {
     slots: Arc<SharedSlots>,
     /// The slots that were reported to the program as gained, with their fencing tokens.
@@ -112,9 +113,9 @@ impl Share {
     }
 
     /// Waits for the next change. Returns `None` once the node has shut down or its ticket no
-    /// longer permits the share, after reporting all slots as lost.
+    /// longer permits the share, after reporting all shards as lost.
     ///
-    /// Call it again promptly, because a slot that was reported as [`Lost`](Change::Lost) stays
+    /// Call it again promptly, because a shard that was reported as [`Lost`](Change::Lost) stays
     /// held until then.
     ///
     /// # Cancel safety
@@ -124,10 +125,10 @@ impl Share {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Returns `true` if this process holds a valid lease on the slot. This is a local check.
-    pub fn holds(&self, slot: u32) -> bool {
+    /// Returns `true` if this process holds a valid lease on the shard. This is a local check.
+    pub fn holds(&self, shard: u32) -> bool {
         let state = self.slots.lock();
-        state.held.get(&slot).is_some_and(Lease::is_held)
+        state.held.get(&shard).is_some_and(Lease::is_held)
     }
 
     fn next_change(&mut self) -> Option<Change> {

@@ -195,6 +195,9 @@ where
     /// - **A read of one key** may return an entry after its deadline only while this node's clock
     ///   has not reached it. From then on it queries the leader, and fails with
     ///   [`ReadError::Offline`](crate::ReadError::Offline) without a quorum.
+    /// - **Any read can need a quorum.** A voter serves a read only if it has applied the newest
+    ///   write to the map that this node has seen, because it could otherwise return an entry that
+    ///   has expired. In an outage, one missed write can therefore make every key fail or wait.
     /// - [`len`](Self::len), [`iter`](Self::iter) and [`changes`](Self::changes) include an expired
     ///   entry until the leader removes it, usually within a second, but minutes later if very many
     ///   expire together. `changes` reports no removals. It and [`wait`](Self::wait) miss an entry
@@ -579,7 +582,8 @@ where
     /// cluster is initializing it: see
     /// [`Once::get_or_init_exclusive`](crate::Once::get_or_init_exclusive).
     ///
-    /// A voter finds a decided slot on its own disk. An observer needs a voter, but no quorum.
+    /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
+    /// [expiring](Self::expiring) map, both can need a quorum.
     pub async fn get_or_init_exclusive<F, Fut>(
         &self,
         key: K,
@@ -615,7 +619,8 @@ where
     /// alone computes it: see [`Once::reserve`](crate::Once::reserve). Waits while another caller
     /// holds the key, and while there is no quorum.
     ///
-    /// A voter finds a decided slot on its own disk. An observer needs a voter, but no quorum.
+    /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
+    /// [expiring](Self::expiring) map, both can need a quorum.
     pub async fn reserve(&self, key: K) -> Result<Reserve<V>, ReserveError> {
         let slot = encode_key(&key).map_err(ReserveError::Key)?;
         let writer = self.slot_writer(self.subscription(), slot);

@@ -54,6 +54,11 @@ impl<T: DeserializeOwned> Reserve<T> {
 ///
 /// # The work can still run twice
 ///
+/// Dropping a reservation frees the key, even if the work has had its effect. Servers such as axum
+/// and tonic drop a handler when its client disconnects or times out, and the client's retry then
+/// repeats the work. **In a request handler, move the reservation and the work into a spawned
+/// task.**
+///
 /// A reservation is a [lease](crate::lease) that its node renews. If the node dies or cannot reach
 /// a quorum, another caller is granted the key after 15 seconds, and cannot know what the first has
 /// done. The cell takes one value in every case. To protect a side effect, pass the key or the

@@ -58,7 +58,8 @@ impl Observed {
 /// # }
 /// ```
 ///
-/// After a shutdown, every new future resolves immediately, so a loop must check its result:
+/// After a shutdown, every new future resolves immediately, so a loop must check its result. This
+/// one can miss a commit between two calls, so await a value with [`wait`](crate::Once::wait):
 ///
 /// ```
 /// # use raft_once::Once;

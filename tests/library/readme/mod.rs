@@ -23,6 +23,7 @@ const PAGES: [&str; 2] = [
 fn pages_show_the_samples_that_are_tested() {
     for sample in [
         include_str!("first.rs"),
+        include_str!("reservations.rs"),
         include_str!("shards.rs"),
         include_str!("tasks.rs"),
     ] {
@@ -66,6 +67,45 @@ mod first {
         let first = seeds.next().unwrap();
         assert!(first.parse::<u64>().is_ok(), "{first}");
         assert_eq!(seeds.next(), Some(first));
+    }
+}
+
+mod reservations {
+    include!("reservations.rs");
+
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::Duration;
+
+    use raft_once::testing::Cluster;
+    use tokio::time::{sleep, timeout};
+
+    const WORK_TIME: Duration = Duration::from_millis(800);
+
+    /// Has its effect immediately, and returns the number of charges so far after `WORK_TIME`.
+    async fn charge(charges: Arc<AtomicU32>) -> Result<String, Error> {
+        let number = charges.fetch_add(1, Ordering::Relaxed) + 1;
+        sleep(WORK_TIME).await;
+        Ok(format!("charge {number}"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn retry_does_not_charge_again_after_the_handler_was_dropped() {
+        let cluster = Cluster::start(3).await.unwrap();
+        let charges = Arc::new(AtomicU32::new(0));
+        let request = |replica| {
+            let ttl = Duration::from_secs(3_600);
+            let receipts = OnceMap::expiring(cluster.voter(replica), "receipts", ttl);
+            pay(receipts, "order-7".into(), charge(charges.clone()))
+        };
+
+        assert!(timeout(WORK_TIME / 2, request(0)).await.is_err());
+        assert_eq!(charges.load(Ordering::Relaxed), 1);
+
+        for replica in [1, 0] {
+            assert_eq!(request(replica).await.unwrap(), "charge 1");
+        }
+        assert_eq!(charges.load(Ordering::Relaxed), 1);
     }
 }
 

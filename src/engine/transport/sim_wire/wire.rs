@@ -19,7 +19,8 @@ use super::reorder::Piece;
 use crate::sync::lock;
 
 /// How long a connection survives a stream that [`LargeLoss::BlocksStream`] has blocked. Real QUIC
-/// has no fixed time for that, and usually needs 9 to 25 s.
+/// has no fixed time for that, and this is nearly its best case: replacing a leader behind such a
+/// path often takes more than 30 s.
 const BLOCKED_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shared reference to a simulated network.
