@@ -98,7 +98,8 @@ const MIN_MIX_COVERAGE: [(&str, u64); 8] = [
 ];
 
 /// The minimum counts per 16 seeds of the liveness mode.
-const MIN_LIVENESS_COVERAGE: [(&str, u64); 11] = [
+const MIN_LIVENESS_COVERAGE: [(&str, u64); 12] = [
+    ("flapping quorum", 3),
     ("no descriptors", 1),
     ("hung file", 1),
     ("slow file", 1),
