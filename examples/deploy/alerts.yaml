@@ -46,6 +46,16 @@ groups:
     for: 10m
     annotations:
       summary: "{{ $labels.node }} of {{ $labels.network }} has no data, lags or is partitioned. Run `once status`."
+  - alert: OnceLearnerNotPromoted
+    # Raise the duration if a copy of the state takes longer.
+    expr: raft_once_is_learner == 1
+    for: 15m
+    annotations:
+      summary: "{{ $labels.node }} of {{ $labels.network }} is a member but does not vote. Run `once status`."
+  - alert: OnceVoterReplaced
+    expr: increase(raft_once_automatic_replacements_total[1h]) > 0
+    annotations:
+      summary: "{{ $labels.network }} has replaced a voter whose disk was empty. Find out why it was."
   - alert: OnceCredentialRefused
     expr: increase(raft_once_refusals_total{reason="secret"}[15m]) > 0
     annotations:

@@ -57,6 +57,6 @@ else
     kubectl exec $pod -- cat "/volume/$backup" > "$backup.partial"
 fi
 
-once inspect "$backup.partial" >&2
+once inspect "$backup.partial" > /dev/null
 mv "$backup.partial" "$backup"
 echo "$backup"

@@ -121,6 +121,9 @@ spec:
         - name: ONCE_VOTER
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - {name: ONCE_VOTERS, value: "once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400"}
+        # Enable this after the first start, so that empty volumes never start a second cluster. For
+        # volumes that die with their nodes, consider `rejoin`: see docs/membership.md#empty-disks.
+        # - {name: ONCE_EMPTY_DISK, value: wait}
         - {name: ONCE_SECRET_FILE, value: /etc/once/secret}
         - {name: ONCE_DATA_DIR, value: /state/voter}
         - {name: ONCE_BIND, value: "0.0.0.0:7400"} # and [::]:7400

@@ -57,6 +57,11 @@ create_claim() {
         kubectl create -f -
 }
 
+wait_until_running() {
+    kubectl wait pod "$1" --for create --timeout 10m
+    kubectl wait pod "$1" --for jsonpath='{.status.phase}'=Running --timeout 10m
+}
+
 # Runs a command in a pod, with the settings of a service or of `once serve`.
 settings='PATH=$PATH:/
     dir=${RAFT_ONCE_DATA_DIR:-$ONCE_DATA_DIR}
@@ -126,12 +131,13 @@ kubectl delete pod -l app=$name,role=restore
 # 6. Start the first voter, and wait until it leads. Otherwise all could start without data.
 admin='ticket=$(once ticket --may admin); ONCE_TICKET=$ticket once --answer-within 10m'
 kubectl scale statefulset $name --replicas 1
-kubectl wait pod $name-0 --for create --timeout 10m
-kubectl wait pod $name-0 --for jsonpath='{.status.phase}'=Running --timeout 10m
+wait_until_running $name-0
 on $name-0 "$admin members" < /dev/null
 
 # 7. Start the other voters without data, and add them. Then start the observers.
 kubectl scale statefulset $name --replicas 3
+wait_until_running $name-1
+wait_until_running $name-2
 on $name-0 "$admin members set \$ONCE_VOTERS" < /dev/null
 if [ -n "$observers" ]; then
     count=$(kubectl get "$observers" -o jsonpath='{.metadata.annotations.replicas-before-restore}')

@@ -9,7 +9,7 @@ use rcgen::{CertificateParams, KeyPair};
 
 use super::health::{stall, stallable_cluster};
 use super::scrapes::{History, SCRAPE_INTERVAL, Scrape, get, test_rules};
-use crate::support::once::{Cluster, Lab, NAMES};
+use crate::support::once::{Cluster, KillOnDrop, Lab, NAMES};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 use crate::voter::Voter;
@@ -221,4 +221,56 @@ fn certificate_is_reported_two_weeks_before_it_expires() {
         history.hold(scrape_sole_voter(&addr, "certificate_expiry"), LONG);
         history.assert_fired(alerts);
     }
+}
+
+#[apply(test_case!)]
+#[requires(PROMTOOL, PRELOAD)]
+fn learner_that_is_never_promoted_is_reported() {
+    let (mut cluster, _library) = stallable_cluster(HEALTH);
+    scrape_when_healthy(&cluster);
+    lose_disk(&mut cluster);
+
+    // The stall keeps the replacement from finishing before its command is interrupted.
+    let marker = stall(&cluster, 2);
+    let replace = KillOnDrop(cluster.lab.start_line("members replace c"));
+    until("c is added", || {
+        let members = cluster.lab.once("members").out;
+        members.contains("guest") || members.contains("learner")
+    });
+    drop(replace);
+
+    // The leader continues a request that has begun, so it must forget it.
+    let leader = leader(&cluster);
+    cluster.kill(leader);
+    cluster.serve(leader);
+    fs::remove_file(marker).unwrap();
+
+    let learning = scrape_when(&cluster, "c has caught up", |scrape| {
+        are_linked(scrape)
+            && scrape.sum(&["raft_once_is_learner"]) == 1.0
+            && scrape.sum(&["raft_once_has_leader"]) == 3.0
+    });
+
+    // The history begins only now, so that it lacks the stall.
+    let mut history = History::default();
+    history.hold(learning, LONG);
+    history.assert_fired(&["OnceLearnerNotPromoted"]);
+}
+
+#[apply(test_case!)]
+#[requires(PROMTOOL)]
+fn automatic_replacement_is_reported() {
+    let mut cluster = Cluster::start_with(HEALTH);
+    let mut history = healthy_history(&cluster);
+
+    cluster.more = "--health 127.0.0.1:0 --empty-disk rejoin";
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.lab.path("data-c")).unwrap();
+    cluster.serve(2);
+    scrape_when(&cluster, "c is replaced", |scrape| {
+        scrape.sum(&["raft_once_automatic_replacements_total"]) == 1.0
+    });
+
+    history.hold(scrape_when_healthy(&cluster), LONG);
+    history.assert_fired(&["OnceVoterReplaced"]);
 }
