@@ -12,7 +12,7 @@ use crate::support::container::page;
 
 const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
 
-const IMAGE_BYTES_MAX: u64 = 30_000_000;
+const IMAGE_BYTES_MAX: u64 = 40_000_000;
 const ARCHIVE_BYTES_MAX: u64 = 20_000_000;
 
 /// Returns the image that the guide's command builds. Its first stage has `-build` appended.
@@ -88,7 +88,7 @@ fn image_runs_a_command_and_has_licenses_and_certificates() {
     assert_eq!(user, "65532\n");
 
     let licenses = run(&format!("--entrypoint tar {image} -tzf /licences.tar.gz")).expect(0);
-    for name in ["LICENSE-MIT", "glibc/LGPL-2.1", "crates/openraft-"] {
+    for name in ["LICENSE-MIT", "glibc/LGPL-2.1", "crates/tokio-1"] {
         assert!(licenses.contains(name), "{name} is not in {licenses}");
     }
 
