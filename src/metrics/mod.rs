@@ -50,9 +50,8 @@ macro_rules! define_metrics {
         }
 
         /// A snapshot of a node's counters, gauges and histograms. The same values go to the
-        /// [`metrics`](https://docs.rs/metrics) facade in versions 0.24 and 0.25, under the names
-        /// listed in `docs/monitoring.md`. Each value is exact, but they are not read atomically as
-        /// a set.
+        /// [`metrics`](https://docs.rs/metrics) facade in versions 0.24 and 0.25, under names that
+        /// begin with `raft_once_`. Each value is exact, but they are not read atomically as a set.
         #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
         #[non_exhaustive]
         pub struct Metrics {
