@@ -13,6 +13,7 @@ services:
     environment:
       ONCE_VOTER: ${ONCE_VOTER}
       ONCE_VOTERS: ${ONCE_VOTERS}
+      ONCE_EMPTY_DISK: ${ONCE_EMPTY_DISK:-bootstrap} # After the first start, set wait or rejoin.
       ONCE_SECRET_FILE: /run/once/secret
       ONCE_BIND: 0.0.0.0:7400
       ONCE_HEALTH: 127.0.0.1:7401

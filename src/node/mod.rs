@@ -469,8 +469,7 @@ impl Network {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }
 
-    /// Returns the connected voters that refuse to bootstrap a cluster, unless one of the connected
-    /// voters has data.
+    /// Returns the connected voters that refuse to bootstrap a cluster while all voters are empty.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub async fn guarded_empty_voters(&self) -> Vec<String> {

@@ -208,8 +208,9 @@ impl Node {
     fn spawn_tasks(self: &Arc<Self>, data_dir: Option<PathBuf>, timing: Timing) {
         let links = &self.links;
         monitor::spawn(links.clone(), self.state.clone(), self.health.clone());
-        if let Some(dir) = data_dir {
-            links.context.spawn(voter_store::run_data_dir_check(dir));
+        if let (Some(dir), Some(store)) = (data_dir, self.store.clone()) {
+            let check = voter_store::run_data_dir_check(dir, links.clone(), store);
+            links.context.spawn(check);
         }
 
         match &self.store {

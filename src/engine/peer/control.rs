@@ -13,7 +13,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
-use crate::engine::peer::guard::{Consent, is_guarded, local_consent};
+use crate::engine::peer::guard::{Consent, are_all_empty, is_guarded, local_consent};
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Link, Peer, kind};
@@ -72,11 +72,13 @@ pub(crate) enum ControlResponse {
     },
     Work(Work),
     Standing(Standing),
-    /// The response to `State` and `Propose` of a voter that must not bootstrap a cluster. It
-    /// `consents` if it wants to replace its old disk. A release before 0.1.8 cannot decode this, and
-    /// therefore proposes nothing.
+    /// The response to `State` and `Propose` of a voter that must not bootstrap a cluster. A release
+    /// before 0.1.8 cannot decode this, and therefore proposes nothing.
     Guarded {
+        /// Whether it wants to replace its old disk.
         consents: bool,
+        /// Whether it is connected to every voter of its list, and none of them has a cluster.
+        are_all_empty: bool,
     },
 }
 
@@ -187,11 +189,15 @@ pub(crate) async fn request_standing(
 /// Asks a voter whether it wants to replace its old disk. Returns `None` if it does not respond.
 pub(crate) async fn request_consent(links: &Links, voter: NodeId) -> Option<bool> {
     let response = request_state(links, voter).await?;
-    Some(response == ControlResponse::Guarded { consents: true })
+    Some(matches!(
+        response,
+        ControlResponse::Guarded { consents: true, .. }
+    ))
 }
 
-/// Returns the names of the linked voters that refuse a bootstrap, sorted. The result is empty if
-/// any linked voter has a cluster.
+/// Returns the names of the linked voters that refuse a bootstrap while all voters are empty, sorted.
+///
+/// Those voters judge that, because the list of an observer may lack the voters that have data.
 #[cfg(feature = "cli")]
 pub(crate) async fn guarded_empty_voters(links: &Links) -> Vec<String> {
     let peers = links.peers();
@@ -202,7 +208,13 @@ pub(crate) async fn guarded_empty_voters(links: &Links) -> Vec<String> {
 
     let requests = voters.iter().map(async |voter| {
         let response = request_state(links, voter.id).await?;
-        let is_guarded = matches!(response, ControlResponse::Guarded { .. });
+        let is_guarded = matches!(
+            response,
+            ControlResponse::Guarded {
+                are_all_empty: true,
+                ..
+            }
+        );
         voter.name().filter(|_| is_guarded).map(str::to_owned)
     });
     let names: BTreeSet<_> = join_all(requests).await.into_iter().flatten().collect();
@@ -223,8 +235,10 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
             ControlResponse::Unreachable(AtMost::new(unreachable_voters(links)))
         }
         Ok(ControlRequest::State | ControlRequest::Propose { .. }) if is_guarded(links) => {
-            let consents = local_consent(links) == Consent::Given;
-            ControlResponse::Guarded { consents }
+            ControlResponse::Guarded {
+                consents: local_consent(links) == Consent::Given,
+                are_all_empty: are_all_empty(links),
+            }
         }
         Ok(ControlRequest::Work) if peer.is_voter() => {
             ControlResponse::Work(report_work(links).await)

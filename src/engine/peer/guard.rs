@@ -133,3 +133,16 @@ pub(super) fn local_consent(links: &Links) -> Consent {
         Consent::Given
     }
 }
+
+/// Returns whether this voter reaches every voter of its list, and no voter has a cluster.
+pub(super) fn are_all_empty(links: &Links) -> bool {
+    let local = links.local.identity().borrow().clone();
+    let is_reached = |name: &String| *name == local.name || links.peer_named(name).is_some();
+
+    let peers = links.peers();
+    let mut voters = peers.iter().filter(|peer| peer.is_voter());
+
+    local.network.is_none()
+        && links.configured_names().iter().all(is_reached)
+        && voters.all(|voter| voter.network.is_none())
+}

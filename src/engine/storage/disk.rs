@@ -18,6 +18,12 @@ pub(crate) trait Disk: Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Fsyncs the directory, which makes all earlier creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
+    /// Fails if the directory's path now leads to another directory. Files are opened by path, so
+    /// every other method checks this too: a voter would otherwise spread its files over both
+    /// directories, and corrupt both.
+    fn check_in_place(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// Returns an ID that no segment on this disk has had. The disk supplies it so that simulations
     /// control all randomness.
     fn random_id(&self) -> u64;

@@ -43,6 +43,8 @@ pub(crate) fn forbid_fsync_on_this_thread() {
 pub(crate) struct DataDir {
     dir: PathBuf,
     lock: Mutex<Option<File>>,
+    /// Identifies the file that was at the path of the lock when this directory was opened.
+    lock_id: Option<FileId>,
     is_closed: AtomicBool,
     is_read_only: bool,
     /// A missing `log` is created with the first segment, so that a refused start creates nothing.
@@ -107,13 +109,14 @@ impl DataDir {
         Self {
             dir: dir.to_owned(),
             lock: Mutex::new(lock),
+            lock_id: file_id(&dir.join(LOCK)).ok(),
             is_closed: AtomicBool::new(false),
             is_read_only: false,
             has_log_dir: has_log_dir.into(),
         }
     }
 
-    /// Returns the path of a file, or an error if the directory is closed.
+    /// Returns the path of a file, or an error if the directory is closed or no longer at its path.
     fn path(&self, name: &str) -> io::Result<PathBuf> {
         self.check_open()?;
         Ok(self.dir.join(name))
@@ -124,8 +127,40 @@ impl DataDir {
             let reason = "the data directory is closed";
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, reason));
         }
-        Ok(())
+        self.check_in_place()
     }
+
+    /// Returns whether the locked file still exists under some name.
+    fn is_lock_linked(&self) -> bool {
+        let metadata = lock(&self.lock).as_ref().map(File::metadata);
+        metadata.is_some_and(|metadata| metadata.is_ok_and(|metadata| is_linked(&metadata)))
+    }
+}
+
+/// A device and an inode.
+type FileId = (u64, u64);
+
+#[cfg(unix)]
+fn file_id(path: &Path) -> io::Result<FileId> {
+    use std::os::unix::fs::MetadataExt;
+
+    let metadata = fs::metadata(path)?;
+    Ok((metadata.dev(), metadata.ino()))
+}
+
+#[cfg(not(unix))]
+fn file_id(_: &Path) -> io::Result<FileId> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(unix)]
+fn is_linked(metadata: &fs::Metadata) -> bool {
+    std::os::unix::fs::MetadataExt::nlink(metadata) > 0
+}
+
+#[cfg(not(unix))]
+fn is_linked(_: &fs::Metadata) -> bool {
+    true
 }
 
 /// Converts the result of an attempt to lock `dir`.
@@ -190,6 +225,26 @@ impl Disk for DataDir {
             sync_dir(&self.dir.join(LOG_DIR))?;
         }
         sync_dir(&self.dir)
+    }
+
+    fn check_in_place(&self) -> io::Result<()> {
+        let Some(lock_id) = self.lock_id else {
+            return Ok(());
+        };
+        let is_another_dir = match file_id(&self.dir.join(LOCK)) {
+            Ok(id) => id != lock_id,
+            Err(error) => error.kind() == io::ErrorKind::NotFound && self.dir.is_dir(),
+        };
+
+        // If the files were deleted instead, only this process still has their data, and it must
+        // keep running for as long as it can.
+        if is_another_dir && self.is_lock_linked() {
+            return Err(io::Error::other(
+                "another directory has taken the place of the data directory, as when a volume is \
+                 mounted after the voter's start; restart the voter, and let it wait for its mount",
+            ));
+        }
+        Ok(())
     }
 
     fn random_id(&self) -> u64 {

@@ -98,6 +98,67 @@ fn first_start_that_is_stuck_gets_no_advice_to_restore() {
 }
 
 #[apply(test_case!)]
+fn ticket_that_names_only_the_empty_voter_gets_no_advice_to_restore() {
+    let mut cluster = cluster_then("--empty-disk wait");
+    lose_disk(&mut cluster, 0);
+    cluster.serve(0);
+    until("a waits", || {
+        cluster.has_logged(0, "once members replace a")
+    });
+
+    let (only_a, _) = cluster.voters.split_once(',').unwrap();
+    let line = format!("ticket --may admin --voters {only_a} --secret-file secret");
+    let ticket = cluster.lab.once(&line).expect(0);
+    cluster.lab.write_private("ticket", &ticket);
+
+    let status = cluster.lab.once("status").expect(69);
+    assert!(!status.contains("restore"), "{status}");
+}
+
+/// Like a mount, the renames leave the voter's open files in a directory that its path no longer
+/// leads to.
+fn mount_late(cluster: &Cluster) {
+    let swap = "mv data-c hidden-c && cp -a old-c data-c";
+    cluster.lab.script(swap).expect(0);
+}
+
+fn assert_stops_and_returns_with_its_disk(cluster: &mut Cluster) {
+    assert_eq!(cluster.wait_for_exit(2, false), Some(69));
+    assert!(cluster.has_logged(2, "another directory has taken the place"));
+    cluster.lab.script("diff -r old-c data-c").expect(0);
+
+    cluster.serve(2);
+    until_all_are_up(cluster);
+}
+
+#[apply(test_case!)]
+fn empty_voter_stops_when_its_volume_is_mounted_late() {
+    let mut cluster = cluster_then("--empty-disk rejoin");
+    lose_disk(&mut cluster, 2);
+    cluster.serve(2);
+    until("c waits", || {
+        cluster.has_logged(2, "once members replace c")
+    });
+
+    mount_late(&cluster);
+    assert_stops_and_returns_with_its_disk(&mut cluster);
+}
+
+#[apply(test_case!)]
+fn replacement_writes_nothing_to_a_volume_that_was_mounted_late() {
+    let mut cluster = cluster_then("");
+    lose_disk(&mut cluster, 2);
+    cluster.serve(2);
+    until("c waits", || {
+        cluster.has_logged(2, "once members replace c")
+    });
+
+    mount_late(&cluster);
+    cluster.lab.once("members replace c");
+    assert_stops_and_returns_with_its_disk(&mut cluster);
+}
+
+#[apply(test_case!)]
 fn empty_voter_rejoins_after_a_minute_while_writes_go_on() {
     let mut cluster = cluster_then("--empty-disk rejoin");
     lose_disk(&mut cluster, 2);

@@ -85,8 +85,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     }
 
     let warnings = warnings(cluster, members.as_deref(), &status, &broken);
-    let are_all_empty = is_guarded && status.voters.iter().all(|voter| voter.node_id.is_some());
-    let next = if are_all_empty {
+    let next = if is_guarded {
         Some(ALL_EMPTY_ADVICE.into())
     } else {
         choose_next_step(members.as_deref(), &status)
@@ -143,8 +142,8 @@ fn warnings(
     lines.map(|line| console::escape(&line) + "\n").collect()
 }
 
-/// Finds out whether voters without data refuse to bootstrap a cluster. If so, sets that as what the
-/// cluster waits for, and returns `true`.
+/// Finds out whether all voters are empty and refuse to bootstrap a cluster. If so, sets that as what
+/// the cluster waits for, and returns `true`.
 async fn mark_guarded(cluster: &Cluster, status: &mut NetworkStatus) -> bool {
     let guarded = cluster.network.guarded_empty_voters().await;
     if guarded.is_empty() {
@@ -152,8 +151,7 @@ async fn mark_guarded(cluster: &Cluster, status: &mut NetworkStatus) -> bool {
     }
 
     status.waiting_for = format!(
-        "no voter that responds has data, and the setting for an empty disk forbids a new cluster \
-         on {}",
+        "no voter has data, and the setting for an empty disk forbids a new cluster on {}",
         console::escape(&guarded.join(", "))
     );
     true
@@ -171,7 +169,8 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
                     (&*voter.name, member_condition(voter, status))
                 }
             });
-            next_step::with_leader(&voters.collect::<Vec<_>>())
+            let step = next_step::with_leader(&voters.collect::<Vec<_>>());
+            step.or_else(|| abandoned_learner_step(members))
         }
         // This node has stopped, and its failure message already contains the remedy.
         None if status.failure.is_some() => None,
@@ -191,6 +190,21 @@ fn awaits_replacement(voter: &MemberStatus, members: &[MemberStatus]) -> bool {
         member.name == voter.name && member.role == MemberRole::Learner && member.error.is_none()
     };
     voter.error.is_some() && members.iter().any(is_replacement)
+}
+
+/// Returns how to remove a learner that is down although it was to replace a voter, as after the old
+/// disk has returned during the copy.
+fn abandoned_learner_step(members: &[MemberStatus]) -> Option<String> {
+    let is_abandoned = |member: &&MemberStatus| {
+        let mut voters = members.iter().filter(is_voter);
+        let has_voter = voters.any(|voter| voter.name == member.name);
+        member.role == MemberRole::Learner && member.error.is_some() && has_voter
+    };
+
+    let name = &members.iter().find(is_abandoned)?.name;
+    Some(format!(
+        "run `once members replace {name}`, which keeps the voter {name} and removes its learner"
+    ))
 }
 
 fn is_voter(member: &&MemberStatus) -> bool {
@@ -487,6 +501,23 @@ mod tests {
         assert!(awaits_replacement(&missing, &[learner("c")]));
         assert!(!awaits_replacement(&missing, &[learner("d")]));
         assert!(!awaits_replacement(&member("c", None), &[learner("c")]));
+    }
+
+    #[test]
+    fn learner_that_a_returning_disk_has_left_behind_gets_a_next_step() {
+        let members = |name, error| {
+            let mut learner = member(name, error);
+            learner.role = MemberRole::Learner;
+            [member("c", None), learner]
+        };
+
+        let step = abandoned_learner_step(&members("c", Some("not linked"))).unwrap();
+        assert!(step.contains("`once members replace c`"), "{step}");
+        assert_eq!(abandoned_learner_step(&members("c", None)), None);
+        assert_eq!(
+            abandoned_learner_step(&members("d", Some("not linked"))),
+            None
+        );
     }
 
     #[test]

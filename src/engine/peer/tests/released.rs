@@ -196,7 +196,13 @@ fn bootstrap_lines() -> Vec<Line> {
                 own_work: Work::Finishing,
             }),
         ),
-        response("Guarded", ControlResponse::Guarded { consents: true }),
+        response(
+            "Guarded",
+            ControlResponse::Guarded {
+                consents: true,
+                are_all_empty: false,
+            },
+        ),
         identity_line("identity of a new disk", new),
         identity_line("identity that has agreed", agreed),
         identity_line("identity that was removed", removed),

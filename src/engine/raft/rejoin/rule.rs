@@ -136,10 +136,9 @@ impl RejoinRule {
         }
 
         let Some(candidate) = candidates.first() else {
-            // A learner disconnects when it joins, and may restart during the copy. Neither says
-            // anything about the old disk, which this leader keeps observing.
-            let of_learner = earlier.filter(|it| seen.members.nodes.contains_key(&it.candidate));
-            self.pending.extend(of_learner.map(|it| (voter.id, it)));
+            // A candidate disconnects when it joins, and a service may restart while it is not ready.
+            // Neither says anything about the old disk, which this leader keeps observing.
+            self.pending.extend(earlier.map(|it| (voter.id, it)));
             return None;
         };
 

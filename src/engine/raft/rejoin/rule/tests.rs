@@ -204,13 +204,13 @@ fn candidate_without_consent_gets_no_explanation() {
 }
 
 #[test]
-fn only_a_learner_keeps_its_minute_while_it_is_disconnected() {
-    for (view, waits) in [(View::lost_disk(), 60), (View::learner(), 0)] {
+fn candidate_keeps_its_minute_while_it_restarts() {
+    for view in [View::lost_disk(), View::learner()] {
         let mut leader = Leader::almost_done(&view);
         let disconnected = view.clone().with(|view| view.candidates.clear());
 
         assert_eq!(leader.step(&disconnected), None);
-        assert_eq!(leader.waits(&view), waits);
+        assert_eq!(leader.waits(&view), 0);
     }
 }
 
