@@ -181,7 +181,7 @@ impl Network {
     ///
     /// | Variable | Value |
     /// |---|---|
-    /// | `RAFT_ONCE_VOTERS` | 1, 3 or 5 voters: `a=host-a:7400,b=host-b:7400,c=host-c:7400` |
+    /// | `RAFT_ONCE_VOTERS` | 1, 3 or 5 voters: `a=a.internal:7400,b=b.internal:7400,c=c.internal:7400` |
     /// | `RAFT_ONCE_NAME` | the name of this replica; by default its host name |
     /// | `RAFT_ONCE_SECRET_FILE` | the file with the secret; needed if voters are on several machines |
     /// | `RAFT_ONCE_OTHER_SECRET_FILE` | the file with a [second secret](NetworkBuilder::other_secret), during a rotation |

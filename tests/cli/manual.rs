@@ -93,7 +93,9 @@ impl Shell {
         for name in PROGRAMS {
             lab.stub(name, &format!("#!/bin/sh\necho {name} >> ran\n"));
         }
-        let hosts = NAMES.into_iter().map(|name| format!("host-{name}:7400"));
+        let hosts = NAMES
+            .into_iter()
+            .map(|name| format!("{name}.internal:7400"));
         let ports = [7400, 7410, 7420].map(|port| format!("127.0.0.1:{port}"));
         let addrs = hosts.chain(ports);
         let mut substitutions: Vec<_> = addrs.map(|addr| (addr, free_addr())).collect();

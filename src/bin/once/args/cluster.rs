@@ -56,7 +56,7 @@ Example, on one machine:
   once --ticket-file ticket run db-init --fail-on-signal -- run-migrations
 
 Example, on each of three hosts with its own name:
-  once serve --voter a --voters a=host-a:7400,b=host-b:7400,c=host-c:7400 \\
+  once serve --voter a --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once --health 127.0.0.1:7401")]
 pub(crate) struct ServeArgs {
     #[command(flatten)]
@@ -311,7 +311,7 @@ pub(crate) struct SecretArgs {
 #[command(after_help = "\
 Examples:
   once members
-  once members set a=host-a:7400,b=host-b:7400,c=host-c:7400
+  once members set a=a.internal:7400,b=b.internal:7400,c=c.internal:7400
   once members replace c        # c lost its disk, and runs with an empty one")]
 pub(crate) struct MembersArgs {
     #[command(subcommand)]
@@ -336,7 +336,7 @@ pub(crate) enum MembersCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example, to add two voters:
-  once members set a=host-a:7400,b=host-b:7400,c=host-c:7400,d=host-d:7400,e=host-e:7400")]
+  once members set a=a.internal:7400,b=b.internal:7400,c=c.internal:7400,d=d.internal:7400,e=e.internal:7400")]
 pub(crate) struct SetVotersArgs {
     /// All voters with their addresses.
     #[arg(value_name = "NAME=HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_voter)]
@@ -386,11 +386,11 @@ pub(crate) struct BackupArgs {
 #[command(after_help = "\
 Example, after all voters of the old cluster have stopped permanently:
   once restore /backup/once --voter a --data-dir /var/lib/once
-  once serve --voter a --voters a=host-a:7400,b=host-b:7400,c=host-c:7400 \\
+  once serve --voter a --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once
   # generate a new secret and ticket first. When `once status` shows a as the leader,
   # move the data directories of b and c aside, start them, then
-  once --ticket-file ticket members set a=host-a:7400,b=host-b:7400,c=host-c:7400")]
+  once --ticket-file ticket members set a=a.internal:7400,b=b.internal:7400,c=c.internal:7400")]
 pub(crate) struct RestoreArgs {
     /// The backup file.
     pub(crate) file: PathBuf,
