@@ -1,7 +1,7 @@
 # Use this file on each of three hosts, with a `.env` file beside it that identifies the host:
 #   ONCE_VOTER=a
 #   HOST_ADDRESS=10.0.0.1
-#   ONCE_VOTERS=a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400
+#   ONCE_VOTERS=a=a.internal:7400,b=b.internal:7400,c=c.internal:7400
 services:
   voter:
     image: once:latest

@@ -139,8 +139,6 @@ fn bootstrap_lines() -> Vec<Line> {
             ControlResponse::decode,
         )
     };
-    let identity_line =
-        |name: &str, identity| line(name, &identity, Identity::encode, Identity::decode);
     let (proposal, members) = (proposal(), proposal().members);
     let previous = Some(NetworkId([8; 16]));
     let state = BootstrapState {
@@ -148,12 +146,6 @@ fn bootstrap_lines() -> Vec<Line> {
         accepted: Some(NETWORK),
         has_log: true,
     };
-    let new = Identity::with_id("orders", "b", NodeId::from_u64(300));
-    let mut agreed = new.clone();
-    agreed.accept(proposal.clone(), None).unwrap();
-    let mut removed = agreed.clone();
-    removed.join(NETWORK);
-    removed.is_removed = true;
     let numbers = crate::codec::AtMost::new(vec![(NodeId::from_u64(300), 7)]);
     vec![
         request("Standing", ControlRequest::State),
@@ -203,6 +195,21 @@ fn bootstrap_lines() -> Vec<Line> {
                 are_all_empty: false,
             },
         ),
+    ]
+}
+
+fn identity_lines() -> Vec<Line> {
+    let identity_line =
+        |name: &str, identity| line(name, &identity, Identity::encode, Identity::decode);
+
+    let new = Identity::with_id("orders", "b", NodeId::from_u64(300));
+    let mut agreed = new.clone();
+    agreed.accept(proposal(), None).unwrap();
+    let mut removed = agreed.clone();
+    removed.join(NETWORK);
+    removed.is_removed = true;
+
+    vec![
         identity_line("identity of a new disk", new),
         identity_line("identity that has agreed", agreed),
         identity_line("identity that was removed", removed),
@@ -256,6 +263,7 @@ fn kinds_line() -> Line {
 fn peer_formats_match_released_bytes() {
     let mut lines = handshake_lines();
     lines.extend(bootstrap_lines());
+    lines.extend(identity_lines());
     lines.extend(ticket_lines());
     lines.push(kinds_line());
     let refusal = format!("{} {STALE_DISK_REASON}9", code::STALE_DISK);
