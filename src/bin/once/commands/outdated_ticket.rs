@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use raft_once::MemberStatus;
+use raft_once::internal::ReportedFault;
 
 /// Returns a warning if the ticket names a voter that is no member, or an IP address that no member
 /// has. A host name is not compared, because it can lead to a new machine.
@@ -20,8 +21,13 @@ pub(super) fn warning(
         .collect();
 
     let outdated = ticket_voters.iter().filter_map(|(name, addr)| {
-        if !members.iter().any(|member| member.name == *name) {
+        let Some(member) = members.iter().find(|member| member.name == *name) else {
             return Some(format!("{name}, which is no member"));
+        };
+
+        // The list has the address of the lost disk, and the ticket may have its replacement's.
+        if member.fault() == Some(ReportedFault::NoData) {
+            return None;
         }
 
         let is_unused = !addresses.contains(&addr.parse().ok()?);
@@ -56,6 +62,13 @@ mod tests {
     fn host_names_and_other_spellings_of_an_address_are_current() {
         assert_eq!(warning_for("a", "a.example:7400"), None);
         assert_eq!(warning_for("a", "[0:0:0:0:0:0:0:1]:7400"), None);
+    }
+
+    #[test]
+    fn address_of_a_voter_that_awaits_its_replacement_is_not_compared() {
+        let empty = member("a", Some("its data directory is empty"));
+        let ticket = BTreeSet::from([("a".into(), "127.0.0.2:7400".into())]);
+        assert_eq!(warning(&ticket, &[empty]), None);
     }
 
     #[test]

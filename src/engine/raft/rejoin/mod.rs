@@ -59,7 +59,10 @@ pub(super) async fn run_automatic_replacement(raft: Weak<Raft>) {
             }
             perform(&raft, &status, name, action).await;
         }
-        previous = actions;
+
+        // A replacement has no action while its learner reconnects, and is still logged only once.
+        previous.retain(|_, action| matches!(action, Action::Replace { .. }));
+        previous.extend(actions);
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) enum Action {
 /// The messages become part of a member's status, which a semicolon would end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Obstacle {
-    #[error("its old disk has not been unresponsive for a minute yet")]
+    #[error("its old disk gets a minute to return")]
     TooEarly,
     #[error("its old disk is connected")]
     OldDiskConnected,
