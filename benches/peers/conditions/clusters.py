@@ -14,6 +14,8 @@ from lab import CLIENT, address, background
 # A cluster that commits no write for this many seconds counts as unavailable.
 OUTAGE_S = 30
 
+REJOIN_TIMEOUT_S = 120
+
 
 def poll(probe, timeout, interval=0.1):
     """Returns the first true result of `probe`, or None after `timeout` seconds."""
@@ -158,6 +160,22 @@ class Once(Cluster):
 
         return has_caught_up
 
+    def replace_by_hand(self, voter: str) -> int:
+        """Makes an emptied voter vote again, and returns the number of commands."""
+        self.start(voter)
+        self.lab.run(CLIENT, self.once, "members", "replace", voter)
+        return 1
+
+    def rejoin(self, voter: str) -> bool:
+        """Starts an emptied voter, and returns whether it has become a voter by itself."""
+        self.start(voter, "--empty-disk", "rejoin")
+
+        # A member is ready only when it votes.
+        def is_ready() -> bool:
+            return self.lab.http(voter, self.METRICS_PORT, "GET", "/readyz")[0] == 200
+
+        return bool(poll(is_ready, REJOIN_TIMEOUT_S))
+
 
 class Etcd(Cluster):
     METRICS_PORT = API_PORT = 22379
@@ -224,6 +242,33 @@ class Etcd(Cluster):
         """Starts an empty learner. Returns a function that reports whether it has caught up."""
         self.start(voter, "--initial-cluster-state", "existing")
         return lambda: self.has(voter, last_key)
+
+    def replace_by_hand(self, voter: str) -> int:
+        """Makes an emptied member vote again, and returns the number of commands."""
+        etcdctl = self.etcdctl(self.voters.replace(voter, ""))
+        outputs: list[str] = []
+
+        def attempt(*arguments: str) -> str | None:
+            try:
+                return self.lab.run(CLIENT, *etcdctl, "member", *arguments)
+            except RuntimeError:
+                return None
+
+        # etcd refuses a change during an election, and a promotion before the learner has caught up.
+        def member(*arguments: str) -> str:
+            output = poll(lambda: attempt(*arguments), OUTAGE_S)
+            if not output:
+                raise RuntimeError(f"`etcdctl member {arguments[0]}` keeps failing")
+            outputs.append(output)
+            return output
+
+        old_id = re.search(rf"^(\w+), started, {voter},", member("list"), re.M)[1]
+        member("remove", old_id)
+        added = member("add", voter, "--learner", "--peer-urls", self.peer_url(voter))
+
+        self.start(voter, "--initial-cluster-state", "existing")
+        member("promote", re.search(r"Member +(\w+) added", added)[1])
+        return len(outputs)
 
 
 SYSTEMS = {"raft-once": Once, "etcd": Etcd}

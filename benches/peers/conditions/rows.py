@@ -3,6 +3,7 @@
 import math
 import os
 import resource
+import shutil
 import signal
 import statistics
 import threading
@@ -10,7 +11,7 @@ import time
 from dataclasses import dataclass
 
 from burst_rows import SlowLinkBurst
-from clusters import OUTAGE_S, new_key, poll
+from clusters import OUTAGE_S, Etcd, Once, new_key, poll
 from http_rows import Burst, FewFiles, FixedRate
 from lab import CLIENT, FIVE_VOTERS, VOTERS, background
 
@@ -279,6 +280,39 @@ class CatchUp:
         return {"Time (s)": seconds(duration), "Failed writes": writers.failures()}
 
 
+class EmptiedDisk:
+    # etcd refuses membership changes until its members have been connected for 5 s.
+    SETTLE_S = 6
+    is_cpu_bound = False
+
+    def __str__(self) -> str:
+        return "from an emptied disk to three voters"
+
+    def empty_a_disk(self, cluster: Once | Etcd) -> str:
+        """Kills a follower, deletes its data, and returns its name."""
+        time.sleep(self.SETTLE_S)
+        voter = VOTERS.replace(cluster.leader(), "")[0]
+        cluster.kill(voter)
+        shutil.rmtree(cluster.data_dir(voter))
+        return voter
+
+    def measure(self, cluster: Once | Etcd, _rounds: int) -> dict[str, str]:
+        cluster.lab.set_links(LAN_MS)
+        start_healthy(cluster)
+
+        voter, start = self.empty_a_disk(cluster), time.monotonic()
+        commands = cluster.replace_by_hand(voter)
+        metrics = {"Commands": str(commands), "Time with them (s)": seconds(time.monotonic() - start)}
+
+        # etcd has no automatic replacement.
+        if isinstance(cluster, Once):
+            voter, start = self.empty_a_disk(cluster), time.monotonic()
+            duration = time.monotonic() - start if cluster.rejoin(voter) else None
+            metrics["Time without a command (s)"] = seconds(duration)
+
+        return metrics
+
+
 ROWS = {
     "lan": Availability(),
     "jitter": Availability(80, jitter_ms=30, sudden=True, quiet=True),
@@ -311,6 +345,7 @@ ROWS = {
     "lock-order": LockOrder(),
     "lock-contention": LockContention(),
     "catch-up": CatchUp(),
+    "emptied-disk": EmptiedDisk(),
     "http-1200": FixedRate(1_200),
     "http-3000": FixedRate(3_000),
     "http-burst": Burst(),
