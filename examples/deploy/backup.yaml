@@ -49,11 +49,12 @@ spec:
               # This verifies the file. With a fixed name, it also removes what a killed run left.
               once backup next
               backup=orders-$(date -u +%Y%m%d-%H%M%S).backup
+
+              # Encrypt and upload the file `next` here, under the name "$backup", with your own tools.
+              # If they fail, so does the Job, and its retries do not displace the older backups.
+
               mv next "$backup"
-
-              # Encrypt and upload "$backup" here, with your own tools. If they fail, so does the Job.
-
-              ls -r orders-*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
+              ls -r orders-[0-9]*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
             resources: {requests: {memory: 128Mi}, limits: {memory: 1Gi}}
             securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
             env:

@@ -12,11 +12,12 @@ export ONCE_TICKET
 # the timer may fire before the voters are up.
 once backup --answer-within 10m next
 backup=once-$(date -u +%Y%m%d-%H%M%S).backup
+
+# Encrypt and upload the file `next` here, under the name "$backup", with your own tools. If they
+# fail, so does the unit, and its next runs do not fill the disk.
+
 mv next "$backup"
-
-# Encrypt and upload "$backup" here, with your own tools. If they fail, so does the unit.
-
-ls -r once-*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
+ls -r once-[0-9]*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
 
 # node_exporter reports the time of this file, which the alerting rule reads.
 touch "$TEXTFILES/once-backup.prom"

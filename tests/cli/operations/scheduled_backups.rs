@@ -10,8 +10,12 @@ use crate::support::output::Finished;
 use crate::support::ports::free_addr;
 use crate::voter::Voter;
 
-/// Runs the CronJob's command with its environment, except for the paths and the voters.
 fn run_cron_job(voter: &Voter) -> Finished {
+    run_cron_job_with_upload(voter, "true")
+}
+
+/// Runs the CronJob's command with its environment, except for the paths and the voters.
+fn run_cron_job_with_upload(voter: &Voter, upload: &str) -> Finished {
     let manifest = manual::text("examples/deploy/backup.yaml");
     let (_claim, cron_job) = manifest.split_once("\n---\n").unwrap();
     let cron_job: Value = serde_saphyr::from_str(cron_job).unwrap();
@@ -28,6 +32,7 @@ fn run_cron_job(voter: &Voter) -> Finished {
 
     let [shell, options, code] = [0, 1, 2].map(|at| text(&container["command"][at]));
     let code = code.replace("cd /backups", "cd backups");
+    let code = code.replace("# Encrypt and upload", &format!("{upload} #"));
     fs::write(voter.lab.path("code"), code).unwrap();
     fs::create_dir_all(voter.lab.path("backups")).unwrap();
     script += &format!("{shell} {options} \"$(cat code)\"");
@@ -61,14 +66,36 @@ fn cron_job_keeps_seven_backups_and_removes_none_when_it_fails() {
 }
 
 #[apply(test_case!)]
+fn failed_uploads_and_files_of_the_user_displace_no_backup() {
+    let voter = Voter::start(":", "");
+    let older =
+        "mkdir backups; for day in $(seq 6); do : > backups/orders-2001010$day.backup; done";
+    voter.lab.script(older).expect(0);
+    fs::write(voter.lab.path("backups/orders-by-hand.backup"), "").unwrap();
+    let before = files(&voter);
+
+    for _ in 0..2 {
+        run_cron_job_with_upload(&voter, "false").expect(1);
+    }
+    assert_eq!(files(&voter)[0], "next");
+    assert_eq!(files(&voter)[1..], before);
+
+    run_cron_job_with_upload(&voter, "once inspect next").expect(0);
+    let mut after = files(&voter);
+    after.remove(6);
+    assert_eq!(after, before);
+}
+
+#[apply(test_case!)]
 fn drill_serves_the_tasks_of_a_backup() {
     let voter = Voter::start(":", "");
     voter.lab.once("run saved -- true").expect(0);
     run_cron_job(&voter).expect(0);
+    voter.lab.once("run later -- true").expect(0);
 
     let drill = manual::block("docs/recovery.md", "--data-dir drill");
     let script = format!(
-        "set -e; unset ONCE_TICKET_FILE; trap 'kill $!' EXIT
+        "set -e; trap 'kill $!' EXIT
          export ONCE_VOTERS=a={} HOME=$PWD; backup=$(ls backups/*)
          {drill}",
         free_addr()
@@ -76,4 +103,5 @@ fn drill_serves_the_tasks_of_a_backup() {
     let listed = voter.lab.script(&script).expect(0);
     let is_saved = |line: &str| line.starts_with("saved") && line.contains("succeeded");
     assert!(listed.lines().any(is_saved), "{listed}");
+    assert!(!listed.contains("later"), "{listed}");
 }
