@@ -32,10 +32,11 @@ groups:
     annotations:
       summary: "The clock of {{ $labels.node }} of {{ $labels.network }} is {{ $value }} s off. Check NTP."
   - alert: OnceVoterNotLinked
-    # The number of other voters is 2 of three, and 4 of five. The second part spares a sole voter,
-    # which has a leader without any connection.
+    # The number of other voters is 2 of three, and 4 of five. The conditions after each `and` spare
+    # a sole voter and its observers.
     expr: >-
-      (0 < raft_once_links{kind="voter"} < 2 and ignoring (kind) raft_once_is_voter == 1)
+      (0 < raft_once_links{kind="voter"} < 2
+        and on (network) (raft_once_links{kind="voter"} > 0 and ignoring (kind) raft_once_is_voter == 1))
       or (raft_once_links{kind="voter"} == 0 and ignoring (kind) raft_once_has_leader == 0)
     for: 5m
     annotations:

@@ -41,6 +41,22 @@ tests:
     eval_time: 13m
     exp_samples:
     - {labels: 'ALERTS{alertname="OnceNoLeader",alertstate="firing",network="shop"}', value: 1}
+- name: an observer reaches one voter of three, and another its sole voter
+  interval: 1m
+  input_series:
+  - {series: 'raft_once_is_voter{network="shop",node="a"}', values: 1x10}
+  - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x10}
+  - {series: 'raft_once_is_voter{network="shop",node="observer"}', values: 0x10}
+  - {series: 'raft_once_links{network="shop",node="observer",kind="voter"}', values: 1x10}
+  - {series: 'raft_once_is_voter{network="bank",node="a"}', values: 1x10}
+  - {series: 'raft_once_links{network="bank",node="a",kind="voter"}', values: 0x10}
+  - {series: 'raft_once_is_voter{network="bank",node="observer"}', values: 0x10}
+  - {series: 'raft_once_links{network="bank",node="observer",kind="voter"}', values: 1x10}
+  promql_expr_test:
+  - expr: ALERTS
+    eval_time: 6m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceVoterNotLinked",alertstate="firing",network="shop",node="observer",kind="voter"}', value: 1}
 - name: two voters report that the third has diverged
   interval: 1m
   input_series:
