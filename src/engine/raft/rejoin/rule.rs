@@ -10,6 +10,9 @@
 //! - This leader has led in one term, connected to a quorum, and has kept observing. A leader that
 //!   was partitioned or paused knows nothing about the old disk.
 //!
+//! The delay pauses while the candidate is not connected. A service that restarts while it is not
+//! ready still rejoins, and a volume that mounts late still gets the whole delay.
+//!
 //! The same conditions govern adding the candidate and promoting it, so an old disk that returns
 //! during the copy remains the voter.
 
@@ -89,7 +92,7 @@ pub(super) struct RejoinRule {
 #[derive(Clone, Copy)]
 struct Pending {
     candidate: NodeId,
-    /// Since when the conditions have held.
+    /// Since when the conditions have held, moved forward by each absence of the candidate.
     since: Instant,
     has_begun: bool,
 }
@@ -105,6 +108,10 @@ impl RejoinRule {
             last_step.is_some_and(|(term, at)| term == seen.term && now - at <= STEP_GAP_MAX);
         if !has_kept_observing {
             earlier.clear();
+        }
+
+        if let Some((_, last_step_at)) = last_step {
+            pause_for_absent_candidates(&mut earlier, seen, now - last_step_at);
         }
 
         for voter in seen.members.target_voters() {
@@ -167,6 +174,20 @@ impl RejoinRule {
         } else {
             Action::Wait(Obstacle::TooEarly)
         })
+    }
+}
+
+/// Keeps `elapsed` from counting toward the delay of each candidate that is not connected.
+fn pause_for_absent_candidates(
+    earlier: &mut BTreeMap<NodeId, Pending>,
+    seen: &Observation,
+    elapsed: Duration,
+) {
+    for pending in earlier.values_mut() {
+        let mut candidates = seen.candidates.iter();
+        if !candidates.any(|it| it.member.id == pending.candidate) {
+            pending.since += elapsed;
+        }
     }
 }
 

@@ -215,6 +215,18 @@ fn candidate_keeps_its_minute_while_it_restarts() {
 }
 
 #[test]
+fn minute_does_not_pass_while_the_candidate_is_down() {
+    let mut leader = Leader::new();
+    for _ in 0..5 {
+        leader.step(&View::lost_disk());
+    }
+
+    let down = View::lost_disk().with(|view| view.candidates.clear());
+    assert!((0..100).all(|_| leader.step(&down).is_none()));
+    assert_eq!(leader.waits(&View::lost_disk()), 55);
+}
+
+#[test]
 fn another_candidate_gets_its_own_minute() {
     let mut leader = Leader::almost_done(&View::learner());
     let next = View::learner().with(|view| view.candidates = vec![candidate(NEW + 1)]);
