@@ -96,7 +96,8 @@ mod reservations {
         let request = |replica| {
             let ttl = Duration::from_secs(3_600);
             let receipts = OnceMap::expiring(cluster.voter(replica), "receipts", ttl);
-            pay(receipts, "order-7".into(), charge(charges.clone()))
+            let charges = charges.clone();
+            pay(receipts, "order-7".into(), |_token| charge(charges))
         };
 
         assert!(timeout(WORK_TIME / 2, request(0)).await.is_err());

@@ -1,12 +1,13 @@
-use raft_once::{CommitError, OnceMap, Reserve};
+use raft_once::{CommitError, OnceMap, Reserve, Version};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Handles a request. `charge` runs once for each key, and duplicates get its receipt.
-async fn pay(
+/// Open `receipts` with `OnceMap::expiring(&network, "receipts", ttl)`, or it grows without bound.
+async fn pay<F: Future<Output = Result<String, Error>> + Send>(
     receipts: OnceMap<String, String>,
     key: String,
-    charge: impl Future<Output = Result<String, Error>> + Send + 'static,
+    charge: impl FnOnce(Version) -> F + Send + 'static,
 ) -> Result<String, Error> {
     let reservation = match receipts.reserve(key).await? {
         Reserve::Decided(receipt) => return Ok(receipt),
@@ -15,7 +16,7 @@ async fn pay(
 
     // This task continues if the server drops the handler.
     let payment = tokio::spawn(async move {
-        let receipt = charge.await?; // an error frees the key
+        let receipt = charge(reservation.token()).await?; // an error frees the key
         match reservation.commit(receipt).await {
             // The receipt is too large. Store less, or a retry would charge again.
             Err(CommitError::Encoding(held, ..)) => Ok(held.commit("charged".into()).await?),
