@@ -209,7 +209,7 @@ impl Node {
         let links = &self.links;
         monitor::spawn(links.clone(), self.state.clone(), self.health.clone());
         if let (Some(dir), Some(store)) = (data_dir, self.store.clone()) {
-            let check = voter_store::run_data_dir_check(dir, links.clone(), store);
+            let check = voter_store::run_data_dir_check(dir, store);
             links.context.spawn(check);
         }
 

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::NetworkError;
 use crate::codec::{self, MalformedError};
-use crate::engine::peer::{Identity, Links, Retirement, VoterStore};
+use crate::engine::peer::{Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::file_system::ephemeral_storage;
 use crate::engine::storage::{
@@ -366,23 +366,21 @@ impl VoterStore for Store {
 /// Logs an error if a running voter's data directory is deleted or moved. Its open files keep
 /// working, so the loss would otherwise go unnoticed until the next start.
 ///
-/// Stops an empty voter whose volume has been mounted since its start. Its supervisor then restarts
-/// it with its data, before it can replace that disk.
-pub(super) async fn run_data_dir_check(dir: PathBuf, links: Arc<Links>, store: Arc<Store>) {
+/// Stops a voter whose volume has been mounted since its start, because it may not open a file for a
+/// long time. Meanwhile it could replace that disk, or serve a new cluster as the sole voter.
+pub(super) async fn run_data_dir_check(dir: PathBuf, store: Arc<Store>) {
     loop {
         sleep(DIR_CHECK_INTERVAL).await;
 
-        if links.local.identity().borrow().network.is_none() {
-            let disk = store.disk.clone();
-            let checked = tokio::task::spawn_blocking(move || disk.check_in_place());
-            if let Ok(Err(error)) = checked.await {
-                store.log.poison(&error.to_string());
-                return;
-            }
+        // Use the blocking pool, so that a hung disk does not stall other tasks.
+        let disk = store.disk.clone();
+        let checked = tokio::task::spawn_blocking(move || disk.check_in_place());
+        if let Ok(Err(error)) = checked.await {
+            store.log.poison(&error.to_string());
+            return;
         }
 
         let file = dir.join(IDENTITY);
-        // Use the blocking pool, so that a hung disk does not stall other tasks.
         let exists = tokio::task::spawn_blocking(move || file.try_exists());
         if let Ok(Ok(false)) = exists.await {
             tracing::error!(

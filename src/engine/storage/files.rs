@@ -240,8 +240,9 @@ impl Disk for DataDir {
         // keep running for as long as it can.
         if is_another_dir && self.is_lock_linked() {
             return Err(io::Error::other(
-                "another directory has taken the place of the data directory, as when a volume is \
-                 mounted after the voter's start; restart the voter, and let it wait for its mount",
+                "another directory has taken the place of the data directory; if you have moved \
+                 the files, put them back. If a volume was mounted late, restart the voter, and let \
+                 it wait for its mount",
             ));
         }
         Ok(())
