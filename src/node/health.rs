@@ -11,6 +11,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::node_state::StateCell;
+use crate::engine::peer::reported_fault::BEHIND;
 use crate::engine::peer::{Diagnosis, Links, Purpose};
 use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
 use crate::engine::server::{
@@ -73,7 +74,7 @@ impl VoterHealth {
         } else if self.is_disk_stalled {
             Some("its disk does not complete an fsync in time".into())
         } else if self.is_behind {
-            Some(format!("catching up: {} log entries behind", self.lag))
+            Some(format!("{BEHIND}: {} log entries behind", self.lag))
         } else {
             None
         }

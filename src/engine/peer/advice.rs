@@ -16,4 +16,5 @@ pub const RECOVERY_ADVICE: &str =
 /// restore refuses a directory in which an empty voter has started.
 pub const ALL_EMPTY_ADVICE: &str = "put the original disks back, or move the data directories \
     aside and restore a backup (docs/recovery.md#recovery-procedure). If this really is a new \
-    cluster, restart every voter with `bootstrap` in RAFT_ONCE_EMPTY_DISK or --empty-disk";
+    cluster, restart every voter with `bootstrap` in RAFT_ONCE_EMPTY_DISK (for `once serve`, in \
+    ONCE_EMPTY_DISK or --empty-disk)";

@@ -7,6 +7,9 @@
 /// Begins the leader's report of a member that lags.
 pub(crate) const CATCHING_UP: &str = "it catches up";
 
+/// Begins a member's own report that it lags.
+pub(crate) const BEHIND: &str = "catching up";
+
 /// Begins the leader's report of a member that it cannot send a snapshot to.
 pub(crate) const CANNOT_CATCH_UP: &str = "it cannot catch up";
 
@@ -44,7 +47,7 @@ pub enum ReportedFault {
 
 impl ReportedFault {
     pub fn parse(text: &str) -> Self {
-        if text.starts_with(CATCHING_UP) {
+        if text.starts_with(CATCHING_UP) || text.starts_with(BEHIND) {
             Self::CatchingUp
         } else if text.starts_with(CANNOT_CATCH_UP) {
             Self::CannotCatchUp

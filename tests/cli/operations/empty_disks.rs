@@ -51,6 +51,19 @@ fn unknown_value_is_refused_with_the_three_that_exist() {
 }
 
 #[apply(test_case!)]
+fn variable_of_the_library_is_reported_unless_the_command_has_its_own_setting() {
+    // The unknown name ends the start before it opens a port.
+    let lab = Lab::new();
+    let is_reported = |more: &str| {
+        let line = format!("RAFT_ONCE_EMPTY_DISK=wait once serve --voter unknown {more}");
+        lab.script(&line).err.contains("reads ONCE_EMPTY_DISK")
+    };
+
+    assert!(is_reported(""));
+    assert!(!is_reported("--empty-disk wait"));
+}
+
+#[apply(test_case!)]
 fn guarded_voters_that_lost_all_disks_accept_no_write_and_say_why() {
     let mut cluster = cluster_then("--empty-disk wait");
     (0..3).for_each(|at| lose_disk(&mut cluster, at));
@@ -145,6 +158,22 @@ fn empty_voter_stops_when_its_volume_is_mounted_late() {
 }
 
 #[apply(test_case!)]
+fn idle_voter_stops_when_another_directory_takes_the_place_of_its_own() {
+    let mut cluster = cluster_then("");
+    let swap = "mv data-c own-c && mkdir data-c";
+    cluster.lab.script(swap).expect(0);
+
+    assert_eq!(cluster.wait_for_exit(2, false), Some(69));
+    assert!(cluster.has_logged(2, "put them back"));
+    assert!(!cluster.has_logged(2, "do not stop this voter"));
+
+    let back = "rmdir data-c && mv own-c data-c";
+    cluster.lab.script(back).expect(0);
+    cluster.serve(2);
+    until_all_are_up(&cluster);
+}
+
+#[apply(test_case!)]
 fn replacement_writes_nothing_to_a_volume_that_was_mounted_late() {
     let mut cluster = cluster_then("");
     lose_disk(&mut cluster, 2);
@@ -163,6 +192,9 @@ fn empty_voter_rejoins_after_a_minute_while_writes_go_on() {
     let mut cluster = cluster_then("--empty-disk rejoin");
     lose_disk(&mut cluster, 2);
     cluster.serve(2);
+    until("the status says that c rejoins", || {
+        cluster.lab.once("status").out.contains("waits to rejoin")
+    });
 
     let mut count = 0;
     until("c has replaced its disk", || {

@@ -208,6 +208,13 @@ impl<'a> OptionCheck<'a> {
 
     fn check_serve(&self, args: &ServeArgs) {
         self.check_shadowed_secret(&args.cluster);
+
+        // Nothing else would show this mistake before all disks are lost.
+        let has_own_setting = self.source("empty_disk") != Some(ValueSource::DefaultValue);
+        if is_set("RAFT_ONCE_EMPTY_DISK") && !has_own_setting {
+            self.note("RAFT_ONCE_EMPTY_DISK has no effect: `once serve` reads ONCE_EMPTY_DISK");
+        }
+
         match &args.jobs {
             None => {
                 for setting in WORKER_SETTINGS {

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use raft_once::MemberStatus;
 use raft_once::internal::ReportedFault;
+use raft_once::{MemberRole, MemberStatus};
 
 /// Returns a warning if the ticket names a voter that is no member, or an IP address that no member
 /// has. A host name is not compared, because it can lead to a new machine.
@@ -20,9 +20,13 @@ pub(super) fn warning(
         .filter_map(|member| member.addr.parse().ok())
         .collect();
 
+    // A sole voter grows with a ticket that already names the new voters.
+    let mut roles = members.iter().map(|member| member.role);
+    let may_be_growing = !roles.any(|role| role == MemberRole::Voter);
+
     let outdated = ticket_voters.iter().filter_map(|(name, addr)| {
         let Some(member) = members.iter().find(|member| member.name == *name) else {
-            return Some(format!("{name}, which is no member"));
+            return (!may_be_growing).then(|| format!("{name}, which is no member"));
         };
 
         // The list has the address of the lost disk, and the ticket may have its replacement's.
@@ -69,6 +73,14 @@ mod tests {
         let empty = member("a", Some("its data directory is empty"));
         let ticket = BTreeSet::from([("a".into(), "127.0.0.2:7400".into())]);
         assert_eq!(warning(&ticket, &[empty]), None);
+    }
+
+    #[test]
+    fn future_voters_of_a_sole_voter_are_not_named() {
+        let mut a = member("a", None);
+        a.role = MemberRole::Leader;
+        let ticket = BTreeSet::from([("b".into(), "b.example:7400".into())]);
+        assert_eq!(warning(&ticket, &[a]), None);
     }
 
     #[test]

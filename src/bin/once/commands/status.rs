@@ -187,7 +187,7 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
 /// that was interrupted.
 fn awaits_replacement(voter: &MemberStatus, members: &[MemberStatus]) -> bool {
     let is_replacement = |member: &MemberStatus| {
-        member.name == voter.name && member.role == MemberRole::Learner && member.error.is_none()
+        member.name == voter.name && member.role == MemberRole::Learner && is_running(member)
     };
     voter.error.is_some() && members.iter().any(is_replacement)
 }
@@ -197,14 +197,21 @@ fn awaits_replacement(voter: &MemberStatus, members: &[MemberStatus]) -> bool {
 fn abandoned_learner_step(members: &[MemberStatus]) -> Option<String> {
     let is_abandoned = |member: &&MemberStatus| {
         let mut voters = members.iter().filter(is_voter);
-        let has_voter = voters.any(|voter| voter.name == member.name);
-        member.role == MemberRole::Learner && member.error.is_some() && has_voter
+        let has_voter = voters.any(|voter| voter.name == member.name && is_running(voter));
+        member.role == MemberRole::Learner && !is_running(member) && has_voter
     };
 
     let name = &members.iter().find(is_abandoned)?.name;
     Some(format!(
         "run `once members replace {name}`, which keeps the voter {name} and removes its learner"
     ))
+}
+
+/// Returns whether the leader replicates to this member, which may lag.
+fn is_running(member: &MemberStatus) -> bool {
+    member.error.is_none()
+        || member.fault() == Some(ReportedFault::CatchingUp)
+        || is_blocked(member)
 }
 
 fn is_voter(member: &&MemberStatus) -> bool {
@@ -306,10 +313,12 @@ async fn with_health(
             }
         } else if member.error.is_some()
             && let Some(error) = observed(member, &status).and_then(|voter| voter.error.clone())
-            && Condition::of_data_error(&error).is_some()
+            && let Some(condition) = Condition::of_data_error(&error)
+            && !(condition == Condition::NoData && member.fault() == Some(ReportedFault::NoData))
         {
             // Prefer this node's error if it is about the voter's data. The leader may not have
-            // dialed the voter again since that voter restarted with unusable data.
+            // dialed the voter again since that voter restarted with unusable data. But only the
+            // leader knows whether an empty voter is about to rejoin.
             member.error = Some(error);
         }
     }
@@ -501,6 +510,22 @@ mod tests {
         assert!(awaits_replacement(&missing, &[learner("c")]));
         assert!(!awaits_replacement(&missing, &[learner("d")]));
         assert!(!awaits_replacement(&member("c", None), &[learner("c")]));
+    }
+
+    #[test]
+    fn learner_that_is_catching_up_is_a_replacement_and_not_abandoned() {
+        let missing = member("c", Some("not linked"));
+        let mut learner = member("c", Some("catching up: 412 log entries behind"));
+        learner.role = MemberRole::Learner;
+
+        assert!(awaits_replacement(&missing, &[learner.clone()]));
+        assert_eq!(
+            abandoned_learner_step(&[missing.clone(), learner.clone()]),
+            None
+        );
+
+        learner.error = Some("not linked".into());
+        assert_eq!(abandoned_learner_step(&[missing, learner]), None);
     }
 
     #[test]
