@@ -91,7 +91,7 @@ impl fmt::Display for Consent {
             Self::TemporaryStorage(kind) => write!(
                 f,
                 ". It does not rejoin by itself, because its data directory is on a temporary file \
-                 system ({kind})"
+                 system ({kind}): give it a persistent volume instead of running that command"
             ),
             Self::SeveralClusters => f.write_str(
                 ". It does not rejoin by itself, because it reaches voters of different clusters",
