@@ -83,6 +83,9 @@ spec:
   serviceName: once
   replicas: 3 # Must equal the number of voters below.
   podManagementPolicy: Parallel # Bootstrap needs all voters.
+  # Delete this line unless a ticket still names once-0.once. DNS caches keep the old address of such
+  # a name, so in a faster rollout its clients wait, and lose their locks.
+  minReadySeconds: 30
   selector:
     matchLabels: {app: once}
   template:
