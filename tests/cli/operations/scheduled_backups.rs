@@ -87,9 +87,10 @@ fn failed_uploads_and_files_of_the_user_displace_no_backup() {
 }
 
 #[apply(test_case!)]
-fn drill_serves_the_tasks_of_a_backup() {
+fn drill_serves_the_tasks_and_cells_of_a_backup() {
     let voter = Voter::start(":", "");
     voter.lab.once("run saved -- true").expect(0);
+    voter.lab.once("cell seed 7").expect(0);
     run_cron_job(&voter).expect(0);
     voter.lab.once("run later -- true").expect(0);
 
@@ -103,5 +104,6 @@ fn drill_serves_the_tasks_of_a_backup() {
     let listed = voter.lab.script(&script).expect(0);
     let is_saved = |line: &str| line.starts_with("saved") && line.contains("succeeded");
     assert!(listed.lines().any(is_saved), "{listed}");
+    assert!(listed.contains("seed"), "{listed}");
     assert!(!listed.contains("later"), "{listed}");
 }

@@ -108,6 +108,22 @@ mod reservations {
         }
         assert_eq!(charges.load(Ordering::Relaxed), 1);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_fails_without_a_quorum_and_charges_nothing() {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        let ttl = Duration::from_secs(3_600);
+        let receipts = OnceMap::expiring(cluster.voter(0), "receipts", ttl);
+        cluster.kill(1);
+        cluster.kill(2);
+
+        let charges = Arc::new(AtomicU32::new(0));
+        let counted = charges.clone();
+        let request = pay(receipts, "order-7".into(), |_token| charge(counted));
+
+        assert!(timeout(ttl, request).await.unwrap().is_err());
+        assert_eq!(charges.load(Ordering::Relaxed), 0);
+    }
 }
 
 mod shards {

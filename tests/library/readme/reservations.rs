@@ -3,13 +3,15 @@ use raft_once::{CommitError, OnceMap, Reserve, Version};
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Handles a request. `charge` runs once for each key, and duplicates get its receipt.
-/// Open `receipts` with `OnceMap::expiring(&network, "receipts", ttl)`, or it grows without bound.
+/// Open `receipts` with `OnceMap::expiring_with_config`, a TTL and a fixed type name.
 async fn pay<F: Future<Output = Result<String, Error>> + Send>(
     receipts: OnceMap<String, String>,
     key: String,
     charge: impl FnOnce(Version) -> F + Send + 'static,
 ) -> Result<String, Error> {
-    let reservation = match receipts.reserve(key).await? {
+    // `reserve` waits without limit, for another holder and for a quorum.
+    let limit = std::time::Duration::from_secs(20);
+    let reservation = match tokio::time::timeout(limit, receipts.reserve(key)).await?? {
         Reserve::Decided(receipt) => return Ok(receipt),
         Reserve::Granted(reservation) => reservation,
     };
