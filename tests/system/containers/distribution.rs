@@ -63,13 +63,14 @@ fn fetch_archive(engine: &Engine) -> String {
     format!("raft-once-{architecture}-unknown-linux-gnu-v{version}")
 }
 
-/// Verifies and unpacks the archive in a container, runs `script` there, and returns its output.
+/// Verifies and installs the archive in a container, runs `script` there, and returns its output.
 /// `arguments` are those of `docker run`, ending with the image.
 fn run_with_archive(engine: &Engine, arguments: &str, script: &str) -> String {
     let name = fetch_archive(engine);
     let install = format!(
         "cd /dist; sha256sum -cs {name}.tar.gz.sha256; tar -xzf {name}.tar.gz -C /usr/local
-         export PATH=/usr/local/{name}:$PATH HOME=/root; cd"
+         cd /usr/local/{name}; sed -n 's/^    //p' INSTALL | sh -e
+         export PATH=/usr/local/bin:$PATH HOME=/root; cd"
     );
     engine.write("dist/script", &format!("set -e\n{install}\n{script}"));
 
