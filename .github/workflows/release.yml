@@ -14,7 +14,7 @@ concurrency: release
 env:
   RUSTUP_TOOLCHAIN: "1.95"
   # The Cargo profile of the archives and the image.
-  PROFILE: release
+  PROFILE: dist
   IMAGE: ghcr.io/${{ github.repository }}
 
 jobs:
