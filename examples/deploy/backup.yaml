@@ -50,8 +50,10 @@ spec:
               once backup next
               backup=orders-$(date -u +%Y%m%d-%H%M%S).backup
 
-              # Encrypt and upload the file `next` here, under the name "$backup", with your own tools.
-              # If they fail, so does the Job, and its retries do not displace the older backups.
+              # Encrypt and upload here with your own tools. If they fail, so does the Job, whose
+              # retries displace no backup. For example:
+              #   encrypt < next > sealed
+              #   upload sealed "$backup"
 
               mv next "$backup"
               ls -r orders-[0-9]*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f

@@ -13,8 +13,10 @@ export ONCE_TICKET
 once backup --answer-within 10m next
 backup=once-$(date -u +%Y%m%d-%H%M%S).backup
 
-# Encrypt and upload the file `next` here, under the name "$backup", with your own tools. If they
-# fail, so does the unit, and its next runs do not fill the disk.
+# Encrypt and upload here with your own tools. If they fail, so does the unit, whose next runs
+# displace no backup. For example:
+#   encrypt < next > sealed
+#   upload sealed "$backup"
 
 mv next "$backup"
 ls -r once-[0-9]*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f

@@ -406,6 +406,7 @@ fn open_store(
 
     let (mut store, identity) = Store::open(
         location,
+        config.empty_disk,
         voter_name,
         id_bytes,
         config.log_config.clone(),

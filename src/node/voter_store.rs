@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::NetworkError;
 use crate::codec::{self, MalformedError};
-use crate::engine::peer::{Identity, Retirement, VoterStore};
+use crate::engine::peer::{EmptyDisk, Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::file_system::ephemeral_storage;
 use crate::engine::storage::{
@@ -162,10 +162,13 @@ impl DataLocation {
         }
     }
 
-    fn open_disk(&self) -> Result<(Arc<dyn Disk>, LogWriterMode), OpenError> {
+    fn open_disk(&self, setting: EmptyDisk) -> Result<(Arc<dyn Disk>, LogWriterMode), OpenError> {
         Ok(match self {
             Self::Memory => (Arc::new(MemoryDisk::default()), LogWriterMode::Task),
-            Self::Dir(dir) => (Arc::new(DataDir::open(dir)?), LogWriterMode::Thread),
+            Self::Dir(dir) => {
+                let disk = DataDir::open(dir)?.guarded(setting != EmptyDisk::Bootstrap);
+                (Arc::new(disk), LogWriterMode::Thread)
+            }
             #[cfg(feature = "testing")]
             Self::Aborting(dir, changes) => {
                 let disk = crate::engine::storage::AbortingDir::open(dir, *changes)?;
@@ -181,6 +184,7 @@ impl Store {
     /// Opens and verifies the storage of voter `name`, creating an identity if the disk is empty.
     pub(super) fn open(
         location: &DataLocation,
+        empty_disk: EmptyDisk,
         VoterName { network, name }: VoterName<'_>,
         id_bytes: [u8; 8],
         config: LogConfig,
@@ -188,7 +192,7 @@ impl Store {
     ) -> Result<(Self, Identity), NetworkError> {
         let dir = location.dir();
         let open_error = |error: OpenError| NetworkError::from_open_error(&dir, error);
-        let (disk, log_writer) = location.open_disk().map_err(open_error)?;
+        let (disk, log_writer) = location.open_disk(empty_disk).map_err(open_error)?;
 
         let file = AtomicFile::new(disk.clone(), IDENTITY);
         let bytes = match file.read().map_err(open_error)? {

@@ -45,6 +45,8 @@ pub(crate) struct DataDir {
     lock: Mutex<Option<File>>,
     /// Identifies the file that was at the path of the lock when this directory was opened.
     lock_id: Option<FileId>,
+    /// Whether the voter refuses to bootstrap a cluster in an empty directory.
+    is_guarded: bool,
     is_closed: AtomicBool,
     is_read_only: bool,
     /// A missing `log` is created with the first segment, so that a refused start creates nothing.
@@ -105,11 +107,17 @@ impl DataDir {
         })
     }
 
+    /// Sets whether the voter refuses to bootstrap a cluster in an empty directory.
+    pub(crate) fn guarded(self, is_guarded: bool) -> Self {
+        Self { is_guarded, ..self }
+    }
+
     fn new(dir: &Path, lock: Option<File>, has_log_dir: bool) -> Self {
         Self {
             dir: dir.to_owned(),
             lock: Mutex::new(lock),
             lock_id: file_id(&dir.join(LOCK)).ok(),
+            is_guarded: false,
             is_closed: AtomicBool::new(false),
             is_read_only: false,
             has_log_dir: has_log_dir.into(),
@@ -233,7 +241,10 @@ impl Disk for DataDir {
         };
         let is_another_dir = match file_id(&self.dir.join(LOCK)) {
             Ok(id) => id != lock_id,
-            Err(error) => error.kind() == io::ErrorKind::NotFound && self.dir.is_dir(),
+            // Without a guard, the restart would bootstrap a second cluster in that empty directory.
+            Err(error) => {
+                self.is_guarded && error.kind() == io::ErrorKind::NotFound && self.dir.is_dir()
+            }
         };
 
         // If the files were deleted instead, only this process still has their data, and it must

@@ -159,6 +159,7 @@ async fn witness_knows_the_membership_as_soon_as_its_disk_is_open() {
     };
     let (reopened, _) = Store::open(
         &disk,
+        crate::EmptyDisk::default(),
         name,
         [0; 8],
         LogConfig::default(),

@@ -5,6 +5,7 @@ use std::fs;
 
 use crate::support::once::{Cluster, Lab, NAMES};
 use crate::support::wait::until;
+use crate::voter::Voter;
 
 const NO_DATA: &str = "this voter has no data";
 
@@ -158,8 +159,39 @@ fn empty_voter_stops_when_its_volume_is_mounted_late() {
 }
 
 #[apply(test_case!)]
-fn idle_voter_stops_when_another_directory_takes_the_place_of_its_own() {
+fn idle_voter_stops_when_a_volume_with_data_is_mounted_late() {
     let mut cluster = cluster_then("");
+    cluster.kill(2);
+    cluster.lab.script("cp -a data-c old-c").expect(0);
+    cluster.serve(2);
+    until_all_are_up(&cluster);
+
+    mount_late(&cluster);
+    assert_eq!(cluster.wait_for_exit(2, false), Some(69));
+    cluster.lab.script("diff -r old-c data-c").expect(0);
+}
+
+/// If it stopped, its supervisor would restart it in the empty directory, where it could bootstrap.
+#[apply(test_case!)]
+fn unguarded_voter_only_reports_that_an_empty_directory_takes_the_place_of_its_own() {
+    let voter = Voter::start("exec 2>voter.log", "");
+    voter.lab.script("mv data own && mkdir data").expect(0);
+
+    let log = until("the voter has checked its directory", || {
+        let log = voter.lab.lines("voter.log").join("\n");
+        log.contains("the data directory").then_some(log)
+    });
+    assert!(log.contains("was deleted or moved"), "{log}");
+    assert!(!log.contains("another directory"), "{log}");
+}
+
+#[apply(test_case!)]
+fn guarded_voter_stops_when_an_empty_directory_takes_the_place_of_its_own() {
+    let mut cluster = cluster_then("--empty-disk wait");
+    cluster.kill(2);
+    cluster.serve(2);
+    until_all_are_up(&cluster);
+
     let swap = "mv data-c own-c && mkdir data-c";
     cluster.lab.script(swap).expect(0);
 
