@@ -241,10 +241,11 @@ impl Disk for DataDir {
         };
         let is_another_dir = match file_id(&self.dir.join(LOCK)) {
             Ok(id) => id != lock_id,
-            // Without a guard, the restart would bootstrap a second cluster in that empty directory.
-            Err(error) => {
-                self.is_guarded && error.kind() == io::ErrorKind::NotFound && self.dir.is_dir()
-            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => false,
+            Err(_) if self.is_guarded => self.dir.is_dir(),
+            // A copy of the data may lack the lock. An empty directory does not count, because the
+            // restart could bootstrap a second cluster in it.
+            Err(_) => self.dir.join(LOG_DIR).is_dir(),
         };
 
         // If the files were deleted instead, only this process still has their data, and it must

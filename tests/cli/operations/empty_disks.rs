@@ -159,10 +159,11 @@ fn empty_voter_stops_when_its_volume_is_mounted_late() {
 }
 
 #[apply(test_case!)]
-fn idle_voter_stops_when_a_volume_with_data_is_mounted_late() {
+fn idle_voter_stops_when_a_copy_without_a_lock_file_is_mounted_late() {
     let mut cluster = cluster_then("");
     cluster.kill(2);
-    cluster.lab.script("cp -a data-c old-c").expect(0);
+    let copy = "cp -a data-c old-c && rm old-c/lock";
+    cluster.lab.script(copy).expect(0);
     cluster.serve(2);
     until_all_are_up(&cluster);
 
