@@ -172,18 +172,18 @@ fn idle_voter_stops_when_a_copy_without_a_lock_file_is_mounted_late() {
     cluster.lab.script("diff -r old-c data-c").expect(0);
 }
 
-/// If it stopped, its supervisor would restart it in the empty directory, where it could bootstrap.
+/// The voter runs until a flush fails, which leaves a file that keeps its restart from bootstrapping.
 #[apply(test_case!)]
-fn unguarded_voter_only_reports_that_an_empty_directory_takes_the_place_of_its_own() {
-    let voter = Voter::start("exec 2>voter.log", "");
+fn unguarded_voter_does_not_bootstrap_in_an_empty_directory_that_displaces_its_own() {
+    let mut voter = Voter::start(":", "");
     voter.lab.script("mv data own && mkdir data").expect(0);
 
-    let log = until("the voter has checked its directory", || {
-        let log = voter.lab.lines("voter.log").join("\n");
-        log.contains("the data directory").then_some(log)
-    });
-    assert!(log.contains("was deleted or moved"), "{log}");
-    assert!(!log.contains("another directory"), "{log}");
+    voter.lab.once("cell seed first --answer-within 5s");
+    until("the voter stops", || voter.process.try_wait().unwrap());
+
+    let restart = format!("serve --voter a {} --secret-file secret", voter.voters);
+    let restarted = voter.lab.once(&format!("{restart} --data-dir data"));
+    assert!(restarted.err.contains("files are missing"), "{restarted:?}");
 }
 
 #[apply(test_case!)]
