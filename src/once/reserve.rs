@@ -250,9 +250,12 @@ async fn lock_as_first(
     }
 
     // An online view would have the value. If this read fails, the next step reports the error.
+    let streak = &network.client().empty_streak;
     if !view.is_online()
+        && !network.client().is_busy_with_new_cells()
         && let Ok(Some(record)) = read_cell_on_observer(slot).await
     {
+        streak.record_decided();
         return Ok(Break(record));
     }
 
@@ -265,7 +268,14 @@ async fn lock_as_first(
         // node's lease.
         let initializing = view.initializing.clone().lock_owned().await;
 
-        match read_under(&lease, slot).await {
+        let read = read_under(&lease, slot).await;
+        match &read {
+            Ok(Some(_)) if view.key.group.is_cell() => streak.record_decided(),
+            Ok(None) if view.key.group.is_cell() => streak.record_empty(),
+            _ => {}
+        }
+
+        match read {
             Ok(Some(record)) => return Ok(Break(record)),
             Ok(None) => {
                 return Ok(Continue(Locks {

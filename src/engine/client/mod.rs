@@ -16,6 +16,7 @@
 mod admission;
 mod cluster_level;
 mod contention;
+mod empty_streak;
 mod hedge;
 mod lookup;
 mod lookup_queues;
@@ -118,6 +119,7 @@ pub struct Client {
 
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
+    pub(crate) empty_streak: empty_streak::EmptyStreak,
 }
 
 impl Client {
@@ -155,6 +157,7 @@ impl Client {
             level: ClusterLevel::default(),
             metrics,
             type_checks: TypeChecks::default(),
+            empty_streak: Default::default(),
         });
 
         let subscriber = Subscriber {
@@ -452,6 +455,11 @@ impl Client {
     /// Returns whether any request waits for admission.
     pub(crate) fn has_backlog(&self) -> bool {
         self.admission.has_backlog()
+    }
+
+    /// Returns whether this node has many writes in flight, and keeps finding its cells empty.
+    pub(crate) fn is_busy_with_new_cells(&self) -> bool {
+        self.empty_streak.is_long() && self.admission.has_many_commands_in_flight()
     }
 
     /// Returns when a command of this node last got a response.

@@ -115,6 +115,41 @@ async fn empty_cell_costs_an_observer_one_more_round_trip_unless_it_is_online() 
     assert_eq!(when_new, when_online + 2 * DELAY);
 }
 
+/// Returns whether a decided cell takes a lease behind a burst of writes. Before the burst, the
+/// observer has initialized the cells of `earlier`, of which only 0 was decided.
+async fn takes_lease_behind(writes: u32, earlier: impl Iterator<Item = u32>) -> bool {
+    let (cluster, observer) = with_decided_cell().await;
+    initialize(cluster.voter(0), 100).await.unwrap();
+    for number in earlier {
+        initialize(&observer, number).await.unwrap();
+    }
+    sleep(ms(5_000)).await;
+
+    let before = observer.status().metrics.proposals;
+    let open = |number| Once::<u32>::writer(&observer, format!("written {number}"));
+    let cells: Vec<_> = (0..writes).map(open).collect();
+    let (written, initialized) = tokio::join!(
+        try_join_all(cells.iter().map(|cell| cell.write(1))),
+        async {
+            sleep(DELAY).await;
+            initialize(&observer, 100).await
+        }
+    );
+    written.unwrap();
+    initialized.unwrap();
+
+    observer.status().metrics.proposals - before > u64::from(writes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_skips_its_read_only_if_busy_after_many_empty_cells() {
+    assert!(takes_lease_behind(1_000, 1..20).await);
+
+    assert!(!takes_lease_behind(10, 1..20).await);
+    assert!(!takes_lease_behind(1_000, 1..10).await);
+    assert!(!takes_lease_behind(1_000, (1..20).chain([0])).await);
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_initializer_keeps_its_own_lease_and_no_other() {
     let cluster = Cluster::start(3).await.unwrap();

@@ -464,6 +464,11 @@ impl Admission {
         lock(&self.state).scheduler.queued() > 0
     }
 
+    /// Returns whether the commands in flight would fill the smallest window.
+    pub(super) fn has_many_commands_in_flight(&self) -> bool {
+        lock(&self.state).scheduler.in_flight(Lane::Commit) >= window::MIN as usize
+    }
+
     /// Returns whether a request waits for admission in a lane that still gets responses.
     pub(super) fn has_moving_backlog(&self) -> bool {
         !lock(&self.state)

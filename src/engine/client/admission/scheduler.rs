@@ -107,6 +107,10 @@ impl<T> Scheduler<T> {
         self.queued
     }
 
+    pub(super) fn in_flight(&self, lane: Lane) -> usize {
+        self.lanes[lane as usize].in_flight
+    }
+
     pub(super) fn window(&self) -> usize {
         self.window.size()
     }

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 const INITIAL: f32 = 128.0;
 
 /// Every node keeps at least this window, so a busy node cannot starve the others.
-const MIN: f32 = 16.0;
+pub(super) const MIN: f32 = 16.0;
 const MAX: f32 = 8_192.0;
 
 /// The bytes of a value that count as one more command.
