@@ -6,14 +6,12 @@ use std::io;
 #[cfg(target_os = "linux")]
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::disk::{Disk, DiskFile};
 use super::error::OpenError;
+use super::held_file::HeldFile;
 use super::permissions;
-
-use crate::sync::lock;
 
 const LOCK: &str = "lock";
 const LOG_DIR: &str = "log";
@@ -42,9 +40,8 @@ pub(crate) fn forbid_fsync_on_this_thread() {
 /// file, so the OS releases it however the process dies.
 pub(crate) struct DataDir {
     dir: PathBuf,
-    lock: Mutex<Option<File>>,
-    /// Identifies the file that was at the path of the lock when this directory was opened.
-    lock_id: Option<FileId>,
+    lock: HeldFile,
+    opened_dir: HeldFile,
     /// Whether the voter refuses to bootstrap a cluster in an empty directory.
     is_guarded: bool,
     is_closed: AtomicBool,
@@ -115,8 +112,8 @@ impl DataDir {
     fn new(dir: &Path, lock: Option<File>, has_log_dir: bool) -> Self {
         Self {
             dir: dir.to_owned(),
-            lock: Mutex::new(lock),
-            lock_id: file_id(&dir.join(LOCK)).ok(),
+            lock: HeldFile::new(dir.join(LOCK), lock),
+            opened_dir: HeldFile::new(dir.to_owned(), File::open(dir).ok()),
             is_guarded: false,
             is_closed: AtomicBool::new(false),
             is_read_only: false,
@@ -137,38 +134,6 @@ impl DataDir {
         }
         self.check_in_place()
     }
-
-    /// Returns whether the locked file still exists under some name.
-    fn is_lock_linked(&self) -> bool {
-        let metadata = lock(&self.lock).as_ref().map(File::metadata);
-        metadata.is_some_and(|metadata| metadata.is_ok_and(|metadata| is_linked(&metadata)))
-    }
-}
-
-/// A device and an inode.
-type FileId = (u64, u64);
-
-#[cfg(unix)]
-fn file_id(path: &Path) -> io::Result<FileId> {
-    use std::os::unix::fs::MetadataExt;
-
-    let metadata = fs::metadata(path)?;
-    Ok((metadata.dev(), metadata.ino()))
-}
-
-#[cfg(not(unix))]
-fn file_id(_: &Path) -> io::Result<FileId> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
-#[cfg(unix)]
-fn is_linked(metadata: &fs::Metadata) -> bool {
-    std::os::unix::fs::MetadataExt::nlink(metadata) > 0
-}
-
-#[cfg(not(unix))]
-fn is_linked(_: &fs::Metadata) -> bool {
-    true
 }
 
 /// Converts the result of an attempt to lock `dir`.
@@ -236,21 +201,11 @@ impl Disk for DataDir {
     }
 
     fn check_in_place(&self) -> io::Result<()> {
-        let Some(lock_id) = self.lock_id else {
-            return Ok(());
-        };
-        let is_another_dir = match file_id(&self.dir.join(LOCK)) {
-            Ok(id) => id != lock_id,
-            Err(error) if error.kind() != io::ErrorKind::NotFound => false,
-            Err(_) if self.is_guarded => self.dir.is_dir(),
-            // A copy of the data may lack the lock. An empty directory does not count, because the
-            // restart could bootstrap a second cluster in it.
-            Err(_) => self.dir.join(LOG_DIR).is_dir(),
-        };
+        // A copy of the data may lack the lock. Without a guard, an empty directory does not count,
+        // because the restart could bootstrap a second cluster in it.
+        let is_worth_a_restart = || self.is_guarded || self.dir.join(LOG_DIR).is_dir();
 
-        // If the files were deleted instead, only this process still has their data, and it must
-        // keep running for as long as it can.
-        if is_another_dir && self.is_lock_linked() {
+        if self.lock.is_displaced() || (self.opened_dir.is_displaced() && is_worth_a_restart()) {
             return Err(io::Error::other(
                 "another directory has taken the place of the data directory; if you have moved \
                  the files, put them back. If a volume was mounted late, restart the voter, and let \
@@ -272,7 +227,8 @@ impl Disk for DataDir {
 
     fn close(&self) {
         self.is_closed.store(true, SeqCst);
-        lock(&self.lock).take();
+        self.lock.close();
+        self.opened_dir.close();
     }
 }
 
@@ -665,6 +621,44 @@ mod tests {
         for (name, exists) in [("identity", false), ("log/1", true)] {
             disk.open(name).unwrap();
             assert_eq!(dir.path().join(LOG_DIR).exists(), exists);
+        }
+    }
+
+    /// Returns whether a directory counts as displaced after `script` has run beside it.
+    #[cfg(target_os = "linux")]
+    fn is_displaced_by(script: &str, is_guarded: bool) -> bool {
+        let root = tempfile::tempdir().unwrap();
+        let disk = DataDir::open(&root.path().join("data")).unwrap();
+        let disk = disk.guarded(is_guarded);
+        disk.open("log/1").unwrap();
+
+        let mut shell = std::process::Command::new("sh");
+        let status = shell.args(["-ec", script]).current_dir(&root).status();
+        assert!(status.unwrap().success(), "{script}");
+
+        disk.check_in_place().is_err()
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn only_other_files_at_its_path_displace_a_dir() {
+        // What happens, and the result without and with a guard.
+        let cases = [
+            ("mv data own; cp -a own data", [true, true]),
+            ("mv data own; cp -a own data; rm data/lock", [true, true]),
+            ("rm data/lock; mv data own; cp -a own data", [true, true]),
+            ("mkdir own; mv data/* own; cp -a own/* data", [true, true]),
+            ("mv data own; mkdir data", [false, true]),
+            ("mv data own", [false, false]),
+            ("mv data own; ln -s own data", [false, false]),
+            ("mv data/lock data/lock.bak", [false, false]),
+            ("cp -al data copy; rm data/lock data/log/1", [false, false]),
+            ("cp -a data copy; rm -r data; mv copy data", [false, false]),
+        ];
+
+        for (script, expected) in cases {
+            let actual = [false, true].map(|is_guarded| is_displaced_by(script, is_guarded));
+            assert_eq!(actual, expected, "{script}");
         }
     }
 

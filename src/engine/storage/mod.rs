@@ -9,6 +9,7 @@ mod error;
 pub(crate) mod file_system;
 mod files;
 mod health;
+mod held_file;
 mod log;
 mod memory;
 mod overlay;

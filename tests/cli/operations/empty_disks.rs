@@ -172,6 +172,20 @@ fn idle_voter_stops_when_a_copy_without_a_lock_file_is_mounted_late() {
     cluster.lab.script("diff -r old-c data-c").expect(0);
 }
 
+#[apply(test_case!)]
+fn voter_whose_lock_file_was_deleted_stops_when_its_volume_is_mounted_late() {
+    let mut cluster = cluster_then("");
+    lose_disk(&mut cluster, 2);
+    cluster.serve(2);
+    until("c waits", || {
+        cluster.has_logged(2, "once members replace c")
+    });
+
+    cluster.lab.script("rm data-c/lock").expect(0);
+    mount_late(&cluster);
+    assert_stops_and_returns_with_its_disk(&mut cluster);
+}
+
 /// The voter runs until a flush fails, which leaves a file that keeps its restart from bootstrapping.
 #[apply(test_case!)]
 fn unguarded_voter_does_not_bootstrap_in_an_empty_directory_that_displaces_its_own() {
