@@ -748,7 +748,7 @@ where
     ///
     /// If this node knows the value, the call returns it without a message, even during an outage.
     /// An observer first reads the cell from a voter, and takes no lease if that finds the value.
-    /// It skips that read while it has many writes in flight and keeps finding its cells empty.
+    /// It skips that read while it has many writes in flight and has recently found a cell empty.
     /// Reservations are not reentrant: a second call waits for the caller's own reservation too.
     ///
     /// # The limit on reservations

@@ -250,12 +250,12 @@ async fn lock_as_first(
     }
 
     // An online view would have the value. If this read fails, the next step reports the error.
-    let streak = &network.client().empty_streak;
+    let recent_cells = &network.client().recent_cells;
     if !view.is_online()
         && !network.client().is_busy_with_new_cells()
         && let Ok(Some(record)) = read_cell_on_observer(slot).await
     {
-        streak.record_decided();
+        recent_cells.record_decided();
         return Ok(Break(record));
     }
 
@@ -270,8 +270,8 @@ async fn lock_as_first(
 
         let read = read_under(&lease, slot).await;
         match &read {
-            Ok(Some(_)) if view.key.group.is_cell() => streak.record_decided(),
-            Ok(None) if view.key.group.is_cell() => streak.record_empty(),
+            Ok(Some(_)) if view.key.group.is_cell() => recent_cells.record_decided(),
+            Ok(None) if view.key.group.is_cell() => recent_cells.record_empty(),
             _ => {}
         }
 

@@ -16,13 +16,13 @@
 mod admission;
 mod cluster_level;
 mod contention;
-mod empty_streak;
 mod hedge;
 mod lookup;
 mod lookup_queues;
 mod outage;
 mod own_writes;
 mod pending_loads;
+mod recent_cells;
 mod reload;
 mod response;
 mod subscriber;
@@ -119,7 +119,7 @@ pub struct Client {
 
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
-    pub(crate) empty_streak: empty_streak::EmptyStreak,
+    pub(crate) recent_cells: recent_cells::RecentCells,
 }
 
 impl Client {
@@ -157,7 +157,7 @@ impl Client {
             level: ClusterLevel::default(),
             metrics,
             type_checks: TypeChecks::default(),
-            empty_streak: Default::default(),
+            recent_cells: Default::default(),
         });
 
         let subscriber = Subscriber {
@@ -457,9 +457,9 @@ impl Client {
         self.admission.has_backlog()
     }
 
-    /// Returns whether this node has many writes in flight, and keeps finding its cells empty.
+    /// Returns whether this node has many writes in flight, and has recently found a cell empty.
     pub(crate) fn is_busy_with_new_cells(&self) -> bool {
-        self.empty_streak.is_long() && self.admission.has_many_commands_in_flight()
+        self.recent_cells.has_empty() && self.admission.has_many_commands_in_flight()
     }
 
     /// Returns when a command of this node last got a response.

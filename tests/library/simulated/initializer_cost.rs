@@ -116,10 +116,12 @@ async fn empty_cell_costs_an_observer_one_more_round_trip_unless_it_is_online() 
 }
 
 /// Returns whether a decided cell takes a lease behind a burst of writes. Before the burst, the
-/// observer has initialized the cells of `earlier`, of which only 0 was decided.
+/// observer has initialized the cells of `earlier`, which were decided if they are 100 or more.
 async fn takes_lease_behind(writes: u32, earlier: impl Iterator<Item = u32>) -> bool {
     let (cluster, observer) = with_decided_cell().await;
-    initialize(cluster.voter(0), 100).await.unwrap();
+    for number in 100..=120 {
+        initialize(cluster.voter(0), number).await.unwrap();
+    }
     for number in earlier {
         initialize(&observer, number).await.unwrap();
     }
@@ -132,7 +134,7 @@ async fn takes_lease_behind(writes: u32, earlier: impl Iterator<Item = u32>) -> 
         try_join_all(cells.iter().map(|cell| cell.write(1))),
         async {
             sleep(DELAY).await;
-            initialize(&observer, 100).await
+            initialize(&observer, 120).await
         }
     );
     written.unwrap();
@@ -142,12 +144,13 @@ async fn takes_lease_behind(writes: u32, earlier: impl Iterator<Item = u32>) -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn observer_skips_its_read_only_if_busy_after_many_empty_cells() {
+async fn observer_skips_its_read_only_if_busy_after_a_recent_empty_cell() {
     assert!(takes_lease_behind(1_000, 1..20).await);
+    assert!(takes_lease_behind(1_000, (1..2).chain(100..115)).await);
 
     assert!(!takes_lease_behind(10, 1..20).await);
-    assert!(!takes_lease_behind(1_000, 1..10).await);
-    assert!(!takes_lease_behind(1_000, (1..20).chain([0])).await);
+    assert!(!takes_lease_behind(1_000, 100..101).await);
+    assert!(!takes_lease_behind(1_000, (1..20).chain(100..116)).await);
 }
 
 #[tokio::test(start_paused = true)]
