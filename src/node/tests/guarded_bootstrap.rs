@@ -94,6 +94,22 @@ async fn partitioned_empty_voter_first_points_to_the_other_voters() {
         "{reason}"
     );
     assert!(before_restore.contains("a (") && before_restore.contains("b ("));
+    assert!(!before_restore.contains("c ("), "{reason}");
+}
+
+/// `once status` advises a restore only if it gets a name.
+#[cfg(feature = "cli")]
+#[tokio::test(start_paused = true)]
+async fn guarded_voter_reports_that_all_are_empty_only_once_it_reaches_them_all() {
+    let mut cluster = SimCluster::new(1);
+    cluster.start_as('a', "abc", Wait).await;
+    let asker = cluster.start('b', "abc").await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(asker.guarded_empty_voters().await, [""; 0]);
+
+    cluster.start('c', "abc").await;
+    sleep(Duration::from_secs(15)).await;
+    assert_eq!(asker.guarded_empty_voters().await, ["a"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -97,6 +97,7 @@ fn replacements(node: &Network) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn each_voter_in_turn_rejoins_after_a_minute() {
     let mut cluster = cluster_with("abc", Rejoin).await;
+    let total = |cluster: &SimCluster| cluster.nodes.values().map(replacements).sum::<u64>();
 
     for name in "abc".chars() {
         let started_at = Instant::now();
@@ -106,7 +107,7 @@ async fn each_voter_in_turn_rejoins_after_a_minute() {
         let error = cluster.error_of(name).await;
         assert!(error.contains("waits to rejoin"), "{error}");
         let leader = cluster.node(cluster.leader().await).clone();
-        let counted = replacements(&leader);
+        let (counted, counted_by_all) = (replacements(&leader), total(&cluster));
 
         cluster.wait_until_replaced(name).await;
         assert!(started_at.elapsed() >= MINUTE);
@@ -114,6 +115,7 @@ async fn each_voter_in_turn_rejoins_after_a_minute() {
 
         sleep(Duration::from_secs(5)).await;
         assert_eq!(replacements(&leader), counted + 1);
+        assert_eq!(total(&cluster), counted_by_all + 1);
     }
 }
 
@@ -356,8 +358,16 @@ async fn stuck_learner_does_not_delay_another_replacement() {
     }
 
     cluster.hold_copy('d').await;
-    cluster.wait_until_replaced('e').await;
-    assert!(!cluster.votes(cluster.node('d').node_id()).await);
+    let stuck = cluster.node('d').node_id();
+
+    // Neither adding nor promoting `e` may remove the learner of another name.
+    let leader = cluster.leader().await;
+    let mut status = raft(cluster.node(leader)).unwrap().status();
+    tokio::select! {
+        () = cluster.wait_until_replaced('e') => {}
+        _ = status.wait_for(|it| !it.members.nodes.contains_key(&stuck)) => panic!("d is removed"),
+    }
+    assert!(!cluster.votes(stuck).await);
 }
 
 #[tokio::test(start_paused = true)]

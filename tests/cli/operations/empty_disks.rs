@@ -252,6 +252,9 @@ fn empty_voter_rejoins_after_a_minute_while_writes_go_on() {
     until("the replacement is logged", || {
         (0..2).any(|at| cluster.has_logged(at, "replaced the lost disk of a voter"))
     });
+    let logs = [cluster.lab.lines("a.log"), cluster.lab.lines("b.log")].concat();
+    let waits = logs.iter().filter(|line| line.contains("waits to rejoin"));
+    assert!((1..10).contains(&waits.count()), "not at every step");
 
     // The new disk is needed for the quorum now.
     cluster.kill(0);
