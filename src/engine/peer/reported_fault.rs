@@ -92,5 +92,10 @@ mod tests {
         ] {
             assert_eq!(parse(refused), ReportedFault::RefusedDisk);
         }
+
+        for start in [CATCHING_UP, BEHIND] {
+            let report = format!("{start}: 5 log entries behind");
+            assert_eq!(ReportedFault::parse(&report), ReportedFault::CatchingUp);
+        }
     }
 }

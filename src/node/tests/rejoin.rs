@@ -211,6 +211,28 @@ async fn old_disk_that_returns_stays_although_the_learner_has_caught_up() {
     assert!(!cluster.votes(learner.node_id()).await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn learner_with_a_new_name_names_the_command_that_adds_voters() {
+    let mut cluster = cluster_with("abc", Rejoin).await;
+    let learner = cluster.start_as('d', "abd", Rejoin).await;
+    let delay = Duration::from_millis(200);
+    cluster.net.set_delay(delay, delay);
+
+    // The operator's command adds it, and is then interrupted.
+    let mut identity = learner.node.links.local.identity();
+    tokio::select! {
+        result = cluster.set_voters("abd") => panic!("{result:?}"),
+        _ = identity.wait_for(|identity| identity.network.is_some()) => {}
+    }
+    cluster.net.isolate(addr_of('d'));
+    sleep(MINUTE).await;
+    cluster.net.heal_all();
+    sleep(MINUTE).await;
+
+    let cause = learner.check_readiness().await.unwrap_err().to_string();
+    assert!(cause.contains("`once members set`"), "{cause}");
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Moment {
     LearnerAdded,
