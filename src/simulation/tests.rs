@@ -233,6 +233,14 @@ fn abandoned_requests_do_not_starve_replication_in_seed_247() {
     assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
+/// A voter runs for 10 ms of each second. Some requests of an observer succeed in those moments,
+/// while one of its handles keeps waiting.
+#[test]
+fn successful_requests_do_not_hide_an_outage_in_seed_312() {
+    let report = run(&Plan::from_seed(312).with_liveness());
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
 /// The reservations that share a session with a running initializer are released after the load.
 #[test]
 fn claims_recover_after_deferred_releases_in_seed_106() {

@@ -5,7 +5,8 @@
 //! - The quorum has *stalled*: a handle or a call has waited that long for a slot that is not
 //!   online, and nothing that needs a quorum has succeeded on this node meanwhile. A subscription
 //!   has a quorum as soon as enough voters are connected, so one that keeps crashing or pausing hides
-//!   the first sign although no read barrier ever passes.
+//!   the first sign although no read barrier ever passes. If one passes about once a second, a
+//!   handle can need several of them, so after a `LONG_WAIT` a shorter silence is enough.
 //!
 //! An ordinary election is shorter than the delay, and an overloaded node still gets responses, so
 //! neither is an outage. While nothing waits, no timer runs.
@@ -26,6 +27,13 @@ use crate::sync::lock;
 
 /// How long a sign must last. That outlasts an election at the default timing.
 pub(super) const OUTAGE_DELAY: Duration = Duration::from_secs(1);
+
+/// A handle that has waited this long needs only `SHORT_SILENCE` since the last success. Together,
+/// they leave time for a check and a lookup within the 3 s of P13.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
+/// A busy node in a healthy cluster gets responses more often, even while its handles wait.
+const SHORT_SILENCE: Duration = Duration::from_millis(500);
 
 /// How often a node checks for a stall while something may be waiting. A check can visit every view,
 /// so it does not follow each event.
@@ -172,9 +180,18 @@ impl Observation {
     /// being served never calls it.
     fn judge(self, oldest_wait: impl FnOnce() -> Option<Instant>, now: Instant) -> Verdict {
         let is_recent = |at: Instant| now < at + OUTAGE_DELAY;
-        if self.is_overloaded || self.last_success_at.is_some_and(is_recent) {
+        let has_succeeded_within = |time| self.last_success_at.is_some_and(|at| now < at + time);
+        if self.is_overloaded || has_succeeded_within(SHORT_SILENCE) {
             return Verdict::TooEarly;
         }
+
+        if has_succeeded_within(OUTAGE_DELAY) {
+            return match oldest_wait() {
+                Some(since) if now >= since + LONG_WAIT => Verdict::Stalled,
+                _ => Verdict::TooEarly,
+            };
+        }
+
         if self.has_overdue_call {
             return Verdict::Stalled;
         }
@@ -208,6 +225,23 @@ mod tests {
     }
 
     #[test]
+    fn occasional_success_does_not_hide_a_long_wait() {
+        let since = Instant::now();
+        let after = |waited, silence| {
+            let observation = Observation {
+                last_success_at: Some(since + waited - silence),
+                has_overdue_call: true,
+                ..QUIET
+            };
+            observation.judge(|| Some(since), since + waited)
+        };
+
+        assert_eq!(after(LONG_WAIT, SHORT_SILENCE), Verdict::Stalled);
+        assert_eq!(after(OUTAGE_DELAY, SHORT_SILENCE), Verdict::TooEarly);
+        assert_eq!(after(LONG_WAIT, SHORT_SILENCE / 2), Verdict::TooEarly);
+    }
+
+    #[test]
     fn node_that_is_being_served_has_no_stall_and_visits_no_view() {
         let now = Instant::now();
         let judge = |observation: Observation, now| observation.judge(|| unreachable!(), now);
@@ -225,7 +259,7 @@ mod tests {
         };
 
         assert_eq!(judge(overloaded, now), Verdict::TooEarly);
-        assert_eq!(judge(served, now + OUTAGE_DELAY / 2), Verdict::TooEarly);
+        assert_eq!(judge(served, now + SHORT_SILENCE / 2), Verdict::TooEarly);
         assert_eq!(judge(served, now + OUTAGE_DELAY), Verdict::Stalled);
     }
 }
