@@ -212,6 +212,10 @@ impl World {
         self.net.isolate(holder_addr);
         self.sleep(Duration::from_secs(20)).await;
         self.heal_links();
+
+        // An observer that has crashed meanwhile has freed its port. If the next fault started a
+        // new one there, the cleanup of the old process would cut it off for good.
+        self.reap_crashed();
     }
 
     /// Starts a random subset of the voters that are down. Returns whether any were down.

@@ -226,6 +226,13 @@ fn lost_disk_is_replaced_before_the_cluster_grows_in_seed_756() {
     assert!(report.violations.is_empty(), "{}", describe(&report));
 }
 
+/// An observer crashes while a holder is cut off, and the next one gets its port.
+#[test]
+fn observer_on_the_port_of_a_crashed_one_converges_in_seed_378() {
+    let report = run(&Plan::from_seed(378).with_reservations());
+    assert!(report.violations.is_empty(), "{}", describe(&report));
+}
+
 /// An election begins with a burst on the slowest link, whose requests then wait in their streams.
 #[test]
 fn abandoned_requests_do_not_starve_replication_in_seed_247() {
