@@ -2,14 +2,15 @@
 //! voters instead (`lookup` and `reload`). Such an *outage* has two signs:
 //!
 //! - The subscription has had no quorum for `OUTAGE_DELAY`.
-//! - The quorum has *stalled*: a handle or a call has waited that long for a slot that is not
-//!   online, and nothing that needs a quorum has succeeded on this node meanwhile. A subscription
-//!   has a quorum as soon as enough voters are connected, so one that keeps crashing or pausing hides
-//!   the first sign although no read barrier ever passes. If one passes about once a second, a
-//!   handle can need several of them, so after a `LONG_WAIT` a shorter silence is enough.
+//! - The quorum has *stalled*: a handle or a call has waited for `STALL_DELAY` for a slot that is
+//!   not online, and nothing that needs a quorum has succeeded on this node meanwhile. A
+//!   subscription has a quorum as soon as enough voters are connected, so one that keeps crashing
+//!   or pausing hides the first sign although no read barrier ever passes. It can also let a
+//!   request through about once a second, while a slot needs several. After a `LONG_WAIT`, such
+//!   *sporadic* successes therefore no longer count.
 //!
-//! An ordinary election is shorter than the delay, and an overloaded node still gets responses, so
-//! neither is an outage. While nothing waits, no timer runs.
+//! An ordinary election and a read on slow links are shorter than the delays, and an overloaded
+//! node still gets responses, so none of them is an outage. While nothing waits, no timer runs.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -25,15 +26,20 @@ use crate::engine::node_state::State;
 use crate::executor::sleep;
 use crate::sync::lock;
 
-/// How long a sign must last. That outlasts an election at the default timing.
+/// How long the subscription must lack a quorum. That outlasts an election at the default timing.
 pub(super) const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 
-/// A handle that has waited this long needs only `SHORT_SILENCE` since the last success. Together,
-/// they leave time for a check and a lookup within the 3 s of P13.
-const LONG_WAIT: Duration = Duration::from_secs(2);
+/// How long a slot must wait without any success. That outlasts a read on the slowest supported
+/// links, which takes three round trips of 400 ms: to a follower, to the leader and to its quorum.
+const STALL_DELAY: Duration = Duration::from_millis(1_300);
 
-/// A busy node in a healthy cluster gets responses more often, even while its handles wait.
-const SHORT_SILENCE: Duration = Duration::from_millis(500);
+/// How long a slot must wait beside sporadic successes. That outlasts two such reads, because a new
+/// handle first waits for the read in flight, and leaves time for a check within the 3 s of P13.
+const LONG_WAIT: Duration = Duration::from_millis(2_500);
+
+/// Successes are sporadic until they have continued for this long without a gap of this length. A
+/// busy node in a healthy cluster has no such gaps, even while its handles wait.
+const SPORADIC_GAP: Duration = Duration::from_millis(500);
 
 /// How often a node checks for a stall while something may be waiting. A check can visit every view,
 /// so it does not follow each event.
@@ -43,10 +49,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct Outage {
     is_ongoing: watch::Sender<bool>,
-    /// When something that needs a quorum last succeeded.
-    last_success_at: Mutex<Option<Instant>>,
-    /// The number of calls that have waited for `OUTAGE_DELAY`.
+    /// The latest successes of requests that need a quorum.
+    streak: Mutex<Option<Streak>>,
+    /// The number of calls that have waited for `STALL_DELAY`.
     overdue_calls: AtomicUsize,
+    /// The number of calls that have waited for `LONG_WAIT`.
+    long_overdue_calls: AtomicUsize,
     /// Notified when something begins to wait, which resumes the checks.
     has_waiter: Notify,
 }
@@ -68,7 +76,8 @@ impl Outage {
 
     /// Records a response that only a quorum can give.
     pub(super) fn record_success(&self) {
-        *lock(&self.last_success_at) = Some(Instant::now());
+        let mut streak = lock(&self.streak);
+        *streak = Some(Streak::after_success(*streak, Instant::now()));
     }
 
     /// Resumes the checks, because a view may have begun to wait for its subscription.
@@ -79,20 +88,50 @@ impl Outage {
     /// Counts a call as waiting for a slot, until this future is dropped. A call that subscribes to
     /// its slot does not need this, because its view counts.
     pub(super) async fn count_call(&self) -> Infallible {
-        sleep(OUTAGE_DELAY).await;
-
-        self.overdue_calls.fetch_add(1, Ordering::Relaxed);
-        let _overdue = OverdueCall(self);
+        sleep(STALL_DELAY).await;
+        let _overdue = CountedCall::new(&self.overdue_calls);
         self.resume_checks();
+
+        sleep(LONG_WAIT - STALL_DELAY).await;
+        let _long_overdue = CountedCall::new(&self.long_overdue_calls);
         pending().await
     }
 }
 
-struct OverdueCall<'a>(&'a Outage);
+/// Adds one to a counter until it is dropped.
+struct CountedCall<'a>(&'a AtomicUsize);
 
-impl Drop for OverdueCall<'_> {
+impl<'a> CountedCall<'a> {
+    fn new(counter: &'a AtomicUsize) -> Self {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Self(counter)
+    }
+}
+
+impl Drop for CountedCall<'_> {
     fn drop(&mut self) {
-        self.0.overdue_calls.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Successes that followed each other within `SPORADIC_GAP`.
+#[derive(Clone, Copy)]
+struct Streak {
+    first_at: Instant,
+    last_at: Instant,
+}
+
+impl Streak {
+    fn after_success(previous: Option<Self>, now: Instant) -> Self {
+        let continued = previous.filter(|streak| now < streak.last_at + SPORADIC_GAP);
+        Self {
+            first_at: continued.map_or(now, |streak| streak.first_at),
+            last_at: now,
+        }
+    }
+
+    fn is_sporadic(self, now: Instant) -> bool {
+        self.last_at < self.first_at + SPORADIC_GAP || now >= self.last_at + SPORADIC_GAP
     }
 }
 
@@ -150,9 +189,10 @@ async fn wait_for_recovery(client: &Client) {
 fn check(client: &Client) -> Verdict {
     let outage = client.views.outage();
     let observation = Observation {
-        last_success_at: *lock(&outage.last_success_at),
+        streak: *lock(&outage.streak),
         is_overloaded: client.admission.has_moving_backlog(),
         has_overdue_call: outage.overdue_calls.load(Ordering::Relaxed) > 0,
+        has_long_overdue_call: outage.long_overdue_calls.load(Ordering::Relaxed) > 0,
     };
     observation.judge(|| client.views.oldest_wait(), Instant::now())
 }
@@ -160,11 +200,12 @@ fn check(client: &Client) -> Verdict {
 /// What shows whether the quorum has stalled, apart from the views.
 #[derive(Clone, Copy)]
 struct Observation {
-    last_success_at: Option<Instant>,
+    streak: Option<Streak>,
     /// Whether requests wait for admission although they are being served. Stale reads can do that
     /// without any response from a quorum.
     is_overloaded: bool,
     has_overdue_call: bool,
+    has_long_overdue_call: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -177,29 +218,25 @@ enum Verdict {
 
 impl Observation {
     /// Judges whether the quorum has stalled. `oldest_wait` visits every view, so a node that is
-    /// being served never calls it.
+    /// being served steadily never calls it.
     fn judge(self, oldest_wait: impl FnOnce() -> Option<Instant>, now: Instant) -> Verdict {
-        let is_recent = |at: Instant| now < at + OUTAGE_DELAY;
-        let has_succeeded_within = |time| self.last_success_at.is_some_and(|at| now < at + time);
-        if self.is_overloaded || has_succeeded_within(SHORT_SILENCE) {
+        let recent = (self.streak).filter(|streak| now < streak.last_at + STALL_DELAY);
+        if self.is_overloaded || recent.is_some_and(|streak| !streak.is_sporadic(now)) {
             return Verdict::TooEarly;
         }
 
-        if has_succeeded_within(OUTAGE_DELAY) {
-            return match oldest_wait() {
-                Some(since) if now >= since + LONG_WAIT => Verdict::Stalled,
-                _ => Verdict::TooEarly,
-            };
-        }
-
-        if self.has_overdue_call {
+        let (wait_max, has_call_waited_longer) = match recent {
+            Some(_) => (LONG_WAIT, self.has_long_overdue_call),
+            None => (STALL_DELAY, self.has_overdue_call),
+        };
+        if has_call_waited_longer {
             return Verdict::Stalled;
         }
 
         match oldest_wait() {
-            None => Verdict::NothingWaits,
-            Some(since) if is_recent(since) => Verdict::TooEarly,
-            Some(_) => Verdict::Stalled,
+            Some(since) if now >= since + wait_max => Verdict::Stalled,
+            None if !self.has_overdue_call => Verdict::NothingWaits,
+            _ => Verdict::TooEarly,
         }
     }
 }
@@ -209,44 +246,70 @@ mod tests {
     use super::*;
 
     const QUIET: Observation = Observation {
-        last_success_at: None,
+        streak: None,
         is_overloaded: false,
         has_overdue_call: false,
+        has_long_overdue_call: false,
     };
+
+    /// Returns the streak after a success every `interval`, from `start` up to `end`.
+    fn successes(start: Instant, end: Instant, interval: Duration) -> Option<Streak> {
+        let times = (0..).map(|n| start + n * interval);
+        times
+            .take_while(|at| *at <= end)
+            .fold(None, |streak, at| Some(Streak::after_success(streak, at)))
+    }
 
     #[test]
     fn view_must_wait_for_the_whole_delay() {
         let since = Instant::now();
         let after = |elapsed| QUIET.judge(|| Some(since), since + elapsed);
 
-        assert_eq!(after(OUTAGE_DELAY / 2), Verdict::TooEarly);
-        assert_eq!(after(OUTAGE_DELAY), Verdict::Stalled);
+        assert_eq!(after(Duration::from_millis(3 * 400)), Verdict::TooEarly);
+        assert_eq!(after(STALL_DELAY), Verdict::Stalled);
         assert_eq!(QUIET.judge(|| None, since), Verdict::NothingWaits);
     }
 
     #[test]
-    fn occasional_success_does_not_hide_a_long_wait() {
+    fn sporadic_successes_hide_only_a_short_wait() {
         let since = Instant::now();
-        let after = |waited, silence| {
+
+        for interval in [500, 800, 1_200].map(Duration::from_millis) {
+            let after = |waited| {
+                let streak = successes(since, since + waited, interval);
+                Observation { streak, ..QUIET }.judge(|| Some(since), since + waited)
+            };
+            assert_eq!(after(Duration::from_millis(6 * 400)), Verdict::TooEarly);
+            assert_eq!(after(LONG_WAIT), Verdict::Stalled);
+        }
+    }
+
+    #[test]
+    fn sporadic_successes_hide_only_a_short_call() {
+        let now = Instant::now();
+        let judge = |has_overdue_call, has_long_overdue_call| {
             let observation = Observation {
-                last_success_at: Some(since + waited - silence),
-                has_overdue_call: true,
+                streak: Some(Streak::after_success(None, now)),
+                has_overdue_call,
+                has_long_overdue_call,
                 ..QUIET
             };
-            observation.judge(|| Some(since), since + waited)
+            observation.judge(|| None, now)
         };
 
-        assert_eq!(after(LONG_WAIT, SHORT_SILENCE), Verdict::Stalled);
-        assert_eq!(after(OUTAGE_DELAY, SHORT_SILENCE), Verdict::TooEarly);
-        assert_eq!(after(LONG_WAIT, SHORT_SILENCE / 2), Verdict::TooEarly);
+        assert_eq!(judge(false, false), Verdict::NothingWaits);
+        assert_eq!(judge(true, false), Verdict::TooEarly);
+        assert_eq!(judge(true, true), Verdict::Stalled);
     }
 
     #[test]
     fn node_that_is_being_served_has_no_stall_and_visits_no_view() {
-        let now = Instant::now();
+        let start = Instant::now();
+        let now = start + LONG_WAIT;
         let judge = |observation: Observation, now| observation.judge(|| unreachable!(), now);
         let overdue = Observation {
             has_overdue_call: true,
+            has_long_overdue_call: true,
             ..QUIET
         };
         let overloaded = Observation {
@@ -254,12 +317,12 @@ mod tests {
             ..overdue
         };
         let served = Observation {
-            last_success_at: Some(now),
+            streak: successes(start, now, SPORADIC_GAP / 2),
             ..overdue
         };
 
         assert_eq!(judge(overloaded, now), Verdict::TooEarly);
-        assert_eq!(judge(served, now + SHORT_SILENCE / 2), Verdict::TooEarly);
-        assert_eq!(judge(served, now + OUTAGE_DELAY), Verdict::Stalled);
+        assert_eq!(judge(served, now + SPORADIC_GAP / 2), Verdict::TooEarly);
+        assert_eq!(judge(served, now + SPORADIC_GAP), Verdict::Stalled);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use raft_once::testing::{Cluster, SimNet};
 use raft_once::{Limits, Network, Once};
@@ -138,4 +139,32 @@ async fn observer_that_joins_a_healthy_cluster_sends_no_request_for_a_cell() {
         cluster.net().counts().delivered - before
     };
     assert_requests_per_cell(joining(CELLS).await, joining(1).await, 0);
+}
+
+/// Each step of a read takes the longest supported round trip, so the responses are more than a
+/// second apart, and a handle waits for two of them.
+#[tokio::test(start_paused = true)]
+async fn healthy_cluster_on_the_slowest_links_gets_no_lookups() {
+    const LATENCY: Duration = Duration::from_millis(200);
+
+    let cluster = Cluster::start(3).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    let nodes = || cluster.voters().iter().chain([&observer]);
+    for from in nodes().map(Network::local_addr) {
+        for to in nodes().map(Network::local_addr) {
+            cluster.net().set_latency(from, to, LATENCY);
+        }
+    }
+    decide_cells(&cluster).await;
+    sleep(PHASE).await;
+
+    // Only a lookup gives a handle its value before it is online.
+    let reads = (0..CELLS).map(async |n| {
+        sleep(n as u32 * LATENCY).await;
+        let cell = Once::<u32>::reader(&observer, format!("cell {n}"));
+        cell.wait().await.unwrap();
+        let online = cell.when().online().now_or_never();
+        assert!(online.is_some(), "cell {n} was looked up");
+    });
+    join_all(reads).await;
 }
