@@ -67,6 +67,8 @@ struct ViewEntry {
     /// How many of those guards want updates.
     subscribers: usize,
     opening: Opening,
+    /// When the view was opened or last went offline, whichever is later.
+    waits_since: Instant,
     /// Whether the key has been handed to the `Subscriber`.
     is_subscribed: bool,
 }
@@ -161,11 +163,13 @@ impl Views {
             }
             view.queue_lookup();
 
+            let now = Instant::now();
             ViewEntry {
                 view,
                 ref_count: 0,
                 subscribers: 0,
-                opening: (Instant::now(), 0),
+                opening: (now, 0),
+                waits_since: now,
                 is_subscribed: false,
             }
         });
@@ -179,6 +183,7 @@ impl Views {
         if wants_updates && entry.subscribers == 0 {
             *openings += 1;
             entry.opening = (Instant::now(), *openings);
+            entry.waits_since = entry.opening.0;
             view.reset_subscription();
             self.context.outage.resume_checks();
             if !view.is_subscribed_only_if_awaited() {
@@ -350,8 +355,8 @@ impl Views {
         };
 
         let waiting = table.views.values().filter(is_waiting);
-        let opened_at = waiting.map(|entry| entry.opening.0).min()?;
-        Some(opened_at).max(table.waits_count_from)
+        let since = waiting.map(|entry| entry.waits_since).min()?;
+        Some(since).max(table.waits_count_from)
     }
 
     /// Makes [`oldest_wait`](Self::oldest_wait) ignore the time before `at`.
@@ -390,6 +395,15 @@ impl Views {
     }
 
     pub(super) fn set_all_offline(&self) {
+        // Only the views that were online begin to wait now. A voter that keeps losing its quorum
+        // cannot restart their wait again, because they stay offline until a read barrier passes.
+        let now = Instant::now();
+        for entry in self.table().views.values_mut() {
+            if entry.view.is_online() {
+                entry.waits_since = now;
+            }
+        }
+
         let mut was_any_online = false;
         self.for_each(|view| {
             if view.is_online() {
@@ -399,10 +413,7 @@ impl Views {
             }
         });
 
-        // These views have only now begun to wait. A voter that keeps losing its quorum cannot
-        // restart the wait again, because they stay offline until a read barrier passes.
         if was_any_online {
-            self.count_waits_from(Instant::now());
             self.context.outage.resume_checks();
         }
     }
@@ -411,6 +422,9 @@ impl Views {
     pub(super) fn apply_update(&self, update: &WatchUpdate) {
         if update.keys.iter().any(|key_update| key_update.is_current) {
             self.context.outage.record_success();
+            if update.is_full() {
+                self.context.outage.record_full_update();
+            }
         }
 
         for key_update in update.keys.iter() {

@@ -250,6 +250,60 @@ async fn observers_get_decided_values_while_the_quorum_flaps() {
     assert!(failures.is_empty(), "{failures:?}");
 }
 
+/// Writes get through in the flapper's short runs, so a new handle has to wait long. An observer that
+/// has subscribed to the dead voter takes its other handle offline in the middle of that wait.
+#[tokio::test(start_paused = true)]
+async fn handle_that_goes_offline_does_not_restart_the_wait_of_another() {
+    for (dead, flapper) in [(1, 2), (2, 1)] {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        let leader = cluster.leader().await;
+        let (dead, flapper) = ((leader + dead) % 3, (leader + flapper) % 3);
+        decide_all(cluster.voter(leader)).await;
+        cluster.net().set_delay(ms(2), ms(2));
+
+        let mut observers = Vec::new();
+        let mut online = Vec::new();
+        let mut writes = JoinSet::new();
+        for _ in 0..6 {
+            let observer = running_observer(&cluster).await;
+            let empty = Once::<u32>::reader(&observer, "empty");
+            empty.when().online().await;
+            online.push(empty);
+            observers.push(observer);
+        }
+        for (n, observer) in (1..).zip(&observers) {
+            for step in 0..50 {
+                let map = open_map(observer);
+                writes.spawn(async move {
+                    sleep(step * ms(100)).await;
+                    map.write(n * 1_000 + step, VALUE).await
+                });
+            }
+        }
+        sleep(ms(1_200)).await;
+
+        cluster.kill(dead);
+        let addr = cluster.voter(flapper).local_addr();
+        let pauses = async {
+            loop {
+                cluster.net().isolate(addr);
+                sleep(ms(1_200)).await;
+                cluster.net().rejoin(addr);
+                sleep(ms(10)).await;
+            }
+        };
+        let waits = join_all(observers.iter().map(async |observer| {
+            let cell = Call::Wait.cell(observer);
+            assert_eq!(timeout(VALUE_TIMEOUT, cell.wait()).await, Ok(Ok(&VALUE)));
+        }));
+        tokio::select! {
+            biased;
+            () = pauses => {}
+            _ = waits => {}
+        }
+    }
+}
+
 /// The key is decided after the reservation's first read, and the quorum begins to flap before its
 /// acquisition arrives. Such a call has not subscribed to its key.
 #[tokio::test(start_paused = true)]
