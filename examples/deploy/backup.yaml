@@ -56,7 +56,8 @@ spec:
               #   upload sealed "$backup"
 
               mv next "$backup"
-              ls -r orders-[0-9]*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
+              # The pattern matches only the names above, and spares a file that you have named.
+              ls -r orders-[0-9]???????-[0-9]?????.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
             resources: {requests: {memory: 128Mi}, limits: {memory: 1Gi}}
             securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
             env:

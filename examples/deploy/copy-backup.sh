@@ -50,7 +50,7 @@ if [ "${1:-}" = --voter ]; then
         cat /volume/copy' > "$backup.partial"
 else
     start_pod $name-backups
-    backups=$(kubectl exec $pod -- sh -c "cd /volume && ls $name-[0-9]*.backup")
+    backups=$(kubectl exec $pod -- sh -c "cd /volume && ls $name-[0-9]???????-[0-9]?????.backup")
     echo "$backups" >&2
 
     backup=${1:-$(echo "$backups" | tail -n 1)}

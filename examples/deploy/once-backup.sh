@@ -19,7 +19,8 @@ backup=once-$(date -u +%Y%m%d-%H%M%S).backup
 #   upload sealed "$backup"
 
 mv next "$backup"
-ls -r once-[0-9]*.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
+# The pattern matches only the names above, and spares a file that you have named.
+ls -r once-[0-9]???????-[0-9]?????.backup | tail -n "+$((KEEP + 1))" | xargs rm -f
 
 # node_exporter reports the time of this file, which the alerting rule reads.
 touch "$TEXTFILES/once-backup.prom"

@@ -39,6 +39,14 @@ fn run_cron_job_with_upload(voter: &Voter, upload: &str) -> Finished {
     voter.lab.script(&script)
 }
 
+fn add_older_backups(voter: &Voter, days: u32) {
+    fs::create_dir_all(voter.lab.path("backups")).unwrap();
+    for day in 1..=days {
+        let name = format!("backups/orders-2001010{day}-030000.backup");
+        fs::write(voter.lab.path(&name), "").unwrap();
+    }
+}
+
 fn files(voter: &Voter) -> Vec<String> {
     let listed = voter.lab.script("ls backups").expect(0);
     listed.lines().map(Into::into).collect()
@@ -47,9 +55,7 @@ fn files(voter: &Voter) -> Vec<String> {
 #[apply(test_case!)]
 fn cron_job_keeps_seven_backups_and_removes_none_when_it_fails() {
     let voter = Voter::start(":", "");
-    let older =
-        "mkdir backups; for day in $(seq 7); do : > backups/orders-2001010$day.backup; done";
-    voter.lab.script(older).expect(0);
+    add_older_backups(&voter, 7);
     let before = files(&voter);
 
     // A run that was killed has left this.
@@ -68,10 +74,10 @@ fn cron_job_keeps_seven_backups_and_removes_none_when_it_fails() {
 #[apply(test_case!)]
 fn failed_uploads_and_files_of_the_user_displace_no_backup() {
     let voter = Voter::start(":", "");
-    let older =
-        "mkdir backups; for day in $(seq 6); do : > backups/orders-2001010$day.backup; done";
-    voter.lab.script(older).expect(0);
-    fs::write(voter.lab.path("backups/orders-by-hand.backup"), "").unwrap();
+    add_older_backups(&voter, 6);
+    for name in ["by-hand", "0.1.7", "20010101-before", "3.0-upgrade"] {
+        fs::write(voter.lab.path(&format!("backups/orders-{name}.backup")), "").unwrap();
+    }
     let before = files(&voter);
 
     for _ in 0..2 {
@@ -81,9 +87,9 @@ fn failed_uploads_and_files_of_the_user_displace_no_backup() {
     assert_eq!(files(&voter)[1..], before);
 
     run_cron_job_with_upload(&voter, "once inspect next").expect(0);
-    let mut after = files(&voter);
-    after.remove(6);
-    assert_eq!(after, before);
+    let (kept, added): (Vec<_>, Vec<_>) =
+        (files(&voter).into_iter()).partition(|file| before.contains(file));
+    assert_eq!((kept, added.len()), (before, 1));
 }
 
 #[apply(test_case!)]

@@ -245,7 +245,8 @@ fn timer_keeps_seven_backups_and_records_only_a_success() {
     assert!(has_succeeded());
 
     // The first backup becomes seven old ones.
-    let age = "mv *.backup first; for day in $(seq 7); do cp first once-2001010$day.backup; done";
+    let age =
+        "mv *.backup first; for day in $(seq 7); do cp first once-2001010$day-030000.backup; done";
     in_backups(&format!("{age}; rm first {SUCCESS_FILE}")).expect(0);
     hosts.on("a", BACK_UP_NOW).expect(0);
     until("the timer has taken a backup", || {
@@ -255,7 +256,7 @@ fn timer_keeps_seven_backups_and_records_only_a_success() {
 
     let kept = in_backups("ls").expect(0);
     let names: Vec<&str> = kept.lines().collect();
-    assert_eq!((names.len(), names[0]), (7, "once-20010102.backup"));
+    assert_eq!((names.len(), names[0]), (7, "once-20010102-030000.backup"));
     in_backups(&format!("once inspect {}", names[6])).expect(0);
     let modes = in_backups(&format!("stat -c %a {} {SUCCESS_FILE}", names[6]));
     assert_eq!(modes.expect(0), "600\n644\n");
