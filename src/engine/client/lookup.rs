@@ -13,7 +13,7 @@
 //!
 //! - A lookup only ever adds a record to a view. A response without one is discarded, because the
 //!   voter may have missed the decision.
-//! - No queue exists outside an outage, so a healthy cluster gets no lookups.
+//! - No queue exists outside an outage, so a quorum that responds in time gets no lookups.
 //! - No lookup is sent while a configured voter is known to belong to another cluster, because only
 //!   a quorum shows which of the two is current.
 

@@ -25,7 +25,7 @@ pub(super) enum Urgency {
     Idle,
 }
 
-/// The queues of the voters that get lookups. There are none in a healthy cluster.
+/// The queues of the voters that get lookups. There are none outside an outage.
 #[derive(Default)]
 pub(super) struct LookupQueues(Mutex<BTreeMap<NodeId, QueuedKeys>>);
 

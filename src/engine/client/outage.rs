@@ -29,18 +29,24 @@ use crate::sync::lock;
 /// How long the subscription must lack a quorum. That outlasts an election at the default timing.
 pub(super) const OUTAGE_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a slot must wait without any success. That outlasts a read on the slowest supported
+/// How long a slot must wait without any success. That is the idle timeout of a link, after which
+/// the subscription leaves a dead voter anyway. It also outlasts a read on the slowest supported
 /// links, which takes three round trips of 400 ms: to a follower, to the leader and to its quorum.
-/// It is a multiple of `CHECK_INTERVAL`, because a handle that was online first loses 1.5 s to its
-/// link's idle timeout, and a further check would use up the 3 s of P13.
-const STALL_DELAY: Duration = Duration::from_millis(1_250);
+const STALL_DELAY: Duration = Duration::from_millis(1_500);
 
-/// How long a slot must wait beside sporadic successes. That outlasts two such reads, because a new
-/// handle first waits for the read in flight, and leaves time for a check within the 3 s of P13.
+/// How long a view counts as having waited when it goes offline. It may have missed a decision for
+/// the 1.5 s in which its link timed out, so the whole `STALL_DELAY` and a check would exceed the
+/// 3 s of P13.
+pub(super) const OFFLINE_HEAD_START: Duration = CHECK_INTERVAL;
+
+/// How long a slot must wait beside sporadic successes. That outlasts two of the slowest reads,
+/// because a new handle first waits for the read in flight. It leaves time for a check within the
+/// 3 s of P13.
 const LONG_WAIT: Duration = Duration::from_millis(2_500);
 
 /// Successes are sporadic until they have continued for this long without a gap of this length. A
-/// busy node in a healthy cluster has such gaps only on slow links.
+/// busy node in a healthy cluster has such gaps only on slow links, which it cannot tell from a
+/// voter that keeps pausing.
 const SPORADIC_GAP: Duration = Duration::from_millis(500);
 
 /// How often a node checks for a stall while something may be waiting. A check can visit every view,
@@ -53,8 +59,6 @@ pub(super) struct Outage {
     is_ongoing: watch::Sender<bool>,
     /// The latest successes of requests that need a quorum.
     streak: Mutex<Option<Streak>>,
-    /// When a read barrier last confirmed as many keys as fit into one update.
-    last_full_update_at: Mutex<Option<Instant>>,
     /// The number of calls that have waited for `STALL_DELAY`.
     overdue_calls: AtomicUsize,
     /// The number of calls that have waited for `LONG_WAIT`.
@@ -82,16 +86,6 @@ impl Outage {
     pub(super) fn record_success(&self) {
         let mut streak = lock(&self.streak);
         *streak = Some(Streak::after_success(*streak, Instant::now()));
-    }
-
-    /// Records that the subscription may have more keys to confirm. A voter confirms one update
-    /// after another, so on slow links the last handles of a burst wait long for a healthy quorum.
-    pub(super) fn record_full_update(&self) {
-        *lock(&self.last_full_update_at) = Some(Instant::now());
-    }
-
-    fn has_moving_backlog(&self) -> bool {
-        lock(&self.last_full_update_at).is_some_and(|at| at.elapsed() < STALL_DELAY)
     }
 
     /// Resumes the checks, because a view may have begun to wait for its subscription.
@@ -204,7 +198,7 @@ fn check(client: &Client) -> Verdict {
     let outage = client.views.outage();
     let observation = Observation {
         streak: *lock(&outage.streak),
-        is_overloaded: client.admission.has_moving_backlog() || outage.has_moving_backlog(),
+        is_overloaded: client.admission.has_moving_backlog(),
         has_overdue_call: outage.overdue_calls.load(Ordering::Relaxed) > 0,
         has_long_overdue_call: outage.long_overdue_calls.load(Ordering::Relaxed) > 0,
     };
@@ -215,8 +209,8 @@ fn check(client: &Client) -> Verdict {
 #[derive(Clone, Copy)]
 struct Observation {
     streak: Option<Streak>,
-    /// Whether requests wait for admission, or keys for the subscription, although they are being
-    /// served. Stale reads can do that without any response from a quorum.
+    /// Whether requests wait for admission although they are being served. Stale reads can do that
+    /// without any response from a quorum.
     is_overloaded: bool,
     has_overdue_call: bool,
     has_long_overdue_call: bool,

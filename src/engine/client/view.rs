@@ -209,7 +209,7 @@ impl View {
         self.queue_lookup();
     }
 
-    /// Queues a lookup at each voter that gets lookups, which none does in a healthy cluster.
+    /// Queues a lookup at each voter that gets lookups, which none does outside an outage.
     pub(super) fn queue_lookup(&self) {
         if self.needs_lookup() {
             self.context.lookups.push(&self.key, self.urgency());

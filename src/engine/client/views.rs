@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::lookup_queues::LookupQueues;
-use super::outage::Outage;
+use super::outage::{OFFLINE_HEAD_START, Outage};
 use super::own_writes::OwnWrites;
 use super::view::{View, ViewContext};
 use crate::engine::peer::Denied;
@@ -67,7 +67,7 @@ struct ViewEntry {
     /// How many of those guards want updates.
     subscribers: usize,
     opening: Opening,
-    /// When the view was opened or last went offline, whichever is later.
+    /// When the view began to wait: at its opening, or as it last went offline.
     waits_since: Instant,
     /// Whether the key has been handed to the `Subscriber`.
     is_subscribed: bool,
@@ -398,9 +398,10 @@ impl Views {
         // Only the views that were online begin to wait now. A voter that keeps losing its quorum
         // cannot restart their wait again, because they stay offline until a read barrier passes.
         let now = Instant::now();
+        let since = now.checked_sub(OFFLINE_HEAD_START).unwrap_or(now);
         for entry in self.table().views.values_mut() {
             if entry.view.is_online() {
-                entry.waits_since = now;
+                entry.waits_since = since;
             }
         }
 
@@ -422,9 +423,6 @@ impl Views {
     pub(super) fn apply_update(&self, update: &WatchUpdate) {
         if update.keys.iter().any(|key_update| key_update.is_current) {
             self.context.outage.record_success();
-            if update.is_full() {
-                self.context.outage.record_full_update();
-            }
         }
 
         for key_update in update.keys.iter() {

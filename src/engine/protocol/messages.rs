@@ -32,9 +32,6 @@ pub(crate) const HOPS_MAX: u8 = 2;
 /// The maximum number of keys in one frame of a watch stream.
 pub(crate) const FRAME_KEYS_MAX: usize = 256;
 
-/// No further key is added to a watch update once its values reach this size.
-pub(crate) const UPDATE_BYTES: usize = 1024 * 1024;
-
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Request {
     pub(crate) body: RequestBody,
@@ -290,15 +287,6 @@ pub(crate) struct WatchUpdate {
     /// The voters if they changed since the last update, otherwise empty.
     pub(crate) voters: AtMost<Member, VOTERS_MAX>,
     pub(crate) keys: AtMost<KeyUpdate, FRAME_KEYS_MAX>,
-}
-
-impl WatchUpdate {
-    /// Returns whether the voter had no room for a further key.
-    pub(crate) fn is_full(&self) -> bool {
-        let records = self.keys.iter().filter_map(|key| key.state.record.as_ref());
-        let bytes: usize = records.map(|record| record.proposal.value.len()).sum();
-        self.keys.len() == FRAME_KEYS_MAX || bytes >= UPDATE_BYTES
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

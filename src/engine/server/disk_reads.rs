@@ -8,9 +8,8 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::reads;
-use crate::engine::protocol::{
-    JobsQuery, KeyState, RequestBody, Response, StateQuery, TasksQuery, UPDATE_BYTES,
-};
+use super::watch::session::UPDATE_BYTES;
+use crate::engine::protocol::{JobsQuery, KeyState, RequestBody, Response, StateQuery, TasksQuery};
 use crate::engine::raft::BlockingPool;
 use crate::engine::state_machine::expiring::{self, DuePage, TimeBounds};
 use crate::engine::state_machine::{WatchKey, job, task};

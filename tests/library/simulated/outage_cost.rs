@@ -10,7 +10,7 @@ use raft_once::{Limits, Network, Once};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::support::simulated::{ms, voter, voter_list};
+use crate::support::simulated::{voter, voter_list};
 
 const OBSERVERS: u64 = 4;
 const CELLS: u64 = 50;
@@ -141,46 +141,30 @@ async fn observer_that_joins_a_healthy_cluster_sends_no_request_for_a_cell() {
     assert_requests_per_cell(joining(CELLS).await, joining(1).await, 0);
 }
 
-/// Opens a handle on each decided cell of an observer, one every `interval`, with `round_trip` on
-/// every link. Asserts that none is looked up.
-async fn assert_no_lookups(round_trip: Duration, cells: u32, interval: Duration, value: &str) {
-    let cluster = Cluster::start(3).await.unwrap();
-    let name = |n| format!("cell {n}");
-    for n in 0..cells {
-        let cell = Once::<String>::writer(cluster.voter(0), name(n));
-        cell.write(value.to_owned()).await.unwrap();
-    }
+/// Each step of a read takes the longest supported round trip, so the responses are more than a
+/// second apart, and a handle waits for two of them.
+#[tokio::test(start_paused = true)]
+async fn healthy_cluster_on_the_slowest_links_gets_no_lookups() {
+    const LATENCY: Duration = Duration::from_millis(200);
 
+    let cluster = Cluster::start(3).await.unwrap();
     let observer = cluster.observer().await.unwrap();
     let nodes = || cluster.voters().iter().chain([&observer]);
     for from in nodes().map(Network::local_addr) {
         for to in nodes().map(Network::local_addr) {
-            cluster.net().set_latency(from, to, round_trip / 2);
+            cluster.net().set_latency(from, to, LATENCY);
         }
     }
+    decide_cells(&cluster).await;
     sleep(PHASE).await;
 
     // Only a lookup gives a handle its value before it is online.
-    let reads = (0..cells).map(async |n| {
-        sleep(n * interval).await;
-        let cell = Once::<String>::reader(&observer, name(n));
+    let reads = (0..CELLS).map(async |n| {
+        sleep(n as u32 * LATENCY).await;
+        let cell = Once::<u32>::reader(&observer, format!("cell {n}"));
         cell.wait().await.unwrap();
-
         let online = cell.when().online().now_or_never();
         assert!(online.is_some(), "cell {n} was looked up");
     });
     join_all(reads).await;
-}
-
-/// The responses are more than a second apart, and a handle waits for two of them.
-#[tokio::test(start_paused = true)]
-async fn healthy_cluster_on_the_slowest_links_gets_no_lookups() {
-    assert_no_lookups(ms(400), 50, ms(200), "small").await;
-}
-
-/// The last handles wait for many updates, each of which is full of keys or of bytes.
-#[tokio::test(start_paused = true)]
-async fn burst_of_handles_across_regions_causes_no_lookups() {
-    assert_no_lookups(ms(300), 1_500, Duration::ZERO, "small").await;
-    assert_no_lookups(ms(300), 60, Duration::ZERO, &"large".repeat(20_000)).await;
 }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::registry::Feed;
 use crate::codec::AtMost;
-use crate::engine::protocol::{FRAME_KEYS_MAX, KeyUpdate, UPDATE_BYTES, WatchUpdate};
+use crate::engine::protocol::{FRAME_KEYS_MAX, KeyUpdate, WatchUpdate};
 use crate::engine::server::leader_contact::LeaderContact;
 use crate::engine::server::{QUORUM_TIMEOUT, STEP_TIMEOUT, Server, reads};
 use crate::engine::state_machine::WatchKey;
@@ -25,6 +25,9 @@ const CONFIRM_BACKOFF: Duration = Duration::from_millis(50);
 /// After this many consecutive read barriers that time out while applying, the session ends so that
 /// the subscriber moves to another voter.
 const APPLY_TIMEOUTS_MAX: u32 = 3;
+
+/// No further key is added to an update once its values reach this size.
+pub(crate) const UPDATE_BYTES: usize = 1024 * 1024;
 
 /// The subscriptions of one subscriber. Dropping the session removes them.
 pub(crate) struct WatchSession {
