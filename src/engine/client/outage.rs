@@ -9,8 +9,10 @@
 //!   request through about once a second, while a slot needs several. After a `LONG_WAIT`, such
 //!   *sporadic* successes therefore no longer count.
 //!
-//! An ordinary election and a read on slow links are shorter than the delays, and an overloaded
-//! node still gets responses, so none of them is an outage. While nothing waits, no timer runs.
+//! The delays outlast an ordinary election and a read with the longest supported round trips. An
+//! overloaded node still gets responses, and a long download counts as a success at each check. A
+//! slot that waits for several of these in a row can still cause a short outage, whose lookups were
+//! not needed. While nothing waits, no timer runs.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -82,7 +84,7 @@ impl Outage {
         let _ = is_ongoing.wait_for(|current| *current == expected).await;
     }
 
-    /// Records a response that only a quorum can give.
+    /// Records a response that only a quorum can give, or the progress of a slow download.
     pub(super) fn record_success(&self) {
         let mut streak = lock(&self.streak);
         *streak = Some(Streak::after_success(*streak, Instant::now()));
@@ -196,6 +198,13 @@ async fn wait_for_recovery(client: &Client) {
 
 fn check(client: &Client) -> Verdict {
     let outage = client.views.outage();
+
+    // What is arriving may be the awaited value, and lookups would fetch copies of it over the same
+    // link. Their own responses do not count.
+    if client.links.is_downloading() {
+        outage.record_success();
+    }
+
     let observation = Observation {
         streak: *lock(&outage.streak),
         is_overloaded: client.admission.has_moving_backlog(),

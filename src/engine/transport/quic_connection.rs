@@ -1,6 +1,7 @@
 //! The QUIC implementation of `Connection`.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
 use futures::future::BoxFuture;
@@ -10,6 +11,7 @@ use tokio_util::sync::DropGuard;
 use super::quic_stream::{
     QuicIncoming, QuicReceiver, QuicSender, closed_with_transport, to_closed,
 };
+use super::slow_frames::PartialFrames;
 use super::stream::{Incoming, WireReceiver, WireSender, WireStream};
 use super::{Allowance, Closed, Connection, PeerKey, TransportError};
 
@@ -26,6 +28,9 @@ pub(super) struct QuicConnection {
     remote_addr: Option<SocketAddr>,
     /// The code and reason of a local close, which QUIC does not report to the closing side.
     local_close: OnceLock<Closed>,
+    partial_frames: PartialFrames,
+    /// The number of packets received up to the last call of `is_downloading`.
+    received_packets: AtomicU64,
     /// Keeps the endpoint open, if this connection has one to itself.
     _own_endpoint: Option<DropGuard>,
 }
@@ -41,6 +46,8 @@ impl QuicConnection {
             connection: RwLock::new(Ok(Arc::new(connection))),
             remote_addr,
             local_close: OnceLock::new(),
+            partial_frames: PartialFrames::default(),
+            received_packets: AtomicU64::new(0),
             _own_endpoint: own_endpoint,
         }
     }
@@ -63,10 +70,16 @@ impl QuicConnection {
         self.prefer_local_reason(to_closed(err))
     }
 
-    async fn open_stream(&self) -> Result<(QuicSender, QuicReceiver), TransportError> {
+    async fn open_stream(
+        &self,
+        partial_frames: Option<PartialFrames>,
+    ) -> Result<(QuicSender, QuicReceiver), TransportError> {
         let opened = self.connection()?.open_bi().await;
         let (send, recv) = opened.map_err(|err| self.close_reason(err))?;
-        Ok((QuicSender::new(send), QuicReceiver::new(recv)))
+        Ok((
+            QuicSender::new(send),
+            QuicReceiver::new(recv, partial_frames),
+        ))
     }
 
     /// Sends a request on a new stream, and reads its reply.
@@ -74,9 +87,10 @@ impl QuicConnection {
         &self,
         frame: Vec<u8>,
         reply_bytes_max: usize,
+        partial_frames: Option<PartialFrames>,
     ) -> Result<Vec<u8>, TransportError> {
         // Dropping this future before the reply arrives resets the stream.
-        let (mut sender, mut receiver) = self.open_stream().await?;
+        let (mut sender, mut receiver) = self.open_stream(partial_frames).await?;
 
         let exchange = async {
             sender.send(frame).await?;
@@ -127,12 +141,20 @@ impl Connection for QuicConnection {
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        Box::pin(self.exchange(frame, reply_bytes_max))
+        Box::pin(self.exchange(frame, reply_bytes_max, None))
+    }
+
+    fn request_for_client(
+        &self,
+        frame: Vec<u8>,
+        reply_bytes_max: usize,
+    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
+        Box::pin(self.exchange(frame, reply_bytes_max, Some(self.partial_frames.clone())))
     }
 
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>> {
         Box::pin(async {
-            let (sender, receiver) = self.open_stream().await?;
+            let (sender, receiver) = self.open_stream(Some(self.partial_frames.clone())).await?;
             Ok(WireStream {
                 sender: WireSender::Quic(sender),
                 receiver: WireReceiver::Quic(receiver),
@@ -146,9 +168,19 @@ impl Connection for QuicConnection {
             let (send, recv) = accepted.map_err(|err| self.close_reason(err))?;
             Ok(Incoming::Quic(QuicIncoming {
                 sender: QuicSender::new(send),
-                receiver: QuicReceiver::new(recv),
+                receiver: QuicReceiver::new(recv, None),
             }))
         })
+    }
+
+    fn is_downloading(&self) -> bool {
+        let Ok(connection) = self.connection() else {
+            return false;
+        };
+
+        let received = connection.stats().udp_rx.datagrams;
+        let has_received = self.received_packets.swap(received, Ordering::Relaxed) != received;
+        has_received && self.partial_frames.is_any_slow()
     }
 
     fn set_allowance(&self, allowance: Allowance) {

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use futures::poll;
 use iroh::endpoint::{
@@ -10,6 +10,7 @@ use iroh::endpoint::{
 };
 
 use super::frame::{Frame, FrameReader, prefix};
+use super::slow_frames::{PartialFrame, PartialFrames};
 use super::{Budget, Closed, TransportError};
 
 /// The error code for resetting a stream. Receivers ignore its value.
@@ -88,13 +89,18 @@ impl Drop for QuicSender {
 pub(crate) struct QuicReceiver {
     recv: RecvStream,
     reader: FrameReader,
+    /// Where to list a frame whose rest has yet to arrive, if anywhere.
+    partial_frames: Option<PartialFrames>,
+    partial_frame: Option<PartialFrame>,
 }
 
 impl QuicReceiver {
-    pub(super) fn new(recv: RecvStream) -> Self {
+    pub(super) fn new(recv: RecvStream, partial_frames: Option<PartialFrames>) -> Self {
         Self {
             recv,
             reader: FrameReader::default(),
+            partial_frames,
+            partial_frame: None,
         }
     }
 
@@ -105,7 +111,13 @@ impl QuicReceiver {
         budget: Option<&Budget>,
     ) -> Poll<Result<Option<Frame>, TransportError>> {
         loop {
-            let read = ready!(self.recv.poll_read(cx, self.reader.unfilled()));
+            let Poll::Ready(read) = self.recv.poll_read(cx, self.reader.unfilled()) else {
+                if self.reader.is_mid_frame() && self.partial_frame.is_none() {
+                    self.partial_frame = self.partial_frames.as_ref().map(PartialFrames::add);
+                }
+                return Poll::Pending;
+            };
+
             let frame = match read.map_err(read_error)? {
                 0 if self.reader.is_mid_frame() => {
                     return Poll::Ready(Err(TransportError::Malformed("half a frame")));
@@ -115,6 +127,7 @@ impl QuicReceiver {
             };
 
             if frame.is_some() {
+                self.partial_frame = None;
                 return Poll::Ready(Ok(frame));
             }
         }

@@ -250,6 +250,33 @@ async fn observers_get_decided_values_while_the_quorum_flaps() {
     assert!(failures.is_empty(), "{failures:?}");
 }
 
+/// A slow download ends a stall, but that of a lookup must not, which would cancel the lookup.
+#[tokio::test(start_paused = true)]
+async fn slow_lookup_finishes_while_the_quorum_flaps() {
+    const TRANSFER_TIME: Duration = Duration::from_secs(2);
+
+    let mut cluster = Cluster::start(3).await.unwrap();
+    let leader = cluster.leader().await;
+    let (dead, flapper) = ((leader + 1) % 3, (leader + 2) % 3);
+    let value = vec![7_u8; 200_000];
+    let cell = Once::<Vec<u8>>::writer(cluster.voter(leader), "large");
+    cell.write(value.clone()).await.unwrap();
+    let observer = running_observer(&cluster).await;
+
+    cluster.net().set_bytes_per_ms(100);
+    set_latency(&cluster, cluster.voter(leader), flapper, ms(60));
+    cluster.kill(dead);
+
+    let cell = Once::<Vec<u8>>::reader(&observer, "large");
+    tokio::select! {
+        biased;
+        never = Flapping::Pauses(ms(350)).run(&mut cluster, flapper) => match never {},
+        found = timeout(VALUE_TIMEOUT + TRANSFER_TIME, cell.wait()) => {
+            assert!(found == Ok(Ok(&value)));
+        }
+    }
+}
+
 /// Writes get through in the flapper's short runs, so a new handle has to wait long. An observer that
 /// has subscribed to the dead voter takes its other handle offline in the middle of that wait.
 #[tokio::test(start_paused = true)]

@@ -168,3 +168,26 @@ async fn healthy_cluster_on_the_slowest_links_gets_no_lookups() {
     });
     join_all(reads).await;
 }
+
+/// Each update of the watch takes over three seconds. Lookups would fetch the same values again
+/// from every voter, over the same link.
+#[tokio::test(start_paused = true)]
+async fn long_download_from_a_healthy_cluster_causes_no_lookups() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let observer = cluster.observer().await.unwrap();
+    let value = vec![7_u8; 100_000];
+    for n in 0..CELLS {
+        let cell = Once::<Vec<u8>>::writer(cluster.voter(0), format!("cell {n}"));
+        cell.write(value.clone()).await.unwrap();
+    }
+    sleep(PHASE).await;
+    cluster.net().set_bytes_per_ms(300);
+
+    let reads = (0..CELLS).map(async |n| {
+        let cell = Once::<Vec<u8>>::reader(&observer, format!("cell {n}"));
+        assert_eq!(cell.wait().await, Ok(&value));
+        let online = cell.when().online().now_or_never();
+        assert!(online.is_some(), "cell {n} was looked up");
+    });
+    join_all(reads).await;
+}

@@ -17,6 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
@@ -153,6 +154,13 @@ pub(super) struct Link {
     pub(super) heartbeat_permits: Semaphore,
 }
 
+/// One of the methods with which a `Connection` sends a request.
+type SendRequest = for<'a> fn(
+    &'a (dyn Connection + 'static),
+    Vec<u8>,
+    usize,
+) -> BoxFuture<'a, Result<Vec<u8>, TransportError>>;
+
 impl Link {
     /// Returns whether both ends have joined the cluster. Until they have, the link carries only
     /// control requests and pings. An observer always counts as joined.
@@ -185,7 +193,25 @@ impl Link {
     pub(super) async fn request(
         &self,
         kind: u8,
+        frame: Vec<u8>,
+    ) -> Result<Vec<u8>, TransportError> {
+        self.exchange(kind, frame, Connection::request).await
+    }
+
+    /// Like `request`, but a slow reply counts as a download.
+    pub(super) async fn request_for_client(
+        &self,
+        frame: Vec<u8>,
+    ) -> Result<Vec<u8>, TransportError> {
+        self.exchange(kind::REQUEST, frame, Connection::request_for_client)
+            .await
+    }
+
+    async fn exchange(
+        &self,
+        kind: u8,
         mut frame: Vec<u8>,
+        send: SendRequest,
     ) -> Result<Vec<u8>, TransportError> {
         self.sync_tracker.append_trailer(&mut frame);
         frame.push(kind);
@@ -195,10 +221,7 @@ impl Link {
         } else {
             OBSERVER_REPLY_BYTES_MAX
         };
-        let mut reply = self
-            .connection
-            .request(frame, reply_bytes_max + SYNCED_BYTES)
-            .await?;
+        let mut reply = send(&*self.connection, frame, reply_bytes_max + SYNCED_BYTES).await?;
 
         self.sync_tracker.strip_trailer(&mut reply)?;
         Ok(reply)

@@ -236,6 +236,20 @@ impl Links {
         joined.map(|link| link.peer.id).collect()
     }
 
+    /// Returns whether a slow response arrives from any voter: see `Connection::is_downloading`.
+    pub(crate) fn is_downloading(&self) -> bool {
+        let links: Vec<_> = self
+            .table()
+            .values()
+            .filter(|link| link.peer.is_voter())
+            .cloned()
+            .collect();
+
+        // Ask each link, because it compares with its previous call.
+        let downloading = links.iter().filter(|link| link.connection.is_downloading());
+        downloading.count() > 0
+    }
+
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.table().contains_key(&node)
     }

@@ -191,6 +191,7 @@ impl SimConnection {
         &self,
         frame: Vec<u8>,
         reply_bytes_max: usize,
+        is_for_client: bool,
     ) -> Result<Vec<u8>, TransportError> {
         // The semaphore is never closed, so this fails only if the connection is.
         let _stream = tokio::select! {
@@ -205,7 +206,7 @@ impl SimConnection {
             let end = entry
                 .ok_or_else(|| TransportError::Closed(link_removed()))?
                 .end_mut(*side);
-            let (stream, reply_rx) = end.start_request()?;
+            let (stream, reply_rx) = end.start_request(is_for_client)?;
             let message = Message::Request { stream, frame };
             wire.send(&mut state, *link, side.other(), message);
             (stream, reply_rx)
@@ -245,7 +246,15 @@ impl Connection for SimConnection {
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        Box::pin(self.exchange(frame, reply_bytes_max))
+        Box::pin(self.exchange(frame, reply_bytes_max, false))
+    }
+
+    fn request_for_client(
+        &self,
+        frame: Vec<u8>,
+        reply_bytes_max: usize,
+    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
+        Box::pin(self.exchange(frame, reply_bytes_max, true))
     }
 
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>> {
@@ -279,6 +288,15 @@ impl Connection for SimConnection {
             };
             Ok(Incoming::Sim(incoming))
         })
+    }
+
+    fn is_downloading(&self) -> bool {
+        let Handle { wire, link, side } = &*self.handle;
+        let state = wire.lock();
+        state
+            .links
+            .get(link)
+            .is_some_and(|link| link.is_downloading(*side))
     }
 
     /// Does nothing: simulated peers are trusted, and have the same limits from the start.

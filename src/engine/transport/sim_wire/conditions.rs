@@ -45,7 +45,12 @@ impl Conditions {
         } else {
             rng.random_range(self.delay_min..=self.delay_max)
         };
+        delay + self.transfer_time(bytes)
+    }
+
+    /// Returns the part of a message's delay that lies between its first and its last byte.
+    pub(super) fn transfer_time(&self, bytes: usize) -> Duration {
         let bytes_per_ms = self.bytes_per_ms.unwrap_or(u64::MAX).max(1);
-        delay + Duration::from_millis(bytes as u64 / bytes_per_ms)
+        Duration::from_millis(bytes as u64 / bytes_per_ms)
     }
 }

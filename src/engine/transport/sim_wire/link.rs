@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
 
+use super::super::slow_frames::SLOW_FRAME_DELAY;
 use super::super::{Closed, TransportError};
 use super::reorder::{Piece, ReorderBuffer};
 
@@ -127,6 +129,14 @@ pub(crate) enum Inbound {
     },
 }
 
+/// A response of several packets that is on its way.
+struct Download {
+    /// When its first packet arrives. A wait in front of the bottleneck counts as part of the rest.
+    begins_at: Instant,
+    /// The request that it answers, unless it belongs to a long-lived stream.
+    request: Option<u64>,
+}
+
 type ReplyResult = Result<Vec<u8>, TransportError>;
 
 /// One end of a connection. Invariant: once `closed` is set it never changes, `inbox` is `None`,
@@ -141,6 +151,10 @@ pub(crate) struct End {
     inbox: Option<mpsc::UnboundedSender<Inbound>>,
     /// Outbound requests that await a reply.
     pub(crate) pending: BTreeMap<u64, oneshot::Sender<ReplyResult>>,
+    /// Those of `pending` that are for a client, and some that have ended.
+    client_requests: BTreeSet<u64>,
+    /// By the number of their message.
+    downloads: BTreeMap<u64, Download>,
     /// Inbound requests that the peer has canceled, and that this side may still try to reply to.
     pub(crate) abandoned: BTreeSet<u64>,
     /// Long-lived streams, including finished ones, whose pieces may still be in flight.
@@ -167,6 +181,8 @@ impl End {
             on_closed: Arc::default(),
             inbox: Some(inbox),
             pending: BTreeMap::new(),
+            client_requests: BTreeSet::new(),
+            downloads: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             reorder_buffers: BTreeMap::new(),
             last_stream_id: 0,
@@ -190,11 +206,33 @@ impl End {
     /// Registers an outbound request, and returns its stream ID and the receiver for its reply.
     pub(crate) fn start_request(
         &mut self,
+        is_for_client: bool,
     ) -> Result<(u64, oneshot::Receiver<ReplyResult>), TransportError> {
         let stream = self.next_stream()?;
         let (reply_tx, reply_rx) = oneshot::channel();
         self.pending.insert(stream, reply_tx);
+
+        if is_for_client {
+            self.client_requests
+                .retain(|it| self.pending.contains_key(it));
+            self.client_requests.insert(stream);
+        }
         Ok((stream, reply_rx))
+    }
+
+    /// Records that a response is on its way to this end, as the message with this `number`.
+    pub(super) fn start_download(&mut self, number: u64, message: &Message, begins_at: Instant) {
+        let request = match message {
+            Message::Reply { stream, .. } if !self.client_requests.contains(stream) => return,
+            Message::Reply { stream, .. } => Some(*stream),
+            _ => None,
+        };
+        self.downloads
+            .insert(number, Download { begins_at, request });
+    }
+
+    pub(super) fn finish_download(&mut self, number: u64) {
+        self.downloads.remove(&number);
     }
 
     /// Opens a long-lived stream from this end, which is on `side`.
@@ -292,6 +330,19 @@ impl Link {
 
     pub(crate) fn end(&self, side: Side) -> &End {
         &self.ends[side as usize]
+    }
+
+    /// Implements `Connection::is_downloading`. A message is delivered whole, so its packets are
+    /// taken to arrive steadily until then, except in a partition.
+    pub(crate) fn is_downloading(&self, side: Side) -> bool {
+        let end = self.end(side);
+        let is_slow = |download: &Download| {
+            let is_awaited = download
+                .request
+                .is_none_or(|it| end.pending.contains_key(&it));
+            is_awaited && download.begins_at.elapsed() >= SLOW_FRAME_DELAY
+        };
+        !self.is_partitioned && end.downloads.values().any(is_slow)
     }
 
     pub(crate) fn end_mut(&mut self, side: Side) -> &mut End {

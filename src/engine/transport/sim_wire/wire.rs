@@ -9,6 +9,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
 use super::super::{Closed, Connection, LinkConfig, PeerKey};
 use super::SimCounts;
@@ -213,6 +214,15 @@ impl Wire {
         let sender = link.end(to.other()).addr;
         let receiver = link.end(to).addr;
         let delay = delay + net.latency(sender, receiver);
+
+        if message.bytes() > PACKET_BYTES
+            && message.is_reply(to)
+            && let Some(link) = net.links.get_mut(&id)
+        {
+            let begins_at = Instant::now() + delay - net.conditions.transfer_time(message.bytes());
+            link.end_mut(to).start_download(number, &message, begins_at);
+        }
+
         let bottleneck = net.bottleneck.clone();
         let this = self.clone();
         spawn(async move {
@@ -382,6 +392,8 @@ impl Net {
             return;
         };
         let end = link.end_mut(to);
+        end.finish_download(number);
+
         if end.closed.is_some() {
             self.counts.dropped += 1;
         } else if is_cut {

@@ -15,6 +15,7 @@ use iroh::endpoint::presets;
 use iroh::{Endpoint, EndpointAddr, PublicKey, RelayMode, TransportAddr};
 
 use super::sim::SimNet;
+use super::slow_frames::SLOW_FRAME_DELAY;
 use super::*;
 
 const FRAME_MAX: usize = 1 << 20;
@@ -459,6 +460,68 @@ async fn connect_raw(to: &dyn Transport) -> (Endpoint, iroh::endpoint::Connectio
     let addr = EndpointAddr::from_parts(id, [TransportAddr::Ip(to.local_addr())]);
     let connection = endpoint.connect(addr, b"raft-once/1").await.unwrap();
     (endpoint, connection)
+}
+
+#[tokio::test]
+async fn only_a_partial_reply_for_a_client_is_a_download() {
+    let b = quic(2).await;
+    let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
+    let accepted = accepted.unwrap();
+
+    for is_for_client in [true, false] {
+        let reply = if is_for_client {
+            accepted.request_for_client(vec![1], FRAME_MAX)
+        } else {
+            accepted.request(vec![1], FRAME_MAX)
+        };
+        let responder = async {
+            let (mut send, _recv) = raw.accept_bi().await.unwrap();
+            send.write_all(&[100, 0, 0, 0]).await.unwrap();
+
+            // The first check may come too soon, and a check may come before its packet.
+            let mut was_downloading = false;
+            for _ in 0..10 {
+                send.write_all(&[7; 10]).await.unwrap();
+                tokio::time::sleep(SLOW_FRAME_DELAY / 2).await;
+                was_downloading |= accepted.is_downloading();
+            }
+            send.finish().unwrap();
+            was_downloading
+        };
+
+        let (reply, was_downloading) = tokio::join!(reply, responder);
+        assert_eq!(reply, Ok(vec![7; 100]));
+        assert_eq!(was_downloading, is_for_client);
+        assert!(!accepted.is_downloading());
+    }
+
+    endpoint.close().await;
+    b.close().await;
+}
+
+#[tokio::test]
+async fn silent_peer_is_no_download() {
+    let b = quic(2).await;
+    let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
+    let accepted = accepted.unwrap();
+
+    let responder = async {
+        let (mut send, _recv) = raw.accept_bi().await.unwrap();
+        send.write_all(&[100, 0, 0, 0, 7]).await.unwrap();
+        while !accepted.is_downloading() {
+            tokio::time::sleep(SLOW_FRAME_DELAY).await;
+        }
+
+        // Keep-alives arrive twice a second, so most of these calls follow no packet.
+        assert!((0..100).any(|_| !accepted.is_downloading()));
+    };
+    tokio::select! {
+        reply = accepted.request_for_client(vec![1], FRAME_MAX) => panic!("{reply:?}"),
+        () = responder => {}
+    }
+
+    endpoint.close().await;
+    b.close().await;
 }
 
 #[tokio::test]
