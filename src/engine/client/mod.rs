@@ -14,6 +14,7 @@
 //! so every service would otherwise compile the client, and through it the server, a second time.
 
 mod admission;
+mod awaited_download;
 mod cluster_level;
 mod contention;
 mod hedge;

@@ -10,9 +10,9 @@
 //!   *sporadic* successes therefore no longer count.
 //!
 //! The delays outlast an ordinary election and a read with the longest supported round trips. An
-//! overloaded node still gets responses, and a long download counts as a success at each check. A
-//! slot that waits for several of these in a row can still cause a short outage, whose lookups were
-//! not needed. While nothing waits, no timer runs.
+//! overloaded node still gets responses, and nothing stalls while a slow download is awaited
+//! (`awaited_download`). A slot that waits for several of these in a row can still cause a short
+//! outage, whose lookups were not needed. While nothing waits, no timer runs.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Client;
+use super::awaited_download::AwaitedDownload;
 use crate::engine::node_state::State;
 use crate::executor::sleep;
 use crate::sync::lock;
@@ -148,15 +149,17 @@ impl Streak {
 /// Publishes the start and the end of each outage, for the lifetime of the node.
 pub(super) async fn run_outage_detection(client: Arc<Client>) {
     let is_ongoing = &client.views.outage().is_ongoing;
+    let mut download = AwaitedDownload::default();
+
     loop {
         tokio::select! {
             biased;
             () = wait_until_subscription_is_lost(&client) => {}
-            () = wait_for_stall(&client) => {}
+            () = wait_for_stall(&client, &mut download) => {}
         }
         is_ongoing.send_replace(true);
 
-        wait_for_recovery(&client).await;
+        wait_for_recovery(&client, &mut download).await;
         is_ongoing.send_replace(false);
     }
 }
@@ -174,9 +177,10 @@ async fn wait_until_subscription_is_lost(client: &Client) {
     }
 }
 
-async fn wait_for_stall(client: &Client) {
+async fn wait_for_stall(client: &Client, download: &mut AwaitedDownload) {
     loop {
-        match check(client) {
+        count_download(client, download);
+        match check(client, download) {
             Verdict::Stalled => return,
             Verdict::TooEarly => {}
             Verdict::NothingWaits => client.views.outage().has_waiter.notified().await,
@@ -186,25 +190,36 @@ async fn wait_for_stall(client: &Client) {
 }
 
 /// Waits until the subscription has a quorum that is not stalled.
-async fn wait_for_recovery(client: &Client) {
+async fn wait_for_recovery(client: &Client, download: &mut AwaitedDownload) {
+    let counts_downloads = download.record_outage();
     loop {
         client.state.wait_until(State::has_subscription).await;
-        if check(client) != Verdict::Stalled {
+
+        if counts_downloads {
+            count_download(client, download);
+        }
+        if check(client, download) != Verdict::Stalled {
             return;
         }
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-fn check(client: &Client) -> Verdict {
-    let outage = client.views.outage();
+/// Records the progress of a slow download. That is also a success, which bridges the time until
+/// the next download counts as slow. The response to a lookup is no download.
+fn count_download(client: &Client, awaited: &mut AwaitedDownload) {
+    if let Some(download) = client.links.slow_download() {
+        awaited.record_progress(download);
+        client.views.outage().record_success();
+    }
+}
 
-    // What is arriving may be the awaited value, and lookups would fetch copies of it over the same
-    // link. Their own responses do not count.
-    if client.links.is_downloading() {
-        outage.record_success();
+fn check(client: &Client, download: &AwaitedDownload) -> Verdict {
+    if download.is_pending() {
+        return Verdict::TooEarly;
     }
 
+    let outage = client.views.outage();
     let observation = Observation {
         streak: *lock(&outage.streak),
         is_overloaded: client.admission.has_moving_backlog(),

@@ -51,6 +51,7 @@ pub(crate) use multi::MultiTransport;
 #[cfg(test)]
 pub(crate) use quic::IrohTransport;
 pub use relay::RelayUrl;
+pub(crate) use slow_frames::Download;
 pub(crate) use spans::without_spans;
 pub(crate) use stream::{Incoming, WireReceiver, WireSender, WireStream};
 #[cfg(feature = "testing")]
@@ -230,7 +231,7 @@ pub(crate) trait Connection: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>>;
 
     /// Like [`request`](Self::request), but the reply counts for
-    /// [`is_downloading`](Self::is_downloading).
+    /// [`slow_download`](Self::slow_download).
     fn request_for_client(
         &self,
         frame: Vec<u8>,
@@ -243,13 +244,13 @@ pub(crate) trait Connection: Send + Sync + 'static {
     /// Waits for the peer's next request or long-lived stream. Cancel safe.
     fn incoming(&self) -> BoxFuture<'_, Result<Incoming, TransportError>>;
 
-    /// Returns whether the link, and not the peer, keeps this side waiting: a client's reply or a
-    /// frame on a stream that this side opened is slow, as `slow_frames` defines it, and packets
-    /// have arrived since the previous call.
+    /// Returns a download for which the link, and not the peer, keeps this side waiting: a client's
+    /// reply or a frame on a stream that this side opened is slow, as `slow_frames` defines it, and
+    /// packets have arrived since the previous call.
     ///
     /// Packets count, and not the frame's own bytes, because one lost packet holds those back for
     /// as long as its retransmission waits in a router's queue.
-    fn is_downloading(&self) -> bool;
+    fn slow_download(&self) -> Option<Download>;
 
     /// Raises the peer's flow-control limits. They must not be lower than before.
     fn set_allowance(&self, allowance: Allowance);

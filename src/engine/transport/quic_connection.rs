@@ -1,11 +1,11 @@
 //! The QUIC implementation of `Connection`.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use futures::future::BoxFuture;
 use iroh::endpoint::{ConnectionError, VarInt};
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 use super::quic_stream::{
@@ -13,7 +13,8 @@ use super::quic_stream::{
 };
 use super::slow_frames::PartialFrames;
 use super::stream::{Incoming, WireReceiver, WireSender, WireStream};
-use super::{Allowance, Closed, Connection, PeerKey, TransportError};
+use super::{Allowance, Closed, Connection, Download, PeerKey, TransportError};
+use crate::sync::lock;
 
 use crate::sync::{read, write};
 
@@ -29,8 +30,8 @@ pub(super) struct QuicConnection {
     /// The code and reason of a local close, which QUIC does not report to the closing side.
     local_close: OnceLock<Closed>,
     partial_frames: PartialFrames,
-    /// The number of packets received up to the last call of `is_downloading`.
-    received_packets: AtomicU64,
+    /// The time of the last call of `slow_download`, and the number of packets received until then.
+    last_sample: Mutex<(Instant, u64)>,
     /// Keeps the endpoint open, if this connection has one to itself.
     _own_endpoint: Option<DropGuard>,
 }
@@ -47,7 +48,7 @@ impl QuicConnection {
             remote_addr,
             local_close: OnceLock::new(),
             partial_frames: PartialFrames::default(),
-            received_packets: AtomicU64::new(0),
+            last_sample: Mutex::new((Instant::now(), 0)),
             _own_endpoint: own_endpoint,
         }
     }
@@ -173,14 +174,14 @@ impl Connection for QuicConnection {
         })
     }
 
-    fn is_downloading(&self) -> bool {
-        let Ok(connection) = self.connection() else {
-            return false;
-        };
+    fn slow_download(&self) -> Option<Download> {
+        let received = self.connection().ok()?.stats().udp_rx.datagrams;
+        let (sampled_at, received_before) =
+            std::mem::replace(&mut *lock(&self.last_sample), (Instant::now(), received));
 
-        let received = connection.stats().udp_rx.datagrams;
-        let has_received = self.received_packets.swap(received, Ordering::Relaxed) != received;
-        has_received && self.partial_frames.is_any_slow()
+        // The previous sample must lie within the frame, or the packets may be from before a crash.
+        let download = self.partial_frames.slow_download(sampled_at);
+        download.filter(|_| received > received_before)
     }
 
     fn set_allowance(&self, allowance: Allowance) {

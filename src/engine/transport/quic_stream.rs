@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::poll;
@@ -91,7 +92,7 @@ pub(crate) struct QuicReceiver {
     reader: FrameReader,
     /// Where to list a frame whose rest has yet to arrive, if anywhere.
     partial_frames: Option<PartialFrames>,
-    partial_frame: Option<PartialFrame>,
+    partial_frame: Option<Arc<PartialFrame>>,
 }
 
 impl QuicReceiver {
@@ -127,7 +128,9 @@ impl QuicReceiver {
             };
 
             if frame.is_some() {
-                self.partial_frame = None;
+                if let Some(finished) = self.partial_frame.take() {
+                    finished.download.finish();
+                }
                 return Poll::Ready(Ok(frame));
             }
         }

@@ -277,6 +277,51 @@ async fn slow_lookup_finishes_while_the_quorum_flaps() {
     }
 }
 
+/// Only one voter can serve the observer's subscription, and its link never lasts for the whole
+/// value. Each new attempt is a slow download, which must not cancel the lookup again.
+#[tokio::test(start_paused = true)]
+async fn slow_lookup_finishes_while_downloads_keep_failing() {
+    const TRANSFER_TIME: Duration = Duration::from_secs(6);
+    const UPTIME: Duration = Duration::from_secs(2);
+    const DOWNTIME: Duration = Duration::from_secs(3);
+
+    let cluster = Cluster::start(3).await.unwrap();
+    let value = vec![7_u8; 600_000];
+    let cell = Once::<Vec<u8>>::writer(cluster.voter(0), "large");
+    cell.write(value.clone()).await.unwrap();
+    let observer = running_observer(&cluster).await;
+
+    let (net, observer_addr) = (cluster.net(), observer.local_addr());
+    let [lone, flapper, unreachable] = [0, 1, 2].map(|n| cluster.voter(n).local_addr());
+    let cut_lasting_links = || {
+        net.cut(lone, flapper);
+        net.cut(lone, unreachable);
+        net.cut(observer_addr, unreachable);
+    };
+    cut_lasting_links();
+    sleep(SETTLE_TIME).await;
+    net.set_bytes_per_ms(100);
+
+    let flapping = async {
+        loop {
+            sleep(UPTIME).await;
+            net.cut(observer_addr, flapper);
+            sleep(DOWNTIME).await;
+            net.heal_all();
+            cut_lasting_links();
+        }
+    };
+
+    // The lookup of the first outage is canceled, and that of the second finishes.
+    let limit = 2 * (UPTIME + DOWNTIME) + TRANSFER_TIME;
+    let cell = Once::<Vec<u8>>::reader(&observer, "large");
+    tokio::select! {
+        biased;
+        () = flapping => unreachable!(),
+        found = timeout(limit, cell.wait()) => assert!(found == Ok(Ok(&value))),
+    }
+}
+
 /// Writes get through in the flapper's short runs, so a new handle has to wait long. An observer that
 /// has subscribed to the dead voter takes its other handle offline in the middle of that wait.
 #[tokio::test(start_paused = true)]

@@ -191,3 +191,28 @@ async fn long_download_from_a_healthy_cluster_causes_no_lookups() {
     });
     join_all(reads).await;
 }
+
+/// The observer's subscription moves to another voter, which sends the value again. Meanwhile it
+/// must not fetch further copies. Each voter dies once, so that of the subscription does too.
+#[tokio::test(start_paused = true)]
+async fn interrupted_download_causes_no_lookups() {
+    for dead in 0..3 {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        let observer = cluster.observer().await.unwrap();
+        let value = vec![7_u8; 600_000];
+        let cell = Once::<Vec<u8>>::writer(cluster.voter(0), "large");
+        cell.write(value.clone()).await.unwrap();
+        sleep(PHASE).await;
+        cluster.net().set_bytes_per_ms(100);
+
+        let cell = Once::<Vec<u8>>::reader(&observer, "large");
+        sleep(Duration::from_secs(3)).await;
+        cluster.kill(dead);
+
+        // A lookup would now overtake the subscription, which is how it shows.
+        cluster.net().set_bytes_per_ms(100_000);
+        assert!(cell.wait().await == Ok(&value));
+        let online = cell.when().online().now_or_never();
+        assert!(online.is_some(), "a lookup after voter {dead} died");
+    }
+}

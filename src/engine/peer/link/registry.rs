@@ -24,7 +24,7 @@ use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
 use crate::engine::peer::{Access, Config, Handler, Retirement, Standing, Work, WorkSource};
-use crate::engine::transport::{BytePool, HandshakePool, PeerKey, TransportError};
+use crate::engine::transport::{BytePool, Download, HandshakePool, PeerKey, TransportError};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -236,8 +236,8 @@ impl Links {
         joined.map(|link| link.peer.id).collect()
     }
 
-    /// Returns whether a slow response arrives from any voter: see `Connection::is_downloading`.
-    pub(crate) fn is_downloading(&self) -> bool {
+    /// Returns a slow download from any voter: see `Connection::slow_download`.
+    pub(crate) fn slow_download(&self) -> Option<Download> {
         let links: Vec<_> = self
             .table()
             .values()
@@ -246,8 +246,8 @@ impl Links {
             .collect();
 
         // Ask each link, because it compares with its previous call.
-        let downloading = links.iter().filter(|link| link.connection.is_downloading());
-        downloading.count() > 0
+        let downloads = links.iter().map(|link| link.connection.slow_download());
+        downloads.fold(None, Option::or)
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {

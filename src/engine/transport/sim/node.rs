@@ -13,7 +13,8 @@ use super::super::sim_wire::{
     SimSender, StreamId, Wire, link_removed,
 };
 use super::super::{
-    Allowance, Closed, Connection, Incoming, PeerKey, Transport, TransportError, WireStream,
+    Allowance, Closed, Connection, Download, Incoming, PeerKey, Transport, TransportError,
+    WireStream,
 };
 
 /// The maximum number of concurrent requests from one end of a connection.
@@ -290,13 +291,10 @@ impl Connection for SimConnection {
         })
     }
 
-    fn is_downloading(&self) -> bool {
+    fn slow_download(&self) -> Option<Download> {
         let Handle { wire, link, side } = &*self.handle;
         let state = wire.lock();
-        state
-            .links
-            .get(link)
-            .is_some_and(|link| link.is_downloading(*side))
+        state.links.get(link)?.slow_download(*side)
     }
 
     /// Does nothing: simulated peers are trusted, and have the same limits from the start.

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::super::slow_frames::SLOW_FRAME_DELAY;
-use super::super::{Closed, TransportError};
+use super::super::{Closed, Download, TransportError};
 use super::reorder::{Piece, ReorderBuffer};
 
 /// The side that opened a stream, and the number that it assigned.
@@ -130,11 +130,12 @@ pub(crate) enum Inbound {
 }
 
 /// A response of several packets that is on its way.
-struct Download {
+struct LongResponse {
     /// When its first packet arrives. A wait in front of the bottleneck counts as part of the rest.
     begins_at: Instant,
     /// The request that it answers, unless it belongs to a long-lived stream.
     request: Option<u64>,
+    download: Download,
 }
 
 type ReplyResult = Result<Vec<u8>, TransportError>;
@@ -154,7 +155,7 @@ pub(crate) struct End {
     /// Those of `pending` that are for a client, and some that have ended.
     client_requests: BTreeSet<u64>,
     /// By the number of their message.
-    downloads: BTreeMap<u64, Download>,
+    long_responses: BTreeMap<u64, LongResponse>,
     /// Inbound requests that the peer has canceled, and that this side may still try to reply to.
     pub(crate) abandoned: BTreeSet<u64>,
     /// Long-lived streams, including finished ones, whose pieces may still be in flight.
@@ -182,7 +183,7 @@ impl End {
             inbox: Some(inbox),
             pending: BTreeMap::new(),
             client_requests: BTreeSet::new(),
-            downloads: BTreeMap::new(),
+            long_responses: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             reorder_buffers: BTreeMap::new(),
             last_stream_id: 0,
@@ -227,12 +228,21 @@ impl End {
             Message::Reply { stream, .. } => Some(*stream),
             _ => None,
         };
-        self.downloads
-            .insert(number, Download { begins_at, request });
+        let response = LongResponse {
+            begins_at,
+            request,
+            download: Download::default(),
+        };
+        self.long_responses.insert(number, response);
     }
 
-    pub(super) fn finish_download(&mut self, number: u64) {
-        self.downloads.remove(&number);
+    /// Records that the message with this `number` is no longer on its way.
+    pub(super) fn end_download(&mut self, number: u64, has_arrived: bool) {
+        if let Some(response) = self.long_responses.remove(&number)
+            && has_arrived
+        {
+            response.download.finish();
+        }
     }
 
     /// Opens a long-lived stream from this end, which is on `side`.
@@ -332,17 +342,21 @@ impl Link {
         &self.ends[side as usize]
     }
 
-    /// Implements `Connection::is_downloading`. A message is delivered whole, so its packets are
+    /// Implements `Connection::slow_download`. A message is delivered whole, so its packets are
     /// taken to arrive steadily until then, except in a partition.
-    pub(crate) fn is_downloading(&self, side: Side) -> bool {
+    pub(crate) fn slow_download(&self, side: Side) -> Option<Download> {
+        if self.is_partitioned {
+            return None;
+        }
+
         let end = self.end(side);
-        let is_slow = |download: &Download| {
-            let is_awaited = download
+        let slow = end.long_responses.values().find(|response| {
+            let is_awaited = response
                 .request
                 .is_none_or(|it| end.pending.contains_key(&it));
-            is_awaited && download.begins_at.elapsed() >= SLOW_FRAME_DELAY
-        };
-        !self.is_partitioned && end.downloads.values().any(is_slow)
+            is_awaited && response.begins_at.elapsed() >= SLOW_FRAME_DELAY
+        });
+        slow.map(|response| response.download.clone())
     }
 
     pub(crate) fn end_mut(&mut self, side: Side) -> &mut End {

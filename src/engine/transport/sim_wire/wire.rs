@@ -392,7 +392,7 @@ impl Net {
             return;
         };
         let end = link.end_mut(to);
-        end.finish_download(number);
+        end.end_download(number, end.closed.is_none() && !is_cut);
 
         if end.closed.is_some() {
             self.counts.dropped += 1;

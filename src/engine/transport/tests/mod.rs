@@ -479,20 +479,21 @@ async fn only_a_partial_reply_for_a_client_is_a_download() {
             send.write_all(&[100, 0, 0, 0]).await.unwrap();
 
             // The first check may come too soon, and a check may come before its packet.
-            let mut was_downloading = false;
+            let mut download = None;
             for _ in 0..10 {
                 send.write_all(&[7; 10]).await.unwrap();
                 tokio::time::sleep(SLOW_FRAME_DELAY / 2).await;
-                was_downloading |= accepted.is_downloading();
+                download = accepted.slow_download().or(download);
             }
             send.finish().unwrap();
-            was_downloading
+            download
         };
 
-        let (reply, was_downloading) = tokio::join!(reply, responder);
+        let (reply, download) = tokio::join!(reply, responder);
         assert_eq!(reply, Ok(vec![7; 100]));
-        assert_eq!(was_downloading, is_for_client);
-        assert!(!accepted.is_downloading());
+        assert_eq!(download.is_some(), is_for_client);
+        assert!(download.as_ref().is_none_or(Download::has_finished));
+        assert!(accepted.slow_download().is_none());
     }
 
     endpoint.close().await;
@@ -508,17 +509,25 @@ async fn silent_peer_is_no_download() {
     let responder = async {
         let (mut send, _recv) = raw.accept_bi().await.unwrap();
         send.write_all(&[100, 0, 0, 0, 7]).await.unwrap();
-        while !accepted.is_downloading() {
+        tokio::time::sleep(2 * SLOW_FRAME_DELAY).await;
+        assert!(accepted.slow_download().is_none());
+
+        let download = loop {
+            if let Some(download) = accepted.slow_download() {
+                break download;
+            }
             tokio::time::sleep(SLOW_FRAME_DELAY).await;
-        }
+        };
 
         // Keep-alives arrive twice a second, so most of these calls follow no packet.
-        assert!((0..100).any(|_| !accepted.is_downloading()));
+        assert!((0..100).any(|_| accepted.slow_download().is_none()));
+        download
     };
-    tokio::select! {
+    let abandoned = tokio::select! {
         reply = accepted.request_for_client(vec![1], FRAME_MAX) => panic!("{reply:?}"),
-        () = responder => {}
-    }
+        download = responder => download,
+    };
+    assert!(!abandoned.has_finished());
 
     endpoint.close().await;
     b.close().await;
