@@ -1,8 +1,8 @@
 //! Remembers a slow download that has not finished, for the detection of outages.
 //!
 //! Such a download shows that a large value is crossing a slow link, where lookups would fetch
-//! further copies of it, and a voter sends its whole response even if the lookup is canceled. It is
-//! quicker to wait until the download resumes, or until the subscription moves and repeats it.
+//! further copies of it. It is quicker to wait until the download resumes, or until the
+//! subscription moves and repeats it.
 
 use std::time::Duration;
 

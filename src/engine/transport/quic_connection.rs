@@ -14,9 +14,8 @@ use super::quic_stream::{
 use super::slow_frames::PartialFrames;
 use super::stream::{Incoming, WireReceiver, WireSender, WireStream};
 use super::{Allowance, Closed, Connection, Download, PeerKey, TransportError};
-use crate::sync::lock;
 
-use crate::sync::{read, write};
+use crate::sync::{lock, read, write};
 
 const BINDING_LABEL: &[u8] = b"raft-once admission v1";
 

@@ -17,6 +17,9 @@ use super::{Budget, Closed, TransportError};
 /// The error code for resetting a stream. Receivers ignore its value.
 const ABANDONED: VarInt = VarInt::from_u32(1);
 
+/// A reply of this size needs several round trips on a new connection, so it is worth canceling.
+const LARGE_REPLY_BYTES: usize = 16 * 1024;
+
 /// The sending half, which resets the stream on drop. iroh's default is to finish it, which would
 /// make a truncated message look intentional. `None` once the stream is finished or broken.
 pub(crate) struct QuicSender(Option<SendStream>);
@@ -74,6 +77,27 @@ impl QuicSender {
     pub(super) fn finish(mut self) {
         self.send_fin();
         self.0 = None;
+    }
+
+    /// Like `finish`, but discards the rest of the data if the peer stops the stream. iroh would
+    /// send all of it. The task ends when the peer has everything, or with the connection.
+    fn finish_unless_stopped(mut self) {
+        let Some(mut send) = self.0.take() else {
+            return;
+        };
+
+        if send.finish().is_err() {
+            let _ = send.reset(ABANDONED);
+            return;
+        }
+
+        let stop_signal = send.stopped();
+        tokio::spawn(async move {
+            if let Ok(Some(_)) = stop_signal.await {
+                // An error means that the stream is already complete.
+                let _ = send.reset(ABANDONED);
+            }
+        });
     }
 }
 
@@ -173,8 +197,15 @@ impl QuicIncoming {
 
     pub(super) async fn reply(mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         self.receiver.expect_end().await?;
+
+        let is_large = frame.len() >= LARGE_REPLY_BYTES;
         self.sender.send(frame).await?;
-        self.sender.finish();
+
+        if is_large {
+            self.sender.finish_unless_stopped();
+        } else {
+            self.sender.finish();
+        }
         Ok(())
     }
 }

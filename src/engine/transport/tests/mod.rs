@@ -463,6 +463,36 @@ async fn connect_raw(to: &dyn Transport) -> (Endpoint, iroh::endpoint::Connectio
 }
 
 #[tokio::test]
+async fn large_reply_ends_when_its_request_is_canceled() {
+    const REPLY_BYTES: usize = 500_000;
+
+    let b = quic(2).await;
+    let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
+    let accepted = accepted.unwrap();
+    let exchange = async || {
+        let (mut send, recv) = raw.open_bi().await.unwrap();
+        send.write_all(&[1, 0, 0, 0, 7]).await.unwrap();
+        send.finish().unwrap();
+
+        let mut incoming = accepted.incoming().await.unwrap();
+        incoming.read(FRAME_MAX, None).await.unwrap();
+        incoming.reply(vec![7; REPLY_BYTES]).await.unwrap();
+        recv
+    };
+
+    // Streams share the connection evenly, so the first reply would end before the second.
+    drop(exchange().await);
+    let whole = exchange().await.read_to_end(FRAME_MAX).await.unwrap();
+    assert!(whole.ends_with(&[7; REPLY_BYTES]));
+
+    let received = raw.stats().udp_rx.bytes as usize;
+    assert!(received < REPLY_BYTES * 3 / 2, "{received} bytes");
+
+    endpoint.close().await;
+    b.close().await;
+}
+
+#[tokio::test]
 async fn only_a_partial_reply_for_a_client_is_a_download() {
     let b = quic(2).await;
     let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
