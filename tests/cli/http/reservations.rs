@@ -271,13 +271,23 @@ fn reservations_of_overdue_entries_do_not_block_local_reads_without_a_quorum() {
 
     // These are more than the permits for local reads, and each takes the write timeout.
     let mut reserving: Vec<_> = (0..100).map(|_| Connection::open(addr)).collect();
-    for connection in &mut reserving {
+    let reserve = |connection: &mut Connection| {
         let line = format!("POST {}/reserve?id=b", entry.path);
         connection.send(&line, ticket.trim(), 0, "").unwrap();
-    }
+    };
+    let (first, others) = reserving.split_first_mut().unwrap();
+    reserve(first);
+
     let ended = AtomicBool::new(false);
     let reads = thread::scope(|scope| {
-        scope.spawn(|| ended.store(reserving[0].receive().status == 503, Ordering::Relaxed));
+        scope.spawn(|| ended.store(first.receive().status == 503, Ordering::Relaxed));
+
+        // All at once would queue at the gate, which sheds what a slow machine leaves for a second.
+        for batch in others.chunks_mut(20) {
+            batch.iter_mut().for_each(reserve);
+            cell.send("GET", &cell.path, None).expect_text("known");
+        }
+
         let mut reads = 0;
         while reads < 20 && !ended.load(Ordering::Relaxed) {
             cell.send("GET", &cell.path, None).expect_text("known");
