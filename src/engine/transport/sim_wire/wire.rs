@@ -217,10 +217,12 @@ impl Wire {
 
         if message.bytes() > PACKET_BYTES
             && message.is_reply(to)
-            && let Some(link) = net.links.get_mut(&id)
+            && let Some(awaiting) = net.links.get_mut(&id)
         {
             let begins_at = Instant::now() + delay - net.conditions.transfer_time(message.bytes());
-            link.end_mut(to).start_download(number, &message, begins_at);
+            awaiting
+                .end_mut(to)
+                .start_download(number, &message, begins_at);
         }
 
         let bottleneck = net.bottleneck.clone();
