@@ -69,7 +69,7 @@ impl QuicSender {
     /// received everything, the peer may see a reset instead.
     pub(super) fn send_fin(&mut self) {
         if let Some(send) = &mut self.0 {
-            // An error means that the peer has stopped the stream.
+            // An error means that the stream is already finished or reset.
             let _ = send.finish();
         }
     }
