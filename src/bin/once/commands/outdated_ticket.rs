@@ -34,6 +34,11 @@ pub(super) fn warning(
             return None;
         }
 
+        // A restored voter has no address in the list until it has published one.
+        if member.addr.is_empty() {
+            return None;
+        }
+
         let is_unused = !addresses.contains(&addr.parse().ok()?);
         is_unused.then(|| format!("{name} at {addr}, an address that no member has"))
     });
@@ -73,6 +78,14 @@ mod tests {
         let empty = member("a", Some("its data directory is empty"));
         let ticket = BTreeSet::from([("a".into(), "127.0.0.2:7400".into())]);
         assert_eq!(warning(&ticket, &[empty]), None);
+    }
+
+    #[test]
+    fn voter_that_has_yet_to_publish_its_address_is_not_compared() {
+        let mut restored = member("a", None);
+        restored.addr.clear();
+        let ticket = BTreeSet::from([("a".into(), "127.0.0.1:7400".into())]);
+        assert_eq!(warning(&ticket, &[restored]), None);
     }
 
     #[test]
