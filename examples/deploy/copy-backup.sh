@@ -1,7 +1,7 @@
 #!/bin/sh
 # Copies a backup from Kubernetes into this directory, verifies it, and prints its name:
-#   sh copy-backup.sh             the newest on the volume of backup.yaml; it also lists the others
-#   sh copy-backup.sh FILE        one of those
+#   sh copy-backup.sh             the newest that backup.yaml has taken; it also lists the others
+#   sh copy-backup.sh FILE        one of those, or another file on their volume
 #   sh copy-backup.sh --voter 0   a new one, of the data on the volume of this stopped voter
 name=orders
 
@@ -50,7 +50,9 @@ if [ "${1:-}" = --voter ]; then
         cat /volume/copy' > "$backup.partial"
 else
     start_pod $name-backups
-    backups=$(kubectl exec $pod -- sh -c "cd /volume && ls $name-[0-9]???????-[0-9]?????.backup")
+    # A file that you name can be copied even if the CronJob has left none.
+    backups=$(kubectl exec $pod -- sh -c "cd /volume && ls $name-[0-9]???????-[0-9]?????.backup") ||
+        [ $# -gt 0 ]
     echo "$backups" >&2
 
     backup=${1:-$(echo "$backups" | tail -n 1)}
