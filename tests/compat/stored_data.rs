@@ -90,20 +90,13 @@ impl Stored {
         }
     }
 
-    /// Waits until `once` prints what the release printed. A new Raft leader first gives each
-    /// worker time to send a heartbeat.
+    /// Compares what `once` prints with what the release printed.
     fn check_output(&self) {
-        let mut last = None;
-        until("the output matches the release's", || {
+        until_no_difference(|| {
             let now = look(&self.lab, Path::new(ONCE));
             let mut then = self.then.clone();
             then.retain(|line, _| now.contains_key(line));
-            let found = difference("", &then.into(), &now.into());
-            if found != last {
-                println!("{found:?}");
-            }
-            last = found;
-            last.is_none().then_some(())
+            difference("", &then.into(), &now.into())
         });
         if let Some(then) = self.then.get(level_2::KEY) {
             let now = level_2::read(&self.lab, Path::new(ONCE));
@@ -115,8 +108,8 @@ impl Stored {
             assert_eq!(difference("", &then, &now), None);
         }
         if let Some(then) = self.then.get(level_3::KEY) {
-            let now = level_3::read(&self.lab, Path::new(ONCE));
-            assert_eq!(difference("", then, &now), None);
+            let read = || level_3::read(&self.lab, Path::new(ONCE));
+            until_no_difference(|| difference("", then, &read()));
         }
         if let Some(then) = self.then.get(stops::KEY) {
             let now = stops::read(&self.lab, Path::new(ONCE));
@@ -228,6 +221,20 @@ impl Stored {
         self.once(&format!("finish claimed --claim {claim}"), 0);
         self.once("check claimed", 0);
     }
+}
+
+/// Repeats the comparison of an output that says that a job has no worker. That note is absent
+/// after every election, while the new Raft leader gives each worker time to send a heartbeat.
+fn until_no_difference(compare: impl Fn() -> Option<String>) {
+    let mut last = None;
+    until("the output matches the release's", || {
+        let found = compare();
+        if found != last {
+            println!("{found:?}");
+        }
+        last = found;
+        last.is_none().then_some(())
+    });
 }
 
 /// Describes the first value of `then` that `now` lacks or changes. Additions are allowed.
