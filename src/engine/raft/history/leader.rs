@@ -8,8 +8,6 @@
 //! - Every position that the leader names must fit this voter's last committed position.
 //! - Once for each leader, the entries around that position are compared by their checksums.
 //! - A second leader of one term receives a vote of the next term, which forces an election.
-//!
-//! A leader of an earlier release has no checksums, so only its positions and snapshots are checked.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, Mutex};
@@ -175,11 +173,8 @@ async fn compare(raft: &Raft, other: Vote) -> Result<(), Unconfirmed> {
     let response = send_request(&raft.links, other.node, &request, RPC_TIMEOUT);
     let (own, response) = tokio::join!(read_tail(raft, from), response);
 
-    let theirs = match response {
-        Ok(RaftResponse::Tail(theirs)) => theirs,
-        // An earlier release does not know the request.
-        Ok(_) => return Ok(()),
-        Err(_) => return Err(Unconfirmed::Unknown),
+    let Ok(RaftResponse::Tail(theirs)) = response else {
+        return Err(Unconfirmed::Unknown);
     };
 
     let own = own.ok_or(Unconfirmed::Unknown)?.checksums;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::history::{check_entries, check_positions, deposing_vote, is_current, read_tail};
-use super::super::messages::{Append, Appended, RaftRequest, send_request};
+use super::super::messages::{Append, Appended, RaftRequest, RaftResponse, send_request};
 use super::super::{Raft, StreamKind};
 use super::voters::{set, voter, voters};
 use crate::engine::peer::Retirement;
@@ -107,6 +107,23 @@ async fn log_without_a_committed_entry_retires_the_voter_only_if_its_owner_still
     assert!(!has_diverged(follower));
     assert!(!check_entries(follower, as_leader(leader, 0)).await);
     assert!(has_diverged(follower));
+}
+
+/// The result of a comparison is remembered, so a response without a log must not count as one.
+#[tokio::test(start_paused = true)]
+async fn leader_that_cannot_read_its_log_is_not_confirmed() {
+    let (machines, names) = idle_voters().await;
+    let [_, follower, other] = names.map(|name| voter(&machines, name));
+    let elected = as_leader(other, 1);
+    assert_eq!(append(follower, 1), append(other, 2));
+    other.log.close().await;
+
+    let request = RaftRequest::Tail { from: 0 };
+    let response = send_request(&follower.links, other.local_id, &request, SECOND).await;
+    assert!(matches!(response, Ok(RaftResponse::Unavailable)));
+
+    assert!(!check_entries(follower, elected).await);
+    assert!(!has_diverged(follower));
 }
 
 #[tokio::test(start_paused = true)]
