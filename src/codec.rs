@@ -73,8 +73,6 @@ pub enum Encoding {
     /// Stores every value in MessagePack with the names of its fields and variants. The type can
     /// then evolve by serde's usual rules: add a field with `#[serde(default)]`, rename one with
     /// `#[serde(alias)]`, and reorder freely. Each value has a header of 49 bytes.
-    ///
-    /// Releases before 0.1.2 get a [`DecodeError`] for such a value.
     SelfDescribing,
 }
 
@@ -279,7 +277,7 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
         }
     }
 
-    let mut bytes = self_describing::encode(value, bytes_max)?;
+    let bytes = self_describing::encode(value, bytes_max)?;
     let decoded = read_back(&bytes)?;
     run_check(|| {
         round_trip::verify_named(value, &decoded).or_else(|mismatch| {
@@ -291,10 +289,6 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
         })
     })?;
 
-    // Releases before 0.1.2 read every value as bincode. They must fail on this one instead of
-    // decoding its header as data.
-    let is_misread = |stored: &[u8]| catch_panic(|| decode_positional::<T>(stored)).is_ok();
-    self_describing::disambiguate(&mut bytes, bytes_max, is_misread)?;
     Ok(bytes)
 }
 

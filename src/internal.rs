@@ -28,9 +28,8 @@ pub use local::{ClaimLocks, LocalState, is_corruption};
 // The processes of a command.
 pub mod supervisor {
     pub use crate::supervisor::{
-        CURRENT_OUTER, CURRENT_WORKER_ENV, INSIDE_ENV, MARKER_ENV, Process, ProcessEntry,
-        ProcessTree, SETTLE_TIMEOUT, ScanError, StopRequest, describe, exempt_this_process,
-        has_proc,
+        CURRENT_OUTER, INSIDE_ENV, MARKER_ENV, Process, ProcessEntry, ProcessTree, SETTLE_TIMEOUT,
+        ScanError, StopRequest, describe, exempt_this_process, has_proc,
     };
 }
 

@@ -165,8 +165,6 @@ pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError>
                 let backup = check(file).await?;
                 return Ok(Backup { warnings, ..backup });
             }
-            // A voter of a release before 0.1.3 stops without giving a reason when it reads a
-            // corrupt page.
             Ok(false) if voter.is_some() => {
                 let reason = "a voter stopped sending its data; check it with `once status`";
                 warnings.push(with_name(reason.into()));

@@ -4,10 +4,9 @@
 //! `flatten`, `tag` and `untagged`, where serde always reads the human-readable form. Unlike JSON,
 //! MessagePack also carries NaN, byte strings and map keys of any type.
 //!
-//! The header is a run of `0xFF` and a signature. Releases before 0.1.2 read every value as
-//! bincode, in which `0xFF` is valid only inside a `u8`, an `i8` or a float. They therefore report
-//! a decode error unless the type begins with a longer run of those, and the writer checks for that
-//! case.
+//! The header is a run of `0xFF` and a signature. In bincode, `0xFF` is valid only inside a `u8`,
+//! an `i8` or a float, so hardly any value begins like that. Stored values may have a longer run
+//! than is written today.
 
 use std::io::{self, Cursor};
 
@@ -46,27 +45,6 @@ pub(crate) fn encode<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8
     let serializer = rmp_serde::Serializer::new(&mut writer);
     let result = value.serialize(&mut serializer.with_struct_map().with_human_readable());
     writer.finish(result)
-}
-
-/// Lengthens the header until `is_misread` no longer accepts the bytes. A type that takes the
-/// header for its own data consumes an exact number of bytes, so one more almost always suffices.
-pub(super) fn disambiguate(
-    bytes: &mut Vec<u8>,
-    bytes_max: usize,
-    is_misread: impl Fn(&[u8]) -> bool,
-) -> Result<(), EncodeError> {
-    for _ in 0..u8::MAX {
-        if !is_misread(bytes) {
-            return Ok(());
-        }
-        if bytes.len() == bytes_max {
-            return Err(EncodeError::TooLarge { bytes_max });
-        }
-        bytes.insert(0, PADDING);
-    }
-
-    let reason = "earlier releases would read it as another value";
-    Err(EncodeError::Unreadable(reason.into()))
 }
 
 /// Decodes a [`body`].
@@ -114,7 +92,7 @@ impl io::Write for BoundedWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::{Encoding, decode_positional, decode_value, encode_readable_value};
+    use crate::codec::{Encoding, decode_value, encode_readable_value};
 
     fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Vec<u8> {
         encode_readable_value(value, Encoding::SelfDescribing, 1 << 20).unwrap()
@@ -131,37 +109,10 @@ mod tests {
         assert_eq!(encoded(&Plan::Pro { seats: 300 }), expected);
     }
 
-    /// `decode_positional` is how releases before 0.1.2 read every value.
     #[test]
-    fn earlier_releases_reject_it_for_every_type() {
-        macro_rules! assert_refused {
-            ($bytes:expr; $($type:ty),+) => {
-                $(assert!(decode_positional::<$type>($bytes).is_err(), stringify!($type));)+
-            };
-        }
-        for len in 0..300 {
-            let bytes = encoded(&"\0".repeat(len));
-            assert_refused!(&bytes; (), bool, char, u8, u16, u64, i128, f64, String, Vec<u8>);
-            assert_refused!(&bytes; Option<u8>, [u8; 32], ([u8; 32], f64, Vec<u8>), (u8, String));
-        }
-    }
-
-    #[test]
-    fn header_grows_if_bincode_would_misread_value() {
-        type Key = [[u8; 32]; 4];
-        let mut lengthened = 0;
-        // Each `0x80` takes one byte more than a zero, so one of these has the length of a `Key`.
-        for large in 0..32 {
-            let mut key = [[0_u8; 32]; 1];
-            key[0][..large].fill(0x80);
-            let mut bytes = encode(&(key, [0_u8; 20]), 999).unwrap();
-            let is_misread = |bytes: &[u8]| decode_positional::<Key>(bytes).is_ok();
-            lengthened += usize::from(is_misread(&bytes));
-            disambiguate(&mut bytes, 999, is_misread).unwrap();
-            assert!(!is_misread(&bytes));
-            assert_eq!(decode_value(&bytes), Ok((key, [0_u8; 20])));
-        }
-        assert_eq!(lengthened, 1);
+    fn stored_value_with_a_longer_header_is_read() {
+        let bytes = [&[PADDING; 2][..], &encoded(&7_u32)].concat();
+        assert_eq!(decode_value(&bytes), Ok(7_u32));
     }
 
     #[test]

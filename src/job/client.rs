@@ -21,19 +21,17 @@ use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, RequestBody,
 };
-use crate::engine::state_machine::job::{
-    Action, JobCommand, JobRefusal, JobReply, JobStep, Marker, QUEUE_LEVEL,
-};
+use crate::engine::state_machine::Op;
+use crate::engine::state_machine::job::{JobCommand, JobRefusal, JobReply, JobStep, Marker};
 use crate::engine::state_machine::task::{ClaimId, HistoryRow};
-use crate::engine::state_machine::{Op, level};
 use crate::id::{GroupId, Version};
 use crate::subscription::Subscription;
 
 /// Maximum attempts at a change that conflicts with concurrent ones.
 pub(super) const CONFLICT_RETRIES_MAX: u32 = 64;
 
-/// A new cluster commits its feature level shortly after bootstrap and rejects newer commands until
-/// then. These bound the retries.
+/// A new cluster raises its feature level shortly after its first election, and a leader of 0.1.8
+/// refuses some steps until then. These bound the retries.
 const LEVEL_RETRIES_MAX: u32 = 40;
 const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -132,54 +130,36 @@ impl JobsClient {
         lookup.is_ok_and(|lookup| lookup.observed.is_none())
     }
 
-    /// Returns whether a connected voter supports only feature level 1 (release 0.1.0).
-    pub(super) fn has_level_1_voters(&self) -> bool {
-        self.subscription.network().client().min_voter_level() == level::INITIAL
-    }
-
-    /// Returns the data stored beside a job's row, which is empty while a voter runs release 0.1.0.
+    /// Returns the data stored beside a job's row.
     pub(super) async fn details(&self, job: JobId) -> Result<JobDetails, RequestError> {
-        if self.has_level_1_voters() {
-            return Ok(JobDetails::default());
-        }
-
-        match self.query(JobsQuery::Details { job }).await {
-            Ok(JobsResponse::Details(details)) => Ok(*details),
-            // A voter of release 0.1.0 may have connected since the check above.
-            Err(RequestError::Offline(_)) if self.has_level_1_voters() => Ok(JobDetails::default()),
-            Err(error) => Err(error),
-            Ok(_) => Err(RequestError::NO_RESPONSE),
+        match self.query(JobsQuery::Details { job }).await? {
+            JobsResponse::Details(details) => Ok(*details),
+            _ => Err(RequestError::NO_RESPONSE),
         }
     }
 
-    /// Lists the undelivered notifications of these jobs, or returns `None` if the cluster's
-    /// feature level has no queue.
+    /// Lists the undelivered notifications of these jobs.
     pub(super) async fn notifications(
         &self,
         jobs: RangeInclusive<JobId>,
-    ) -> Result<Option<NotificationPage>, RequestError> {
-        let is_unsupported =
-            || self.subscription.network().client().min_voter_level() < QUEUE_LEVEL;
+    ) -> Result<NotificationPage, RequestError> {
         let (mut from, to) = jobs.into_inner();
         let mut queued = Vec::new();
 
-        while !is_unsupported() {
-            let page = match self.query(JobsQuery::Notifications { from, to }).await {
-                Ok(JobsResponse::Notifications(Some(page))) => page,
-                Ok(JobsResponse::Notifications(None)) => break,
-                Err(RequestError::Offline(_)) if is_unsupported() => break,
-                Err(error) => return Err(error),
-                Ok(_) => return Err(RequestError::NO_RESPONSE),
+        loop {
+            let query = JobsQuery::Notifications { from, to };
+            let JobsResponse::Notifications(page) = self.query(query).await? else {
+                return Err(RequestError::NO_RESPONSE);
             };
 
+            // A leader of 0.1.8 sends no page until its new cluster has raised the feature level.
+            let page = page.unwrap_or_default();
             queued.extend(page.queued);
             match page.next {
                 Some(next) => from = next,
-                None => return Ok(Some(NotificationPage { queued, ..page })),
+                None => return Ok(NotificationPage { queued, ..page }),
             }
         }
-
-        Ok(None)
     }
 
     /// Adds the errors of undelivered notifications to jobs that are sorted by ID.
@@ -189,7 +169,7 @@ impl JobsClient {
         };
 
         let page = self.notifications(first.id()..=last.id()).await?;
-        for queued in page.into_iter().flat_map(|page| page.queued) {
+        for queued in page.queued {
             if let Ok(index) = jobs.binary_search_by_key(&queued.row.job, Status::id) {
                 jobs[index].add_notification(&queued.row);
             }
@@ -203,16 +183,6 @@ impl JobsClient {
             JobsResponse::History(history) => Ok(history),
             _ => Err(RequestError::NO_RESPONSE),
         }
-    }
-
-    /// Refuses an `onFailure` that a connected voter's release could not use.
-    pub(super) fn check_supported(&self, action: Option<&Action>) -> Result<(), JobsError> {
-        let min_level = self.subscription.network().client().min_voter_level();
-        let needs_newer = action.is_some_and(Action::has_url_file) && min_level < QUEUE_LEVEL;
-        if needs_newer || self.has_level_1_voters() {
-            return Err(JobsError::not_finalized());
-        }
-        Ok(())
     }
 
     pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsResponse, RequestError> {
@@ -277,11 +247,7 @@ impl JobsClient {
         json: &str,
         name: Option<&str>,
     ) -> Result<JobDocument, JobsError> {
-        let document = JobDocument::parse(json, self.now(), name).map_err(JobsError::Refused)?;
-        if let Some(action) = &document.on_failure {
-            self.check_supported(Some(action))?;
-        }
-        Ok(document)
+        JobDocument::parse(json, self.now(), name).map_err(JobsError::Refused)
     }
 
     pub(super) async fn create_with_id(
@@ -313,17 +279,11 @@ impl JobsClient {
         let finalize = self.command(job, finalize_id, Version::ZERO, JobStep::FinalizeFailures);
         self.commit(finalize).await?;
 
-        // Voters of release 0.1.0 understand only `Change`.
-        let use_legacy_step = document.on_failure.is_none() && !existing.has_on_failure();
         let changed = self.update(id, job, |job, _| {
             let spec = job.ok_or(JobsError::Missing)?.updated_spec(&document.spec);
             let spec = spec.map_err(JobsError::Refused)?.into();
-            Ok(if use_legacy_step {
-                JobStep::Change(spec)
-            } else {
-                let action = document.on_failure.clone();
-                JobStep::ChangeWith(spec, action.map(Arc::new))
-            })
+            let action = document.on_failure.clone();
+            Ok(JobStep::ChangeWith(spec, action.map(Arc::new)))
         });
 
         Ok(changed.await?.with_on_failure(document))

@@ -189,7 +189,6 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     };
 
     let policy = build_policy(&mut job)?;
-    let schedule_text = Schedule::for_storage(&job.schedule);
 
     if let Some(url) = &job.api {
         check_url(url).or_else(|message| invalid("api", message))?;
@@ -203,7 +202,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     })?;
 
     let base = BaseSpec {
-        schedule: schedule_text,
+        schedule: job.schedule,
         zone: zone_name,
         after,
         policy,

@@ -3,6 +3,7 @@
 use super::new_job::JobError;
 use crate::engine::node_state::impl_from_request_error;
 use crate::engine::peer::Denied;
+use crate::engine::protocol::LEVEL_TOO_LOW;
 use crate::engine::state_machine::job::JobRefusal;
 
 /// The reason a job operation failed or has an unknown outcome.
@@ -56,16 +57,6 @@ debug_is_display!(JobsError);
 impl_from_request_error!(JobsError);
 
 impl JobsError {
-    /// Returns the error for an `onFailure` that an older release could not read.
-    pub(super) fn not_finalized() -> Self {
-        Self::Refused(JobError {
-            field: "onFailure".into(),
-            message: "some voters run an older release, or may still roll back to one: finish the \
-                 upgrade with `once upgrade --finalize`"
-                .into(),
-        })
-    }
-
     pub(super) fn unreadable_schedule() -> Self {
         Self::Refused(JobError {
             field: "schedule".into(),
@@ -98,7 +89,10 @@ impl JobsError {
                     ),
                 })
             }
-            JobRefusal::NotFinalized => Self::not_finalized(),
+            JobRefusal::NotFinalized => Self::Refused(JobError {
+                field: "onFailure".into(),
+                message: LEVEL_TOO_LOW.into(),
+            }),
             JobRefusal::Missing
             | JobRefusal::Paused
             | JobRefusal::Ended

@@ -523,7 +523,6 @@ impl Jobs {
     pub async fn set_on_failure(&self, json: Option<&str>) -> Result<(), JobsError> {
         let action = json.map(document::parse_on_failure).transpose();
         let action = action.map_err(JobsError::Refused)?.map(Arc::new);
-        self.client().check_supported(action.as_deref())?;
 
         let id = self.client().new_claim_id();
         let step = JobStep::SetOnFailure(action);

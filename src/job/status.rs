@@ -97,7 +97,7 @@ impl Status {
 
     /// Returns why a failure notification of this job has not been delivered.
     ///
-    /// It is `None` below feature level 3, and in the status that a change returns.
+    /// It is `None` in the status that a change returns.
     pub fn notification_error(&self) -> Option<&str> {
         self.notification_error.as_deref()
     }
@@ -106,10 +106,6 @@ impl Status {
     pub(super) fn with_on_failure(mut self, document: &JobDocument) -> Self {
         self.details.on_failure.clone_from(&document.on_failure);
         self
-    }
-
-    pub(super) fn has_on_failure(&self) -> bool {
-        self.details.on_failure.is_some()
     }
 
     pub(super) fn row(&self) -> &JobRow {

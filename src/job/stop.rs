@@ -2,7 +2,7 @@
 //!
 //! The operator only commits a request (`state_machine/job/marker.rs`) and waits. The worker
 //! records the end after its action has ended, so nothing that the execution excludes can start
-//! earlier, even if that worker runs an older release and ignores the request.
+//! earlier.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,10 +36,7 @@ pub enum StopError {
     #[error(transparent)]
     Jobs(#[from] JobsError),
     /// An execution was still running after 20 s. The request stays in effect.
-    #[error(
-        "worker {worker} has not stopped the job within 20 s: if it runs release 0.1.2 or older, \
-         end the command on its machine; otherwise check its log and try again"
-    )]
+    #[error("worker {worker} has not stopped the job within 20 s: check its log and try again")]
     #[non_exhaustive]
     StillRunning {
         /// The worker that runs it.
@@ -48,7 +45,7 @@ pub enum StopError {
     /// Nothing is running, but an execution still waits for a retry.
     #[error(
         "a retry is still pending: if the job is paused, resume it, which drops the retry; \
-         otherwise upgrade all voters to release 0.1.3 or later"
+         otherwise try again"
     )]
     RetryPending,
     /// A command may still be running on a worker that has stopped sending heartbeats. That worker
@@ -225,8 +222,8 @@ pub(super) async fn prepare_deletion(client: &JobsClient, id: JobId) -> Result<(
     while lookup(client, id).await?.row().is_running() {
         if Instant::now() >= deadline {
             tracing::warn!(
-                "job {id} is deleted while it is still running: if its worker runs release 0.1.2 \
-                 or older, end the command on that machine before you apply the job again"
+                "job {id} is deleted while it is still running: check that its command has ended \
+                 before you apply the job again"
             );
             break;
         }

@@ -211,9 +211,7 @@ where
     ///
     /// Any `ttl` is valid, but with a zero TTL an entry is gone as soon as it is decided.
     ///
-    /// The map is distinct from a permanent map with the same `store_id`. It needs feature level 3,
-    /// so until an [upgrade is finalized](Network::finalize_upgrade) writes time out and log a
-    /// warning, and initializers do not run.
+    /// The map is distinct from a permanent map with the same `store_id`.
     pub fn expiring(network: &Network, store_id: impl Into<StoreId>, ttl: Duration) -> Self {
         Self::expiring_with_config(network, store_id, ttl, OnceConfig::new())
     }
@@ -560,14 +558,6 @@ where
         let stored = map.read(slot.clone(), map.monotonic()).await;
         if let Some(record) = stored.map_err(|error| InitError::from_read_error(error.into()))? {
             return read_value(&record).map_err(InitError::from_read_error);
-        }
-
-        // Do not run an initializer whose value the cluster could not store.
-        if let Some(expiring) = &map.expiring {
-            let is_supported = expiring.is_supported(self.subscription().deadline()).await;
-            if !is_supported.map_err(|error| InitError::from_read_error(error.into()))? {
-                return Err(InitError::Claim(ClaimError::Unreached));
-            }
         }
 
         let subscription = map.subscribe(slot.clone());

@@ -102,7 +102,6 @@ impl DrainLimits {
             grace,
             stay: StayLimits {
                 running: grace.max(STAY_TIMEOUT),
-                running_beside_older_voter: grace,
                 stopping_observers: grace + FINISH_TIMEOUT,
             },
             hurry: CancellationToken::new(),

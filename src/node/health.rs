@@ -15,8 +15,7 @@ use crate::engine::peer::reported_fault::BEHIND;
 use crate::engine::peer::{Diagnosis, Links, Purpose};
 use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
 use crate::engine::server::{
-    FullHealthReport, FullHealthRequest, HealthReport, HealthRequest, PROBE_TIMEOUT, Server,
-    full_health_report,
+    FullHealthReport, FullHealthRequest, HealthRequest, PROBE_TIMEOUT, Server, full_health_report,
 };
 use crate::engine::storage::SLOW_FSYNC_THRESHOLD;
 use crate::id::NodeId;
@@ -54,14 +53,13 @@ pub struct VoterHealth {
     /// The bytes of log entries and state that it has stored since it started. This shows progress
     /// while it catches up, whereas `lag` may drop only at the end.
     pub received_bytes: u64,
-    /// The time since it last verified its state on disk. `None` before the first verification, or
-    /// if it runs a release before 0.1.3.
+    /// The time since it last verified its state on disk. `None` before the first verification.
     pub state_verified_ago: Option<Duration>,
     /// Whether that verification found corruption. The voter stops when it needs the corrupt part,
     /// so replace it.
     pub is_state_corrupt: bool,
     /// How many milliseconds its clock is ahead of the median of a quorum, or behind if negative.
-    /// `None` before the clocks are compared, or if it runs a release before 0.1.3.
+    /// `None` before the clocks are compared.
     pub clock_skew_ms: Option<i64>,
 }
 
@@ -205,9 +203,7 @@ impl HealthMonitor {
         let mut response_times = Vec::new();
         for (voter, elapsed, report) in responses.into_iter().flatten() {
             response_times.push(elapsed);
-            if let Some(report) = report {
-                reports.insert(voter, report);
-            }
+            reports.insert(voter, report);
         }
         response_times.sort_unstable();
 
@@ -239,12 +235,11 @@ impl HealthMonitor {
     }
 
     /// Returns the voter's ID, its response time and its report, or `None` if it does not respond.
-    /// Release 0.1.2 has only the short report, and earlier releases respond without any.
     async fn request(
         &self,
         voter: NodeId,
         request: HealthRequest,
-    ) -> Option<(NodeId, Duration, Option<FullHealthReport>)> {
+    ) -> Option<(NodeId, Duration, FullHealthReport)> {
         let request_timeout = if request.probe {
             TRANSIT_TIMEOUT + PROBE_TIMEOUT
         } else {
@@ -255,23 +250,13 @@ impl HealthMonitor {
         // its round trip.
         let link = self.links.voter_link(voter, Purpose::Requests);
         let link = timeout(request_timeout, link).await.ok()?.ok()?;
-        let call = async |frame| timeout(request_timeout, link.call(frame)).await.ok()?.ok();
 
         let sent_at = Instant::now();
-        let response = call(FullHealthRequest(request).encode()).await?;
+        let call = link.call(FullHealthRequest(request).encode());
+        let response = timeout(request_timeout, call).await.ok()?.ok()?;
         let elapsed = sent_at.elapsed();
 
-        let report = match FullHealthReport::decode(&response) {
-            Ok(report) => Some(report),
-            Err(_) => {
-                // The voter runs an earlier release, so fall back to the short request.
-                let short = HealthReport::decode(&call(request.encode()).await?).ok();
-                short.map(|base| FullHealthReport {
-                    base,
-                    ..FullHealthReport::default()
-                })
-            }
-        };
+        let report = FullHealthReport::decode(&response).ok()?;
         Some((voter, elapsed, report))
     }
 }

@@ -7,7 +7,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Network;
 use super::builder::SHUTDOWN_GRACE_MAX;
-use super::drain::{Activity, DEFAULT_GRACE, DrainLimits};
+use super::drain::{Activity, DrainLimits};
 use super::stay::{STAY_TIMEOUT, StayLimits};
 
 /// Tells stopping voters about a command that this node runs. `once` must report that itself,
@@ -50,7 +50,6 @@ pub async fn drain_voter(network: &Network, drain: Duration, hurry: Cancellation
     let grace = drain.min(SHUTDOWN_GRACE_MAX);
     let stay = StayLimits {
         running: grace.min(STAY_TIMEOUT),
-        running_beside_older_voter: grace.min(DEFAULT_GRACE),
         stopping_observers: grace,
     };
     network

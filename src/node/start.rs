@@ -528,6 +528,7 @@ async fn run_raft(
         Err(error) => return error.to_string(),
     };
     server.join(raft.clone());
+    server.finish_bootstrap();
 
     if let Some(founding) = founding {
         raft::begin_first_election(&raft, founding.is_first).await;

@@ -90,7 +90,7 @@ pub struct VoterStatus {
     /// Why it is not connected.
     pub error: Option<String>,
     /// Its lag and latencies. A voter updates them every five seconds, an observer only in
-    /// [`NetworkStatus::probe`]. `None` if it did not respond, or runs release 0.1.0 or 0.1.1.
+    /// [`NetworkStatus::probe`]. `None` if it did not respond.
     pub health: Option<VoterHealth>,
 }
 
@@ -130,7 +130,7 @@ impl NetworkStatus {
     /// This method is cancel safe because it changes no data.
     pub async fn probe(network: &Network) -> Result<Self, MembersError> {
         let probe = async {
-            // Request the leader's commit index, because voters of older releases report none.
+            // Request the leader's commit index, which each voter must reach.
             let deadline = Instant::now() + network.write_timeout();
             let response = network
                 .client()

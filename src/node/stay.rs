@@ -24,7 +24,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -34,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
 use crate::engine::peer::{
-    Audience, Links, REACTION_TIMEOUT, Standing, StandingError, Work, WorkReports,
-    request_standing, wait_for_new_observers,
+    Audience, Links, REACTION_TIMEOUT, Standing, Work, WorkReports, request_standing,
+    wait_for_new_observers,
 };
 use crate::engine::raft::progress::known_commit_index;
 use crate::engine::raft::{Members, Raft};
@@ -53,9 +52,6 @@ const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::f
 pub(super) struct StayLimits {
     /// The limit for nodes that are not stopping.
     pub(super) running: Duration,
-    /// Replaces `running` beside a voter of a release before 0.1.6. This voter may then not be
-    /// needed at all, and must not delay a rolling restart for longer than that release does.
-    pub(super) running_beside_older_voter: Duration,
     /// The limit for observers that are stopping.
     pub(super) stopping_observers: Duration,
 }
@@ -72,7 +68,7 @@ pub(super) async fn hand_over(raft: &Raft, links: &Links, hurry: &CancellationTo
 
     let mut standings = poll_standings(raft, links);
     while let Some(Some((voter, standing))) = hurry.run_until_cancelled(standings.next()).await {
-        let is_ready = standing.is_ok_and(|standing| standing.is_ready);
+        let is_ready = standing.is_some_and(|standing| standing.is_ready);
         if is_ready && raft.transfer_leadership_among(|id| id == voter).await {
             return;
         }
@@ -86,26 +82,15 @@ pub(super) async fn wait_while_needed(
     began_at: Instant,
     limits: StayLimits,
 ) {
-    let depends_on_older_voter = AtomicBool::new(false);
-    let running_limit = || {
-        if depends_on_older_voter.load(Ordering::Relaxed) {
-            limits.running_beside_older_voter
-        } else {
-            limits.running
-        }
-    };
-    let audience = || audience_at(began_at.elapsed(), running_limit(), limits);
-
     tokio::select! {
         biased;
-        () = wait_for_ready_quorum(raft, links, &depends_on_older_voter) => {}
-        () = wait_for_work(raft, links, began_at, audience) => {}
+        () = wait_for_ready_quorum(raft, links) => {}
+        () = wait_for_work(raft, links, began_at, limits) => {}
     }
 }
 
-/// Waits until the voters that are ready form a quorum without this one. Meanwhile it records
-/// whether they would do so with voters of an older release, which cannot report their standing.
-async fn wait_for_ready_quorum(raft: &Raft, links: &Links, depends_on_older_voter: &AtomicBool) {
+/// Waits until the voters that are ready form a quorum without this one.
+async fn wait_for_ready_quorum(raft: &Raft, links: &Links) {
     // Only this voter may know of a new observer's work. If it left now and the others were stopped
     // a moment later, they would not stay for that work.
     wait_for_new_observers(links).await;
@@ -118,13 +103,10 @@ async fn wait_for_ready_quorum(raft: &Raft, links: &Links, depends_on_older_vote
         }
 
         let mut ready = BTreeSet::new();
-        let mut older = BTreeSet::new();
         let mut standings = poll_standings(raft, links);
         while let Some((voter, standing)) = standings.next().await {
-            match standing {
-                Ok(standing) if standing.is_ready => _ = ready.insert(voter),
-                Err(StandingError::OlderRelease) => _ = older.insert(voter),
-                Ok(_) | Err(StandingError::NoResponse) => {}
+            if standing.is_some_and(|standing| standing.is_ready) {
+                ready.insert(voter);
             }
 
             // Do not wait for the rest, which may be dead.
@@ -133,26 +115,19 @@ async fn wait_for_ready_quorum(raft: &Raft, links: &Links, depends_on_older_vote
             }
         }
 
-        let may_be_quorum = members.is_quorum(|id| ready.contains(id) || older.contains(id));
-        depends_on_older_voter.store(may_be_quorum, Ordering::Relaxed);
         sleep(backoff.next_delay()).await;
     }
 }
 
-/// Waits until no node has work that this voter still stays for. `audience` is `audience_at` now.
-async fn wait_for_work(
-    raft: &Raft,
-    links: &Links,
-    began_at: Instant,
-    audience: impl Fn() -> (Audience, Duration),
-) {
+/// Waits until no node has work that this voter still stays for.
+async fn wait_for_work(raft: &Raft, links: &Links, began_at: Instant, limits: StayLimits) {
     let mut backoff = POLL_BACKOFF;
     let mut reports = WorkReports::default();
     let mut named = None;
 
     loop {
         reports.poll(links, STAY_TIMEOUT).await;
-        let (audience, time_left) = audience();
+        let (audience, time_left) = audience_at(began_at.elapsed(), limits);
         reports.narrow(audience);
 
         // Staying helps nobody if there is no quorum even with this voter.
@@ -187,13 +162,9 @@ async fn wait_for_work(
 }
 
 /// Returns whom the voter still stays for after `elapsed`, and how long that remains so.
-fn audience_at(
-    elapsed: Duration,
-    running_limit: Duration,
-    limits: StayLimits,
-) -> (Audience, Duration) {
-    if elapsed < running_limit {
-        (Audience::All, running_limit - elapsed)
+fn audience_at(elapsed: Duration, limits: StayLimits) -> (Audience, Duration) {
+    if elapsed < limits.running {
+        (Audience::All, limits.running - elapsed)
     } else if elapsed < limits.stopping_observers {
         (Audience::Finishing, limits.stopping_observers - elapsed)
     } else {
@@ -205,7 +176,7 @@ fn audience_at(
 fn poll_standings<'a>(
     raft: &Raft,
     links: &'a Links,
-) -> impl Stream<Item = (NodeId, Result<Standing, StandingError>)> + Unpin + use<'a> {
+) -> impl Stream<Item = (NodeId, Option<Standing>)> + Unpin + use<'a> {
     let members = members(raft);
     let committed = known_commit_index(raft);
 

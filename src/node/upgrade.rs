@@ -1,7 +1,6 @@
 //! The client side of rolling upgrades: querying and raising the cluster's feature level.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -10,13 +9,7 @@ use crate::engine::client::FromResponse;
 use crate::engine::node_state::{RequestError, impl_from_request_error};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::{Levels, MembersRequest, RequestBody};
-use crate::engine::state_machine::level::{INITIAL, LEVEL};
-use crate::executor::{sleep, timeout};
-
-/// How long a new observer may need to contact all voters.
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use crate::engine::state_machine::level::LEVEL;
 
 /// The progress of a rolling upgrade.
 ///
@@ -93,39 +86,7 @@ debug_is_display!(UpgradeError);
 impl_from_request_error!(UpgradeError);
 
 pub(super) async fn status(network: &Network) -> Result<UpgradeStatus, UpgradeError> {
-    let result = request(network, MembersRequest::Levels).await;
-    if result != Err(UpgradeError::Offline) {
-        return result;
-    }
-
-    // A leader of the first release does not understand the request, so `Offline` does not prove an
-    // outage. If a voter runs that release, the cluster must be at the first level, and the
-    // handshakes have the voters' levels.
-    let discovery = async {
-        while !has_tried_all_voters(network) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let _ = timeout(DISCOVERY_TIMEOUT, discovery).await;
-
-    let local_view = status_from_handshakes(network);
-    let has_first_release = local_view
-        .voters
-        .values()
-        .any(|level| *level == Some(INITIAL));
-    if has_first_release {
-        Ok(local_view)
-    } else {
-        result
-    }
-}
-
-/// Returns whether every voter is connected or has a connection error.
-fn has_tried_all_voters(network: &Network) -> bool {
-    let voters = network.status().voters;
-    voters
-        .iter()
-        .all(|voter| voter.linked || voter.error.is_some())
+    request(network, MembersRequest::Levels).await
 }
 
 pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, UpgradeError> {
@@ -171,25 +132,4 @@ async fn request(
         level: levels.network,
         voters: levels.members.into_iter().collect(),
     })
-}
-
-/// Returns the feature levels that the voters advertised in their handshakes.
-fn status_from_handshakes(network: &Network) -> UpgradeStatus {
-    let links = &network.node.links;
-    let local_name = links.local.member().map(|member| member.name);
-    let voters = links.voters().into_iter().map(|voter| {
-        let level = if local_name.as_ref() == Some(&voter.name) {
-            Some(LEVEL)
-        } else {
-            let peer = links.peer_named(&voter.name);
-            let member = peer.filter(|peer| peer.network.is_some());
-            member.map(|member| member.level)
-        };
-        (voter.name, level)
-    });
-
-    UpgradeStatus {
-        level: INITIAL,
-        voters: voters.collect(),
-    }
 }

@@ -85,9 +85,6 @@ fn describe_unconfirmed_claim(cause: &OfflineCause) -> String {
         OfflineCause::Overloaded => "this node is overloaded; the claim may still win: call \
             claim() again with the returned Pending"
             .into(),
-        OfflineCause::Bootstrapping(reason) => {
-            format!("{reason}; call claim() again with the returned Pending")
-        }
         OfflineCause::Refused(reason) => format!("the voters reject this node: {reason}"),
     }
 }
@@ -163,8 +160,8 @@ pub enum ExclusiveError<T> {
     /// This node's ticket does not permit the write. The initializer did not run.
     #[error(transparent)]
     Denied(Denied),
-    /// The voters reject this node, for example because of a wrong secret or a revoked ticket,
-    /// or their feature level is too low for an expiring map. Retrying does not help.
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket.
+    /// Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
     /// 100,000 calls wait for admission on this node: see
@@ -214,8 +211,8 @@ pub enum ReserveError {
     /// This node's ticket does not permit the write.
     #[error(transparent)]
     Denied(Denied),
-    /// The voters reject this node, for example because of a wrong secret or a revoked ticket,
-    /// or their feature level is too low for an expiring map. Retrying does not help.
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket.
+    /// Retrying does not help.
     #[error("the voters reject this node: {0}")]
     Refused(String),
     /// 100,000 calls wait for admission on this node: see

@@ -10,19 +10,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::commit::commit_slot;
-use crate::engine::client::{ReadIndexResponse, has_level, known_level};
-use crate::engine::node_state::{OfflineCause, RequestError};
+use crate::engine::client::ReadIndexResponse;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
 use crate::engine::state_machine::expiring::{
-    self, EntryState, ExpiringClaim, ExpiringCommand, ExpiringStep, TimeBounds,
+    EntryState, ExpiringClaim, ExpiringCommand, ExpiringStep, TimeBounds,
 };
 use crate::engine::state_machine::{Op, Proposal, Record, Reply, SlotKey, WatchKey};
 use crate::id::Version;
 use crate::subscription::{KeyWatcher, Subscription};
-
-/// Why a cluster cannot store expiring entries.
-pub(crate) const NEEDS_UPGRADE: &str = "expiring maps need feature level 3; upgrade all voters, \
-    then call Network::finalize_upgrade or run `once upgrade --finalize`";
 
 #[derive(Clone)]
 pub(crate) struct ExpiringSlots {
@@ -37,22 +33,6 @@ impl ExpiringSlots {
         let ttl_ms = ttl.as_nanos().div_ceil(1_000_000);
         let ttl_ms = ttl_ms.try_into().unwrap_or(u64::MAX);
         Self { map, ttl_ms }
-    }
-
-    /// Returns whether the cluster's feature level permits expiring maps, and logs a warning if
-    /// not. Fails if that is still unknown at `deadline`.
-    pub(crate) async fn is_supported(&self, deadline: Instant) -> Result<bool, RequestError> {
-        let client = self.map.network().client();
-        if known_level(client) >= expiring::LEVEL {
-            return Ok(true);
-        }
-
-        let check = has_level(client, expiring::LEVEL, deadline);
-        let is_supported = self.map.unless_down(check).await??;
-        if !is_supported {
-            client.report_refusal(NEEDS_UPGRADE.into());
-        }
-        Ok(is_supported)
     }
 
     pub(super) fn ttl(&self) -> Duration {
@@ -71,11 +51,6 @@ impl ExpiringSlots {
         proposal: Proposal,
     ) -> Result<Reply, RequestError> {
         let deadline = self.map.deadline();
-        if !self.is_supported(deadline).await? {
-            let cause = OfflineCause::Refused(NEEDS_UPGRADE.into());
-            return Err(RequestError::Offline(cause));
-        }
-
         self.map.view().load().await;
         loop {
             let step = ExpiringStep::Claim(ExpiringClaim {

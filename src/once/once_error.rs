@@ -50,9 +50,8 @@ pub enum OnceError {
     /// node.
     #[error("there are too many reservations, leases or waiting calls; try again later")]
     Full,
-    /// The voters reject this node, for example because of a wrong secret or a revoked ticket, or
-    /// their feature level is too low for an expiring map. Retrying does not help, but an earlier
-    /// attempt may have won.
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket.
+    /// Retrying does not help, but an earlier attempt may have won.
     #[error("the voters reject this node: {0}")]
     Refused(String),
     /// This node's ticket does not permit the call.
@@ -86,7 +85,7 @@ impl OnceError {
 
     fn of_cause(cause: OfflineCause) -> Self {
         match cause {
-            OfflineCause::NoResponse | OfflineCause::Bootstrapping(_) => Self::NoQuorum,
+            OfflineCause::NoResponse => Self::NoQuorum,
             OfflineCause::Overloaded => Self::Overloaded,
             OfflineCause::Refused(reason) => Self::Refused(reason.to_string()),
         }

@@ -110,14 +110,6 @@ impl RawSlot {
         self.key.group
     }
 
-    /// Returns whether the cluster's feature level permits this kind of slot.
-    pub async fn is_supported(&self) -> Result<bool, RequestError> {
-        match self.expiring() {
-            Some(expiring) => expiring.is_supported(self.deadline()).await,
-            None => Ok(true),
-        }
-    }
-
     /// Reads the slot linearizably.
     pub async fn read(&self) -> Result<Option<RawValue>, RequestError> {
         self.read_as_of(AsOf::Now).await

@@ -24,10 +24,9 @@ use tokio::sync::{Mutex, oneshot};
 use tracing::Instrument;
 
 use super::error::ReserveError;
-use super::expiring::{ExpiringSlots, NEEDS_UPGRADE};
+use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
 use super::slot::{OwnedSlot, SlotWriter};
-use crate::backoff::Backoff;
 use crate::engine::client::{Call, LineFor};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
@@ -215,10 +214,6 @@ async fn lock(
     pool: &LeasePool,
     on_wait: &impl Fn(),
 ) -> Result<DecidedOr<Locks>, ReserveError> {
-    // Check this before waiting for the lock, so that callers are refused concurrently instead of
-    // one after another.
-    check_supported(slot).await?;
-
     let target = target(slot);
     let wanted = LineFor::Lease(&target.lease_name);
     let has_quorum = slot.subscription.network().state_cell().get().has_quorum();
@@ -325,7 +320,6 @@ async fn try_lock(
     slot: &OwnedSlot,
     pool: &LeasePool,
 ) -> Result<Option<DecidedOr<Locks>>, ReserveError> {
-    check_supported(slot).await?;
     let network = slot.subscription.network();
 
     if let Some(record) = read_cell_on_observer(slot).await? {
@@ -392,24 +386,6 @@ async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record
     match writer.read_decision(as_of).await? {
         None if !lease.is_held() => Err(RequestError::NO_RESPONSE),
         record => Ok(record),
-    }
-}
-
-/// Fails if the cluster could not store the holder's value. Waits through an outage.
-async fn check_supported(slot: &OwnedSlot) -> Result<(), ReserveError> {
-    let Some(expiring) = slot.expiring() else {
-        return Ok(());
-    };
-
-    let subscription = &slot.subscription;
-    let mut backoff = Backoff::AFTER_TIMEOUT;
-    loop {
-        match expiring.is_supported(subscription.deadline()).await {
-            Ok(true) => return Ok(()),
-            Ok(false) => return Err(ReserveError::Refused(NEEDS_UPGRADE.into())),
-            Err(RequestError::Offline(_)) => subscription.network().back_off(&mut backoff).await,
-            Err(error) => return Err(error.into()),
-        }
     }
 }
 

@@ -30,10 +30,7 @@ pub(super) async fn check_recovery(world: &mut World) -> Result<(), String> {
     let networks = world.networks();
     let open = |network| ExpiringHandle::open(&world.state, network, world.started_at, TTLS_MS[1]);
     let handles: Vec<_> = networks.iter().map(open).collect();
-    if !handles[0].claim(0, 1).await {
-        // A cluster whose bootstrap was disturbed may not have raised its feature level.
-        let _ = networks[0].finalize_upgrade().await;
-    }
+    handles[0].claim(0, 1).await;
     for handle in &handles {
         if !handle.claim(0, 2).await {
             return Err("an expiring key cannot be claimed after healing".into());

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Subscription;
-use crate::engine::client::{Call, NAME_UNWATCHABLE};
+use crate::engine::client::Call;
 use crate::engine::node_state::RequestError;
 use crate::engine::state_machine::WatchKey;
 use crate::executor::timeout;
@@ -48,15 +48,13 @@ impl<'a> NameWatcher<'a> {
         // with older versions than this node has seen, so the caller would otherwise never wait.
         let baseline = version.max(self.last_version);
         let changed = async {
-            self.last_version = match wait_for_version_after(current, baseline).await {
-                // A voter of an older release reports only that something in the namespace changed.
-                NAME_UNWATCHABLE => wait_for_version_after(namespace, baseline).await,
-                changed_at => {
-                    // The caller's next read must include the change.
-                    namespace.observe_version(changed_at, None);
-                    changed_at
-                }
-            };
+            let mut versions = current.view().versions();
+            let newer = versions.wait_for(|latest| *latest > baseline).await;
+            let newer = newer.map(|latest| *latest);
+            self.last_version = newer.expect("the subscription keeps the sender alive");
+
+            // The caller's next read must include the change.
+            namespace.observe_version(self.last_version, None);
         };
 
         // A call that waits for another caller counts as new work again in admission control.
@@ -67,12 +65,6 @@ impl<'a> NameWatcher<'a> {
         let _ = namespace.unless_down(changed).await?;
         Ok(())
     }
-}
-
-async fn wait_for_version_after(subscription: &Subscription, version: Version) -> Version {
-    let mut versions = subscription.view().versions();
-    let newer = versions.wait_for(|current| *current > version).await;
-    *newer.expect("the subscription keeps the sender alive")
 }
 
 #[cfg(test)]
@@ -105,28 +97,23 @@ mod tests {
         assert!(is_woken().await);
     }
 
-    /// Before any lease of a namespace is released, an unused name has version zero. That is what a
-    /// voter of 0.1.0 or 0.1.1 reports for every lease.
+    /// Before any lease of a namespace is released, an unused name has version zero.
     #[tokio::test(start_paused = true)]
-    async fn other_leases_wake_subscriber_only_if_its_lease_is_unwatchable() {
+    async fn other_leases_wake_no_subscriber() {
         let machines = SimCluster::voters(1, "a").await;
         let leases = Leases::new(&machines.nodes[&'a'], "tests");
         let namespace = WatchKey::for_group(leases.group_id());
         let namespace = Subscription::new(&machines.nodes[&'a'], namespace);
         let held = leases.acquire("held").await.unwrap();
         let mut others = Vec::new();
-        for (name, is_woken) in [("held", false), ("unused", true)] {
+        for name in ["held", "unused"] {
             let mut subscription = NameWatcher::new(&namespace);
             let version = others.last().unwrap_or(&held).token();
             let mut changed = pin!(subscription.wait_for_change(name, version, POLL_INTERVAL));
             let short_timeout = POLL_INTERVAL / 10;
             assert!(timeout(short_timeout, &mut changed).await.is_err());
             others.push(leases.acquire(format!("beside {name}")).await.unwrap());
-            assert_eq!(
-                timeout(short_timeout, changed).await.is_ok(),
-                is_woken,
-                "{name}"
-            );
+            assert!(timeout(short_timeout, changed).await.is_err(), "{name}");
         }
     }
 }

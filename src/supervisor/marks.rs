@@ -24,7 +24,7 @@ pub const MARKER_ENV: &str = "ONCE_WORK_ID";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StopRequest {
     /// A process with a thread of this name handles the signal. Unlike the program's name, it
-    /// survives renaming the binary, and releases that do not know the signal do not have it.
+    /// survives renaming the binary.
     pub thread_name: &'static str,
     /// The signal to send to that process.
     pub signal: Signal,
@@ -42,24 +42,18 @@ impl StopRequest {
     /// Other systems have no `/proc` that would show the thread, so nothing sends a request there.
     #[cfg(not(target_os = "linux"))]
     pub const CURRENT: Option<Self> = None;
-
-    /// The only request that release 0.1.5 sends and handles. Go's runtime raises this signal too.
-    pub const LEGACY: Self = Self {
-        thread_name: "once-supervisor",
-        signal: Signal::SIGURG,
-    };
 }
 
 /// The environment variable with the space-separated IDs of the tasks and locks that the outer
 /// calls hold.
 pub const INSIDE_ENV: &str = "ONCE_INSIDE";
 
-/// The last word of [`INSIDE_ENV`] if the outer calls all know [`StopRequest::CURRENT`]. An earlier
-/// release takes it for an ID and appends its own, which reveals that release to the calls below.
+/// The last word of [`INSIDE_ENV`]. Without it, a nested `once` of 0.1.8 does not handle
+/// [`StopRequest::CURRENT`].
 pub const CURRENT_OUTER: &str = "+";
 
-/// The environment variable by which a worker shows that it knows [`StopRequest::CURRENT`]. It
-/// cannot use [`INSIDE_ENV`], because scripts test that to learn whether they hold a lock.
+/// Does the same as [`CURRENT_OUTER`] for the command of a job. A worker cannot use [`INSIDE_ENV`],
+/// because scripts test that to learn whether they hold a lock.
 pub const CURRENT_WORKER_ENV: &str = "ONCE_WORKER_STOPS";
 
 /// The soft limits on file locks that mark an exemption: an arbitrary base, plus the ID of the
@@ -110,12 +104,13 @@ pub(super) fn read_marker(pid: Pid, deadline: Instant) -> io::Result<Option<Vec<
 
 /// Returns the signal of the [`StopRequest`] that a process with these `threads` handles, if any.
 pub(super) fn read_stop_signal(pid: Pid, threads: &[Pid]) -> io::Result<Option<Signal>> {
+    let Some(request) = StopRequest::CURRENT else {
+        return Ok(None);
+    };
+
     for thread in threads.iter().filter(|thread| **thread != pid) {
         let name = read_file(format_args!("{pid}/task/{thread}/comm"))?.unwrap_or_default();
-
-        let mut requests = StopRequest::CURRENT.iter().chain([&StopRequest::LEGACY]);
-        let is_named = |it: &&StopRequest| it.thread_name.as_bytes() == name.trim_ascii_end();
-        if let Some(request) = requests.find(is_named) {
+        if name.trim_ascii_end() == request.thread_name.as_bytes() {
             return Ok(Some(request.signal));
         }
     }

@@ -3,30 +3,19 @@
 //! Invariant: a claim is released only if its ID never left the guard. Once an action or a caller
 //! has the ID, the action may have started, and releasing the claim would allow a second start.
 
-use std::time::Duration;
-
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::attempt::Claimed;
 use super::client::TaskClient;
 use super::{ClaimId, Outcome, TaskError};
-use crate::engine::client::{FromResponse, known_level};
+use crate::engine::client::FromResponse;
 use crate::engine::protocol::{Response, TasksResponse};
-use crate::engine::state_machine::level;
 use crate::engine::state_machine::task::{TaskReply, TaskStep};
-use crate::executor::sleep;
 use crate::id::Version;
 use crate::node::drain::{Activity, Origin};
-use crate::node::{Network, UpgradeError};
 
-/// The failure that a cluster at feature level 1 records, because it cannot release a claim.
+/// The outcome that a release carries: see [`TaskStep::Release`].
 const NOT_STARTED: &str = "cancelled before the action started";
-
-/// A new cluster raises its feature level shortly after its first election, possibly after the
-/// first claim. These two constants bound the wait for that, so that it fits into the grace period
-/// of a shutdown.
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const LEVEL_POLLS_MAX: u32 = 4;
 
 /// Owns a claim ID. Dropping the guard releases the claim in the background if it has committed or
 /// may still commit.
@@ -135,77 +124,29 @@ async fn release(
     // A release that overtakes its claim does nothing, and the claim would then block the task.
     // Resending the claim orders the two: once one copy has been applied, the version check rejects
     // all later ones.
-    //
-    // Skip this at feature level 1, which records a release as a failure: resending a lost claim
-    // would fail a task that was never claimed.
-    if supports_release(client.backend.subscription().network()).await? {
-        let response = client.send_claim(claim, read_version).await?;
-        if matches!(response, Response::Tasks(TasksResponse::RetryAfter { .. })) {
-            // The task waits for a retry, so this claim does not hold it.
-            return Ok(());
-        }
-        TaskReply::from_response(response)?;
+    let response = client.send_claim(claim, read_version).await?;
+    if matches!(response, Response::Tasks(TasksResponse::RetryAfter { .. })) {
+        // The task waits for a retry, so this claim does not hold it.
+        return Ok(());
     }
+    TaskReply::from_response(response)?;
 
     let step = TaskStep::Release(Outcome::failed(NOT_STARTED));
     client.commit(claim, Version::ZERO, step).await?;
     Ok(())
 }
 
-/// Returns whether the cluster logs a release as such, rather than as a failure.
-async fn supports_release(network: &Network) -> Result<bool, TaskError> {
-    if known_level(network.client()) > level::INITIAL {
-        return Ok(true);
-    }
-
-    for _ in 0..LEVEL_POLLS_MAX {
-        match network.upgrade_status().await {
-            Ok(status) if status.level > level::INITIAL => return Ok(true),
-            Ok(_) => sleep(LEVEL_POLL_INTERVAL).await,
-            Err(UpgradeError::NetworkDown) => return Err(TaskError::NetworkDown),
-            Err(_) => return Err(TaskError::Offline),
-        }
-    }
-    Ok(false)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::future::join_all;
-    use tokio::time::timeout;
+    use tokio::time::sleep;
 
     use super::*;
     use crate::engine::client::Call;
     use crate::node::tests::tuned::TunedCluster;
-    use crate::task::{State, Tasks};
-
-    #[tokio::test(start_paused = true)]
-    async fn cluster_at_level_one_records_an_unstarted_claim_as_failed() {
-        let voters = TunedCluster::not_finalized().await;
-        voters.disk('a').set_sync_ms(100, 100);
-        let tasks = Tasks::new(voters.node('a'), "tests");
-        let once = tasks.task("once");
-        let retried = tasks.task("retried").at_least_once();
-        for (task, state) in [(once, State::Failed), (retried, State::Pending)] {
-            // The claim is waiting for its fsync when the timeout expires.
-            let result = timeout(Duration::from_millis(50), task.claim()).await;
-            assert!(result.is_err(), "{result:?}");
-            sleep(Duration::from_secs(2)).await;
-            let status = task.status().await.unwrap().unwrap();
-            assert_eq!(status.state, state);
-            assert_eq!(status.outcome, Some(Outcome::failed(NOT_STARTED)));
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn cluster_at_level_one_does_not_fail_a_task_whose_claim_was_lost() {
-        let voters = TunedCluster::not_finalized().await;
-        let tasks = Tasks::new(voters.node('a'), "tests");
-        let client = TaskClient::new(tasks.clone(), "lost".into(), Default::default());
-        let result = release(&client, tasks.new_claim_id(), Version::ZERO).await;
-        assert_eq!(result, Ok(()));
-        assert_eq!(client.status().await, Ok(None));
-    }
+    use crate::task::Tasks;
 
     #[tokio::test(start_paused = true)]
     async fn claim_is_released_although_its_retry_was_not_admitted() {

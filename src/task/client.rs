@@ -304,14 +304,13 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
-    /// Releases a claim whose action never started. Returns whether the task is claimable again. A
-    /// cluster that can still roll back to an old release records `outcome` instead.
+    /// Releases a claim whose action never started. Returns whether the task is claimable again.
     #[cfg(feature = "cli")]
     pub async fn release(&self, claim: ClaimId, outcome: Outcome) -> Result<bool, B::Error> {
         let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
         let reply = self.commit(claim, Version::ZERO, step).await?;
 
-        // Only the row shows whether `level::downgrade` has turned the release into a `Finish`,
+        // Only the row shows whether a leader of 0.1.8 has turned the release into a `Finish`,
         // because both steps succeed without a refusal.
         let last_attempt = reply.task.and_then(|row| row.base.attempt);
         let end = last_attempt
@@ -361,7 +360,7 @@ impl<B: TaskService> TaskClient<B> {
     }
 
     /// Gives the task the TTL, labels and annotations of `desired`. Returns `None` if it has changed
-    /// since `current` was read. In a cluster, a new TTL needs feature level 3.
+    /// since `current` was read.
     #[cfg(feature = "cli")]
     pub async fn update(
         &self,

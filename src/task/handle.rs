@@ -119,9 +119,7 @@ impl Task {
     /// # Cancel safety
     ///
     /// If you drop the future before the action starts, its claim is released in the background
-    /// and the next caller runs the action. A cluster that has not
-    /// [finalized](crate::Network::finalize_upgrade) its upgrade from 0.1.0 cannot release a claim,
-    /// and records the failure "cancelled before the action started" instead.
+    /// and the next caller runs the action.
     ///
     /// **Not cancel safe once the action has started.** Dropping the future stops the action at its
     /// current await point and records the attempt as failed, like a panic. An at-most-once task

@@ -466,15 +466,6 @@ fn task_of_a_period_is_reset_by_its_short_name() {
     panic!("the task was not found twice");
 }
 
-#[apply(test_case!)]
-fn state_of_an_older_version_is_refused_with_a_reason() {
-    let lab = Lab::new();
-    std::fs::create_dir_all(lab.path("state/tasks/default")).unwrap();
-    let refused = lab.once("run a -- true");
-    assert!(refused.err.contains("older version"), "{refused:?}");
-    refused.expect(69);
-}
-
 /// A new container has no state directory yet.
 #[apply(test_case!)]
 #[requires(SHARED_MEMORY_DIR)]

@@ -46,8 +46,6 @@ pub(super) enum Fault {
         "it has format version {found}, but this build supports {supported}; run a later release"
     )]
     NewerFormat { found: u64, supported: u64 },
-    #[error("a build before the first release wrote it; keep it, and leave it out")]
-    OlderFormat,
     #[error("{0}; check its permissions and its disk, or leave it out")]
     Io(#[from] io::Error),
 }
@@ -76,7 +74,6 @@ impl From<OpenError> for Fault {
             OpenError::Unwritable { source, .. } | OpenError::Io { source, .. } => Self::Io(source),
             OpenError::Corrupt { context, .. } => Self::CorruptDirectory(context),
             OpenError::Version { found, supported } => Self::NewerFormat { found, supported },
-            OpenError::OlderBuild => Self::OlderFormat,
         }
     }
 }

@@ -4,9 +4,7 @@
 //! deadlock. It also must not silently fall back from the outer cluster to local state.
 
 use raft_once::internal::OUTER_CLUSTER;
-use raft_once::internal::supervisor::{
-    CURRENT_OUTER, CURRENT_WORKER_ENV, INSIDE_ENV, MARKER_ENV, StopRequest,
-};
+use raft_once::internal::supervisor::{CURRENT_OUTER, INSIDE_ENV};
 
 use crate::output::console;
 
@@ -33,31 +31,8 @@ pub(super) fn env_var(id: &str) -> (&'static str, String) {
     let mut ids: Vec<&str> = held.chain([id]).collect();
     ids.drain(..ids.len().saturating_sub(NESTING_MAX));
 
-    if !has_legacy_outer() {
-        ids.push(CURRENT_OUTER);
-    }
+    ids.push(CURRENT_OUTER);
     (INSIDE_ENV, ids.join(" "))
-}
-
-/// Returns the request by which an outer call or a worker can stop this process's work. A call
-/// whose environment was cleared, as by `sudo`, accepts the current one like any other.
-pub(super) fn stop_request() -> Option<StopRequest> {
-    let current = StopRequest::CURRENT?;
-    Some(if has_legacy_outer() {
-        StopRequest::LEGACY
-    } else {
-        current
-    })
-}
-
-/// Returns whether the environment shows an outer call or a worker of release 0.1.5 or earlier.
-fn has_legacy_outer() -> bool {
-    let is_set = |name| std::env::var_os(name).is_some();
-
-    match outer_ids().split_whitespace().last() {
-        Some(last) => last != CURRENT_OUTER,
-        None => is_set(MARKER_ENV) && !is_set(CURRENT_WORKER_ENV),
-    }
 }
 
 fn outer_ids() -> String {

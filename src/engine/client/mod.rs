@@ -15,7 +15,6 @@
 
 mod admission;
 mod awaited_download;
-mod cluster_level;
 mod contention;
 mod hedge;
 mod lookup;
@@ -46,7 +45,6 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use admission::{Call, Permit};
-pub(crate) use cluster_level::{has_level, known_level};
 pub(crate) use contention::{Contention, LineFor, PendingRelease};
 #[cfg(feature = "jobs")]
 pub(crate) use response::JobStepResponse;
@@ -56,10 +54,9 @@ pub(crate) use response::{
 };
 pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
 pub(crate) use view::View;
-pub(crate) use views::{Interest, NAME_UNWATCHABLE, ViewGuard};
+pub(crate) use views::{Interest, ViewGuard};
 
 use admission::{Admission, Demand, Lane};
-use cluster_level::ClusterLevel;
 use hedge::Hedging;
 use lookup_queues::is_permanent_slot;
 use subscriber::Subscriber;
@@ -71,13 +68,14 @@ use crate::backoff::Backoff;
 use crate::engine::node_state::{OfflineCause, RequestError, State, StateCell};
 use crate::engine::peer::{Denied, FrameStream, Links, Permission, wait_for_voter_link};
 use crate::engine::protocol::{
-    AsOf, HOPS_MAX, KeyState, MembersRequest, Request, RequestBody, Response, StateQuery,
+    AsOf, HOPS_MAX, KeyState, LEVEL_TOO_LOW, MembersRequest, Request, RequestBody, Response,
+    StateQuery,
 };
 use crate::engine::raft::StreamKind;
 use crate::engine::server::{
     BackupPages, RequestQueue, STEP_TIMEOUT, Server, authorize_key, authorize_request,
 };
-use crate::engine::state_machine::{CellName, Command, Op, Record, WatchKey, level};
+use crate::engine::state_machine::{CellName, Command, Op, Record, WatchKey};
 use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
@@ -99,6 +97,10 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// keeps callers that retry `Offline` from spinning.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
+/// How long a command is retried while the cluster's feature level is too low for it. A new cluster
+/// raises its level shortly after its first election, and a leader of 0.1.8 refuses until then.
+const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The client of one node, which all of its handles share.
 pub struct Client {
     links: Arc<Links>,
@@ -116,7 +118,6 @@ pub struct Client {
     leader: Mutex<Option<NodeId>>,
     /// Why a voter last refused a request of this node.
     last_refusal: Mutex<Option<String>>,
-    level: ClusterLevel,
 
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) type_checks: TypeChecks,
@@ -155,7 +156,6 @@ impl Client {
             server,
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
-            level: ClusterLevel::default(),
             metrics,
             type_checks: TypeChecks::default(),
             recent_cells: Default::default(),
@@ -259,12 +259,7 @@ impl Client {
     ) -> Result<Response, RequestError> {
         self.metrics.proposals.increment();
 
-        let mut command = Command { group, op };
-        if level::required_for(&command) > known_level(self).max(level::INITIAL) {
-            // Downgrade the command, because the leader may run an older release.
-            command = level::downgrade(command, self.min_voter_level());
-        }
-
+        let command = Command { group, op };
         tracing::debug!(?group, %command, "proposed");
 
         // Sending consumes the command, so describe it now if the log will need that.
@@ -296,13 +291,6 @@ impl Client {
         }
 
         response
-    }
-
-    /// Returns the lowest feature level among the connected voters.
-    pub(crate) fn min_voter_level(&self) -> u32 {
-        let voters = self.links.linked_voters().into_iter();
-        let levels = voters.filter_map(|voter| Some(self.links.peer(voter)?.level));
-        levels.min().unwrap_or(level::LEVEL)
     }
 
     /// Returns whether this node has the cluster secret rather than only a ticket.
@@ -542,11 +530,12 @@ impl Client {
         let mut pending_voters = BTreeSet::new();
         let mut backoff = ROUND_BACKOFF;
         let mut attempt_timeout = first_attempt_timeout(body);
+        let mut level_too_low_since = None;
 
         // An attempt that `write` has already sent becomes the first of the first round.
         let (round, mut already_sent) = match first {
             Some(attempt) => (attempt.round, Some((attempt.sent_at, attempt.response))),
-            None => (self.candidate_voters(body).await?, None),
+            None => (self.candidate_voters(body).await, None),
         };
         let mut round = round.into_iter();
 
@@ -595,7 +584,7 @@ impl Client {
                 }
                 () = next_attempt_due => {
                     if next.is_none() {
-                        round = self.candidate_voters(body).await?.into_iter();
+                        round = self.candidate_voters(body).await.into_iter();
                     }
                     continue;
                 }
@@ -611,8 +600,10 @@ impl Client {
                         round = Vec::new().into_iter();
                     }
                 }
+                Response::Refused { reason } if awaits_raise(&reason, &mut level_too_low_since) => {
+                }
                 Response::Refused { reason } => {
-                    self.back_off_after_refusal(body, &reason, deadline).await;
+                    self.back_off_after_refusal(&reason, deadline).await;
                     return Err(RequestError::Offline(OfflineCause::Refused(reason.into())));
                 }
                 response => {
@@ -647,13 +638,7 @@ impl Client {
     /// Reports a refusal, then waits. Most public errors can express a refusal only as `Offline`.
     /// Callers retry that without a backoff of their own, because it normally arrives only after
     /// the write timeout.
-    async fn back_off_after_refusal(&self, body: &RequestBody, reason: &str, deadline: Instant) {
-        // A leader of an older release refuses newer requests, and their senders have a fallback.
-        if body.min_level() > level::INITIAL {
-            tracing::debug!(reason, "a voter refused a request of a newer release");
-            return;
-        }
-
+    async fn back_off_after_refusal(&self, reason: &str, deadline: Instant) {
         self.report_refusal(reason.into());
 
         // End in time, or the caller would get a timeout instead of the reason.
@@ -661,7 +646,7 @@ impl Client {
     }
 
     /// Records a refusal for the status, and logs it unless it repeats the last one.
-    pub(crate) fn report_refusal(&self, reason: String) {
+    fn report_refusal(&self, reason: String) {
         let previous = lock(&self.last_refusal).replace(reason.clone());
         if previous.as_ref() != Some(&reason) {
             tracing::warn!(reason, "a voter refused a request; retrying will not help");
@@ -682,10 +667,10 @@ impl Client {
     }
 
     /// Returns the voters to try in one round: the local one, then the leader, then the others.
-    async fn candidate_voters(&self, body: &RequestBody) -> Result<Vec<NodeId>, RequestError> {
+    async fn candidate_voters(&self, body: &RequestBody) -> Vec<NodeId> {
         let local_id = self.links.local.id();
         if self.forwards_to_leader(body) {
-            return Ok(vec![local_id]);
+            return vec![local_id];
         }
 
         if self.server.is_none() {
@@ -693,24 +678,13 @@ impl Client {
         }
 
         let mut voters = self.links.linked_voters();
-
-        // A voter of an older release would not understand a newer request.
-        if body.min_level() > level::INITIAL && !voters.is_empty() {
-            let level = |voter| self.links.peer(voter).map_or(0, |peer| peer.level);
-            voters.retain(|voter| level(*voter) >= body.min_level());
-            if voters.is_empty() {
-                tracing::debug!(?body, "the voters run an older release");
-                return Err(RequestError::NO_RESPONSE);
-            }
-        }
-
         let leader = *lock(&self.leader);
         voters.sort_by_key(|voter| Some(*voter) != leader);
         if self.server.is_some() {
             voters.insert(0, local_id);
         }
 
-        Ok(voters)
+        voters
     }
 
     /// Makes one attempt, whose `deadline` the caller enforces. `command` is the decoded `body`.
@@ -812,6 +786,13 @@ impl Client {
 
 fn first_attempt_timeout(body: &RequestBody) -> Duration {
     FIRST_ATTEMPT_TIMEOUT + hedge::slow_link_time(body)
+}
+
+/// Returns whether a refusal is for a feature level that may be about to rise. `since` keeps the
+/// time of the request's first such refusal.
+fn awaits_raise(reason: &str, since: &mut Option<Instant>) -> bool {
+    reason == LEVEL_TOO_LOW
+        && since.get_or_insert_with(Instant::now).elapsed() < LEVEL_RAISE_TIMEOUT
 }
 
 /// Waits for an attempt's response. If `deadline` passes first, the outcome is unknown.

@@ -14,7 +14,6 @@ use super::view::{View, ViewContext};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::{KeyState, WatchUpdate};
 use crate::engine::state_machine::{CellName, WatchKey};
-use crate::id::Version;
 use crate::sync::lock;
 
 /// How long a handle must live before this node subscribes to its key, unless the key is awaited.
@@ -24,12 +23,6 @@ const SUBSCRIBE_DELAY: Duration = Duration::from_millis(100);
 /// Replaces `SUBSCRIBE_DELAY` while calls wait for admission. Otherwise each waiting call would
 /// cost the voters a subscription, however few calls they can serve.
 const SUBSCRIBE_DELAY_UNDER_LOAD: Duration = Duration::from_secs(10);
-
-/// The sentinel version of a view whose voter cannot report changes of a single lease (before
-/// 0.1.2) or task (before 0.1.3). Such a voter accepts the subscription, mistakes the name for an
-/// empty slot at version zero, and never sends an update. The maximum version wakes every waiter,
-/// which then watches the whole namespace instead.
-pub(crate) const NAME_UNWATCHABLE: Version = Version::new(u64::MAX);
 
 pub(super) struct Views {
     table: Mutex<ViewTable>,
@@ -430,15 +423,6 @@ impl Views {
                 continue;
             };
             view.observe(&key_update.state);
-
-            // Version zero for a name is taken as the sign of an older voter: see
-            // `NAME_UNWATCHABLE`.
-            if key_update.state.version == Version::ZERO && view.key.name().is_some() {
-                view.observe(&KeyState {
-                    version: NAME_UNWATCHABLE,
-                    record: None,
-                });
-            }
 
             if key_update.is_current && update.reaches_quorum {
                 view.set_online(true);

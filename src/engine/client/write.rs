@@ -41,7 +41,7 @@ pub(super) async fn write(
 
     // `candidate_voters` is pending until a voter is connected. Leave that wait to the retry loop.
     let round = client.candidate_voters(body).now_or_never();
-    let round = round.and_then(Result::ok).unwrap_or_default();
+    let round = round.unwrap_or_default();
     let Some(&voter) = round.first() else {
         return client.send(body, None, permit).await;
     };

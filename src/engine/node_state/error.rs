@@ -25,9 +25,6 @@ pub enum OfflineCause {
     NoResponse,
     /// The cluster responds, but this node makes calls faster than it serves them.
     Overloaded,
-    /// A new cluster has not committed the feature level that the request needs. The text says what
-    /// it is waiting for.
-    Bootstrapping(Arc<str>),
     /// The voters reject this node or this request for the given reason, and will do so again.
     Refused(Arc<str>),
 }

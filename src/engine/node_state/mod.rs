@@ -34,7 +34,7 @@
 //!
 //! | Cause | `claim_pending` | `reserve`, `try_reserve`, `get_or_init_exclusive` | Other calls |
 //! |---|---|---|---|
-//! | `NoResponse`, `Bootstrapping` | `NoQuorum` | `Offline` | `Offline` |
+//! | `NoResponse` | `NoQuorum` | `Offline` | `Offline` |
 //! | `Overloaded` | `Overloaded` | `Offline` | `Offline` |
 //! | `QueueFull` | | `Full` | `Full` or `Busy` |
 //! | `Refused` | `Refused` | `Refused` | `Offline` |
@@ -54,8 +54,7 @@
 //!   ten seconds. Waiting calls, `get_or_init` and `Task::run` stay in the queue for as long as it
 //!   moves, and get `QueueFull` if 100,000 are ahead of them. See `client::admission`.
 //! - `Denied`: the node's ticket does not cover the call, so nothing is sent.
-//! - `Refused`: a voter refuses this one request, or the cluster's feature level is too low for an
-//!   expiring map. If a new cluster is about to raise it, the cause is `Bootstrapping` instead.
+//! - `Refused`: a voter refuses this one request.
 
 mod error;
 

@@ -29,9 +29,6 @@ impl BrokenLink {
     }
 }
 
-/// The feature level from which voters understand `ControlRequest::Unreachable`.
-const REQUIRED_LEVEL: u32 = 2;
-
 /// How long each voter has to respond. It is short because a killed voter stays linked for a while,
 /// and must not delay the report.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,20 +41,18 @@ pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
         .map(|local| (local.name, unreachable_voters(links)));
 
     let peers = links.peers().into_iter();
-    let requests = peers
-        .filter(|peer| peer.level >= REQUIRED_LEVEL)
-        .filter_map(|peer| {
-            let name = peer.name()?.to_owned();
-            let response = send_request(links, peer.id, ControlRequest::Unreachable);
-            Some(async move {
-                match timeout(RESPONSE_TIMEOUT, response).await.ok()? {
-                    Some(ControlResponse::Unreachable(unreachable)) => {
-                        Some((name, unreachable.into_vec()))
-                    }
-                    _ => None,
+    let requests = peers.filter_map(|peer| {
+        let name = peer.name()?.to_owned();
+        let response = send_request(links, peer.id, ControlRequest::Unreachable);
+        Some(async move {
+            match timeout(RESPONSE_TIMEOUT, response).await.ok()? {
+                Some(ControlResponse::Unreachable(unreachable)) => {
+                    Some((name, unreachable.into_vec()))
                 }
-            })
-        });
+                _ => None,
+            }
+        })
+    });
     let peer_reports = join_all(requests).await.into_iter().flatten();
     let reports = peer_reports.chain(local_report);
 

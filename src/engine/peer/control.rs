@@ -18,7 +18,7 @@ use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalR
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Link, Peer, kind};
 use crate::engine::peer::voter_list::VOTERS_MAX;
-use crate::engine::peer::{MembershipPosition, Standing, StandingError, Work};
+use crate::engine::peer::{MembershipPosition, Standing, Work};
 use crate::id::{NetworkId, NodeId};
 
 const VERSION: u8 = 1;
@@ -45,16 +45,15 @@ pub(crate) enum ControlRequest {
     /// Announces that this disk is no longer a member as of the membership entry with this term and
     /// index.
     Removed { members_at: (u64, u64) },
-    /// Requests the voters that this one cannot reach. Requires feature level 2.
+    /// Requests the voters that this one cannot reach.
     Unreachable,
-    /// Requests the synced record numbers that this voter remembers of the others. Releases before
-    /// 0.1.4 reject it.
+    /// Requests the synced record numbers that this voter remembers of the others.
     RecordNumbers,
     /// Requests whether the node, which may be an observer, needs a quorum for work that it has
-    /// begun. Releases before 0.1.5 reject it.
+    /// begun.
     Work,
     /// Requests whether a stopping voter can rely on this one. `committed` is the highest index that
-    /// the sender knows to be committed. Releases before 0.1.6 reject it.
+    /// the sender knows to be committed.
     Standing { committed: u64 },
 }
 
@@ -72,8 +71,7 @@ pub(crate) enum ControlResponse {
     },
     Work(Work),
     Standing(Standing),
-    /// The response to `State` and `Propose` of a voter that must not bootstrap a cluster. A release
-    /// before 0.1.8 cannot decode this, and therefore proposes nothing.
+    /// The response to `State` and `Propose` of a voter that must not bootstrap a cluster.
     Guarded {
         /// Whether it wants to replace its old disk.
         consents: bool,
@@ -145,44 +143,40 @@ async fn report_work(links: &Links) -> Work {
         .iter()
         .map(|link| request_work(link, REACTION_TIMEOUT / 2));
     let responses = join_all(requests).await;
-    let forwarded = responses
+    let longest = responses
         .into_iter()
         .flatten()
-        .filter(|work| *work != Work::Holding);
-    let longest = forwarded.max_by_key(|work| work.rank());
+        .max_by_key(|work| work.rank());
     longest.unwrap_or(Work::Idle)
 }
 
-/// Requests a node's work. Returns `None` if the node has left or is unresponsive. A release before
-/// 0.1.5 rejects the request, and counts as idle.
+/// Requests a node's work. Returns `None` if the node has left or is unresponsive.
 pub(super) async fn request_work(link: &Link, limit: Duration) -> Option<Work> {
     let request = link.request(kind::CONTROL, ControlRequest::Work.encode());
     let response = timeout(limit, request).await.ok()?.ok()?;
 
     match ControlResponse::decode(&response) {
         Ok(ControlResponse::Work(work)) => Some(work),
-        _ => Some(Work::Idle),
+        _ => None,
     }
 }
 
-/// Requests a voter's standing.
+/// Requests a voter's standing. Returns `None` if it does not respond.
 pub(crate) async fn request_standing(
     links: &Links,
     voter: NodeId,
     committed: u64,
-) -> Result<Standing, StandingError> {
-    let link = links.link(voter).ok_or(StandingError::NoResponse)?;
+) -> Option<Standing> {
+    let link = links.link(voter)?;
     let request = link.request(
         kind::CONTROL,
         ControlRequest::Standing { committed }.encode(),
     );
-    let Ok(Ok(response)) = timeout(REACTION_TIMEOUT, request).await else {
-        return Err(StandingError::NoResponse);
-    };
+    let response = timeout(REACTION_TIMEOUT, request).await.ok()?.ok()?;
 
     match ControlResponse::decode(&response) {
-        Ok(ControlResponse::Standing(standing)) => Ok(standing),
-        _ => Err(StandingError::OlderRelease),
+        Ok(ControlResponse::Standing(standing)) => Some(standing),
+        _ => None,
     }
 }
 

@@ -132,7 +132,7 @@ async fn handle_hello(
     }
 
     if let Some(cause) = links.local.retirement() {
-        // Earlier releases could not decode a new refusal, but they show why a connection closed.
+        // No `Refusal` carries this cause, so the reason for closing the connection does.
         connection.close(cause.close_code(), &cause.to_string());
         return Err(Refusal::NotReady);
     }

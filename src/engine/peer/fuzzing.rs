@@ -9,6 +9,7 @@ use super::identity::Identity;
 use super::link::handshake::{HELLO_VERSION, Hello, Welcome, decode_response, encode_response};
 use super::refusal::Refusal;
 use super::voter_list::VoterList;
+use crate::engine::state_machine::level::FLOOR;
 use crate::id::NodeId;
 
 /// Returns the keys and channel binding of the connection under test.
@@ -222,7 +223,7 @@ pub(crate) mod samples {
         let info = |voter| PeerInfo {
             network: Some(NetworkId([7; 16])),
             incarnation: 5,
-            level: 1,
+            level: FLOOR,
             voter,
         };
         let hello = Hello::new(&keys, &binding, info(Some(voter.clone()))).unwrap();

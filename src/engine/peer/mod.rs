@@ -187,7 +187,6 @@ pub(crate) enum Work {
     /// The node has such work and is stopping, so it will soon be idle.
     Finishing,
     /// The node only holds the lock of `once lock`, but its own signal may be about to arrive.
-    /// Release 0.1.5 cannot decode this and then stops polling the node, so no voter forwards it.
     Holding,
 }
 
@@ -210,13 +209,6 @@ pub(crate) struct Standing {
     pub(crate) is_ready: bool,
     /// Its work, without that of its observers.
     pub(crate) own_work: Work,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StandingError {
-    NoResponse,
-    /// The voter runs a release before 0.1.6.
-    OlderRelease,
 }
 
 /// Reports on this node to a voter that is stopping. `node::stay` explains why.

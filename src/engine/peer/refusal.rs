@@ -2,6 +2,7 @@
 
 use super::advice::KEEP_DATA_ADVICE;
 use crate::codec::{Decode, Encode};
+use crate::engine::state_machine::level::FLOOR;
 use crate::id::NetworkId;
 
 /// Why a node is not admitted.
@@ -16,11 +17,11 @@ pub(crate) enum Refusal {
          observer a new ticket"
     )]
     WrongSecret,
-    /// The refused node uses an unknown handshake version, or is a voter below the cluster's
-    /// feature level.
+    /// The refused node uses an unknown handshake version, does not support the floor, or is a
+    /// voter below the cluster's feature level.
     #[error(
-        "the two nodes run incompatible releases ({found} and {supported}); run the newer \
-         release on both"
+        "the two nodes run incompatible releases ({found} and {supported}); {}",
+        upgrade_advice(*found)
     )]
     UnknownVersion { found: u8, supported: u8 },
     /// The frame is authenticated but cannot be decoded.
@@ -74,6 +75,17 @@ impl Refusal {
     }
 }
 
+/// Returns the advice for a node whose feature level or handshake version is `found`. Every release
+/// has a handshake version above the floor.
+fn upgrade_advice(found: u8) -> &'static str {
+    if u32::from(found) < FLOOR {
+        "one of them runs 0.1.0 or 0.1.1: upgrade all nodes to 0.1.8 first, or stop them all and \
+         restart them on this release"
+    } else {
+        "run the newer release on both"
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -85,8 +97,8 @@ mod tests {
             (Refusal::WrongSecret, "give all nodes the same", false),
             (
                 Refusal::UnknownVersion {
-                    found: 2,
-                    supported: 1,
+                    found: 5,
+                    supported: 4,
                 },
                 "run the newer release",
                 false,

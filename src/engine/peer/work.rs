@@ -15,10 +15,10 @@ use futures::FutureExt;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::Work;
 use super::control::{REACTION_TIMEOUT, request_standing, request_work};
 use super::link::registry::Links;
 use super::link::{Link, Peer, code};
-use super::{StandingError, Work};
 use crate::id::NodeId;
 
 /// Whose work a poll asks for, from the widest to the narrowest.
@@ -114,11 +114,7 @@ async fn request(links: &Links, node: NodeId, audience: Audience) -> Option<Repo
     let work = match audience {
         Audience::All | Audience::Finishing => request_work(&link, REACTION_TIMEOUT).await?,
         // The voter's readiness does not matter here, and so neither does the commit index.
-        Audience::FinishingVoters => match request_standing(links, node, 0).await {
-            Ok(standing) => standing.own_work,
-            Err(StandingError::OlderRelease) => Work::Idle,
-            Err(StandingError::NoResponse) => return None,
-        },
+        Audience::FinishingVoters => request_standing(links, node, 0).await?.own_work,
     };
 
     Some(Report {

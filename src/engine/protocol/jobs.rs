@@ -111,7 +111,7 @@ pub struct JobDetails {
 }
 
 /// Failure notifications that have not been delivered, by job ID.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NotificationPage {
     pub(crate) queued: Vec<QueuedNotification>,
     /// The first job of the next page.
@@ -148,8 +148,8 @@ pub enum JobsResponse {
     /// The cluster time, in milliseconds since the Unix epoch.
     Time(u64),
     Details(Box<JobDetails>),
-    /// A page of undelivered notifications, or `None` if the cluster's feature level is too low for
-    /// the notification queue.
+    /// A page of undelivered notifications, or `None` from a leader of 0.1.8 whose cluster is
+    /// below the floor.
     Notifications(Option<NotificationPage>),
 }
 

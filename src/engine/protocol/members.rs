@@ -16,10 +16,9 @@ pub enum MembersRequest {
     Set(AtMost<(String, String), VOTERS_MAX>),
     /// Replaces a voter that lost its disk with the unjoined voter of the same name.
     Replace(String),
-    /// Lists the feature level that each member supports. Requires feature level 2.
+    /// Lists the feature level that each member supports.
     Levels,
-    /// Raises the cluster's feature level to the highest that all members support. Requires feature
-    /// level 2.
+    /// Raises the cluster's feature level to the highest that all members support.
     RaiseLevel,
 }
 

@@ -15,9 +15,9 @@ use crate::codec::{AtMost, Decode, Encode, versioned};
 use crate::engine::peer::voter_list::VOTERS_MAX;
 use crate::engine::peer::{Member, transfer_time};
 use crate::engine::raft::MembersRefused;
-use crate::engine::state_machine::expiring::{self, EntryState};
+use crate::engine::state_machine::expiring::EntryState;
 use crate::engine::state_machine::{
-    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, WatchKey, level,
+    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, WatchKey,
 };
 use crate::engine::storage::ENTRY_BYTES_MAX;
 use crate::id::{GroupId, NodeId, Version};
@@ -31,6 +31,11 @@ pub(crate) const HOPS_MAX: u8 = 2;
 
 /// The maximum number of keys in one frame of a watch stream.
 pub(crate) const FRAME_KEYS_MAX: usize = 256;
+
+/// The reason with which a leader refuses a command above the cluster's feature level. Clients
+/// compare it, so it is part of the wire format.
+pub(crate) const LEVEL_TOO_LOW: &str =
+    "this needs a higher feature level: run `once upgrade --finalize`";
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Request {
@@ -99,24 +104,6 @@ impl RequestBody {
                 )
             }
             _ => false,
-        }
-    }
-
-    /// Returns the lowest feature level at which a voter understands this request.
-    /// `JobsQuery::Notifications` is not covered, because its sender checks the level itself.
-    pub(crate) fn min_level(&self) -> u32 {
-        match self {
-            Self::Members(MembersRequest::Levels | MembersRequest::RaiseLevel)
-            | Self::Jobs {
-                query: JobsQuery::Details { .. },
-                ..
-            } => 2,
-            Self::ExpireIfDue(_)
-            | Self::Read {
-                query: StateQuery::Entry(_),
-                ..
-            } => expiring::LEVEL,
-            _ => level::INITIAL,
         }
     }
 
@@ -304,6 +291,7 @@ mod tests {
     use super::*;
     use crate::engine::state_machine::job::{JobCommand, JobId, JobStep, Slot};
     use crate::engine::state_machine::lease::SessionId;
+    use crate::engine::state_machine::level;
     use crate::engine::state_machine::task::ClaimId;
 
     #[test]
@@ -345,27 +333,6 @@ mod tests {
             (no_voters, "the voter list is invalid"),
         ] {
             assert_eq!(body.validate(), Err(reason));
-        }
-    }
-
-    #[test]
-    fn requests_added_after_first_release_need_higher_level() {
-        let (group, job) = (GroupId::of_jobs("jobs"), JobId::NONE);
-        let jobs = |query| RequestBody::Jobs { group, query };
-        let key = WatchKey::new(GroupId::of_expiring_map("keys", "u8"), vec![1]);
-        let as_of = AsOf::Now;
-        let read = |query| RequestBody::Read { as_of, query };
-        for (body, is_new) in [
-            (RequestBody::Members(MembersRequest::List), false),
-            (RequestBody::Members(MembersRequest::Levels), true),
-            (RequestBody::Members(MembersRequest::RaiseLevel), true),
-            (jobs(JobsQuery::Get { job }), false),
-            (jobs(JobsQuery::Details { job }), true),
-            (read(StateQuery::Key(key.clone())), false),
-            (read(StateQuery::Entry(key.clone())), true),
-            (RequestBody::ExpireIfDue(key), true),
-        ] {
-            assert_eq!(body.min_level() > level::INITIAL, is_new, "{body:?}");
         }
     }
 }

@@ -17,6 +17,7 @@ pub(crate) use leases::{ClaimHint, LeasesQuery, LeasesResponse, Reserver};
 pub(crate) use members::{Levels, MembersRequest};
 pub use messages::{AsOf, RequestBody, Response, StateQuery};
 pub(crate) use messages::{
-    FRAME, FRAME_KEYS_MAX, HOPS_MAX, KeyState, KeyUpdate, Request, WatchRequest, WatchUpdate,
+    FRAME, FRAME_KEYS_MAX, HOPS_MAX, KeyState, KeyUpdate, LEVEL_TOO_LOW, Request, WatchRequest,
+    WatchUpdate,
 };
 pub use tasks::{ObservedTask, Process, TasksQuery, TasksResponse};

@@ -43,7 +43,6 @@ pub(crate) enum RaftRequest {
     },
     /// Requests a description of the log from this index on. A follower sends it to each new leader
     /// or candidate to detect histories that a restored disk has made diverge: see `history`.
-    /// Releases before 0.1.4 respond with `Unavailable`.
     Tail { from: u64 },
 }
 
@@ -88,7 +87,7 @@ pub(crate) enum StreamKind {
     Watch,
     /// A backup download.
     Backup,
-    /// Batched small commands from another node. Requires feature level 2.
+    /// Batched small commands from another node.
     Requests,
 }
 

@@ -9,8 +9,7 @@ use tokio::time::timeout;
 
 use super::Server;
 use crate::codec::{Decode, Encode, versioned};
-use crate::engine::peer::{FrameStream, Identity, Peer};
-use crate::engine::state_machine::level;
+use crate::engine::peer::{FrameStream, Identity};
 use crate::engine::storage::{LogPosition, PageRequest, StatePage, StateReader, StorageError};
 use crate::id::NetworkId;
 
@@ -34,7 +33,7 @@ pub(crate) enum BackupPiece {
     End {
         pages: u64,
     },
-    /// The voter cannot complete the backup. Never stored in a file. Requires feature level 2.
+    /// The voter cannot complete the backup. Never stored in a file.
     Refused {
         reason: String,
     },
@@ -126,8 +125,8 @@ impl BackupPermits {
 }
 
 /// Streams a backup to a peer. An interrupted backup cannot be resumed, so the peer starts over.
-pub(super) async fn serve(server: &Server, to: &Peer, stream: FrameStream) {
-    if send(server, to, stream).await.is_none() {
+pub(super) async fn serve(server: &Server, stream: FrameStream) {
+    if send(server, stream).await.is_none() {
         tracing::debug!("a backup did not complete");
     }
 }
@@ -149,7 +148,7 @@ pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, 
 
 /// Sends all pieces of a backup, or as many as can be read and then the reason for the failure.
 /// Returns `None` if the stream was left unfinished.
-async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()> {
+async fn send(server: &Server, mut stream: FrameStream) -> Option<()> {
     let _permit = server.backups.0.clone().try_acquire_owned().ok()?;
 
     let mut spooled = match start_backup(server).await? {
@@ -173,10 +172,6 @@ async fn send(server: &Server, to: &Peer, mut stream: FrameStream) -> Option<()>
             Ok(Some(piece)) => (piece, false),
             Err(reason) => {
                 tracing::error!(error = %reason, "cannot send a backup");
-                // Nodes at feature level 1 cannot decode `Refused`.
-                if to.level <= level::INITIAL {
-                    return None;
-                }
                 (BackupPiece::Refused { reason }.encode(), true)
             }
         };

@@ -16,7 +16,7 @@ use crate::sync::lock;
 /// The first byte of the request and the report.
 pub(super) const FRAME: u8 = 4;
 
-/// The first byte of a [`FullHealthRequest`] and its report, since release 0.1.3.
+/// The first byte of a [`FullHealthRequest`] and its report.
 pub(super) const FULL_FRAME: u8 = 5;
 
 /// How long a probe waits for the voter to catch up, and for its disk. Lag is judged by time,
@@ -54,7 +54,7 @@ versioned!(FRAME: HealthRequest, HealthReport);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FullHealthRequest(pub(crate) HealthRequest);
 
-/// A [`HealthReport`] with the fields that release 0.1.3 added.
+/// A [`HealthReport`] with what only operators need to know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FullHealthReport {
     pub(crate) base: HealthReport,

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::permissions::authorize_key;
 use super::watch::session::WatchSession;
-use super::{Server, backup, health, legacy_batch, request_stream, tickets};
+use super::{Server, backup, health, request_stream, tickets};
 use crate::engine::peer::{
     FrameStream, Handler, MembershipPosition, Peer, Permission, TicketScope,
 };
@@ -33,10 +33,7 @@ impl Handler for Server {
                 (Some(&RAFT_FRAME), Some(raft)) if from.is_voter() => {
                     raft.handle_request(&frame).await
                 }
-                (Some(&FRAME), _) => self.handle_frame(&from, &frame, |_| true).await.encode(),
-                (Some(&legacy_batch::FRAME), _) => {
-                    legacy_batch::handle_batch(&self, &from, &frame).await
-                }
+                (Some(&FRAME), _) => self.handle_frame(&from, &frame).await.encode(),
                 (Some(&(health::FRAME | health::FULL_FRAME)), _) => {
                     health::handle_request(&self, &frame).await
                 }
@@ -79,7 +76,7 @@ impl Handler for Server {
                     self.request_streams.serve(from.id, serve).await;
                 }
                 (Ok(StreamKind::Backup), Some(_)) if may_backup(&from) => {
-                    backup::serve(&self, &from, stream).await;
+                    backup::serve(&self, stream).await;
                 }
                 _ => {}
             }

@@ -19,7 +19,6 @@ mod health;
 mod incoming;
 pub(crate) mod leader;
 mod leader_contact;
-mod legacy_batch;
 #[cfg(feature = "cli")]
 pub(crate) mod local_tasks;
 mod peer_streams;
@@ -46,8 +45,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use health::{
-    FullHealthReport, FullHealthRequest, HealthReport, HealthRequest, PROBE_TIMEOUT,
-    full_health_report,
+    FullHealthReport, FullHealthRequest, HealthRequest, PROBE_TIMEOUT, full_health_report,
 };
 pub use leader::liveness::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 pub(crate) use leader_contact::LeaderContact;
@@ -210,6 +208,7 @@ impl Server {
             reservation_quota: Default::default(),
             clock: ClusterClock::new(self.clock.clone()),
             job_rules: self.job_rules.clone(),
+            raising_to_floor: Default::default(),
         };
 
         let voter = RunningVoter {
@@ -243,12 +242,17 @@ impl Server {
             self.metrics.clone(),
         );
         context.spawn(contact_task);
+    }
 
-        // This also runs after a restart, because the bootstrap may have been interrupted.
+    /// Starts raising the cluster's feature level to the floor, or to the level of its founders. A
+    /// voter calls this after every start, because the bootstrap may have been interrupted.
+    pub(crate) fn finish_bootstrap(self: &Arc<Self>) {
         let network = self.links.local.identity().borrow().network;
-        if let Some(level) = network.and_then(|id| id.founding_level()) {
-            context.spawn(leader::members::finish_bootstrap(self.clone(), level));
-        }
+        let founding_level = network.and_then(|id| id.founding_level());
+        let level = founding_level.unwrap_or(level::FLOOR).max(level::FLOOR);
+
+        let finishing = leader::members::finish_bootstrap(self.clone(), level);
+        self.links.context.spawn(finishing);
     }
 
     pub(crate) fn raft(&self) -> Option<&Arc<Raft>> {
@@ -459,14 +463,9 @@ impl Server {
         }
     }
 
-    /// Decodes and handles another node's request, if `is_allowed` accepts it on this channel.
-    async fn handle_frame(
-        &self,
-        from: &Peer,
-        frame: &[u8],
-        is_allowed: fn(&RequestBody) -> bool,
-    ) -> Response {
-        match self.validate_frame(from, frame, is_allowed) {
+    /// Decodes and handles another node's request.
+    async fn handle_frame(&self, from: &Peer, frame: &[u8]) -> Response {
+        match self.validate_frame(from, frame, |_| true) {
             Ok(validated) => self.dispatch(validated).await,
             Err(reason) => Response::Refused { reason },
         }

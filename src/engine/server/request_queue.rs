@@ -1,6 +1,5 @@
 //! Sends this node's requests to voters. Small commands are batched on one long-lived stream per
-//! voter (see `request_stream.rs`). Other requests, and all requests to voters at feature level 1,
-//! are sent individually.
+//! voter (see `request_stream.rs`). Other requests are sent individually.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -13,10 +12,10 @@ use tokio::time::Instant;
 use super::request_batch::{IN_FLIGHT_MAX, ITEMS_MAX, NumberedFrames};
 use super::{REQUEST_TIMEOUT_MAX, STEP_TIMEOUT};
 use crate::codec::AtMost;
-use crate::engine::peer::{FrameReceiver, FrameSender, Links, Peer, Purpose};
+use crate::engine::peer::{FrameReceiver, FrameSender, Links, Purpose};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::StreamKind;
-use crate::engine::state_machine::{Command, Proposal, Record, Reply, level};
+use crate::engine::state_machine::{Command, Proposal, Record, Reply};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -87,9 +86,8 @@ impl RequestQueue {
         let frame = request.encode();
         let is_small =
             matches!(request.body, RequestBody::Commit(_)) && frame.len() <= SMALL_BYTES_MAX;
-        let supports_streams = |peer: Arc<Peer>| peer.level > level::INITIAL;
 
-        let response = if is_small && self.links.peer(to).is_some_and(supports_streams) {
+        let response = if is_small && self.links.is_linked(to) {
             let (response_tx, response_rx) = oneshot::channel();
             let waiting = Waiting {
                 frame,

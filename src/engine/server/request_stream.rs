@@ -1,7 +1,5 @@
 //! Serves small commands that another node batches on one long-lived stream. Responses are batched
 //! too, because a separate message would cost far more than the command itself.
-//!
-//! Nodes at feature level 1 send batch messages instead: see `legacy_batch.rs`.
 
 use std::collections::VecDeque;
 use std::task::Poll;

@@ -25,9 +25,9 @@ use super::leader::leases::LeaseLeader;
 use super::leader::tasks::TaskLeader;
 use super::leader::{Leader, LeaderError, expiry, members};
 use super::{RunningVoter, STEP_TIMEOUT, Server, backpressure, tickets};
-use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
+use crate::engine::protocol::{HOPS_MAX, LEVEL_TOO_LOW, Request, RequestBody, Response};
 use crate::engine::raft::Payload;
-use crate::engine::state_machine::{Command, Op, expiring};
+use crate::engine::state_machine::{Command, Op, level};
 use crate::id::NodeId;
 
 /// A request that has passed validation.
@@ -253,10 +253,8 @@ async fn commit(
     command: Command,
 ) -> Result<Response, LeaderError> {
     let group = command.group;
-    // Jobs check the feature level themselves and return their own refusal.
-    if matches!(command.op, Op::Task(_) | Op::Expiring(_)) && !leader.can_log(&command).await? {
-        let reason = "this needs a higher feature level: run `once upgrade --finalize`";
-        return Ok(Response::refused(reason));
+    if !leader.can_log(&command).await? {
+        return Ok(Response::refused(LEVEL_TOO_LOW));
     }
 
     if command.is_operator_action() {
@@ -269,9 +267,11 @@ async fn commit(
         Op::Task(step) => TaskLeader(leader).commit(group, step).boxed().await,
         Op::JobStep(step) => JobLeader(leader).commit(group, step).boxed().await,
         Op::Lease(step) => LeaseLeader(leader).commit(group, step).await,
-        Op::Set { .. } | Op::Touch { .. } | Op::Expiring(_) | Op::Level(_) => {
+        Op::Expiring(_) => {
+            leader.raise_to_floor().await?;
             write(leader, &command, &bytes).await
         }
+        Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => write(leader, &command, &bytes).await,
         Op::Unused3(never) | Op::Unused4(never) => match never {},
     }
 }
@@ -279,7 +279,7 @@ async fn commit(
 /// Returns whether this is a slot write that the feature level is already known to permit.
 fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
     match command.op {
-        Op::Expiring(_) => leader.links.required_level() >= expiring::LEVEL,
+        Op::Expiring(_) => leader.links.required_level() >= level::required_for(command),
         _ => command.op.is_slot_write(),
     }
 }

@@ -246,10 +246,8 @@ async fn is_healthy(links: &Links, voter: NodeId, backlog: Backlog) -> bool {
     let Ok(Ok(response)) = timeout(PROBE_TIMEOUT + STEP_TIMEOUT, call).await else {
         return false;
     };
-
-    // A release before 0.1.2 responds without a report, which is all that can be known of it.
     let Ok(report) = HealthReport::decode(&response) else {
-        return true;
+        return false;
     };
 
     let fsync = Duration::from_micros(report.fsync_us.unwrap_or_default());

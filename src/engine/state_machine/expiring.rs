@@ -16,9 +16,6 @@ use super::slots::{self, Proposal, Record, SLOT_BYTES_MAX, SlotKey, WatchKey};
 use crate::codec::{AtMost, Decode, Encode, MalformedError};
 use crate::id::{GroupId, Version};
 
-/// The feature level that introduced expiring maps.
-pub(crate) const LEVEL: u32 = 3;
-
 /// The most slots in one [`ExpiringStep::Expire`].
 pub(crate) const EXPIRE_SLOTS_MAX: usize = 256;
 

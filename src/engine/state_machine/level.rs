@@ -2,11 +2,9 @@
 //!
 //! A cluster's level is what every voter must support, and it never decreases. No build logs,
 //! stores or sends anything above it, so old and new releases can run together and any voter can be
-//! rolled back until an operator raises the level.
+//! rolled back until an operator raises the level. Only the raise to [`FLOOR`] needs no operator.
 
-use super::job::JobStep;
 use super::rows::{self, LEVEL as TABLE, Rows, RowsMut};
-use super::task::{Outcome, TaskStep};
 use super::{Command, Op};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::id::GroupId;
@@ -15,7 +13,15 @@ use crate::id::GroupId;
 /// or sends anything that older builds cannot read. Level 3 is released and frozen.
 pub(crate) const LEVEL: u32 = 3;
 
-/// The level of release 0.1.0, and of every cluster without a level row.
+/// The lowest feature level that this build works at. It refuses peers that do not support it, and
+/// as the leader it raises its cluster to it.
+///
+/// The raise is a log entry and not a migration at startup, because voters stop at different
+/// indexes and would then apply one entry at different levels. `apply` therefore still knows the
+/// levels below, for the entries that precede the raise.
+pub(crate) const FLOOR: u32 = 3;
+
+/// The level of a cluster without a level row, which is where every cluster starts.
 pub(crate) const INITIAL: u32 = 1;
 
 /// Raises the level. It is never lowered.
@@ -65,16 +71,16 @@ pub(super) fn apply<R: RowsMut>(rows: &mut R, raise: Raise) -> Result<(), R::Err
     Ok(())
 }
 
-/// Returns the lowest level at which a cluster may log the command. The match has no wildcard, so
+/// Returns the lowest level at which this build logs the command. The match has no wildcard, so
 /// that every new step must declare its level.
 pub(crate) fn required_for(command: &Command) -> u32 {
-    use super::{expiring, job, lease, task};
+    use super::{job, lease, task};
 
     match &command.op {
         Op::Set { .. } | Op::Touch { .. } => INITIAL,
         // Safe at any level: an older voter stops when it reads a level that it does not support.
         Op::Level(_) => INITIAL,
-        Op::Expiring(_) => expiring::LEVEL,
+        Op::Expiring(_) => FLOOR,
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
         Op::Task(command) => match &command.step {
             task::TaskStep::Create(_)
@@ -86,13 +92,11 @@ pub(crate) fn required_for(command: &Command) -> u32 {
             | task::TaskStep::Reset
             | task::TaskStep::Delete
             | task::TaskStep::RemoveIfExpired
-            | task::TaskStep::SetMetadata(_) => INITIAL,
-            task::TaskStep::Release(_) => 2,
-            task::TaskStep::Update(..) => 3,
+            | task::TaskStep::SetMetadata(_)
+            | task::TaskStep::Release(_)
+            | task::TaskStep::Update(..) => FLOOR,
         },
         Op::JobStep(command) => match &command.step {
-            job::JobStep::Notify(_) => 3,
-            step if step.on_failure().is_some_and(job::Action::has_url_file) => 3,
             job::JobStep::Create(_)
             | job::JobStep::Change(_)
             | job::JobStep::Delete
@@ -105,12 +109,13 @@ pub(crate) fn required_for(command: &Command) -> u32 {
             | job::JobStep::Expire { .. }
             | job::JobStep::Abandon { .. }
             | job::JobStep::Skip(_)
-            | job::JobStep::FinalizeFailures => INITIAL,
-            job::JobStep::CreateWith(..)
+            | job::JobStep::FinalizeFailures
+            | job::JobStep::CreateWith(..)
             | job::JobStep::ChangeWith(..)
             | job::JobStep::SetOnFailure(_)
             | job::JobStep::ClaimFailureReport { .. }
-            | job::JobStep::Succeed { .. } => 2,
+            | job::JobStep::Succeed { .. }
+            | job::JobStep::Notify(_) => FLOOR,
             job::JobStep::Unused2(never) | job::JobStep::Unused8(never) => match *never {},
         },
         Op::Lease(command) => match &command.step {
@@ -119,27 +124,4 @@ pub(crate) fn required_for(command: &Command) -> u32 {
             | lease::LeaseStep::End => INITIAL,
         },
     }
-}
-
-/// Rewrites the command into a form that `level` supports, if there is one.
-pub(crate) fn downgrade(mut command: Command, level: u32) -> Command {
-    if level >= required_for(&command) {
-        return command;
-    }
-
-    match &mut command.op {
-        Op::Task(task) => {
-            if let TaskStep::Release(outcome) = &task.step {
-                task.step = TaskStep::Finish(outcome.clone());
-            }
-        }
-        Op::JobStep(job) => {
-            if let JobStep::Succeed { slot, code, .. } = job.step {
-                let outcome = Outcome::Succeeded { code };
-                job.step = JobStep::Finish { slot, outcome };
-            }
-        }
-        _ => {}
-    }
-    command
 }

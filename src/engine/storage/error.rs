@@ -53,11 +53,6 @@ pub(crate) enum OpenError {
          that wrote it, or a later one"
     )]
     Version { found: u64, supported: u64 },
-    #[error(
-        "an older build wrote it, and this build cannot read it; run the older build, or move the \
-         data directories aside and start a new cluster"
-    )]
-    OlderBuild,
 }
 
 fn remedy(error: &io::Error) -> &'static str {

@@ -20,9 +20,6 @@ const LOG_DIR: &str = "log";
 /// `once serve` writes.
 const OWN_FILE_STEMS: [&str; 5] = [LOCK, LOG_DIR, "identity", "state", "http"];
 
-/// Marks a data directory in a pre-release format, which is refused.
-const LEGACY_STATE_FILE: &str = "checkpoint.redb";
-
 thread_local! {
     static MAY_FSYNC: Cell<bool> = const { Cell::new(true) };
 }
@@ -59,11 +56,6 @@ impl DataDir {
         };
         let dir = &std::path::absolute(dir).map_err(unwritable)?;
 
-        // Ignoring the legacy files would bootstrap a new cluster in which no cell is decided.
-        if dir.join(LEGACY_STATE_FILE).exists() {
-            return Err(OpenError::OlderBuild);
-        }
-
         // A directory with foreign files keeps its permissions, because it may be shared, like
         // `/tmp`.
         if !dir.is_dir() || has_only_own_files(dir).map_err(unwritable)? {
@@ -84,9 +76,6 @@ impl DataDir {
     pub(crate) fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         let unreadable = OpenError::io(format!("{} cannot be read", dir.display()));
         let dir = &std::path::absolute(dir).map_err(&unreadable)?;
-        if dir.join(LEGACY_STATE_FILE).exists() {
-            return Err(OpenError::OlderBuild);
-        }
 
         let has_log_dir = dir.join(LOG_DIR).try_exists().map_err(&unreadable)?;
         let lock = match File::open(dir.join(LOCK)) {
@@ -510,15 +499,6 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = DataDir::open(file.path()).err().unwrap();
         assert!(matches!(error, OpenError::Unwritable { .. }), "{error}");
-    }
-
-    #[test]
-    fn legacy_dir_is_rejected_unmodified() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(LEGACY_STATE_FILE), "old").unwrap();
-        let error = DataDir::open(dir.path()).err().unwrap();
-        assert!(matches!(error, OpenError::OlderBuild), "{error}");
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]

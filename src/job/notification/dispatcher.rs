@@ -69,7 +69,7 @@ pub(crate) async fn run_dispatcher(notifier: Arc<Notifier>, stop: CancellationTo
 
     // The executions that ended last may have queued notifications since the previous listing.
     if !state.get().has_grace_ended()
-        && let Ok(Ok(Some(queue))) = timeout(STOP_TIMEOUT, dispatcher.notifier.queue()).await
+        && let Ok(Ok(queue)) = timeout(STOP_TIMEOUT, dispatcher.notifier.queue()).await
     {
         dispatcher.start_due(queue);
     }
@@ -88,8 +88,7 @@ impl Dispatcher {
     async fn run(&mut self) {
         loop {
             let (rows, next_due) = match self.notifier.queue().await {
-                Ok(Some(queue)) => (queue.queued.len(), self.start_due(queue)),
-                Ok(None) => (0, Duration::MAX),
+                Ok(queue) => (queue.queued.len(), self.start_due(queue)),
                 Err(_) => (0, Duration::ZERO),
             };
 
@@ -304,7 +303,7 @@ impl DestinationSender {
             return;
         };
 
-        let later = incidents(&observed.job, stop.kind, stop.queued_version, 0);
+        let later = incidents(&observed.job, stop.kind, stop.queued_version);
         if let Some(failure) = later.iter().find(|incident| !incident.is_stop()) {
             sleep(SEND_INTERVAL).await;
             self.notifier.notify_directly(&observed.job, failure).await;

@@ -1,11 +1,7 @@
 //! Sends failure notifications to the `onFailure` of the job, of its namespace or of this worker.
 //!
-//! From feature level 3, the state machine queues them and `dispatcher.rs` drains the queue. Below
-//! that level, the worker that sees a failure notifies directly, and retries only in memory.
+//! The state machine queues them, and `dispatcher.rs` drains the queue.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -13,9 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::NotificationPage;
-use crate::engine::state_machine::job::{
-    Action, FailureKind, JobRefusal, JobRow, JobStep, REPORT_INTERVAL_MS, failure_of,
-};
+use crate::engine::state_machine::job::{Action, FailureKind, JobRow, JobStep, failure_of};
 use crate::id::Version;
 use crate::job::action::call::ActionRunner;
 use crate::job::client::{JobsClient, retry_while_offline};
@@ -23,10 +17,6 @@ use crate::job::delivery::{self, DeliveryError};
 use crate::job::failure_report::{FailureReport, Incident};
 use crate::job::{JobId, JobsError};
 use crate::metrics::NodeMetrics;
-use crate::sync::lock;
-
-/// The minimum time between two notifications of the same kind for one job.
-const QUIET_PERIOD: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
 
 /// How long a direct notification is retried. A graceful shutdown waits for it.
 const DIRECT_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,13 +27,6 @@ pub(crate) struct Notifier {
     runner: ActionRunner,
     /// Signaled when the namespace changes, because a notification may have been queued.
     pub(crate) changed: Notify,
-    /// Whether a listing has shown that the cluster has a notification queue.
-    has_queue: AtomicBool,
-    /// When each direct notification of the current quiet period was sent. It holds only those that
-    /// the cluster did not record.
-    sent_at: Mutex<BTreeMap<(JobId, FailureKind), Instant>>,
-    #[cfg(test)]
-    pub(crate) ignores_queue: bool,
 }
 
 impl Notifier {
@@ -52,16 +35,7 @@ impl Notifier {
             client,
             runner,
             changed: Notify::new(),
-            has_queue: AtomicBool::new(false),
-            sent_at: Mutex::default(),
-            #[cfg(test)]
-            ignores_queue: false,
         }
-    }
-
-    /// Returns whether every failure from now on is known to be queued.
-    pub(crate) fn has_queue(&self) -> bool {
-        self.has_queue.load(Ordering::Relaxed)
     }
 
     /// Returns whether this worker has a URL for jobs and namespaces without `onFailure`.
@@ -69,11 +43,9 @@ impl Notifier {
         self.runner.fallback().is_some()
     }
 
-    /// Lists the queue, or returns `None` if the cluster has none yet.
-    pub(crate) async fn queue(&self) -> Result<Option<NotificationPage>, RequestError> {
-        let queue = self.client.notifications(JobId::ALL).await?;
-        self.has_queue.fetch_or(queue.is_some(), Ordering::Relaxed);
-        Ok(queue)
+    /// Lists the queue.
+    pub(crate) async fn queue(&self) -> Result<NotificationPage, RequestError> {
+        self.client.notifications(JobId::ALL).await
     }
 
     /// Returns the current destination for a job's notifications.
@@ -111,7 +83,7 @@ impl Notifier {
         &self.client.subscription.network().client().metrics
     }
 
-    /// Notifies of a failure that may have been recorded below feature level 3.
+    /// Notifies of a failure that the cluster has not queued, and retries only in memory.
     pub(crate) async fn notify_directly(&self, job: &JobRow, incident: &Incident) {
         let Ok(Some(action)) = self.destination(job.id).await else {
             return;
@@ -131,85 +103,41 @@ impl Notifier {
             let is_retried = Instant::now() + delay < deadline;
             self.log_failure(job, &error, is_retried);
             if !is_retried {
-                break;
+                return;
             }
 
             sleep(delay).await;
         }
-
-        // The notification was not delivered, so it must not start a local quiet period.
-        lock(&self.sent_at).remove(&(job.id, incident.kind));
     }
 
     /// Returns whether the cluster's queue already covers this kind of failure of the job.
     async fn is_queued(&self, job: JobId, kind: FailureKind) -> bool {
-        #[cfg(test)]
-        if self.ignores_queue {
-            return false;
-        }
-
         let queue =
             retry_while_offline(|| async { Ok(self.client.notifications(job..=job).await?) }).await;
-        let Ok(Some(page)) = queue else {
-            return false;
-        };
-
-        // A failure that is not in the queue may fall within the queue's quiet period. The step
-        // `ClaimFailureReport` checks that later, but a missed tick does not use that step, so it
-        // counts as covered whenever the cluster has a queue.
-        kind == FailureKind::Missed || page.queued.iter().any(|entry| entry.row.kind == kind)
+        queue.is_ok_and(|page| page.queued.iter().any(|entry| entry.row.kind == kind))
     }
 
-    /// Returns whether this worker wins the right to send the notification.
+    /// Returns whether this worker wins the right to send the notification. It does not within the
+    /// job's quiet period.
     async fn claim(&self, job: JobId, incident: &Incident) -> bool {
-        // Only the worker that ran a stopped execution sees the stop, so it has no competitor.
-        if incident.is_stop() {
-            return true;
-        }
+        let id = self.client.new_claim_id();
+        let slot = incident.slot;
+        let step = JobStep::ClaimFailureReport { slot };
+        let command = self.client.command(job, id, Version::ZERO, step);
 
-        // Let the cluster choose the sender. Feature level 2 has only one quiet period for each
-        // job, which a missed tick must not start.
-        if incident.kind != FailureKind::Missed && !self.client.has_level_1_voters() {
-            let id = self.client.new_claim_id();
-            let slot = incident.slot;
-            let step = JobStep::ClaimFailureReport { slot };
-            let command = self.client.command(job, id, Version::ZERO, step);
-            let commit = || async { Ok(self.client.commit(command.clone()).await?) };
-            match retry_while_offline(commit).await.map(|reply| reply.refusal) {
-                Ok(Some(JobRefusal::NotFinalized)) => {}
-                result => return result == Ok(None),
-            }
-        }
-
-        // The cluster cannot arbitrate, so deduplicate locally. That works for a failure that only
-        // one worker sees, but every worker sees an abandoned execution and would report it.
-        if incident.kind == FailureKind::Abandoned {
-            return false;
-        }
-
-        let mut sent_at = lock(&self.sent_at);
-        sent_at.retain(|_, at| at.elapsed() < QUIET_PERIOD);
-        let key = (job, incident.kind);
-        let is_first = !sent_at.contains_key(&key);
-        sent_at.entry(key).or_insert_with(Instant::now);
-        is_first
+        let commit = || async { Ok(self.client.commit(command.clone()).await?) };
+        let reply = retry_while_offline(commit).await;
+        reply.is_ok_and(|reply| reply.refusal.is_none())
     }
 }
 
-/// Returns the failures of this kind that were recorded after version `after` and time `since_ms`.
-pub(crate) fn incidents(
-    job: &JobRow,
-    wanted: FailureKind,
-    after: Version,
-    since_ms: u64,
-) -> Vec<Incident> {
+/// Returns the failures of this kind that were recorded after version `after`.
+pub(crate) fn incidents(job: &JobRow, wanted: FailureKind, after: Version) -> Vec<Incident> {
     let incidents = job.executions.iter().filter_map(|execution| {
         let end = execution.end.as_ref()?;
         let (kind, reason) = failure_of(job, execution)?;
 
-        let ended_ms = execution.at_ms.saturating_add(end.duration_ms);
-        let is_new = end.version > after && ended_ms > since_ms;
-        if kind != wanted || !is_new {
+        if kind != wanted || end.version <= after {
             return None;
         }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -15,15 +14,13 @@ use super::heartbeat::LeaderTime;
 use crate::engine::node_state::State;
 use crate::engine::server::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 use crate::engine::state_machine::job::{
-    ExecutionRow, FailureKind, JobRow, Retry, SHUTDOWN_REASON, SkippedTicks, requester, stopped_by,
+    ExecutionRow, JobRow, Retry, SHUTDOWN_REASON, SkippedTicks, requester, stopped_by,
 };
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::job::Slot;
 use crate::job::action::call::ActionRunner;
 use crate::job::client::{JobsClient, retry_while_offline};
 use crate::job::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
-use crate::job::failure_report::Incident;
-use crate::job::notification::notifier::Notifier;
 use crate::job::outcome::ActionResult;
 use crate::job::tick::{self, ClaimResult, idempotency_key};
 use crate::metrics::{Counter, NodeMetrics};
@@ -56,8 +53,6 @@ pub(crate) struct ExecutionClaim {
 pub(crate) enum StepOutcome {
     /// The job's current row, or `None` if it was deleted.
     Job(Option<Arc<JobRow>>),
-    /// The job's current row, and a future that reports the tick that did not run.
-    NotRun(Option<Arc<JobRow>>, BoxFuture<'static, ()>),
     /// This worker won the claim and must run the attempt.
     Claimed {
         id: ClaimId,
@@ -75,9 +70,6 @@ pub(crate) enum StepOutcome {
 pub(crate) struct Executor {
     pub(crate) client: JobsClient,
     pub(crate) runner: ActionRunner,
-    pub(crate) notifier: Arc<Notifier>,
-    /// Whether the cluster's notification queue was active before this executor recorded anything.
-    pub(crate) has_queue: bool,
     pub(crate) job: Arc<JobRow>,
     pub(crate) time: LeaderTime,
     /// Canceled when the worker exits without waiting for its executions to finish.
@@ -122,9 +114,7 @@ impl Executor {
             job_type(&self.job)
         );
 
-        let reason = format!("ticks missed: {ticks}");
-        let incident = self.incident(FailureKind::Missed, Slot::Tick(last), reason);
-        StepOutcome::NotRun(row, self.notify_unless_queued(incident))
+        StepOutcome::Job(row)
     }
 
     async fn claim(&self, claim: ExecutionClaim) -> StepOutcome {
@@ -192,10 +182,6 @@ impl Executor {
             "Job {id} ({kind}) was claimed {late_s} s too late for {slot}, not run"
         );
 
-        if matches!(slot, Slot::Tick(_)) {
-            let incident = self.incident(FailureKind::Failed, slot, result.reason());
-            return StepOutcome::NotRun(Some(row), self.notify_unless_queued(incident));
-        }
         StepOutcome::Job(Some(row))
     }
 
@@ -259,17 +245,11 @@ impl Executor {
         self.log_result(execution, &result);
 
         // Retry until the leader responds or the node shuts down.
-        let recorded = retry_while_offline(|| job.finish(id, slot, result.clone())).await;
+        let _ = retry_while_offline(|| job.finish(id, slot, result.clone())).await;
 
         if rows.borrow().delete_request().is_some() {
             // The lookup makes the leader complete the deletion, in case its requester has exited.
             self.client.is_deleted(self.job.id).await;
-        }
-
-        let has_failed = matches!(result.outcome, Outcome::Failed(_));
-        if recorded == Ok(true) && has_failed && self.is_last_attempt(execution, &result) {
-            let incident = self.incident(FailureKind::Failed, slot, result.reason());
-            self.notify_unless_queued(incident).await;
         }
     }
 
@@ -290,31 +270,6 @@ impl Executor {
         let history = self.client.history().await.unwrap_or_default();
         let failure = stopped_by(requester(&history, request));
         Some(ActionResult::from(Outcome::Failed(failure)).without_retry())
-    }
-
-    fn incident(&self, kind: FailureKind, slot: Slot, reason: String) -> Incident {
-        Incident {
-            kind,
-            slot,
-            reason,
-            worker: self.client.identity.clone(),
-        }
-    }
-
-    /// Returns a future that reports a failure, unless the cluster has queued its notification.
-    pub(crate) fn notify_unless_queued(&self, incident: Incident) -> BoxFuture<'static, ()> {
-        let notifier = if self.has_queue {
-            None
-        } else {
-            Some(self.notifier.clone())
-        };
-        let job = self.job.clone();
-
-        Box::pin(async move {
-            if let Some(notifier) = notifier {
-                notifier.notify_directly(&job, &incident).await;
-            }
-        })
     }
 
     /// Returns whether no retry follows this attempt.

@@ -23,16 +23,14 @@ use super::executor::{ExecutionClaim, Executor, StepOutcome, WorkerStep};
 use super::heartbeat::LeaderTime;
 use crate::engine::node_state::{RequestError, State};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
-use crate::engine::state_machine::job::{
-    ExecutionRow, FailureKind, JobRow, Marker, REPORT_INTERVAL_MS, SkipReason,
-};
+use crate::engine::state_machine::job::{ExecutionRow, JobRow, Marker, SkipReason};
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
 use crate::job::action::call::ActionRunner;
 use crate::job::action::command::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::job::client::JobsClient;
 use crate::job::notification::dispatcher::run_dispatcher;
-use crate::job::notification::notifier::{Notifier, incidents};
+use crate::job::notification::notifier::Notifier;
 use crate::job::notification::watchdog::{Blockage, Watchdog};
 use crate::job::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use crate::job::schedule::Schedule;
@@ -99,10 +97,6 @@ struct Worker {
     steps: JoinSet<CompletedStep>,
     running: JoinSet<JobId>,
     running_by_job: BTreeMap<JobId, RunningJob>,
-    /// Direct notifications for ticks that this worker did not run. They do not count toward
-    /// `RUNNING_MAX`, or a slow webhook would cause more missed ticks. The quiet period bounds
-    /// their number.
-    notifications: JoinSet<()>,
 }
 
 struct TrackedJob {
@@ -172,7 +166,6 @@ pub(crate) async fn run_worker(
 
     // Abort the remaining tasks and wait for them, so that no command outlives this call.
     worker.running.shutdown().await;
-    worker.notifications.shutdown().await;
 
     Ok(result??)
 }
@@ -203,7 +196,6 @@ impl Worker {
             steps: JoinSet::new(),
             running: JoinSet::new(),
             running_by_job: BTreeMap::new(),
-            notifications: JoinSet::new(),
         }
     }
 
@@ -292,7 +284,6 @@ impl Worker {
                         self.on_execution_finished(id);
                     }
                 }
-                Some(_) = self.notifications.join_next() => {}
                 () = sleep(sleep_for), if !self.is_stopping => {}
             }
 
@@ -307,10 +298,10 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether all work has drained. Steps and notifications count, because an unconfirmed
-    /// claim may be this worker's to run and a notification may already be recorded as sent.
+    /// Returns whether all work has drained. Steps count, because an unconfirmed claim may be this
+    /// worker's to run.
     fn is_idle(&self) -> bool {
-        self.steps.is_empty() && self.running.is_empty() && self.notifications.is_empty()
+        self.steps.is_empty() && self.running.is_empty()
     }
 
     /// Updates the guard that makes this node's grace period and stopping voters wait while an
@@ -388,7 +379,6 @@ impl Worker {
     /// Tracks a job's row unless a newer one is already tracked, and schedules its evaluation.
     fn track(&mut self, job: Arc<JobRow>) {
         let id = job.id;
-        self.report_abandoned(&job);
 
         // Pass the row to the job's executions, which check it for a stop request.
         if let Some(running) = self.running_by_job.get(&id)
@@ -451,18 +441,6 @@ impl Worker {
         tracked.check_blocked(&mut self.watchdog, self.time.now_ms());
         self.tracked.insert(id, tracked);
         self.set_due(id, Some(JUST_CHANGED));
-    }
-
-    /// Reports executions whose worker has died. Every worker that sees one tries to report it.
-    fn report_abandoned(&mut self, job: &Arc<JobRow>) {
-        let tracked = self.tracked.get(&job.id);
-        let base_version = tracked.map_or(Version::ZERO, |tracked| tracked.job.changed);
-        let since_ms = self.time.now_ms().saturating_sub(REPORT_INTERVAL_MS);
-        for incident in incidents(job, FailureKind::Abandoned, base_version, since_ms) {
-            let executor = self.executor(Arc::clone(job));
-            self.notifications
-                .spawn(executor.notify_unless_queued(incident));
-        }
     }
 
     /// Returns whether this worker may run the job, and logs a warning the first time it may not.
@@ -623,8 +601,6 @@ impl Worker {
         Executor {
             client: self.client.clone(),
             runner: self.runner.clone(),
-            notifier: self.notifier.clone(),
-            has_queue: self.notifier.has_queue(),
             job,
             time: self.time,
             exiting: self.exiting.clone(),
@@ -699,14 +675,6 @@ impl Worker {
                 self.set_due(completed.id, Some(due_ms));
             }
             StepOutcome::Job(None) => self.untrack(completed.id),
-            StepOutcome::NotRun(job, notification) => {
-                self.notifications.spawn(notification);
-                let outcome = StepOutcome::Job(job);
-                self.on_step_completed(CompletedStep {
-                    outcome,
-                    ..completed
-                });
-            }
             StepOutcome::Claimed { id, execution, job } => {
                 self.spawn_execution(id, execution, &job);
                 self.track(job);

@@ -86,12 +86,6 @@ impl Schedule {
         syntax::without_fraction(text)
     }
 
-    /// Rewrites a schedule so that older releases can parse it too. Validate it first, so that an
-    /// error quotes what the user wrote.
-    pub(crate) fn for_storage(text: &str) -> String {
-        syntax::for_storage(text)
-    }
-
     /// Returns the reason to reject a valid schedule for a new job: other cron tools interpret it
     /// differently.
     pub(crate) fn refusal(text: &str) -> Option<String> {

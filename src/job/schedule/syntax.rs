@@ -166,21 +166,6 @@ fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
     in_zone.ok_or_else(|| format!("{text:?} is ambiguous in the job's time zone: use UTC"))
 }
 
-/// Rewrites the weekdays of a valid schedule, if some earlier builds cannot parse them.
-pub(super) fn for_storage(text: &str) -> String {
-    if text.split_ascii_whitespace().count() < FIELDS.len() - 1 {
-        return text.into();
-    }
-
-    // The last field is the day of week.
-    let words = text.trim_ascii_end();
-    let last_start = words.rfind(|c: char| c.is_ascii_whitespace()).unwrap_or(0);
-    let (earlier, last) = words.split_at(last_start);
-    let padding = &text[words.len()..];
-
-    format!("{earlier}{}{padding}", with_hash_before_last(last))
-}
-
 /// Removes fractional seconds from a single time. JavaScript always writes them: `09:00:00.000Z`.
 pub(super) fn without_fraction(text: &str) -> String {
     let is_digit = |c: char| c.is_ascii_digit();

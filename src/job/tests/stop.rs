@@ -1,5 +1,5 @@
 //! Tests stopping and deleting jobs in simulated time. A claim without a worker behind it stands
-//! for a worker of 0.1.2, which ignores a stop request.
+//! for a worker that does not act on a stop request.
 
 use tokio::time::{sleep, timeout};
 
@@ -177,7 +177,7 @@ async fn deletion_completes_without_its_caller() {
     assert_eq!(jobs.history().await.unwrap().pop().unwrap().by, "alice");
 }
 
-/// A client of 0.1.2 deletes a job without stopping it first.
+/// The job is deleted without having been stopped first.
 #[tokio::test(start_paused = true)]
 async fn worker_ends_the_execution_of_a_job_that_is_gone() {
     let cluster = start_cluster(8).await;

@@ -15,7 +15,6 @@ use crate::engine::state_machine::tests::expiring::{claim, command, expire};
 use crate::engine::storage::HIGH_WATER_PERCENT;
 use crate::id::Version;
 use crate::map::OnceMap;
-use crate::once::{ClaimError, ExclusiveError};
 
 const TTL: Duration = Duration::from_secs(16);
 
@@ -83,33 +82,6 @@ async fn leader_ignores_the_time_and_the_removals_of_a_sender() {
         cluster.commit('a', command(u64::MAX, expire(&[1]))).await,
         Response::refused("only the leader may expire entries")
     );
-}
-
-#[tokio::test(start_paused = true)]
-async fn nothing_is_logged_or_initialized_until_the_upgrade_is_finalized() {
-    let cluster = TunedCluster::not_finalized().await;
-    let map = open(&cluster, 'a');
-    let committed = cluster.committed('a').await;
-    let init = || async { unreachable!("its value could not be stored") };
-    assert!(matches!(map.claim(1, 1).await, Err(ClaimError::Offline(_))));
-    assert!(matches!(
-        map.get_or_init(1, init).await,
-        Err(ClaimError::Unreached)
-    ));
-    assert!(matches!(
-        map.get_or_init_exclusive(1, init).await,
-        Err(ExclusiveError::Refused(reason)) if reason.contains("--finalize")
-    ));
-    let refusal = cluster.node('a').status().last_refusal;
-    assert!(refusal.is_some_and(|reason| reason.contains("feature level 3")));
-    // The leader does not rely on its clients' check.
-    let raw = command(0, claim(1, 10, 1, 0));
-    let response = cluster.commit('a', raw).await;
-    assert!(matches!(response, Response::Refused { .. }), "{response:?}");
-    assert_eq!(cluster.committed('a').await, committed);
-
-    cluster.node('a').finalize_upgrade().await.unwrap();
-    assert!(map.claim(1, 1).await.unwrap().is_won());
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::super::voter_store::IDENTITY;
 use super::super::{Network, NetworkBuilder};
 use super::machines::{SimCluster, addr_of, settings};
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::server::Server;
 use crate::engine::state_machine::Command;
-use crate::engine::storage::{AtomicFile, SimDisk};
+use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
-use crate::id::NetworkId;
 pub(crate) use crate::testing::sim_cluster::clock_from;
 
 /// The wall-clock time at which the voters start.
@@ -43,25 +41,6 @@ impl TunedCluster {
             cluster.start(name, names, |node| tune(name, node)).await;
         }
         cluster.settle().await;
-        cluster
-    }
-
-    /// Starts a single voter `a` whose cluster is at the first feature level, as if release 0.1.0
-    /// had founded it.
-    pub(crate) async fn not_finalized() -> Self {
-        let mut cluster = Self(SimCluster::new(1));
-        cluster.0.disks.insert('a', SimDisk::new(1));
-        cluster.disk('a').set_sync_ms(100, 100);
-        cluster.start('a', "a", |node| node).await;
-        let mut identity = cluster.node('a').node.links.local.identity();
-        let joined = identity.wait_for(|identity| identity.network.is_some());
-        let mut identity = joined.await.unwrap().clone();
-        cluster.0.kill('a');
-        identity.network = Some(NetworkId([7; 16]));
-        identity.proposals[0].network = NetworkId([7; 16]);
-        let file = AtomicFile::new(Arc::new(cluster.disk('a').clone()), IDENTITY);
-        file.replace(&identity.encode()).unwrap();
-        cluster.restart_sole_voter().await;
         cluster
     }
 

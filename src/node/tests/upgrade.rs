@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use super::machines::{SimCluster, raft};
-use super::tuned::TunedCluster;
 use super::*;
-use crate::engine::state_machine::level::{INITIAL, LEVEL};
+use crate::engine::state_machine::level::{FLOOR, INITIAL, LEVEL};
 use crate::engine::storage::AtomicFile;
 use crate::id::NetworkId;
 use crate::node::voter_store::IDENTITY;
@@ -107,7 +106,7 @@ async fn mark_as_founded_by_a_later_release(cluster: &mut SimCluster, name: char
 
 /// Raising the cluster to its founding level would lock out the voters that are running.
 #[tokio::test(start_paused = true)]
-async fn bootstrap_is_not_finished_by_founders_that_were_rolled_back() {
+async fn founders_that_were_rolled_back_raise_the_cluster_only_to_the_floor() {
     let mut cluster = crashed_during_bootstrap("abc").await;
     for name in ['a', 'b'] {
         mark_as_founded_by_a_later_release(&mut cluster, name).await;
@@ -118,14 +117,5 @@ async fn bootstrap_is_not_finished_by_founders_that_were_rolled_back() {
     tokio::time::sleep(Duration::from_secs(20)).await;
 
     assert_eq!(cluster.write('a', "cell", 7).await, 7);
-    assert_eq!(cluster.node('a').node.links.required_level(), INITIAL);
-}
-
-#[tokio::test(start_paused = true)]
-async fn cluster_of_an_older_release_is_never_finalized_by_itself() {
-    let mut cluster = TunedCluster::not_finalized().await;
-    cluster.restart_sole_voter().await;
-    tokio::time::sleep(Duration::from_secs(120)).await;
-    let status = cluster.node('a').upgrade_status().await.unwrap();
-    assert!(status.level == INITIAL && status.can_finalize());
+    assert_eq!(cluster.node('a').node.links.required_level(), FLOOR);
 }

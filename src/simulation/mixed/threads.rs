@@ -53,7 +53,6 @@ async fn run(seed: u64) -> Vec<String> {
     let (mut callers, mut anchors, mut clients) = (Vec::new(), JoinSet::new(), JoinSet::new());
     for node in &nodes {
         assert!(node.ready().await);
-        node.finalize_upgrade().await.expect("all voters are up");
         let caller = Caller::new(node, &ledger);
         anchors.spawn(caller.clone().hold_anchor());
         let calls = (caller.clone()).run(mix.clone(), StdRng::from_seed(rng.random()));

@@ -199,7 +199,7 @@ fn retry_at_another_voter_is_idempotent_and_a_lone_voter_serves_no_entry() {
 }
 
 #[apply(test_case!)]
-fn requests_get_409_until_the_upgrade_is_finalized() {
+fn cluster_with_data_of_feature_level_2_needs_no_finalizing() {
     let mut lab = Lab::new();
     let stored = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -227,13 +227,7 @@ fn requests_get_409_until_the_upgrade_is_finalized() {
     until("the voter leads", || lab.once("list").code == Some(0));
 
     let mut contract = Contract::at(client.addr);
-    for (method, response) in [
-        ("PUT", client.put("k?ttl=1h", "early")),
-        ("GET", client.get("k")),
-    ] {
-        let refused = contract.check(method, ROUTE, response).expect(409);
-        assert!(refused.to_string().contains("--finalize"), "{refused}");
-    }
-    lab.once("upgrade --finalize").expect(0);
-    expect_write(&client.put("k?ttl=1h", "late"), "late", true);
+    contract.check("GET", ROUTE, client.get("k")).expect(404);
+    expect_write(&client.put("k?ttl=1h", "first"), "first", true);
+    assert_eq!(lab.json("upgrade --json")["level"], 3);
 }

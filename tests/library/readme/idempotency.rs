@@ -79,7 +79,6 @@ impl Service {
         let (dir, voters) = (replica::temp_dir(), replica::voters(&NAMES));
         let servers = NAMES.map(|name| Server::start(name, &voters, dir.path()));
         for server in &servers {
-            // A new cluster refuses until it has raised its feature level.
             until("the replica serves", || server.pay("ready", "x").0 == 201);
         }
         (Self { dir, voters }, servers)

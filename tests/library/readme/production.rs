@@ -42,7 +42,6 @@ impl Deployment {
 
         for server in &servers {
             server.until_ready();
-            // A new cluster refuses payments until it has raised its feature level.
             until("the replica serves", || {
                 example.call(&server.addr, "first").0 < 300
             });

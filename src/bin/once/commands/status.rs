@@ -251,8 +251,7 @@ fn observed_condition(voter: &VoterStatus) -> Condition {
     }
 }
 
-/// Removes the advice from an error about a voter's data, because the next step replaces it. A
-/// leader of an earlier release would advise emptying the directory.
+/// Removes the advice from an error about a voter's data, because the next step replaces it.
 fn without_advice(error: &str) -> &str {
     match (Condition::of_data_error(error), error.split_once("; ")) {
         (Some(_), Some((cause, _))) => cause,

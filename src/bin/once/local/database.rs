@@ -43,8 +43,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long SQLite itself waits for a lock. Cancellation is not noticed during this wait.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// `once` 0.1.0 created an empty file and then added the schema. An empty file older than this will
-/// stay empty.
+/// On a file system without hard links, the file is empty until its schema is added. An empty file
+/// older than this will stay empty.
 const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often an empty file is checked for its schema.
@@ -181,7 +181,7 @@ impl Database {
         })
     }
 
-    /// Blocks until the schema exists, because `once` 0.1.0 may be creating the file right now.
+    /// Blocks until the schema exists, because another process may be creating it in place.
     fn wait_for_schema_blocking(&self, stop: &CancellationToken) -> Result<(), CliError> {
         let started_at = Instant::now();
         while !self.has_schema(stop)? {

@@ -9,8 +9,6 @@
 //! locks/NAME.7    a queue entry, locked by a waiter
 //! locks/NAME.8    waits until 7 has acquired the lock, given up or died
 //! ```
-//!
-//! `once` 0.1.0 ignores the queue and takes any lock that is free.
 
 use std::fs::{File, Metadata, TryLockError, read_dir, remove_file};
 use std::io::{self, ErrorKind, Read, Write};
@@ -277,8 +275,7 @@ impl NameLock {
     }
 }
 
-/// Lists the locks of a namespace, each with its holder followed by its waiters. Locks held by
-/// `once` 0.1.0 are not included.
+/// Lists the locks of a namespace, each with its holder followed by its waiters.
 pub(crate) fn lock_users(
     state_dir: &Path,
     namespace: &str,

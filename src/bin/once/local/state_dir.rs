@@ -128,15 +128,6 @@ impl StateDir {
             return Err(CliError::usage(message));
         }
 
-        if path.join("tasks").is_dir() && !path.join("once.db").exists() {
-            let message = format!(
-                "{path} contains tasks of an older version of once that this version cannot \
-                 read: review them with the old version, then move {path}/tasks away",
-                path = path.display()
-            );
-            return Err(CliError::new(UNAVAILABLE, message));
-        }
-
         Ok(Some(Self {
             path,
             owner: FileOwner::of(&metadata),

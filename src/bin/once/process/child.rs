@@ -26,7 +26,7 @@ use nix::sys::signal::{
     signal as set_handler,
 };
 use nix::unistd::{Pid, getpgid, getpgrp};
-use raft_once::internal::supervisor::{SETTLE_TIMEOUT, describe};
+use raft_once::internal::supervisor::{SETTLE_TIMEOUT, StopRequest, describe};
 use raft_once::internal::{self, OUTER_CLUSTER};
 use raft_once::task::{Failure, Outcome};
 use rustix::io::Errno;
@@ -44,7 +44,6 @@ use super::program::Program;
 use super::signal_origin::is_from_terminal;
 use super::suspension::{SUSPENDING_SIGNALS, Suspension};
 use crate::args::CommonArgs;
-use crate::nesting;
 use crate::store::TaskStore;
 
 /// Environment variables that hold credentials. They are removed by default, because a command acts
@@ -170,7 +169,7 @@ impl Signals {
         let suspending = catchable(&SUSPENDING_SIGNALS);
         let mut caught = [catchable(FORWARDED_SIGNALS), suspending.clone()].concat();
 
-        let stop_request = nesting::stop_request();
+        let stop_request = StopRequest::CURRENT;
         let stop_signal = stop_request.map(|request| request.signal);
         caught.extend(stop_signal);
 

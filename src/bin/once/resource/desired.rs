@@ -3,14 +3,13 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use raft_once::Network;
 use raft_once::internal::{TaskClient, TaskMetadata, TaskService, TaskServiceError, TaskSpec};
 use raft_once::task::{Status, TaskError};
 
 use super::kube_fields::KubeFields;
 use crate::error::{CliError, FAILED};
 use crate::output::console;
-use crate::task_steps::{TTL_NEEDS_UPGRADE, can_change_ttl, expiry_warning, ttl_of};
+use crate::task_steps::{expiry_warning, ttl_of};
 
 /// A task as a manifest describes it.
 pub(crate) struct DesiredTask {
@@ -67,11 +66,7 @@ impl DesiredTask {
     }
 
     /// Fails if this cluster cannot bring a task with `status` to the desired state.
-    pub(crate) async fn check(
-        &self,
-        status: Option<&Status>,
-        network: &Network,
-    ) -> Result<(), CliError> {
+    pub(crate) fn check(&self, status: Option<&Status>) -> Result<(), CliError> {
         self.compare(status)?;
 
         // Local state accepts a new task with metadata of any size, but a voter does not.
@@ -79,15 +74,6 @@ impl DesiredTask {
             && let Err(reason) = self.metadata.check()
         {
             return Err(CliError::usage(format!("{}: {reason}", self.name)));
-        }
-
-        let changes_ttl = status.is_some_and(|status| status.ttl != ttl_of(self.spec));
-        if changes_ttl && !can_change_ttl(network).await? {
-            let name = &self.name;
-            let message = format!(
-                "{name} exists with another TTL, so nothing was created; {TTL_NEEDS_UPGRADE}"
-            );
-            return Err(CliError::new(FAILED, message));
         }
         Ok(())
     }

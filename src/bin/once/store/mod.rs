@@ -309,8 +309,8 @@ impl TaskStore {
     }
 
     /// Releases a claim whose command never started, and returns whether another process can start
-    /// the task now. If the release fails, records `outcome` instead, as older releases do,
-    /// retrying until `stop` is canceled.
+    /// the task now. If the release fails, records `outcome` instead, retrying until
+    /// `stop` is canceled.
     pub(super) async fn release_claim(
         &self,
         name: &str,
@@ -332,8 +332,7 @@ impl TaskStore {
             return Ok(is_claimable);
         }
 
-        // The release has failed or timed out. Voters of the first release do not support it at
-        // all.
+        // The release has failed or timed out.
         match self
             .record(name, claim, outcome, record_timeout, stop)
             .await
@@ -420,7 +419,7 @@ impl TaskStore {
                 .try_for_each_concurrent(APPLY_CONCURRENCY, async |task| {
                     let handle = tasks_for(task).task(&task.name);
                     let status = cluster.request(|| handle.status()).await?;
-                    task.check(status.as_ref(), &cluster.network).await
+                    task.check(status.as_ref())
                 });
         validation.await?;
 

@@ -26,6 +26,7 @@ use super::identity::Member;
 use super::limits::{OBSERVER_REPLY_BYTES_MAX, allowance};
 use super::refusal::Refusal;
 use crate::codec::FRAME_BYTES_MAX;
+use crate::engine::state_machine::level::FLOOR;
 use crate::engine::transport::{Budget, Connection, TransportError};
 use crate::id::{NetworkId, NodeId};
 use stream::{FrameStream, SYNCED_BYTES, SyncTracker};
@@ -88,10 +89,15 @@ impl Peer {
         self.scope.as_ref().is_some_and(is_admin)
     }
 
-    /// Checks that a voter supports the cluster's feature level. Observers are exempt because they
-    /// receive no log entries.
-    pub(super) fn check_level(&self, required: u32) -> Result<(), Refusal> {
-        if !self.is_voter() || self.level >= required {
+    /// Checks that the peer supports the floor, and that a voter also supports `cluster_level`.
+    /// Observers are exempt from that because they receive no log entries.
+    pub(super) fn check_level(&self, cluster_level: u32) -> Result<(), Refusal> {
+        let required = if self.is_voter() {
+            cluster_level.max(FLOOR)
+        } else {
+            FLOOR
+        };
+        if self.level >= required {
             return Ok(());
         }
 

@@ -3,10 +3,10 @@
 //!
 //! A copy from the time when the cluster had one voter is its own quorum, so it can write alone
 //! until its record count looks current. The check of the membership entries still reveals it,
-//! unless the original runs beside it, either side runs a release without that check, or the copy
-//! has written more than its log retains and has changed its address or secret. A copy that keeps
-//! leading tells the other voters that they are removed, and witnesses that have met it refuse the
-//! original. Removed voters keep their data, so the recovery procedure still applies.
+//! unless the original runs beside it, or the copy has written more than its log retains and has
+//! changed its address or secret. A copy that keeps leading tells the other voters that they are
+//! removed, and witnesses that have met it refuse the original. Removed voters keep their data, so
+//! the recovery procedure still applies.
 
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::retirement::Retirement;

@@ -10,9 +10,8 @@
 //! <- request -------------------------------------- learns 90: pings b, gets 40, refuses it
 //! ```
 //!
-//! The check at either end suffices, so the other end may run a release without this module. A
-//! voter that does not respond in time is skipped, because a quorum must be able to restart without
-//! it.
+//! The check at either end suffices. A voter that does not respond in time is skipped, because a
+//! quorum must be able to restart without it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -124,8 +123,7 @@ async fn consult(links: &Arc<Links>, name: &str) -> Option<RecordNumbers> {
 }
 
 /// Requests the numbers that the peer remembers, and checks this voter and all linked voters
-/// against them. Returns `None` if the peer does not respond, and no numbers if it runs an earlier
-/// release, which rejects the request.
+/// against them. Returns `None` if the peer does not respond.
 async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
     let request = link.request(kind::CONTROL, ControlRequest::RecordNumbers.encode());
     let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?.ok()?;
@@ -134,7 +132,7 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
         members_index,
     }) = ControlResponse::decode(&response)
     else {
-        return Some(RecordNumbers::new());
+        return None;
     };
 
     for &(id, expected) in numbers.iter() {

@@ -318,11 +318,11 @@ async fn missing_or_unsavable_identity_is_fatal() {
 #[tokio::test(start_paused = true)]
 async fn cluster_id_records_lowest_level_of_its_founders() {
     let net = SimNet::new(1);
-    let voters = [("a", 3), ("b", 2), ("c", 3)].map(|(name, level)| {
+    let voters = [("a", 5), ("b", 4), ("c", 5)].map(|(name, level)| {
         let config = voter_config(&net, (name, addr_of(name)), &Disk::default(), "abc");
         RunningVoter::new(start(Config { level, ..config }))
     });
     let [first, _b, _c] = voters;
     let network = first.wait_for_bootstrap().await.network;
-    assert_eq!(network.founding_level(), Some(2));
+    assert_eq!(network.founding_level(), Some(4));
 }

@@ -229,7 +229,7 @@ async fn unjoined_voter_is_linked_but_gets_no_requests() {
     );
     assert!(unjoined.open(id(1)).await.is_err());
     let peer = a.peer_named("b").unwrap();
-    assert_eq!((peer.id, peer.network, peer.level), (id(2), None, 1));
+    assert_eq!((peer.id, peer.network, peer.level), (id(2), None, FLOOR));
     assert_eq!(peer.voter.as_ref().unwrap().addr, addr_of("b").to_string());
 }
 
@@ -490,13 +490,13 @@ async fn required_level_excludes_old_voter_but_not_observer() {
         links.set_handler(echo());
         links
     };
-    let (new, old) = (start_at("a", 1, 2), start_at("b", 2, 1));
+    let (new, old) = (start_at("a", 1, FLOOR + 1), start_at("b", 2, FLOOR));
     let observer = start(observer_config(&net, "abc"));
     wait_until("all are linked", || {
         new.is_linked(id(2)) && old.is_linked(id(1)) && observer.linked_voters().len() == 2
     })
     .await;
-    new.require_level(2);
+    new.require_level(FLOOR + 1);
     wait_until("the old voter is disconnected", || {
         !new.is_linked(id(2)) && !old.is_linked(id(1))
     })
@@ -508,6 +508,37 @@ async fn required_level_excludes_old_voter_but_not_observer() {
     })
     .await;
     assert!(!new.is_linked(id(2)) && observer.is_linked(id(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_below_the_floor_is_refused_with_the_step_to_take() {
+    let net = SimNet::new(1);
+    let below_floor = |config| {
+        start(Config {
+            level: FLOOR - 1,
+            ..config
+        })
+    };
+    let voter = start_voter(&net, "a", &disk_in("a", 1, Some(7)), "ab");
+    let observer = start(observer_config(&net, "b"));
+    let old_disk = disk_in("b", 2, Some(7));
+    let old_voter = below_floor(voter_config(&net, ("b", addr_of("b")), &old_disk, "ab"));
+    old_voter.set_handler(echo());
+    let old_observer = below_floor(observer_config(&net, "a"));
+
+    for (dialer, dialed) in [
+        (&voter, "b"),
+        (&observer, "b"),
+        (&old_voter, "a"),
+        (&old_observer, "a"),
+    ] {
+        wait_until("the error names the step", || {
+            let error = dialer.link_error(dialed).map(|error| error.to_string());
+            error.is_some_and(|error| error.contains("upgrade all nodes to 0.1.8 first"))
+        })
+        .await;
+    }
+    assert!(voter.peers().is_empty() && observer.peers().is_empty());
 }
 
 /// A whole node would hide the fault if its subscriber, which never gives up, waited first.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::*;
+use crate::engine::state_machine::level::FLOOR;
 use crate::engine::transport::sim::SimNet;
 use crate::engine::transport::{PeerKey, public_key};
 
@@ -151,7 +152,7 @@ fn config(net: &SimNet, seed: [u8; 32], addr: SocketAddr, names: &str) -> Config
         voter: None,
         voters: contacts(names),
         transport: Arc::new(net.bind(seed, addr).unwrap()),
-        level: 1,
+        level: FLOOR,
         witness_timeout: Duration::from_millis(250),
         limits: Limits::default(),
         metrics: Arc::default(),

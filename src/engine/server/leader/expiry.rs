@@ -79,17 +79,12 @@ impl SweepSignals {
     }
 }
 
-/// Stamps and encodes a step. Fails if the time is unknown, or if this voter has not applied
-/// the required feature level; the client then retries.
+/// Stamps and encodes a step. Fails if the time is unknown; the client then retries.
 pub(crate) fn stamp(
     leader: &Leader,
     group: GroupId,
     step: ExpiringStep,
 ) -> Result<Payload, LeaderError> {
-    if leader.links.required_level() < expiring::LEVEL {
-        return Err(LeaderError::NotLeader);
-    }
-
     let now = time_bounds(leader)?;
     let op = Op::Expiring(ExpiringCommand { now, step });
     Ok(Payload(Command { group, op }.encode()))

@@ -18,7 +18,7 @@ use crate::engine::state_machine::job::{
     JobStep, NotifyStep, Retry, Slot,
 };
 use crate::engine::state_machine::task::{self, ClaimId, Outcome};
-use crate::engine::state_machine::{self, Command, Op, Reply, level};
+use crate::engine::state_machine::{self, Command, Op, Reply};
 use crate::id::{GroupId, Version};
 
 /// The backoff for a claim while too many executions of the job are running.
@@ -34,7 +34,7 @@ impl JobLeader<'_> {
         group: GroupId,
         command: job::JobCommand,
     ) -> Result<Response, LeaderError> {
-        if let Some(reply) = self.reject_unsupported(group, &command).await? {
+        if let Some(reply) = self.reject_failure_report(group, &command).await? {
             return Ok(self.0.committed(reply));
         }
         if let Some(response) = self.reject_notification_claim(group, &command)? {
@@ -77,32 +77,21 @@ impl JobLeader<'_> {
         })
     }
 
-    /// Rejects a step that the cluster's feature level does not support yet. Also rejects a worker
-    /// that may not report a failure, which keeps most such attempts out of the log.
-    async fn reject_unsupported(
+    /// Rejects a worker that may not report a failure, which keeps most such attempts out of the
+    /// log.
+    async fn reject_failure_report(
         &self,
         group: GroupId,
         command: &job::JobCommand,
     ) -> Result<Option<Reply>, LeaderError> {
-        let (op, slot) = match &command.step {
-            JobStep::CreateWith(..)
-            | JobStep::ChangeWith(..)
-            | JobStep::SetOnFailure(_)
-            | JobStep::Notify(_) => (Op::JobStep(command.clone()), None),
-            JobStep::ClaimFailureReport { slot } => (Op::JobStep(command.clone()), Some(*slot)),
-            _ => return Ok(None),
+        let JobStep::ClaimFailureReport { slot } = command.step else {
+            return Ok(None);
         };
 
         self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
         let at = state_machine::version(&rows, group)?;
 
-        if level::get(&rows)? < level::required_for(&Command { group, op }) {
-            return Ok(Some(refusal_reply(at, JobRefusal::NotFinalized, None)));
-        }
-
-        // Only the claim of a failure report has a slot, and needs the second check.
-        let Some(slot) = slot else { return Ok(None) };
         let mut command = command.clone();
         command.at_ms = self.0.now_ms()?;
         let existing = job::get(&rows, group, command.job)?;
@@ -451,23 +440,21 @@ impl JobLeader<'_> {
                     outputs: job::outputs(&rows, group, job)?,
                 }))
             }
-            JobsQuery::Notifications { from, to } => self.notifications(group, from, to)?,
+            JobsQuery::Notifications { from, to } => self.notifications(group, from, to).await?,
         })
     }
 
-    /// Returns a page of the queued notifications, or no page if the cluster's feature level has no
-    /// queue for them.
-    fn notifications(
+    /// Returns a page of the queued notifications.
+    async fn notifications(
         &self,
         group: GroupId,
         from: JobId,
         to: JobId,
     ) -> Result<JobsResponse, LeaderError> {
-        let rows = self.0.rows()?;
-        if level::get(&rows)? < job::QUEUE_LEVEL {
-            return Ok(JobsResponse::Notifications(None));
-        }
+        // A page promises a worker of 0.1.8 that every later failure is queued, under any leader.
+        self.0.raise_to_floor().await?;
 
+        let rows = self.0.rows()?;
         let (queued, next) = job::notifications(&rows, group, from, to)?;
         let now_ms = self.0.now_ms()?;
         Ok(JobsResponse::Notifications(Some(NotificationPage {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Leader, LeaderError};
 use crate::engine::peer::bootstrap::wait_reason::unjoined_advice;
@@ -17,7 +17,7 @@ use crate::engine::protocol::{
 };
 use crate::engine::raft::{ChangeError, MembersRefused, WriteError};
 use crate::engine::server::{QUORUM_TIMEOUT, Server};
-use crate::engine::state_machine::level::{self, LEVEL, Raise};
+use crate::engine::state_machine::level::{self, FLOOR, LEVEL, Raise};
 use crate::engine::state_machine::{Command, Op};
 use crate::id::{GroupId, NodeId};
 
@@ -26,7 +26,7 @@ use crate::id::{GroupId, NodeId};
 const CHANGE_STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How long a follower waits for its leader to finish the bootstrap. After that the follower
-/// requests it, because the leader may run a release that does not do so on its own.
+/// requests it, because a leader of 0.1.8 does so only if the cluster's ID records a level.
 const FOLLOWER_BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
 /// The bounds of the delay between attempts to finish the bootstrap. The delay is a tenth of the
@@ -117,9 +117,9 @@ fn level_of_founders(leader: &Leader, levels: &Levels) -> Option<u32> {
     (members.all(is_known) && levels.awaits_bootstrap(founding_level)).then_some(founding_level)
 }
 
-/// Raises the cluster to `level`, which all its founders supported, so that its operator has no
-/// upgrade to finalize. Every voter runs this after each start, because the voter that began
-/// the bootstrap may have stopped, and a leader of an older release does not finish it.
+/// Raises the cluster to `level`, which is the floor or a higher level that all its founders
+/// supported, so that its operator has no upgrade to finalize. Every voter runs this after each
+/// start, because the voter that began the bootstrap may have stopped.
 pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
     let request = |request| {
         let deadline = Instant::now() + QUORUM_TIMEOUT;
@@ -129,11 +129,17 @@ pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
     let started_at = Instant::now();
     loop {
         sleep((started_at.elapsed() / 10).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX)).await;
+
+        let voter = server.voter.get().filter(|voter| voter.raft.is_leader());
+        if let Some(voter) = voter {
+            // After a failure, the next round tries again.
+            let _ = timeout(QUORUM_TIMEOUT, voter.leader.raise_to_floor()).await;
+        }
         if server.links.required_level() >= level {
             return;
         }
 
-        let is_leader = server.raft().is_some_and(|raft| raft.is_leader());
+        let is_leader = voter.is_some();
         if !is_leader && started_at.elapsed() < FOLLOWER_BOOTSTRAP_DELAY {
             continue;
         }
@@ -143,14 +149,16 @@ pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
         };
 
         // Stop if the level is reached, or if the voters have been upgraded or rolled back since
-        // the bootstrap, in which case their operator decides.
+        // the bootstrap, in which case their operator decides about any level above the floor.
         let are_all_connected = levels.common().is_some();
-        if levels.network >= level || (are_all_connected && !levels.awaits_bootstrap(level)) {
+        let is_awaited = levels.awaits_bootstrap(level);
+        let is_left_to_operator = levels.network >= FLOOR && are_all_connected && !is_awaited;
+        if levels.network >= level || is_left_to_operator {
             return;
         }
 
         // A leader that needs this follower's request also needs every voter to be connected.
-        if is_leader || are_all_connected {
+        if is_awaited && (is_leader || are_all_connected) {
             request(MembersRequest::RaiseLevel).await;
         }
     }

@@ -17,12 +17,15 @@ mod time_bounds;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Mutex;
+
 use crate::engine::peer::Links;
 use crate::engine::protocol::Response;
 use crate::engine::raft::{Payload, Raft, WriteError};
-use crate::engine::state_machine::{Command, Reply, level};
+use crate::engine::state_machine::level::{self, FLOOR, Raise};
+use crate::engine::state_machine::{Command, Op, Reply};
 use crate::engine::storage::{StateReader, StorageError, VoterState};
-use crate::id::{NodeId, Version};
+use crate::id::{GroupId, NodeId, Version};
 use crate::limits::JobRules;
 use cluster_clock::{ClusterClock, SKEW_MS_MAX};
 use lease_turns::LeaseTurns;
@@ -43,6 +46,9 @@ pub(crate) struct Leader {
 
     pub(super) clock: ClusterClock,
     pub(super) job_rules: JobRules,
+
+    /// Held during the raise to the floor, so that a burst of commands logs only one.
+    pub(super) raising_to_floor: Mutex<()>,
 }
 
 /// The reason why the leader could not complete a request.
@@ -71,33 +77,44 @@ impl From<WriteError> for LeaderError {
 }
 
 impl Leader {
-    /// Commits a command in a form that all voters understand, which may be an older one until an
-    /// operator finalizes the upgrade.
-    pub(super) async fn write(&self, mut command: Command) -> Result<Reply, LeaderError> {
-        if level::required_for(&command) > level::INITIAL {
-            // Catch up first, because a previous leader may have raised the feature level.
-            self.confirm_leadership().await?;
-            command = level::downgrade(command, level::get(&self.rows()?)?);
+    /// Commits a command, after the raise to the floor if the command needs it.
+    pub(super) async fn write(&self, command: Command) -> Result<Reply, LeaderError> {
+        if level::required_for(&command) >= FLOOR {
+            self.raise_to_floor().await?;
         }
 
         Ok(self.raft.write(Payload(command.encode())).await?)
     }
 
-    /// Returns whether the cluster's feature level supports this command, either as it is or
-    /// downgraded.
-    pub(super) async fn can_log(&self, command: &Command) -> Result<bool, LeaderError> {
-        let is_supported = || {
-            let level = level::get(&self.rows()?)?;
-            Ok(level::required_for(&level::downgrade(command.clone(), level)) <= level)
-        };
+    /// Commits the raise to [`FLOOR`], unless this voter has applied it.
+    ///
+    /// It does not matter which members are connected, because the handshake admits none that lacks
+    /// the floor. If a previous leader has already logged the raise, the second one has no effect.
+    pub(super) async fn raise_to_floor(&self) -> Result<(), LeaderError> {
+        if self.links.required_level() >= FLOOR {
+            return Ok(());
+        }
 
-        if level::required_for(command) == level::INITIAL || is_supported()? {
+        let _raising = self.raising_to_floor.lock().await;
+        if level::get(&self.rows()?)? < FLOOR {
+            let group = GroupId::NETWORK;
+            let op = Op::Level(Raise(FLOOR));
+            let raise = Payload(Command { group, op }.encode());
+            self.raft.write(raise).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether this command may be logged without an operator finalizing an upgrade first.
+    pub(super) async fn can_log(&self, command: &Command) -> Result<bool, LeaderError> {
+        let required = level::required_for(command);
+        if required <= self.links.required_level().max(FLOOR) {
             return Ok(true);
         }
 
         // Catch up and check again, because a previous leader may have raised the feature level.
         self.confirm_leadership().await?;
-        is_supported()
+        Ok(required <= level::get(&self.rows()?)?)
     }
 
     pub(super) fn committed(&self, reply: Reply) -> Response {

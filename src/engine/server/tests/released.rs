@@ -3,7 +3,7 @@
 use super::super::backup::{BackupHead, BackupPiece};
 use super::super::health::{FullHealthReport, FullHealthRequest, HealthReport, HealthRequest};
 use super::super::request_batch::NumberedFrames;
-use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, legacy_batch, tickets};
+use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, tickets};
 use crate::codec::released::{Line, check, hex, line};
 use crate::codec::{self, AtMost};
 use crate::engine::peer::Member;
@@ -524,23 +524,12 @@ fn stream_lines() -> Vec<Line> {
 
 /// Returns the encodings of request batches and of the ticket map's keys.
 fn batch_and_ticket_lines() -> Vec<Line> {
-    let frames = AtMost::<Vec<u8>, 64>::new(vec![
-        request(RequestBody::Commit(touch().encode())).encode(),
-        vec![1, 2, 3],
-    ]);
-    let queued = line(
-        "queued requests",
-        &frames,
-        |frames| codec::encode(legacy_batch::FRAME, frames),
-        |bytes| codec::decode(legacy_batch::FRAME, bytes),
-    );
     let numbered = NumberedFrames(AtMost::new(vec![(300, vec![1, 2, 3]), (301, vec![])]));
     let won = Response::Won {
         version: version(300),
         leader: NodeId::from_u64(7),
     };
     vec![
-        queued,
         line(
             "requests on a stream",
             &numbered,

@@ -30,7 +30,7 @@ use crate::id::{GroupId, Version};
 pub(crate) use archive::{OutputRow, archived_executions, outputs};
 pub(crate) use marker::{Marker, SHUTDOWN_REASON, requester, stopped_by};
 pub(crate) use notifications::{
-    NotifyCommand, NotifyStep, QUEUE_LEVEL, QueuedNotification, claim_wait_ms, notifications,
+    NotifyCommand, NotifyStep, QueuedNotification, claim_wait_ms, notifications,
 };
 pub(crate) use on_failure::{ALL_JOBS, check_report, on_failure};
 pub(crate) use record::{

@@ -19,7 +19,7 @@ use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::id::{GroupId, Version};
 
 /// The feature level from which notifications are queued.
-pub(crate) const QUEUE_LEVEL: u32 = 3;
+const QUEUE_LEVEL: u32 = 3;
 
 /// A claim expires after this time, because its worker may have died. An attempt takes 30 s, and
 /// up to 11 s more to terminate a command.
@@ -354,8 +354,7 @@ fn settle<R: RowsMut>(
 }
 
 /// Applies `ClaimFailureReport`, with which a worker sends a notification without the queue.
-/// Workers of older releases have no other way, so they take over a queued notification that has
-/// had no attempt.
+/// The worker takes over a queued notification that has had no attempt.
 pub(super) fn claim_directly<R: RowsMut>(
     rows: &mut R,
     group: GroupId,

@@ -93,11 +93,6 @@ impl Action {
         }
     }
 
-    /// Returns whether the URL is in a file, which workers before feature level 3 cannot read.
-    pub(crate) fn has_url_file(&self) -> bool {
-        matches!(self, Self::Call(call) if call.url.starts_with(URL_FROM_FILE))
-    }
-
     pub(super) fn check(&self) -> Result<(), &'static str> {
         match self {
             Self::Command(argv) if argv.is_empty() || argv.len() > ARGUMENTS_MAX => {

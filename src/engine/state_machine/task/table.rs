@@ -35,7 +35,7 @@ pub fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Option<TaskR
 }
 
 /// Returns a version at or after the last change of a task, including its removal. It is never
-/// zero, because a subscriber interprets zero as the response of an older release.
+/// zero, because a subscriber of 0.1.8 would then watch the whole namespace.
 pub(crate) fn changed_at<R: Rows>(
     rows: &R,
     group: GroupId,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::super::job::{JobCommand, JobId, JobStep, Slot};
-use super::super::level::{INITIAL, LEVEL, Raise, downgrade};
+use super::super::level::{INITIAL, LEVEL, Raise};
 use super::super::task::{ClaimId, Outcome, TaskCommand, TaskSpec, TaskStep};
 use super::super::*;
 
@@ -60,25 +60,6 @@ fn operator_steps_are_distinguished_from_worker_steps() {
 }
 
 #[test]
-fn newer_steps_are_downgraded_at_initial_level() {
-    let (slot, code, output) = (Slot::Now(Version::ZERO), 3, "7 files".into());
-    let (outcome, failed) = (Outcome::Succeeded { code }, Outcome::failed("not begun"));
-    for (newer, older) in [
-        (
-            task_command(TaskStep::Release(failed.clone())),
-            task_command(TaskStep::Finish(failed)),
-        ),
-        (
-            job_command(JobStep::Succeed { slot, code, output }),
-            job_command(JobStep::Finish { slot, outcome }),
-        ),
-    ] {
-        assert_eq!(downgrade(newer.clone(), INITIAL), older);
-        assert_eq!(downgrade(newer.clone(), LEVEL), newer);
-    }
-}
-
-#[test]
 fn unsupported_level_fails_to_decode() {
     assert_eq!(Command::decode(&raise(LEVEL).encode()), Ok(raise(LEVEL)));
     assert!(Command::decode(&raise(LEVEL + 1).encode()).is_err());
@@ -89,10 +70,7 @@ fn unsupported_level_fails_to_decode() {
 fn level_never_decreases_and_initial_level_has_no_row() {
     let mut state = BTreeMap::new();
     apply(&mut state, Version::new(1), &raise(INITIAL)).unwrap();
-    assert!(
-        state.is_empty(),
-        "the first release cannot read a level row"
-    );
+    assert!(state.is_empty());
     apply(&mut state, Version::new(2), &raise(LEVEL)).unwrap();
     apply(&mut state, Version::new(3), &raise(INITIAL)).unwrap();
     assert_eq!(level::get(&state), Ok(LEVEL));

@@ -455,9 +455,7 @@ async fn graceful_stop_waits_for_the_alert_of_a_missed_tick() {
     let webhook = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", webhook.local_addr().unwrap());
     let runner = ActionRunner::new(&JobRules::new().local_calls().on_failure(url));
-    let mut notifier = Notifier::new(jobs.client().clone(), runner);
-    notifier.ignores_queue = true;
-    worker.notifier = Arc::new(notifier);
+    worker.notifier = Arc::new(Notifier::new(jobs.client().clone(), runner));
     worker.start_due();
     assert_eq!(worker.steps.len(), 1);
     let stop = std::pin::pin!(std::future::ready(()));

@@ -208,7 +208,7 @@ async fn claim_that_reaches_the_leader_after_its_release_does_not_block_the_task
     }
 }
 
-/// A new cluster is at feature level 1, which cannot release a claim, for its first moments.
+/// A new cluster is below the floor for its first moments.
 #[tokio::test(start_paused = true)]
 async fn claim_dropped_right_after_bootstrap_is_released() {
     for voters in [1, 3] {

@@ -134,7 +134,6 @@ pub(super) async fn claim(
         permit.requeue(Class::Write).await?;
     }
 
-    check_supported(slot).await?;
     let winner = slot.claim(&encoded, id).await?;
     if let Some(reservation) = reservation {
         reservation.finish(winner.version());
@@ -147,17 +146,6 @@ pub(super) async fn claim(
 
     let headers = [(WON, if is_won { "true" } else { "false" })];
     Ok((headers, value_response(&winner)).into_response())
-}
-
-/// Fails if the cluster's feature level is too low. The status is 409, because clients would retry
-/// a 5xx.
-pub(super) async fn check_supported(slot: &RawSlot) -> Result<(), ApiError> {
-    if slot.is_supported().await? {
-        return Ok(());
-    }
-    let message = "expiring maps need feature level 3: upgrade all voters, then run `once upgrade \
-                   --finalize`";
-    Err(ApiError::new(StatusCode::CONFLICT, message))
 }
 
 /// Returns the map and the encoded key that a request path names.
@@ -190,9 +178,7 @@ impl From<RequestError> for ApiError {
             RequestError::Offline(OfflineCause::Overloaded) | RequestError::QueueFull => {
                 "this voter is overloaded"
             }
-            RequestError::Offline(
-                OfflineCause::Bootstrapping(reason) | OfflineCause::Refused(reason),
-            ) => reason,
+            RequestError::Offline(OfflineCause::Refused(reason)) => reason,
         };
         Self::offline(format!(
             "{cause}: retry, or try another voter; a value that you sent may still win"

@@ -48,12 +48,6 @@ pub(super) fn open_entry(
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct NoEntry(ErrorView);
 
-/// The cluster's feature level is below 3. Nothing was written.
-#[derive(IntoResponses)]
-#[response(status = 409)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct NeedsUpgrade(ErrorView);
-
 /// Read a key of an expiring map.
 #[utoipa::path(
     get,
@@ -64,7 +58,7 @@ struct NeedsUpgrade(ErrorView);
         (status = 200, description = "The value, which does not change until it expires.",
             content((inline(ValueBytes) = "application/octet-stream"), (String = "text/plain; charset=utf-8")),
             headers(("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."))),
-        NoEntry, NeedsUpgrade, CommonErrors, Offline,
+        NoEntry, CommonErrors, Offline,
     )
 )]
 pub(super) async fn read_entry(
@@ -78,7 +72,6 @@ pub(super) async fn read_entry(
     permissions.check_slot(Permission::Read, &entry)?;
     let wait = Parameters::parse_unique(&uri, &["wait"])?.wait()?;
 
-    cells::check_supported(&entry).await?;
     let value = cells::read_or_wait(&entry, &permit, wait).await?;
     let message = "the value has not been written yet, or has expired: write it with PUT, or wait \
                    for it with ?wait=30s";
@@ -107,7 +100,7 @@ pub(super) async fn read_entry(
                 ("Once-Won" = bool, description = "Whether your write won; see `id`."),
                 ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
             )),
-        NeedsUpgrade, TooLong, CommonErrors, Offline,
+        TooLong, CommonErrors, Offline,
     )
 )]
 pub(super) async fn write_entry(

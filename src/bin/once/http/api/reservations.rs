@@ -15,9 +15,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
-use super::cells::{
-    CellPath, KeyPath, ValueBytes, check_supported, open_cell, open_key, value_response,
-};
+use super::cells::{CellPath, KeyPath, ValueBytes, open_cell, open_key, value_response};
 use super::expiring_maps::open_entry;
 use super::parameters::Parameters;
 use super::permissions::Permissions;
@@ -76,7 +74,6 @@ async fn reserve(
     // Nothing above may wait for a quorum, because the request has held the permit of a local read
     // until here, and would block other local reads.
     permit.requeue(class).await?;
-    check_supported(slot).await?;
 
     loop {
         // This is outside the long poll, whose timeout could otherwise interrupt an acquisition and
@@ -172,7 +169,7 @@ struct ReserveParams {
 #[derive(IntoResponses)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
 enum NotGranted {
-    /// Another caller holds the key. For an expiring map also: the feature level is below 3.
+    /// Another caller holds the key.
     #[response(status = 409)]
     Held(ErrorView),
     /// The cluster has reached its limit of reservations.

@@ -23,7 +23,7 @@ use super::{KubeApi, UserApi, WRITE_ATTEMPTS_MAX, read_task, tasks, with_warning
 use crate::http::kube_auth::front_proxy::ForwardedFor;
 use crate::http::response;
 use crate::resource::kube_fields::KubeFields;
-use crate::task_steps::{self, TTL_NEEDS_UPGRADE};
+use crate::task_steps;
 
 const MANAGER_BYTES_MAX: usize = 128;
 
@@ -319,11 +319,6 @@ impl<'a> TaskWrite<'a> {
         let mut desired = self.desired_status(current.clone(), &before, &mut request, ownership)?;
 
         if desired.ttl != current.ttl {
-            let can_change_ttl = task_steps::can_change_ttl(&self.api.network).await;
-            if !can_change_ttl.map_err(to_kube_error)? {
-                let message = format!("Forbidden: field is immutable: {TTL_NEEDS_UPGRADE}");
-                return Err(KubeError::invalid(name, "spec", &message));
-            }
             let warning = task_steps::expiry_warning(&desired, SystemTime::now());
             request.warnings.extend(warning);
         }

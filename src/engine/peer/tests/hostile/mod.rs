@@ -18,6 +18,7 @@ use super::super::refusal::Refusal;
 use super::super::{Access, Config, Contact, Links, Secret, TicketScope, VoterConfig, start};
 use super::{NETWORK, disk_in, echo, key_of, secret, ticket_access};
 use crate::clock::Clock;
+use crate::engine::state_machine::level::FLOOR;
 use crate::engine::transport::tests::hostile::raw::RawPeer;
 use crate::engine::transport::{IrohTransport, LinkConfig, PeerKey, Transport};
 use crate::id::{NetworkId, NodeId};
@@ -183,7 +184,7 @@ async fn config(seed: [u8; 32], name: &str, id: u64, others: &[(&str, SocketAddr
         }),
         voters: voters.collect(),
         transport,
-        level: 1,
+        level: FLOOR,
         witness_timeout: Duration::from_millis(250),
         limits: Limits::default(),
         metrics: Arc::default(),
@@ -208,7 +209,7 @@ fn peer_info(name: Option<&str>) -> PeerInfo {
     PeerInfo {
         network: Some(NetworkId([7; 16])),
         incarnation: rand::random(),
-        level: 1,
+        level: FLOOR,
         voter: name.map(|name| VoterInfo {
             id: NodeId::from_u64(99),
             name: name.into(),

@@ -51,13 +51,12 @@ pub(super) enum TransferError {
 /// alone.
 struct PageWindow {
     bytes: usize,
-    bytes_max: usize,
 }
 
 impl PageWindow {
     fn on_stored(&mut self, page_bytes: usize, latency: Duration) {
         self.bytes = if latency < SLOW_PAGE_LATENCY {
-            (self.bytes + page_bytes).min(self.bytes_max)
+            (self.bytes + page_bytes).min(WINDOW_BYTES_MAX)
         } else {
             self.bytes / 2
         };
@@ -81,10 +80,7 @@ pub(super) async fn send_pages<F>(
 where
     F: Future<Output = Option<PageRequest>> + Send + 'static,
 {
-    let mut window = PageWindow {
-        bytes: 0,
-        bytes_max: WINDOW_BYTES_MAX,
-    };
+    let mut window = PageWindow { bytes: 0 };
     let mut in_flight = VecDeque::<SentPage>::new();
     let mut next_index = 0;
 
@@ -118,12 +114,10 @@ where
                 window.on_stored(sent.bytes, sent.sent_at.elapsed());
                 next_index = next_index.max(requested_index);
             }
-            // The follower has not stored the page. Releases before 0.1.2 discard a page that has
-            // overtaken another, so the rest of this transfer goes one page at a time.
+            // The follower has not stored the page. Continue from the one that it requests.
             Some(requested_index) => {
                 in_flight.clear();
                 window.bytes = 0;
-                window.bytes_max = 0;
                 next_index = requested_index;
             }
             // The follower did not respond. When it does, continue from the page that it requests.

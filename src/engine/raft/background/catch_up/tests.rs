@@ -320,9 +320,9 @@ struct Received {
     in_flight_max: usize,
 }
 
-/// Sends `count` pages to a follower that behaves like those of 0.1.1, which discard a page unless
-/// it is the next one. `latency` gets the number of pages that were sent before.
-async fn transfer_to_old_follower(count: u8, latency: fn(usize) -> Duration) -> Received {
+/// Sends `count` pages to a follower that discards a page unless it is the next one. `latency` gets
+/// the number of pages that were sent before.
+async fn transfer(count: u8, latency: fn(usize) -> Duration) -> Received {
     let (machines, [name]) = voters().await;
     let leader = voter(&machines, name);
     write_values(leader, count).await;
@@ -359,22 +359,22 @@ async fn transfer_to_old_follower(count: u8, latency: fn(usize) -> Duration) -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_follower_that_discards_reordered_pages_gets_few_of_them_twice() {
-    let each_overtakes = |sent| Duration::from_millis(500 - 5 * sent as u64);
-    let received = transfer_to_old_follower(24, each_overtakes).await;
-    assert!((26..32).contains(&received.pages), "{}", received.pages);
+async fn pages_that_the_follower_has_discarded_are_sent_again() {
+    let overtakes_once = |sent| Duration::from_millis(if sent == 3 { 500 } else { 100 });
+    let received = transfer(24, overtakes_once).await;
+    assert!((25..32).contains(&received.pages), "{}", received.pages);
 }
 
 #[tokio::test(start_paused = true)]
 async fn pages_in_flight_are_bounded_and_go_one_at_a_time_on_a_slow_link() {
     let in_order = |sent| Duration::from_millis(100 + sent as u64);
-    let fast = transfer_to_old_follower(48, in_order).await;
+    let fast = transfer(48, in_order).await;
     let bound = WINDOW_BYTES_MAX / PAGE_BYTES;
     assert!(
         (bound..=bound + 1).contains(&fast.in_flight_max),
         "{}",
         fast.in_flight_max
     );
-    let slow = transfer_to_old_follower(8, |_| 3 * SECOND).await;
+    let slow = transfer(8, |_| 3 * SECOND).await;
     assert_eq!(slow.in_flight_max, 1);
 }

@@ -1,4 +1,4 @@
-//! Tests when the leader stamps commands, and when the sweep runs.
+//! Tests when the sweep runs.
 
 use super::*;
 use crate::engine::state_machine::tests::expiring::{claim, command, map};
@@ -7,16 +7,6 @@ use crate::node::tests::tuned::TunedCluster;
 
 fn leader(voters: &TunedCluster) -> &Leader {
     &voters.server('a').voter.get().unwrap().leader
-}
-
-#[tokio::test(start_paused = true)]
-async fn nothing_is_stamped_until_the_upgrade_is_finalized() {
-    let voters = TunedCluster::not_finalized().await;
-    let error = || stamp(leader(&voters), map(), claim(1, 10, 1_000, 0)).err();
-    assert_eq!(error(), Some(LeaderError::NotLeader));
-    voters.node('a').finalize_upgrade().await.unwrap();
-    sleep(Duration::from_secs(1)).await;
-    assert_eq!(error(), None);
 }
 
 #[tokio::test(start_paused = true)]

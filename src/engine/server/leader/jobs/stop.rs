@@ -1,6 +1,5 @@
 //! The leader's part of stopping a job: the steps for which there is no running worker. They run
-//! before each claim and each lookup of the job, so they do not depend on the operator's client,
-//! and a worker of an older release cannot retry a stopped execution.
+//! before each claim and each lookup of the job, so they do not depend on the operator's client.
 //!
 //! Every step is idempotent and follows from the row alone, so a new leader can continue.
 

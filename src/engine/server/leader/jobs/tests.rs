@@ -195,32 +195,6 @@ async fn leader_that_forbids_commands_accepts_retries_of_applied_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_steps_are_rejected_until_upgrade_is_finalized() {
-    let voters = TunedCluster::not_finalized().await;
-    let job = running_job(&voters).await;
-    let steps = [
-        JobStep::CreateWith(spec(call()), call().into()),
-        JobStep::ChangeWith(spec(call()), None),
-        JobStep::SetOnFailure(None),
-        JobStep::ClaimFailureReport { slot: slot() },
-        JobStep::Notify(job::NotifyCommand {
-            kind: job::FailureKind::Failed,
-            queued_version: Version::ZERO,
-            step: NotifyStep::Claim { attempt: 1 },
-        }),
-    ];
-    for step in steps.clone() {
-        let response = commit(&voters, command(job, 5, step)).await;
-        assert_eq!(response, Err(JobRefusal::NotFinalized));
-    }
-    voters.node('a').finalize_upgrade().await.unwrap();
-    for step in steps {
-        let response = commit(&voters, command(job, 5, step)).await;
-        assert_ne!(response, Err(JobRefusal::NotFinalized));
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn rejected_failure_report_is_not_logged() {
     let voters = TunedCluster::voters("a").await;
     let job = waiting_job(&voters).await;
@@ -239,16 +213,6 @@ async fn notifications(voters: &TunedCluster, job: JobId) -> Option<Notification
         Response::Jobs(JobsResponse::Notifications(page)) => page,
         other => panic!("{other:?}"),
     }
-}
-
-/// Workers send their notifications directly only if the leader reports no queue.
-#[tokio::test(start_paused = true)]
-async fn notification_queue_exists_only_after_upgrade_is_finalized() {
-    let voters = TunedCluster::not_finalized().await;
-    let job = running_job(&voters).await;
-    assert_eq!(notifications(&voters, job).await, None);
-    voters.node('a').finalize_upgrade().await.unwrap();
-    assert!(notifications(&voters, job).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]

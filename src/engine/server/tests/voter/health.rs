@@ -1,7 +1,7 @@
 //! Tests a voter's report on its own progress.
 
 use super::*;
-use crate::engine::server::{HealthReport, HealthRequest, full_health_report};
+use crate::engine::server::health::{HealthReport, HealthRequest, full_health_report};
 use crate::node::tests::tuned::TunedCluster;
 
 async fn report(server: &Server, committed: u64) -> HealthReport {

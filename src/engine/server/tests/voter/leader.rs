@@ -2,10 +2,8 @@
 
 use super::*;
 use crate::engine::protocol::MembersRequest;
-use crate::engine::protocol::members::Levels;
+use crate::engine::server::leader::Leader;
 use crate::engine::server::leader::cluster_clock::SKEW_MS_MAX;
-use crate::engine::server::leader::{Leader, members};
-use crate::engine::state_machine::task::{ClaimId, Outcome, TaskCommand, TaskStep};
 
 fn leader_of(voter: &Voter) -> &Leader {
     &voter.server.voter.get().unwrap().leader
@@ -67,59 +65,6 @@ async fn committed_write_is_covered_by_read_index_and_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_step_is_logged_in_its_old_form_until_the_level_is_raised() {
-    let [voter] = Voter::network(&new_net()).await;
-    let command = |step| Command {
-        group: GroupId::of_tasks("tasks"),
-        op: Op::Task(TaskCommand {
-            task: "t".into(),
-            id: ClaimId([1; 16]),
-            by: "host".into(),
-            read_version: Version::ZERO,
-            at_ms: 0,
-            step,
-        }),
-    };
-    let release = command(TaskStep::Release(Outcome::SUCCESS));
-    let logged = async || {
-        let reply = leader_of(&voter).write(release.clone()).await.unwrap();
-        let entries = voter.log.read(reply.version.as_u64(), u64::MAX, usize::MAX);
-        Command::decode(&entries.unwrap()[0].payload).unwrap()
-    };
-    assert_eq!(logged().await, command(TaskStep::Finish(Outcome::SUCCESS)));
-    voter
-        .request(RequestBody::Members(MembersRequest::RaiseLevel))
-        .await;
-    assert_eq!(logged().await, release);
-}
-
-#[tokio::test(start_paused = true)]
-async fn step_without_an_old_form_is_refused_until_the_level_is_raised() {
-    let [voter] = Voter::network(&new_net()).await;
-    let update = Command {
-        group: GroupId::of_tasks("tasks"),
-        op: Op::Task(TaskCommand {
-            task: "t".into(),
-            id: ClaimId([1; 16]),
-            by: "host".into(),
-            read_version: Version::ZERO,
-            at_ms: 0,
-            step: TaskStep::Update(None, Default::default()),
-        }),
-    };
-    let refused = voter.request(RequestBody::Commit(update.encode())).await;
-    assert!(matches!(refused, Response::Refused { .. }), "{refused:?}");
-    voter
-        .request(RequestBody::Members(MembersRequest::RaiseLevel))
-        .await;
-    let accepted = voter.request(RequestBody::Commit(update.encode())).await;
-    assert!(
-        matches!(accepted, Response::Committed { .. }),
-        "{accepted:?}"
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn raising_to_current_level_logs_nothing() {
     let [leader] = Voter::network(&new_net()).await;
     let raise = || leader.request(RequestBody::Members(MembersRequest::RaiseLevel));
@@ -127,30 +72,6 @@ async fn raising_to_current_level_logs_nothing() {
     let last = leader.log.last();
     assert_eq!(raise().await, raised);
     assert_eq!(leader.log.last(), last);
-}
-
-#[tokio::test(start_paused = true)]
-async fn follower_finishes_bootstrap_only_at_the_level_of_the_founders() {
-    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
-    for (network, level_of_c, raises, retries) in [
-        (INITIAL, Some(2), true, true),
-        (INITIAL, None, false, true),
-        (INITIAL, Some(INITIAL), false, false),
-        (INITIAL, Some(LEVEL), false, false),
-        (2, Some(LEVEL), false, false),
-    ] {
-        let members = vec![("b".into(), Some(LEVEL)), ("c".into(), level_of_c)];
-        leader.respond_with(Response::Levels(Levels { network, members }));
-        let finish = members::finish_bootstrap(voter.server.clone(), 2);
-        assert_eq!(timeout(TEST_TIMEOUT, finish).await.is_err(), retries);
-        let is_raise = |request: &Request| {
-            matches!(
-                request.body,
-                RequestBody::Members(MembersRequest::RaiseLevel)
-            )
-        };
-        assert_eq!(leader.take_requests().iter().any(is_raise), raises);
-    }
 }
 
 /// The previous leader's clock may have been behind, and this leader's may be ahead.

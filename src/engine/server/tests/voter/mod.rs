@@ -29,7 +29,7 @@ use crate::engine::raft::{
     AppliedChange, ApplyListener, BlockingPool, Raft, RaftParts, StreamKind, Timing,
     begin_first_election, write_first_entry,
 };
-use crate::engine::state_machine::level::{INITIAL, LEVEL};
+use crate::engine::state_machine::level::{FLOOR, INITIAL, LEVEL};
 use crate::engine::state_machine::{self, Command, Op, Proposal, WatchKey};
 use crate::engine::storage::{
     Disk, Log, LogConfig, LogPosition, LogWriterMode, SimDisk, StateConfig, VoterState,
@@ -327,7 +327,7 @@ impl Voter {
         };
         let request = Request::new(body, hops_left, Instant::now() + TEST_TIMEOUT);
         let frame = request.encode();
-        self.server.handle_frame(&from, &frame, |_| true).await
+        self.server.handle_frame(&from, &frame).await
     }
 }
 

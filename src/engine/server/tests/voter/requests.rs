@@ -158,12 +158,10 @@ async fn voter_reads_only_after_applying_read_index() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_commands_and_commands_to_old_voters_are_not_batched() {
-    for (level, bytes) in [(LEVEL, 100_000), (INITIAL, 10)] {
-        let (voter, leader) = Voter::with_fake_leader(&new_net(), level).await;
-        leader.respond_with(committed());
-        assert_eq!(wait_for_response(send(&voter, bytes)).await, committed());
-    }
+async fn large_commands_are_not_batched() {
+    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+    leader.respond_with(committed());
+    assert_eq!(wait_for_response(send(&voter, 100_000)).await, committed());
 }
 
 #[tokio::test(start_paused = true)]

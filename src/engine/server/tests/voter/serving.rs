@@ -21,12 +21,14 @@ fn members_at(voter: &Voter) -> Option<(u64, u64)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_voter_is_disconnected_when_level_rises_by_log_or_snapshot() {
+async fn links_require_a_level_that_arrives_by_log_or_snapshot() {
     for deliver in [Voter::apply, Voter::install_snapshot] {
-        let (voter, old) = Voter::with_fake_leader(&new_net(), INITIAL).await;
+        let (voter, _leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
+        assert_eq!(voter.server.links.required_level(), INITIAL);
+
         let (group, op) = (GroupId::NETWORK, Op::Level(Raise(LEVEL)));
         deliver(&voter, &Command { group, op });
-        wait_until("it is disconnected", || !old.links.is_linked(id_of('a'))).await;
+        assert_eq!(voter.server.links.required_level(), LEVEL);
     }
 }
 
@@ -68,14 +70,12 @@ async fn only_an_admin_of_all_namespaces_gets_a_backup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disk_is_reported_only_to_backup_clients_that_support_it() {
+async fn full_disk_is_reported_to_a_backup_client() {
     let net = new_net();
     let [voter] = Voter::network(&net).await;
-    let old = observer(&net, TicketScope::admin(), INITIAL).await;
-    let new = observer(&net, TicketScope::admin(), LEVEL).await;
+    let operator = observer(&net, TicketScope::admin(), LEVEL).await;
     voter.disk.set_free_bytes(0);
-    assert_eq!(first_piece(&old).await, None);
-    let piece = first_piece(&new).await;
+    let piece = first_piece(&operator).await;
     assert!(
         matches!(piece, Some(BackupPiece::Refused { .. })),
         "{piece:?}"

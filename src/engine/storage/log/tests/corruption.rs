@@ -375,9 +375,9 @@ async fn caller_can_refuse_a_missing_empty_or_used_log() {
     for (disk, has_records) in [(SimDisk::new(1), false), (empty, false), (used, true)] {
         let refuse = |log: LogSummary| {
             assert_eq!(log.has_records, has_records);
-            Err(OpenError::OlderBuild)
+            Err(OpenError::corrupt("refused"))
         };
         let result = Log::open_if(Arc::new(disk), tiny_config(), LogWriterMode::Task, &refuse);
-        assert!(matches!(result, Err(OpenError::OlderBuild)));
+        assert!(matches!(result, Err(OpenError::Corrupt { context, .. }) if context == "refused"));
     }
 }
