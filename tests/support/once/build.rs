@@ -34,7 +34,7 @@ impl Build {
         match self {
             Self::Release("0.1.0") => 1,
             Self::Release("0.1.1") => 2,
-            Self::Release("0.1.2" | "0.1.3" | "0.1.4" | "0.1.5" | "0.1.6" | "0.1.7")
+            Self::Release("0.1.2" | "0.1.3" | "0.1.4" | "0.1.5" | "0.1.6" | "0.1.7" | "0.1.8")
             | Self::Current => 3,
             Self::Release(version) => panic!("add the feature level of {version}"),
         }
