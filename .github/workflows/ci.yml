@@ -29,12 +29,12 @@ jobs:
         # The scheduled run adds the stages of `.ci/run long`.
         stage: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["gate", "slow", "bugs", "seeds", "features", "newest", "platforms", "releases", "programs", "system", "package", "dist", "benches"]'
+          && '["gate", "slow", "bugs", "seeds", "features", "newest", "platforms", "releases", "system", "package", "dist", "benches"]'
           || '["gate"]') }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # Earlier releases are built from the history.
+          # The latest release's programs and samples come from the history.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       - uses: taiki-e/install-action@v2

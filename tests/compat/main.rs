@@ -1,4 +1,5 @@
-//! Compatibility with earlier releases: their public API, their stored data and their processes.
+//! Compatibility with earlier releases: the stored data of each, and the public API and the
+//! processes of the latest.
 
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
@@ -8,6 +9,8 @@ extern crate macro_rules_attribute;
 mod support;
 
 mod api;
+#[cfg(target_os = "linux")]
+mod same_rows;
 #[cfg(target_os = "linux")]
 mod stored_data;
 #[cfg(target_os = "linux")]

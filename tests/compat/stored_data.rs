@@ -1,6 +1,7 @@
 //! The current build opens everything that earlier releases stored: see `tests/released/README.md`.
 //!
-//! The gate opens the data of the last release of each feature level, and the long tier the rest.
+//! Each release has its own tests, so that they run in parallel. Only the last test in this file
+//! runs a program of a release.
 
 #[allow(clippy::match_bool, reason = "it is as it was when it made the stores")]
 #[path = "../released/store/main.rs"]
@@ -9,15 +10,17 @@ mod store;
 use std::fs;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use crate::same_rows::{Voters, assert_same_rows};
 use crate::support::once::Build;
 use crate::support::ports::free_addr;
-use crate::support::wait::finish;
+use crate::support::releases::{Release, recording};
+use crate::support::wait::{HANG_TIMEOUT, Polling, finish};
 use crate::support::webhook::{RATE_LIMITED, Webhook};
 use raft_once::{Network, Once, Ticket};
 use serde_json::{Map, Value, json};
-use store::lab::{Lab, NAMES, until};
+use store::lab::{Lab, NAMES, ended, until};
 use store::{conversion, level_2, level_3, look, reservations, stops, values};
 use tempfile::TempDir;
 
@@ -30,26 +33,17 @@ const EXPIRED: &str = "forgotten";
 /// conditions are derived from the state.
 const NOT_STORED: [&str; 3] = ["pid", "command", "conditions"];
 
-/// Returns whether a later release has the same feature level.
-fn is_superseded(release: Build) -> bool {
-    let mut later = Build::releases()
-        .skip_while(|other| *other != release)
-        .skip(1);
-    later.any(|other| other.level() == release.level())
-}
+/// A comparison runs many commands, and without pauses would take the CPU from the other tests.
+const COMPARISONS: Polling = Polling {
+    interval: Duration::from_secs(2),
+    timeout: HANG_TIMEOUT,
+};
 
-/// Returns the directories of the releases that `is_wanted` selects.
-fn directories(is_wanted: impl Fn(Build) -> bool) -> Vec<PathBuf> {
-    let wanted = Build::releases().filter(|release| is_wanted(*release));
-    let directories: Vec<_> = wanted.map(Build::recording).collect();
-    assert!(!directories.is_empty());
-    directories
-}
+/// The feature level to which a Raft leader raises every cluster by itself.
+const FLOOR: u64 = 3;
 
-/// Returns the directory of the last release of each feature level.
-fn last_of_each_level() -> Vec<PathBuf> {
-    directories(|release| !is_superseded(release))
-}
+/// The releases whose data is below the floor, and consists only of plain rows.
+const BELOW_FLOOR: [&str; 2] = ["0.1.0", "0.1.1"];
 
 /// What a release has stored, in a directory of our own.
 struct Stored {
@@ -60,8 +54,9 @@ struct Stored {
 }
 
 impl Stored {
-    fn unpack(release: &Path, name: &str) -> Self {
-        println!("{name} of {}", release.display());
+    fn unpack(version: &str, name: &str) -> Self {
+        println!("{name} of {version}");
+        let release = recording(version);
         let dir = tempfile::tempdir().expect("a temporary directory");
         let lab = Lab::new(dir.path(), &[]);
         lab.unpack(&release.join(format!("{name}.tar.gz")));
@@ -168,11 +163,60 @@ impl Stored {
         network.shutdown().await;
     }
 
+    /// Gives `count` voters free addresses, and the operator a ticket that names those.
+    fn move_voters(&mut self, count: usize) {
+        let names = NAMES[..count].iter();
+        self.lab.voters = names
+            .map(|name| format!("{name}={}", free_addr()))
+            .collect();
+        let scope = "--may admin --name operator";
+        self.lab.make_ticket(ONCE, "ticket", scope);
+    }
+
     fn serve(&mut self) {
+        self.serve_with(store::SERVE);
+    }
+
+    /// Starts the voters, and waits until the cluster has reached the floor without an operator.
+    fn serve_with(&mut self, arguments: &str) {
         for at in 0..self.lab.voters.len() {
-            self.lab.serve(at, ONCE, store::SERVE);
+            self.lab.serve(at, ONCE, arguments);
         }
         self.lab.answers(ONCE);
+
+        until("the cluster is at the floor or above", || {
+            (self.level() >= FLOOR).then_some(())
+        });
+    }
+
+    fn level(&self) -> u64 {
+        until("the cluster reports its feature level", || {
+            let status = self.lab.once(ONCE, "upgrade --json");
+            serde_json::from_str::<Value>(&status.out).ok()?["level"].as_u64()
+        })
+    }
+
+    /// Restarts three voters with another build, one at a time.
+    fn roll_to(&mut self, build: Build) {
+        for at in 0..3 {
+            self.lab.stop(at);
+            self.lab.serve(at, build.once(), store::SERVE);
+            until("all voters are up", || {
+                (self.lab.once(ONCE, "status").code == Some(0)).then_some(())
+            });
+        }
+    }
+
+    /// Changes the TTL of a stored task, which needs feature level 3.
+    fn change_ttl(&self) {
+        let manifest = "{apiVersion: konductor.io/v1, kind: Once, \
+                        metadata: {name: kept}, spec: {ttl: 9h}}";
+        self.lab.write("ttl.yaml", manifest);
+        self.once("apply -f ttl.yaml", 0);
+
+        let task = &self.lab.json(ONCE, "get kept -o json")[0];
+        assert_eq!(task["spec"]["ttl"], "9h");
+        assert_eq!(task["status"]["state"], "succeeded");
     }
 
     /// All of a cluster is read, changed, and read again after a restart.
@@ -207,12 +251,16 @@ impl Stored {
         if self.then.contains_key(stops::KEY) {
             stops::check_completion(&self.lab, Path::new(ONCE));
         }
+        self.change_ttl();
+        level_2::http(&self.lab, "PUT /api/expiring-maps/new/k?ttl=1h", b"new");
 
         (0..self.lab.voters.len()).for_each(|at| self.lab.stop(at));
         self.serve();
         self.check_values("newer");
         self.once("run forgotten -- exit 8", 9);
         self.once("run claimed -- exit 8", 0);
+        let entry = level_2::http(&self.lab, "GET /api/expiring-maps/new/k", b"");
+        assert_eq!(entry, b"new");
     }
 
     /// A script claimed it, and ends it only now.
@@ -223,17 +271,34 @@ impl Stored {
     }
 }
 
+impl Voters for Stored {
+    fn kill_and_back_up(&mut self) -> [PathBuf; 3] {
+        (0..3).for_each(|at| self.lab.kill(at));
+        NAMES.map(|name| {
+            // With a ticket in its environment, the command would ask the cluster.
+            let mut backup = self.lab.command(ONCE);
+            backup.args(["backup", name, "--data-dir", &format!("data-{name}")]);
+            ended(backup.spawn().expect("once starts")).expect(0);
+            self.lab.path(name)
+        })
+    }
+
+    fn restart(&mut self) {
+        self.serve();
+    }
+}
+
 /// Repeats the comparison of an output that says that a job has no worker. That note is absent
 /// after every election, while the new Raft leader gives each worker time to send a heartbeat.
 fn until_no_difference(compare: impl Fn() -> Option<String>) {
     let mut last = None;
-    until("the output matches the release's", || {
+    COMPARISONS.until("the output matches the release's", || {
         let found = compare();
         if found != last {
             println!("{found:?}");
         }
         last = found;
-        last.is_none().then_some(())
+        last.is_none()
     });
 }
 
@@ -260,41 +325,116 @@ fn difference(path: &str, then: &Value, now: &Value) -> Option<String> {
     }
 }
 
+/// Defines a module of tests for each release, and lists the releases in `TESTED`.
+macro_rules! tests_of_releases {
+    ($($module:ident: $version:literal,)+) => {
+        const TESTED: &[&str] = &[$($version),+];
+
+        $(mod $module {
+            #[apply(test_case!)]
+            fn local_tasks_stay_usable() {
+                super::check_local_tasks($version);
+            }
+
+            #[apply(test_case!)]
+            fn sole_voter_stays_usable() {
+                super::check_sole_voter($version);
+            }
+
+            #[apply(test_case!)]
+            fn three_voters_stay_usable_and_agree_on_every_row() {
+                super::check_three_voters($version);
+            }
+
+            #[apply(test_case!)]
+            fn backup_is_restored() {
+                super::check_backup($version);
+            }
+        })+
+    };
+}
+
+tests_of_releases! {
+    v0_1_0: "0.1.0",
+    v0_1_1: "0.1.1",
+    v0_1_2: "0.1.2",
+    v0_1_3: "0.1.3",
+    v0_1_4: "0.1.4",
+    v0_1_5: "0.1.5",
+    v0_1_6: "0.1.6",
+    v0_1_7: "0.1.7",
+    v0_1_8: "0.1.8",
+}
+
 #[apply(test_case!)]
-fn local_tasks_of_a_release_stay_usable() {
-    check_local_tasks(last_of_each_level());
+fn every_release_is_tested() {
+    let recorded: Vec<_> = Release::all().map(|release| release.version).collect();
+    assert_eq!(TESTED, recorded, "add it to `tests_of_releases!`");
 }
 
-fn check_local_tasks(releases: Vec<PathBuf>) {
-    for release in releases {
-        let stored = Stored::unpack(&release, "machine");
-        stored.check_output();
-        stored.finish_claimed();
-        stored.once("run succeeded -- exit 9", 0);
-        stored.once("run failed -- exit 9", 3);
-        stored.once("run abandoned -- exit 9", 79);
-        stored.once("run forgotten -- exit 9", 9);
-        stored.once("reset failed", 0);
-        stored.once("run failed -- true", 0);
-        stored.once("lock deploy -- exit 9", 9);
-    }
+fn check_local_tasks(version: &str) {
+    let stored = Stored::unpack(version, "machine");
+    stored.check_output();
+
+    stored.finish_claimed();
+    stored.once("run succeeded -- exit 9", 0);
+    stored.once("run failed -- exit 9", 3);
+    stored.once("run abandoned -- exit 9", 79);
+    stored.once("run forgotten -- exit 9", 9);
+    stored.once("reset failed", 0);
+    stored.once("run failed -- true", 0);
+    stored.once("lock deploy -- exit 9", 9);
+    stored.change_ttl();
 }
 
+fn check_sole_voter(version: &str) {
+    let mut stored = Stored::unpack(version, "one");
+    stored.move_voters(1);
+    stored.check_cluster();
+}
+
+fn check_three_voters(version: &str) {
+    let mut stored = Stored::unpack(version, "three");
+    stored.move_voters(3);
+    // `once cells` names a voter only if it has connected to it, and shows its ID otherwise.
+    stored.ignore_proposing_voter();
+
+    stored.check_cluster();
+    assert_same_rows(&mut stored);
+}
+
+fn check_backup(version: &str) {
+    let mut stored = Stored::unpack(version, "one");
+    fs::remove_dir_all(stored.lab.path("data-a")).expect("our directory");
+    let backup = recording(version).join("backup");
+    let restore = format!("restore {} --data-dir data-a", backup.display());
+    stored.once(&restore, 0);
+    stored.move_voters(1);
+    stored.serve();
+
+    // Jobs and leases have changed.
+    let of_cells = |line: &str| line.contains("list -o") || line.contains("cells");
+    stored.then.retain(|line, _| of_cells(line));
+    // The restored cluster has new voters, so it shows the old one by its ID instead of `a`.
+    stored.ignore_proposing_voter();
+    stored.check_output();
+}
+
+/// The recorded tickets of all releases name the same address, so the releases take turns.
 #[apply(test_case!)]
-fn voter_and_tickets_of_a_release_stay_usable() {
-    check_voter_and_tickets(last_of_each_level());
-}
-
-fn check_voter_and_tickets(releases: Vec<PathBuf>) {
-    // The tickets contain the voter's address, so only one test at a time can use it.
+fn tickets_of_every_release_stay_valid() {
     let alone = || UdpSocket::bind("127.84.0.1:15001").ok();
-    let _alone = until("no other test uses the address", alone);
-    for release in releases {
-        let mut stored = Stored::unpack(&release, "one");
+    let _alone = until("no other checkout uses the address", alone);
+
+    for release in Release::all() {
+        let mut stored = Stored::unpack(release.version, "one");
         let voters = stored.then["voters"].as_array().expect("a list");
         let voters = voters.iter().filter_map(Value::as_str);
         stored.lab.voters = voters.map(String::from).collect();
-        stored.check_cluster();
+        stored.serve();
+
+        // The operator's ticket has delivered the outcome that the release could not.
+        stored.once("wait late", 6);
         let shop = "--ticket-file shop.ticket -n shop";
         stored.once(&format!("{shop} run of-shop -- exit 9"), 0);
         stored.once(&format!("{shop} run new -- exit 9"), 9);
@@ -302,65 +442,10 @@ fn check_voter_and_tickets(releases: Vec<PathBuf>) {
 }
 
 #[apply(test_case!)]
-fn three_voters_of_a_release_restart_at_new_addresses() {
-    check_three_voters(last_of_each_level());
-}
-
-fn check_three_voters(releases: Vec<PathBuf>) {
-    for release in releases {
-        let mut stored = Stored::unpack(&release, "three");
-        stored.lab.voters = NAMES.map(|name| format!("{name}={}", free_addr())).into();
-        stored
-            .lab
-            .make_ticket(ONCE, "ticket", "--may admin --name operator");
-        // `once cells` names a voter only if it has connected to it, and shows its ID otherwise.
-        stored.ignore_proposing_voter();
-        stored.check_cluster();
-    }
-}
-
-#[apply(test_case!)]
-fn backup_of_a_release_is_restored() {
-    check_backup(last_of_each_level());
-}
-
-fn check_backup(releases: Vec<PathBuf>) {
-    for release in releases {
-        let mut stored = Stored::unpack(&release, "one");
-        fs::remove_dir_all(stored.lab.path("data-a")).expect("our directory");
-        let backup = release.join("backup");
-        stored.once(
-            &format!("restore {} --data-dir data-a", backup.display()),
-            0,
-        );
-        stored.lab.voters = vec![format!("a={}", free_addr())];
-        stored
-            .lab
-            .make_ticket(ONCE, "ticket", "--may admin --name operator");
-        stored.serve();
-        // Jobs and leases have changed.
-        let of_cells = |line: &str| line.contains("list -o") || line.contains("cells");
-        stored.then.retain(|line, _| of_cells(line));
-        // The restored cluster has new voters, so it shows the old one by its ID instead of `a`.
-        stored.ignore_proposing_voter();
-        stored.check_output();
-    }
-}
-
-#[apply(test_case!)]
 fn interrupted_state_conversion_loses_nothing() {
-    check_conversion(last_of_each_level());
-}
-
-fn check_conversion(mut releases: Vec<PathBuf>) {
-    releases.retain(|release| release.join("conversion.json").exists());
-    assert!(!releases.is_empty());
-    for release in releases {
-        let mut stored = Stored::unpack(&release, "conversion");
-        stored.lab.voters = vec![format!("a={}", free_addr())];
-        stored
-            .lab
-            .make_ticket(ONCE, "ticket", "--may admin --name operator");
+    for version in TESTED.iter().filter(|it| !BELOW_FLOOR.contains(it)) {
+        let mut stored = Stored::unpack(version, "conversion");
+        stored.move_voters(1);
         for _restart in 0..2 {
             stored.serve();
             stored.check_converted_entries();
@@ -369,40 +454,22 @@ fn check_conversion(mut releases: Vec<PathBuf>) {
     }
 }
 
+/// The queue of notifications, and a webhook's URL in a file, need feature level 3.
 #[apply(test_case!)]
-fn data_of_older_releases_of_a_level_stays_usable() {
-    for check in [
-        check_local_tasks,
-        check_voter_and_tickets,
-        check_three_voters,
-        check_backup,
-        check_conversion,
-    ] {
-        check(directories(is_superseded));
-    }
-}
+fn notifications_are_retried_in_a_cluster_that_was_below_the_floor() {
+    for version in BELOW_FLOOR {
+        let mut stored = Stored::unpack(version, "three");
+        stored.move_voters(3);
+        stored.serve_with("--jobs alerts --allow-commands --allow-local-calls --job-secrets .");
 
-/// The stored cluster has feature level 2 until it is finalized, and so no queue.
-#[apply(test_case!)]
-fn notifications_are_retried_before_and_after_the_upgrade_is_finalized() {
-    let release = Build::Release("0.1.1").recording();
-    let mut stored = Stored::unpack(&release, "three");
-    stored.lab.voters = NAMES.map(|name| format!("{name}={}", free_addr())).into();
-    stored
-        .lab
-        .make_ticket(ONCE, "ticket", "--may admin --name operator");
-    let serve = "--jobs alerts --allow-commands --allow-local-calls --job-secrets .";
-    (0..3).for_each(|at| stored.lab.serve(at, ONCE, serve));
-    stored.lab.answers(ONCE);
-    assert_eq!(stored.lab.json(ONCE, "upgrade --json")[0]["level"], 2);
-    let apply = |name: &str, api: Value, code| {
-        let script = format!("mkdir {name}.ran && sleep 3");
+        let webhook = Webhook::scripted(&[RATE_LIMITED]);
+        stored.lab.write("webhook", &webhook.url());
         let job = json!({"schedule": "* * * * * *", "isRecurring": true, "overlap": "skip",
-            "type": "AT_MOST_ONCE", "command": ["sh", "-c", script], "onFailure": {"api": api}});
-        stored.lab.write(&format!("{name}.json"), &job.to_string());
-        stored.once(&format!("-n alerts jobs apply -f {name}.json"), code);
-    };
-    let until_failure_is_delivered = |webhook: &Webhook| {
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", "mkdir ran && sleep 3"],
+            "onFailure": {"api": {"file": "webhook"}}});
+        stored.lab.write("queued.json", &job.to_string());
+        stored.once("-n alerts jobs apply -f queued.json", 0);
+
         until("the refused notification and the failure arrive", || {
             let received = webhook.received();
             let (refused, accepted) = received.split_first()?;
@@ -410,14 +477,28 @@ fn notifications_are_retried_before_and_after_the_upgrade_is_finalized() {
             let has_failed = accepted.iter().any(|one| one.body["status"] == "FAILED");
             (is_retried && has_failed).then_some(())
         });
-    };
-    let [direct, queued] = [(); 2].map(|()| Webhook::scripted(&[RATE_LIMITED]));
-    stored.lab.write("webhook", &queued.url());
-    apply("direct", direct.url().into(), 0);
-    until_failure_is_delivered(&direct);
-    apply("queued", json!({"file": "webhook"}), 64);
+    }
+}
 
-    stored.once("upgrade --finalize", 0);
-    apply("queued", json!({"file": "webhook"}), 0);
-    until_failure_is_delivered(&queued);
+/// The latest release also runs clusters that were never finalized. The current build raises them
+/// during the rolling upgrade, which must not prevent the rollback.
+#[apply(test_case!)]
+#[requires(LATEST_RELEASE)]
+fn cluster_below_the_floor_is_upgraded_from_the_latest_release_and_rolled_back() {
+    let mut stored = Stored::unpack("0.1.0", "three");
+    stored.move_voters(3);
+    stored.ignore_proposing_voter();
+    (0..3).for_each(|at| stored.lab.serve(at, Build::Released.once(), store::SERVE));
+    assert_eq!(stored.level(), 1);
+
+    stored.roll_to(Build::Current);
+    until("the cluster is at the floor", || {
+        (stored.level() == FLOOR).then_some(())
+    });
+    stored.roll_to(Build::Released);
+
+    stored.check_output();
+    stored.check_values("new");
+    stored.change_ttl();
+    assert_same_rows(&mut stored);
 }

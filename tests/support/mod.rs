@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`simulated`] | in this process, on a simulated network in paused time |
 //! | [`process`] | the library in child processes, on real sockets and disks |
-//! | [`once`] | `once serve` processes, of this build or of a release |
+//! | [`once`] | `once serve` processes, of this build or of the latest release |
 //! | [`container`] | `once serve` in Docker containers |
 #![allow(
     dead_code,
@@ -28,6 +28,7 @@ pub mod ports;
 #[cfg(all(unix, feature = "own-tests"))]
 pub mod prerequisites;
 pub mod process;
+pub mod releases;
 pub mod simulated;
 pub mod wait;
 #[cfg(all(unix, feature = "cli", feature = "own-tests"))]

@@ -103,10 +103,9 @@ prerequisites! {
         "cd /usr/bin && ls sqlite3 gzip xz zstd make node ps";
     GIT_HISTORY: "a clone with the commits of the releases",
         "git -c safe.directory=\"$PWD\" cat-file -e $(sed -n '1s/.* //p' tests/released/commits.txt)";
-    LATEST_RELEASE: "the programs of the latest release: run `.ci/old-once --latest`",
-        "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/client\" ]";
-    // The script builds this program last.
-    RELEASES: "the programs of all releases: run .ci/old-once",
+    LATEST_RELEASE: "the programs of the latest release: run `.ci/old-once`",
+        "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/initializer\" ]";
+    RELEASED_NODES: "the latest release's nodes for fault tests: run `.ci/old-once --system`",
         "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/system\" ]";
     RELAY_SERVER: "the relay server: run .ci/install/relay-server", "\"$TARGET/relay/iroh-relay\" --version";
     RUSTDOC_JSON: "current rustdoc JSON: run `.ci/run api`",

@@ -1,12 +1,12 @@
 //! A program that uses a cluster through the library: `client TICKET-FILE NAME`.
 //!
-//! `.ci/old-once` builds it with the library of a release. The tests have it as a module, too. So
-//! it uses only what that release has.
+//! `.ci/old-once` builds it with the library of the latest release, and the tests have it as a
+//! module, so it uses only what both libraries have.
 
 use std::time::Duration;
 
 use raft_once::lease::Leases;
-use raft_once::{Claim, ClaimError, Network, Once, Pending, Ticket};
+use raft_once::{Claim, Network, Once, Pending, Ticket};
 
 /// Long enough for a Raft election on a busy machine.
 const LEASE_TTL: Duration = Duration::from_secs(120);
@@ -42,11 +42,11 @@ pub(crate) async fn run(ticket: &str, name: &str, report: impl Fn(String)) {
         let cell = cell(&network, number);
         let mut pending = Pending::from(name.to_string());
         let winner = loop {
-            match cell.claim(pending).await {
+            match cell.claim_pending(&mut pending).await {
                 Ok(Claim::Won(_)) => break name.to_string(),
                 Ok(Claim::Lost { winner, .. }) => break winner,
                 // Retries with the same proposal.
-                Err(ClaimError::Offline(same)) => pending = same,
+                Err(error) if error.is_retryable() => {}
                 Err(error) => break error.to_string(),
             }
         };

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::once::Build::{self, Current};
+use crate::support::once::Build::{Current, Released};
 use crate::support::once::{Cluster, NAMES};
 use crate::support::wait::until;
 
@@ -12,7 +12,7 @@ fn one_guarded_voter_keeps_released_voters_from_bootstrapping() {
     // The first voter by name proposes the cluster.
     for guarded in [0, 2] {
         let mut cluster = Cluster::prepare("");
-        cluster.builds = [Build::latest_release(); 3];
+        cluster.builds = [Released; 3];
         (0..3)
             .filter(|at| *at != guarded)
             .for_each(|at| cluster.serve(at));
@@ -42,7 +42,7 @@ fn one_guarded_voter_keeps_released_voters_from_bootstrapping() {
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn released_leader_replaces_a_guarded_voter_on_command() {
-    let mut cluster = Cluster::of([Build::latest_release(); 3]);
+    let mut cluster = Cluster::of([Released; 3]);
     cluster.kill(2);
     fs::remove_dir_all(cluster.lab.path("data-c")).unwrap();
     cluster.more = "--empty-disk rejoin";

@@ -1,4 +1,4 @@
-//! Replicas of a release and of this build exclude each other's initializers.
+//! Replicas of the latest release and of this build exclude each other's initializers.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -10,23 +10,23 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::support::once::Build::{self, Current};
-use crate::support::once::{Cluster, KillOnDrop};
+use crate::support::once::Build::{Current, Released};
+use crate::support::once::{Cluster, KillOnDrop, released_program};
 
 /// Longer than this build takes to release the leases of finished initializers.
 const EXCLUDED_FOR: Duration = Duration::from_secs(3);
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program `initializer.rs`, of a release.
+/// The program `initializer.rs`, of the latest release.
 struct OldReplica {
     process: KillOnDrop,
     lines: Receiver<String>,
 }
 
 impl OldReplica {
-    fn call(old: Build, cluster: &Cluster, cell: &str) -> Self {
-        let mut process = Command::new(old.program("initializer"))
+    fn call(cluster: &Cluster, cell: &str) -> Self {
+        let mut process = Command::new(released_program("initializer"))
             .arg(cluster.lab.path("ticket"))
             .arg(cell)
             .stdin(Stdio::piped())
@@ -56,23 +56,13 @@ impl OldReplica {
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn initializers_of_both_builds_exclude_each_other() {
-    check_exclusion(Build::latest_release());
-}
-
-#[apply(test_case!)]
-#[requires(RELEASES)]
-fn initializers_exclude_those_of_older_releases() {
-    Build::older_releases_with_all_programs().for_each(check_exclusion);
-}
-
-fn check_exclusion(old: Build) {
-    let cluster = Cluster::of([old, old, Current]);
+    let cluster = Cluster::of([Released, Released, Current]);
     let runtime = Runtime::new().unwrap();
     let ticket: Ticket = cluster.lab.lines("ticket").concat().parse().unwrap();
     let network = runtime.block_on(Network::join(ticket)).unwrap();
     let cell = |name: &str| Once::<String>::writer(&network, name);
 
-    let mut old_replica = OldReplica::call(old, &cluster, "old first");
+    let mut old_replica = OldReplica::call(&cluster, "old first");
     assert_eq!(old_replica.next_line(), "running");
     runtime.block_on(async {
         let cell = cell("old first");
@@ -97,7 +87,7 @@ fn check_exclusion(old: Build) {
             slow.get_or_try_init_exclusive(init).await.map(drop)
         });
         started.blocking_recv().unwrap();
-        let mut old_replica = OldReplica::call(old, &cluster, name);
+        let mut old_replica = OldReplica::call(&cluster, name);
         assert_eq!(old_replica.lines.recv_timeout(EXCLUDED_FOR).ok(), None);
         finish.send(()).unwrap();
         if result.is_err() {

@@ -13,8 +13,8 @@ use raft_once::{Network, Ticket};
 use tokio::runtime::Runtime;
 
 use super::client;
-use crate::support::once::Build::{self, Current};
-use crate::support::once::{Cluster, Lab, ended};
+use crate::support::once::Build::{Current, Released};
+use crate::support::once::{Cluster, Lab, ended, released_program};
 use crate::support::wait::until;
 
 /// Leaves CPU time for the voters.
@@ -34,7 +34,7 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(cluster: &Cluster, old: Build) -> Self {
+    pub fn start(cluster: &Cluster) -> Self {
         for name in ["AT_MOST_ONCE", "AT_LEAST_ONCE"] {
             let script = format!("echo $ONCE_IDEMPOTENCY_KEY >> {name}");
             let job = format!(
@@ -44,14 +44,14 @@ impl Load {
             cluster.lab.write_private(&format!("{name}.json"), &job);
         }
         let apply = "jobs apply -f AT_MOST_ONCE.json AT_LEAST_ONCE.json";
-        cluster.lab.using(old).once(apply).expect(0);
+        cluster.lab.using(Released).once(apply).expect(0);
 
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (lab, stopped) = (cluster.lab.clone(), is_stopped.clone());
-        let commands = std::thread::spawn(move || run_commands(&lab, old, &stopped));
+        let commands = std::thread::spawn(move || run_commands(&lab, &stopped));
 
         let winners: [Winners; 2] = Default::default();
-        let mut old_client = Command::new(old.program("client"))
+        let mut old_client = Command::new(released_program("client"))
             .arg(cluster.lab.path("ticket"))
             .arg("old")
             .stdin(Stdio::piped())
@@ -179,7 +179,7 @@ async fn read_winners(cluster: &Cluster, count: usize) -> Vec<String> {
 }
 
 /// Runs `once` of both builds concurrently, with the same task and lock names.
-fn run_commands(lab: &Lab, old: Build, is_stopped: &AtomicBool) -> usize {
+fn run_commands(lab: &Lab, is_stopped: &AtomicBool) -> usize {
     let mut succeeded = 0;
     for number in 0.. {
         if is_stopped.load(Relaxed) {
@@ -192,7 +192,7 @@ fn run_commands(lab: &Lab, old: Build, is_stopped: &AtomicBool) -> usize {
                 .into(),
         ];
         for line in lines {
-            let both = [old, Current].map(|build| lab.using(build).start_line(&line));
+            let both = [Released, Current].map(|build| lab.using(build).start_line(&line));
             for output in both.map(ended) {
                 output.expect(0);
             }

@@ -2,28 +2,18 @@
 
 use std::fs;
 
-use crate::support::once::Build::{self, Current};
+use crate::support::once::Build::{Current, Released};
 use crate::support::once::{Cluster, ended};
 use crate::support::wait::until;
 
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn lock_is_fifo_with_voters_of_the_latest_release() {
-    waiters_run_in_order(Build::latest_release());
-}
-
-#[apply(test_case!)]
-#[requires(RELEASES)]
-fn lock_is_fifo_with_voters_of_older_releases() {
-    Build::older_releases().for_each(waiters_run_in_order);
-}
-
-fn waiters_run_in_order(old: Build) {
-    let cluster = Cluster::of([old, old, Current]);
+    let cluster = Cluster::of([Released, Released, Current]);
     let wait = "touch held; while [ ! -e go ]; do sleep 0.05; done";
     let holder = cluster
         .lab
-        .using(old)
+        .using(Released)
         .start_line(&format!("lock q -- {wait}"));
     until("the lock is held", || cluster.lab.path("held").exists());
     let waiting = [1, 2, 3].map(|number| {
@@ -36,15 +26,13 @@ fn waiters_run_in_order(old: Build) {
         });
         waiter
     });
-    // Release 0.1.0 does not queue, so this one gets the lock at any time.
     let old = cluster
         .lab
-        .using(old)
-        .start_line("lock q -- echo old >> old");
+        .using(Released)
+        .start_line("lock q -- echo old >> order");
     fs::write(cluster.lab.path("go"), "").unwrap();
     for command in waiting.into_iter().chain([holder, old]) {
         ended(command).expect(0);
     }
-    assert_eq!(cluster.lab.lines("order"), ["1", "2", "3"]);
-    assert_eq!(cluster.lab.lines("old"), ["old"]);
+    assert_eq!(cluster.lab.lines("order"), ["1", "2", "3", "old"]);
 }

@@ -1,11 +1,10 @@
-//! Calls of release 0.1.5, whose stop request is another signal, nested with current ones.
+//! Calls of the latest release nested with current ones, as when a job of one runs `once` of the
+//! other.
 
 use nix::sys::signal::Signal;
 
-use crate::support::once::Build::{self, Current};
+use crate::support::once::Build::{self, Current, Released};
 use crate::support::once::{Lab, ended, signal};
-
-const OLD: Build = Build::Release("0.1.5");
 
 /// Counts its SIGTERMs and carries on, so that it has to be killed.
 const WORK: &str = "#!/bin/sh
@@ -14,13 +13,13 @@ const WORK: &str = "#!/bin/sh
     for i in $(seq 3000); do sleep 0.05; done";
 
 #[apply(test_case!)]
-#[requires(RELEASES)]
-fn calls_nested_with_older_releases_stop_from_the_inside_out() {
+#[requires(LATEST_RELEASE)]
+fn calls_nested_with_the_latest_release_stop_from_the_inside_out() {
     let orders = [
-        [OLD, OLD, Current],
-        [OLD, Current, Current],
-        [Current, OLD, Current],
-        [Current, Current, OLD],
+        [Released, Released, Current],
+        [Released, Current, Current],
+        [Current, Released, Current],
+        [Current, Current, Released],
     ];
 
     // A process that one thread starts would inherit a script that another is still writing.

@@ -4,17 +4,16 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::support::once::Build::{self, Current};
+use crate::support::once::Build::{Current, Released};
 use crate::support::once::{Cluster, ended, signal};
 use crate::support::wait::until;
 
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn outcome_is_recorded_when_a_caller_stops_with_voters_of_both_releases() {
-    let old = Build::latest_release();
     for (voters, caller) in [
-        ([Current, Current, old], old),
-        ([Current, old, old], Current),
+        ([Current, Current, Released], Released),
+        ([Current, Released, Released], Current),
     ] {
         let mut cluster = Cluster::of(voters);
         let lab = cluster.lab.clone();

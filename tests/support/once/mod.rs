@@ -4,6 +4,6 @@ mod build;
 mod cluster;
 mod lab;
 
-pub use build::Build;
+pub use build::{Build, released_program};
 pub use cluster::{Cluster, NAMES};
 pub use lab::{KillOnDrop, Lab, ended, ended_within, kill, signal, three_voters};

@@ -27,7 +27,7 @@ use run::Run;
 
 use crate::scratch;
 use crate::support::netns;
-use crate::support::once::Build;
+use crate::support::once::released_program;
 
 /// Each cluster gets this many rounds. Clusters alternate between 3 and 5 voters.
 const ROUNDS_PER_CLUSTER: usize = 8;
@@ -100,19 +100,10 @@ fn guarantees_hold_while_processes_die_pause_move_and_lose_connections_and_disk_
 }
 
 #[apply(test_case!)]
-#[requires(NETWORK_NAMESPACES, TMPFS, RELEASES)]
+#[requires(NETWORK_NAMESPACES, TMPFS, RELEASED_NODES)]
 fn guarantees_hold_while_each_restart_changes_the_release() {
-    let old = Build::latest_release().program("system");
+    let old = released_program("system");
     run(variable(ROUNDS, DECK.len()), &DECK, true, Some(old));
-}
-
-#[apply(test_case!)]
-#[requires(NETWORK_NAMESPACES, TMPFS, RELEASES)]
-fn guarantees_hold_while_restarts_switch_to_and_from_older_releases() {
-    for release in Build::older_releases_with_all_programs() {
-        let old = release.program("system");
-        run(variable(ROUNDS, ROUNDS_PER_CLUSTER), &DECK, true, Some(old));
-    }
 }
 
 #[apply(test_case!)]

@@ -2,9 +2,7 @@
 //! change some fields, such as a Service's `clusterIP`, and no schema shows that.
 
 use super::control_plane::ControlPlane;
-
-/// Each release, with its commit.
-const RELEASES: &str = include_str!("../../released/commits.txt");
+use crate::support::releases::Release;
 
 #[apply(test_case!)]
 #[requires(NETWORK_NAMESPACES, KUBERNETES, OPENSSL, GIT_HISTORY)]
@@ -12,8 +10,7 @@ fn manifests_apply_over_those_of_every_release() {
     let mut plane = ControlPlane::prepare();
     plane.start_kubernetes("");
 
-    for line in RELEASES.lines() {
-        let (_, commit) = line.split_once(' ').expect("a release and a commit");
+    for Release { commit, .. } in Release::all() {
         plane.run(&format!(
             "kubectl create namespace {commit}
              for file in examples/deploy/{{kubernetes,service}}.yaml; do

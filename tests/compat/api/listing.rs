@@ -1,11 +1,8 @@
-//! Programs written against a release compile with every later one, so no line of any
-//! `tests/released/*/api.txt` may disappear.
+//! Turns rustdoc's JSON into the text of `api.txt`, which has one line for each public item.
 //!
-//! `.ci/run` has rustdoc write the public API as JSON. This test turns it into text and saves that
-//! as `target/api.txt`, which each release records. Types that a program can match or build
-//! exhaustively are listed with all their parts, so a new variant or field changes their line.
+//! Types that a program can match or build exhaustively are listed with all their parts, so a new
+//! variant or field changes their line.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -20,25 +17,6 @@ const IGNORED_IMPLS: [&str; 5] = [
     "UnwindSafe for ",
     "bincode::",
 ];
-
-/// Returns what a released line has become where a bound was relaxed, which breaks no program: the
-/// values of cells and maps need `Clone` only in the methods that copy them.
-fn with_relaxed_bounds(line: &str) -> String {
-    let has_values = line.contains("> raft_once::Once<") || line.contains("> raft_once::OnceMap<");
-    if line.starts_with("impl") && has_values {
-        line.replace("core::clone::Clone + ", "")
-    } else if line.contains("raft_once::Once<T, WRITER>::claim(") {
-        // Its `impl` block had this bound.
-        format!("{line} where T: core::clone::Clone")
-    } else {
-        line.to_owned()
-    }
-}
-
-fn target() -> &'static Path {
-    let tmp = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    tmp.parent().expect("it is in the target directory")
-}
 
 /// Returns the names of an item's parts if a program may list them exhaustively.
 fn all_parts<'a>(index: &'a Value, item: &'a Value) -> Option<Vec<&'a str>> {
@@ -97,8 +75,8 @@ fn line(index: &Value, item: &PublicItem) -> Option<String> {
     })
 }
 
-/// Returns the current public API.
-fn api(json: &Path) -> Vec<String> {
+/// Returns the lines of the public API that rustdoc has written to `json`.
+pub fn lines(json: &Path) -> Vec<String> {
     let text = fs::read_to_string(json).unwrap();
     let all: Value = serde_json::from_str(&text).unwrap();
     let api = Builder::from_rustdoc_json(json)
@@ -110,34 +88,4 @@ fn api(json: &Path) -> Vec<String> {
     api.items()
         .filter_map(|item| line(&all["index"], item))
         .collect()
-}
-
-#[apply(test_case!)]
-#[requires(RUSTDOC_JSON)]
-fn public_api_of_every_release_still_exists() {
-    let now = api(&target().join("doc/raft_once.json"));
-    let text = now
-        .iter()
-        .fold(String::new(), |text, line| text + line + "\n");
-    fs::write(target().join("api.txt"), text).unwrap();
-    let now: BTreeSet<String> = now.into_iter().collect();
-    let mut gone = Vec::new();
-    for release in fs::read_dir("tests/released").unwrap() {
-        let release = release.unwrap();
-        // Other directories there belong to other tests.
-        let Ok(before) = fs::read_to_string(release.path().join("api.txt")) else {
-            continue;
-        };
-        assert!(!before.is_empty());
-        let missing = before
-            .lines()
-            .filter(|line| !now.contains(*line) && !now.contains(&with_relaxed_bounds(line)));
-        let name = release.file_name().into_string().unwrap();
-        gone.extend(missing.map(|line| format!("{name}: {line}")));
-    }
-    assert!(
-        gone.is_empty(),
-        "programs use these, and they are gone or have changed (target/api.txt has all of today):\n{}",
-        gone.join("\n")
-    );
 }
