@@ -42,7 +42,7 @@ const COMPARISONS: Polling = Polling {
 /// The feature level to which a Raft leader raises every cluster by itself.
 const FLOOR: u64 = 3;
 
-/// The releases whose data is below the floor, and consists only of plain rows.
+/// The releases whose data is below the floor.
 const BELOW_FLOOR: [&str; 2] = ["0.1.0", "0.1.1"];
 
 /// What a release has stored, in a directory of our own.
@@ -325,9 +325,10 @@ fn difference(path: &str, then: &Value, now: &Value) -> Option<String> {
     }
 }
 
-/// Defines a module of tests for each release, and lists the releases in `TESTED`.
+/// Defines a module of tests for each release, and lists the releases in `TESTED`. After `+`
+/// comes the test of a recording that not every release has.
 macro_rules! tests_of_releases {
-    ($($module:ident: $version:literal,)+) => {
+    ($($module:ident: $version:literal $(+ $test:ident)?,)+) => {
         const TESTED: &[&str] = &[$($version),+];
 
         $(mod $module {
@@ -350,6 +351,11 @@ macro_rules! tests_of_releases {
             fn backup_is_restored() {
                 super::check_backup($version);
             }
+
+            $(#[apply(test_case!)]
+            fn $test() {
+                super::$test($version);
+            })?
         })+
     };
 }
@@ -357,13 +363,13 @@ macro_rules! tests_of_releases {
 tests_of_releases! {
     v0_1_0: "0.1.0",
     v0_1_1: "0.1.1",
-    v0_1_2: "0.1.2",
-    v0_1_3: "0.1.3",
-    v0_1_4: "0.1.4",
-    v0_1_5: "0.1.5",
-    v0_1_6: "0.1.6",
-    v0_1_7: "0.1.7",
-    v0_1_8: "0.1.8",
+    v0_1_2: "0.1.2" + interrupted_conversion_loses_nothing,
+    v0_1_3: "0.1.3" + interrupted_conversion_loses_nothing,
+    v0_1_4: "0.1.4" + interrupted_conversion_loses_nothing,
+    v0_1_5: "0.1.5" + interrupted_conversion_loses_nothing,
+    v0_1_6: "0.1.6" + interrupted_conversion_loses_nothing,
+    v0_1_7: "0.1.7" + interrupted_conversion_loses_nothing,
+    v0_1_8: "0.1.8" + interrupted_conversion_loses_nothing,
 }
 
 #[apply(test_case!)]
@@ -420,6 +426,16 @@ fn check_backup(version: &str) {
     stored.check_output();
 }
 
+fn interrupted_conversion_loses_nothing(version: &str) {
+    let mut stored = Stored::unpack(version, "conversion");
+    stored.move_voters(1);
+    for _restart in 0..2 {
+        stored.serve();
+        stored.check_converted_entries();
+        stored.lab.kill(0);
+    }
+}
+
 /// The recorded tickets of all releases name the same address, so the releases take turns.
 #[apply(test_case!)]
 fn tickets_of_every_release_stay_valid() {
@@ -438,19 +454,6 @@ fn tickets_of_every_release_stay_valid() {
         let shop = "--ticket-file shop.ticket -n shop";
         stored.once(&format!("{shop} run of-shop -- exit 9"), 0);
         stored.once(&format!("{shop} run new -- exit 9"), 9);
-    }
-}
-
-#[apply(test_case!)]
-fn interrupted_state_conversion_loses_nothing() {
-    for version in TESTED.iter().filter(|it| !BELOW_FLOOR.contains(it)) {
-        let mut stored = Stored::unpack(version, "conversion");
-        stored.move_voters(1);
-        for _restart in 0..2 {
-            stored.serve();
-            stored.check_converted_entries();
-            stored.lab.kill(0);
-        }
     }
 }
 

@@ -16,23 +16,21 @@ fn lock_is_fifo_with_voters_of_the_latest_release() {
         .using(Released)
         .start_line(&format!("lock q -- {wait}"));
     until("the lock is held", || cluster.lab.path("held").exists());
-    let waiting = [1, 2, 3].map(|number| {
-        let waiter = cluster
-            .lab
-            .start_line(&format!("lock q -- echo {number} >> order"));
+
+    let waiters = [(1, Current), (2, Released), (3, Current), (4, Released)];
+    let waiting = waiters.map(|(number, build)| {
+        let line = format!("lock q -- echo {number} >> order");
+        let waiter = cluster.lab.using(build).start_line(&line);
         until("it waits", || {
             let users = cluster.lab.json("locks --json");
             (users.as_array()?.len() == number + 1).then_some(())
         });
         waiter
     });
-    let old = cluster
-        .lab
-        .using(Released)
-        .start_line("lock q -- echo old >> order");
+
     fs::write(cluster.lab.path("go"), "").unwrap();
-    for command in waiting.into_iter().chain([holder, old]) {
+    for command in waiting.into_iter().chain([holder]) {
         ended(command).expect(0);
     }
-    assert_eq!(cluster.lab.lines("order"), ["1", "2", "3", "old"]);
+    assert_eq!(cluster.lab.lines("order"), ["1", "2", "3", "4"]);
 }
