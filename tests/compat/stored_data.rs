@@ -207,15 +207,16 @@ impl Stored {
         }
     }
 
-    /// Changes the TTL of a stored task, which needs feature level 3.
+    /// Changes the TTL of a stored task, which needs feature level 3. The TTL counts from the
+    /// recording, so it must outlast every build that will open the data.
     fn change_ttl(&self) {
         let manifest = "{apiVersion: konductor.io/v1, kind: Once, \
-                        metadata: {name: kept}, spec: {ttl: 9h}}";
+                        metadata: {name: kept}, spec: {ttl: 470000h}}";
         self.lab.write("ttl.yaml", manifest);
         self.once("apply -f ttl.yaml", 0);
 
         let task = &self.lab.json(ONCE, "get kept -o json")[0];
-        assert_eq!(task["spec"]["ttl"], "9h");
+        assert_eq!(task["spec"]["ttl"], "470000h");
         assert_eq!(task["status"]["state"], "succeeded");
     }
 
