@@ -219,7 +219,7 @@ async fn create(jobs: &Jobs, count: usize, job: impl Fn(usize) -> serde_json::Va
                     Ok(made) => return made.id(),
                     // The existing jobs already run and can saturate the cluster. A retry may
                     // create the job twice, which adds a little load.
-                    Err(JobsError::Offline) => {}
+                    Err(JobsError::Offline(_)) => {}
                     Err(error) => panic!("cannot create a job: {error}"),
                 }
             }

@@ -11,7 +11,7 @@ mod replicas;
 use std::error::Error;
 use std::time::Duration;
 
-use raft_once::{Claim, Network, OnceConfig, OnceError, OnceMap, Pending, Version};
+use raft_once::{Claim, Network, OnceConfig, OnceError, OnceMap, Version};
 use replicas::Replicas;
 
 const SLOTS: u64 = 6;
@@ -38,15 +38,14 @@ async fn elect(
     slot: u64,
     name: &str,
 ) -> Result<Option<Version>, OnceError> {
-    let mut pending = Pending::from(name.to_string());
     loop {
-        match proposers.claim_pending(slot, &mut pending).await {
+        match proposers.claim(slot, name.to_string()).await {
             Ok(Claim::Won(version)) => return Ok(Some(version)),
             // After a restart, a replica loses to its own earlier claim.
             Ok(Claim::Lost {
                 winner, version, ..
             }) => return Ok((winner == name).then_some(version)),
-            // The claim may have won, which retrying the same proposal reveals.
+            // The claim may have won, which claiming the same value again reveals.
             Err(error) if error.is_retryable() => {}
             Err(error) => return Err(error),
         }

@@ -8,8 +8,6 @@
 //! | restrict what a client may do | [`Network::ticket_for`], with a [`TicketScope`] |
 //! | bound what clients can take from a voter | [`Limits`] |
 //! | save and restore the data | [`backup`](crate::backup) |
-//!
-//! Each of these types is also available at the crate's root, as in `raft_once::NetworkStatus`.
 
 #[cfg(doc)]
 use crate::node::Network;
@@ -21,8 +19,7 @@ pub use crate::id::{GroupId, NodeId, UniqueId};
 pub use crate::limits::{JobRules, Limits};
 pub use crate::metrics::{Histogram, Metrics};
 pub use crate::node::{
-    CellStatus, MemberRole, MemberStatus, MembersError, MembersRefused, NetworkStatus, Role,
-    TicketRefused, TicketStatus, TicketsError, UpgradeError, UpgradeStatus, VoterHealth,
-    VoterStatus,
+    AdminError, CellStatus, MemberRole, MemberStatus, MembersRefused, NetworkStatus, Role,
+    TicketRefused, TicketStatus, UpgradeStatus, VoterHealth, VoterStatus,
 };
 pub use crate::once::{DecidedCell, DecidedCells};

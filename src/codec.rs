@@ -117,10 +117,6 @@ pub enum EncodeError {
          deserializes what it serializes"
     )]
     Unreadable(String),
-    /// The message of a `LeaseError::Invalid` that was converted into a `OnceError`.
-    #[doc(hidden)]
-    #[error("{0}")]
-    LeaseArgument(String),
 }
 
 debug_is_display!(EncodeError);
@@ -148,21 +144,6 @@ pub struct DecodeError {
 
 debug_is_display!(DecodeError);
 
-impl DecodeError {
-    /// The `type_name` of an error that is about a key.
-    const KEY: &str = "map key";
-
-    /// Reports an invalid key as a decode error. This serves a call whose error type is exhaustive,
-    /// and has no other variant that is permanent and needs no value.
-    pub(crate) fn of_key(error: &EncodeError) -> Self {
-        Self {
-            type_name: Self::KEY,
-            bytes: 0,
-            reason: error.to_string(),
-        }
-    }
-}
-
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -170,9 +151,6 @@ impl fmt::Display for DecodeError {
             bytes,
             reason,
         } = self;
-        if *type_name == Self::KEY {
-            return write!(f, "the initializer did not run, because {reason}");
-        }
 
         let reason = printable(reason);
         write!(

@@ -469,6 +469,10 @@ impl ProposalId {
         self.node
     }
 
+    pub(crate) fn value_hash(&self) -> &[u8; 32] {
+        &self.value_hash
+    }
+
     /// Returns whether this ID was created for exactly `value`.
     pub(crate) fn matches_value(&self, value: &[u8]) -> bool {
         self.value_hash == *blake3::hash(value).as_bytes()

@@ -59,7 +59,7 @@ pub use crate::engine::state_machine::task::{
 };
 
 // Why a node cannot serve, or a request has failed.
-pub use crate::engine::node_state::{OfflineCause, RequestError};
+pub use crate::engine::node_state::{MaybeOffline, RequestError};
 pub use crate::engine::peer::Diagnosis;
 pub use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, RECOVERY_ADVICE};
 pub use crate::engine::peer::reported_fault::ReportedFault;

@@ -38,7 +38,7 @@
 //! | Call | Use it if | Who computes a value |
 //! |---|---|---|
 //! | [`get_or_init_exclusive`](Once::get_or_init_exclusive) | you want tokio's `get_or_init` across machines | one caller at a time, while the others wait |
-//! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need your own error type, a bounded wait, an "in progress" response or a fencing token | one caller at a time |
+//! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need a bounded wait, an "in progress" response or a fencing token | one caller at a time |
 //! | [`get_or_init`](Once::get_or_init) | the value is cheap and has no side effects | possibly one caller on every node |
 //! | [`claim`](Once::claim), [`claim_pending`](Once::claim_pending) | you have the value, and need to know whether it was first | every caller |
 //!
@@ -134,6 +134,7 @@ mod clock;
 mod codec;
 #[cfg_attr(feature = "cli", allow(missing_docs, rustdoc::private_intra_doc_links))]
 mod engine;
+mod error;
 mod executor;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 #[doc(hidden)]
@@ -165,21 +166,18 @@ pub mod task;
 pub mod testing;
 
 pub use codec::{DecodeError, EncodeError, Encoding};
+pub use engine::node_state::OfflineCause;
 pub use engine::peer::{EmptyDisk, Secret, SecretError, Ticket, TicketError};
+pub use error::{OnceError, SharedError};
 pub use id::{StoreId, Version};
 pub use map::{Change, Changes, Entries, MapKey, OnceMap, OnceMapReader, OnceMapWriter};
 pub use node::{Network, NetworkBuilder, NetworkError, NodeState, ReadinessError};
 pub use once::{
-    Claim, ClaimError, CommitError, Decision, Error, ExclusiveError, InitError, Observed, Once,
-    OnceConfig, OnceError, OnceReader, OnceWriter, Pending, READER, ReadError, Reservation,
-    Reserve, ReserveError, WRITER, When,
+    Claim, CommitError, Decision, Error, InitError, Observed, Once, OnceConfig, OnceReader,
+    OnceWriter, Pending, READER, Reservation, Reserve, WRITER, When,
 };
 
-// Released paths. They are documented in `admin`, but the check of the public API must see them.
+// Samples import these from the root. They are documented in `admin`, but the check of the public
+// API must see them.
 #[cfg_attr(not(api_check), doc(hidden))]
-pub use admin::{
-    BrokenLink, CellStatus, DecidedCell, DecidedCells, Denied, GroupId, Histogram, JobRules,
-    Limits, MemberRole, MemberStatus, MembersError, MembersRefused, Metrics, NetworkStatus, NodeId,
-    Permission, Role, ScopeError, TicketRefused, TicketScope, TicketStatus, TicketsError, UniqueId,
-    UpgradeError, UpgradeStatus, VoterHealth, VoterListError, VoterStatus,
-};
+pub use admin::{DecidedCells, JobRules, Limits, TicketScope, UniqueId};

@@ -3,7 +3,7 @@
 use std::io::{BufRead, IsTerminal, Write};
 use std::process::ExitCode;
 
-use raft_once::{Claim, ClaimError, Error, Network, NetworkError, Once, Secret, Ticket};
+use raft_once::{Claim, Error, Network, NetworkError, Once, OnceError, Secret, Ticket};
 use tokio::sync::mpsc;
 
 use super::protocol::{Decision, Request, Response, View, encode};
@@ -134,12 +134,12 @@ pub async fn run(role: Role) -> ExitCode {
 async fn handle(network: &Network, once: &Once<String>, request: Request) -> Option<Response> {
     let failed = |error: &dyn std::error::Error| Response::Failed(error.to_string());
     Some(match request {
-        Request::Claim(value) => match once.claim(value).await {
+        Request::Claim(value) => match once.claim(value.clone()).await {
             Ok(Claim::Won(version)) => Response::Won {
                 version: version.as_u64(),
             },
             Ok(Claim::Lost { winner, .. }) => Response::Lost { winner },
-            Err(ClaimError::Offline(pending)) => Response::Offline(pending.into_value()),
+            Err(OnceError::Offline(_)) => Response::Offline(value),
             Err(error) => failed(&error),
         },
         Request::Write(value) => match once.write(value).await {

@@ -247,7 +247,7 @@ impl JobsClient {
         json: &str,
         name: Option<&str>,
     ) -> Result<JobDocument, JobsError> {
-        JobDocument::parse(json, self.now(), name).map_err(JobsError::Refused)
+        JobDocument::parse(json, self.now(), name).map_err(JobsError::Invalid)
     }
 
     pub(super) async fn create_with_id(
@@ -257,7 +257,7 @@ impl JobsClient {
     ) -> Result<Status, JobsError> {
         let created = self.update(id, JobId::default(), |_, now| {
             let spec =
-                document::spec_created_at(&document.spec, now).map_err(JobsError::Refused)?;
+                document::spec_created_at(&document.spec, now).map_err(JobsError::Invalid)?;
             Ok(match &document.on_failure {
                 None => JobStep::Create(spec.into()),
                 Some(action) => JobStep::CreateWith(spec.into(), action.clone().into()),
@@ -281,7 +281,7 @@ impl JobsClient {
 
         let changed = self.update(id, job, |job, _| {
             let spec = job.ok_or(JobsError::Missing)?.updated_spec(&document.spec);
-            let spec = spec.map_err(JobsError::Refused)?.into();
+            let spec = spec.map_err(JobsError::Invalid)?.into();
             let action = document.on_failure.clone();
             Ok(JobStep::ChangeWith(spec, action.map(Arc::new)))
         });
@@ -347,8 +347,8 @@ impl JobsClient {
     }
 }
 
-/// Retries `request` with exponential backoff while it fails with `Offline`. A shutdown ends the
-/// loop with `NetworkDown`.
+/// Retries `request` with exponential backoff while the cluster is offline or refuses this worker,
+/// which can end too. A shutdown ends the loop with `NetworkDown`.
 pub(super) async fn retry_while_offline<T, F>(
     mut request: impl FnMut() -> F,
 ) -> Result<T, JobsError>
@@ -358,7 +358,7 @@ where
     let mut backoff = OFFLINE_BACKOFF;
     loop {
         match request().await {
-            Err(JobsError::Offline) => sleep(backoff.next_delay()).await,
+            Err(JobsError::Offline(_) | JobsError::Refused(_)) => sleep(backoff.next_delay()).await,
             result => return result,
         }
     }

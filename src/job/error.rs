@@ -1,26 +1,26 @@
 //! The error type of job operations.
 
 use super::new_job::JobError;
-use crate::engine::node_state::impl_from_request_error;
+use crate::engine::node_state::{OfflineCause, impl_from_request_error};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::LEVEL_TOO_LOW;
 use crate::engine::state_machine::job::JobRefusal;
 
 /// The reason a job operation failed or has an unknown outcome.
-///
-/// Exhaustive, so that a `match` handles every case.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum JobsError {
     /// The request is invalid. The error names the field and the cause.
     #[error("{0}")]
-    Refused(JobError),
+    Invalid(JobError),
     /// No leader responded, or confirmed the change, within the network's write timeout. The change
     /// may still commit, so read the job before you retry creating or running it.
-    #[error(
-        "no quorum responded; a requested change may still commit, so check the \
-         job before you retry"
-    )]
-    Offline,
+    #[error("{0}; a requested change may still commit, so check the job before you retry")]
+    Offline(OfflineCause),
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket.
+    /// Retrying does not help, but an earlier attempt may have committed.
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
     /// The job does not exist.
     #[error("no such job: it was never created, or was deleted")]
     Missing,
@@ -54,11 +54,11 @@ pub enum JobsError {
 
 debug_is_display!(JobsError);
 
-impl_from_request_error!(JobsError);
+impl_from_request_error!(JobsError, Self::Offline(OfflineCause::Overloaded));
 
 impl JobsError {
     pub(super) fn unreadable_schedule() -> Self {
-        Self::Refused(JobError {
+        Self::Invalid(JobError {
             field: "schedule".into(),
             message: "this build cannot read the job's schedule or time zone: use a later release"
                 .into(),
@@ -80,7 +80,7 @@ impl JobsError {
                 } else {
                     ". Write the full path in both places, as in /usr/bin/env"
                 };
-                Self::Refused(JobError {
+                Self::Invalid(JobError {
                     field: "command".into(),
                     message: format!(
                         "the voters do not allow jobs to run {programs}: add it to the list of \
@@ -89,10 +89,7 @@ impl JobsError {
                     ),
                 })
             }
-            JobRefusal::NotFinalized => Self::Refused(JobError {
-                field: "onFailure".into(),
-                message: LEVEL_TOO_LOW.into(),
-            }),
+            JobRefusal::NotFinalized => Self::Refused(LEVEL_TOO_LOW.into()),
             JobRefusal::Missing
             | JobRefusal::Paused
             | JobRefusal::Ended

@@ -101,7 +101,7 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// [`JobsError::Refused`] names the invalid field, which is `command` if the voters do not
+    /// [`JobsError::Invalid`] names the invalid field, which is `command` if the voters do not
     /// [allow commands](crate::JobRules). Also [`JobsError::NameTaken`], [`JobsError::Full`],
     /// [`JobsError::ClockJumped`], [`JobsError::Offline`], [`JobsError::NetworkDown`] and
     /// [`JobsError::Busy`].
@@ -121,7 +121,7 @@ impl Jobs {
     /// to 255 bytes long or has already created a different job.
     pub async fn create_once(&self, key: &str, json: &str) -> Result<Status, JobsError> {
         let refused = |message: String| {
-            JobsError::Refused(JobError {
+            JobsError::Invalid(JobError {
                 field: "idempotency-key".into(),
                 message,
             })
@@ -138,18 +138,18 @@ impl Jobs {
         let id = self
             .client()
             .claim_id_for_key(key)
-            .ok_or(JobsError::Offline)?;
+            .ok_or(JobsError::NO_RESPONSE)?;
 
         let status = match self.client().create_with_id(id, &document).await {
             // The job's only tick has passed, but an earlier call may have created it in time.
-            Err(JobsError::Refused(error)) => {
+            Err(JobsError::Invalid(error)) => {
                 let lookup = self
                     .client()
                     .lookup(JobsQuery::GetByCreation { by: id })
                     .await?;
                 self.client()
                     .status(lookup)
-                    .ok_or(JobsError::Refused(error))?
+                    .ok_or(JobsError::Invalid(error))?
             }
             created => created?,
         };
@@ -286,7 +286,7 @@ impl Jobs {
                     page.extend(jobs.map(|observed| self.client().to_status(observed, &workers)));
                     from = next;
                 }
-                _ => return Err(JobsError::Offline),
+                _ => return Err(JobsError::NO_RESPONSE),
             }
         }
 
@@ -318,7 +318,7 @@ impl Jobs {
         let before = before.unwrap_or(Version::new(u64::MAX));
         let query = JobsQuery::Executions { job: id, before };
         let JobsResponse::Executions(archived) = self.client().query(query).await? else {
-            return Err(JobsError::Offline);
+            return Err(JobsError::NO_RESPONSE);
         };
 
         let mut executions = job.history();
@@ -518,11 +518,11 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// [`JobsError::Refused`] names the invalid field. Also [`JobsError::Offline`],
+    /// [`JobsError::Invalid`] names the invalid field. Also [`JobsError::Offline`],
     /// [`JobsError::NetworkDown`] and [`JobsError::Busy`].
     pub async fn set_on_failure(&self, json: Option<&str>) -> Result<(), JobsError> {
         let action = json.map(document::parse_on_failure).transpose();
-        let action = action.map_err(JobsError::Refused)?.map(Arc::new);
+        let action = action.map_err(JobsError::Invalid)?.map(Arc::new);
 
         let id = self.client().new_claim_id();
         let step = JobStep::SetOnFailure(action);

@@ -76,7 +76,7 @@ impl WorkerJob {
         };
         match self.client.query(query).await? {
             JobsResponse::Renewed(is_running) => Ok(is_running),
-            _ => Err(JobsError::Offline),
+            _ => Err(JobsError::NO_RESPONSE),
         }
     }
 

@@ -45,8 +45,8 @@
 //!   makes progress: see `node::drain`.
 //! - A FIFO waiter also holds its queue entry, which is a second lease. Canceling the waiter drops
 //!   that too, in whichever state it is.
-//! - A waiting reservation ends as if it were canceled when its slot is decided or the voters
-//!   refuse the node.
+//! - A waiting call ends as if it were canceled when the voters refuse the node, and so does a
+//!   reservation when its slot is decided.
 //!
 //! A caller that is no longer polled is not canceled. It keeps its unconfirmed claim, and a lease
 //! that its request acquires stays Granted and is renewed. It is overtaken in its line, but not in
@@ -107,18 +107,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::error::invalid;
 use super::held::ClaimState;
-use super::{Lease, LeaseError, LeaseKind, LeaseOptions, Leases, RECHECK_INTERVAL};
+use super::{Lease, LeaseKind, LeaseOptions, Leases, RECHECK_INTERVAL};
 use crate::backoff::Backoff;
 use crate::engine::client::{AcquireResponse, Call, FromResponse, LineFor, PendingRelease, Permit};
-use crate::engine::node_state::State;
+use crate::engine::node_state::{MaybeOffline, State};
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
     Acquire, INTERNAL_PREFIX, LeaseCommand, LeaseState, LeaseStep, check_holder, check_ttl,
 };
 use crate::engine::state_machine::task::ClaimId;
+use crate::error::OnceError;
 use crate::executor::{sleep, timeout};
 use crate::id::Version;
 use crate::node::drain::{Activity, Origin};
@@ -133,7 +133,7 @@ const CAPACITY_BACKOFF: Backoff =
 pub(super) async fn try_acquire(
     leases: &Leases,
     name: &str,
-) -> Result<ControlFlow<Lease, Version>, LeaseError> {
+) -> Result<ControlFlow<Lease, Version>, OnceError> {
     let acquisition = Acquisition::of_lock(leases, name, ClaimHint::None)?;
     acquisition.try_acquire().await
 }
@@ -144,7 +144,7 @@ pub(super) async fn try_acquire_as_waiter(
     leases: &Leases,
     name: &str,
     rejected_claim: &mut Option<ClaimId>,
-) -> Result<ControlFlow<Lease, Version>, LeaseError> {
+) -> Result<ControlFlow<Lease, Version>, OnceError> {
     let acquisition = Acquisition::of_lock(leases, name, ClaimHint::Waits)?;
 
     *lock(&acquisition.0.rejected_claim) = rejected_claim.take();
@@ -155,11 +155,15 @@ pub(super) async fn try_acquire_as_waiter(
 
 /// Waits until the lease is acquired. A node's callers contend one at a time, so that a release
 /// wakes one of them.
-pub(super) async fn acquire(leases: &Leases, name: &str) -> Result<Lease, LeaseError> {
+pub(super) async fn acquire(leases: &Leases, name: &str) -> Result<Lease, OnceError> {
     let acquisition = Acquisition::of_lock(leases, name, ClaimHint::Waits)?;
     let contend = Call::waiting(acquisition.acquire(|| {}).boxed());
-    let contention = &leases.subscription().view().contention;
-    contention.in_line(LineFor::Lease(name), contend).await
+
+    // The callers in line must not learn of a refusal one timeout after another.
+    let subscription = leases.subscription();
+    let contention = &subscription.view().contention;
+    let line = contention.in_line(LineFor::Lease(name), contend);
+    subscription.unless_refused(line).await?
 }
 
 /// Runs a call that joins an election, unless the node begins to stop first.
@@ -169,12 +173,12 @@ pub(super) async fn acquire(leases: &Leases, name: &str) -> Result<Lease, LeaseE
 /// later.
 pub(super) async fn unless_stopping<T>(
     leases: &Leases,
-    join: impl Future<Output = Result<T, LeaseError>>,
-) -> Result<T, LeaseError> {
+    join: impl Future<Output = Result<T, OnceError>>,
+) -> Result<T, OnceError> {
     let state = leases.subscription().network().state_cell();
     tokio::select! {
         biased;
-        _ = state.wait_until(State::is_stopping) => Err(LeaseError::NetworkDown),
+        _ = state.wait_until(State::is_stopping) => Err(OnceError::NetworkDown),
         result = join => result,
     }
 }
@@ -226,7 +230,7 @@ enum Outcome {
 }
 
 impl Acquisition {
-    fn of_lock(leases: &Leases, name: &str, hint: ClaimHint) -> Result<Self, LeaseError> {
+    fn of_lock(leases: &Leases, name: &str, hint: ClaimHint) -> Result<Self, OnceError> {
         let is_internal = name.starts_with(INTERNAL_PREFIX);
         let label = if is_internal { None } else { Some(name.into()) };
         Self::new(leases, name, label, hint)
@@ -239,11 +243,11 @@ impl Acquisition {
         name: &str,
         label: Option<Arc<str>>,
         hint: ClaimHint,
-    ) -> Result<Self, LeaseError> {
+    ) -> Result<Self, OnceError> {
         let LeaseOptions { identity, ttl, .. } = &leases.shared.options;
         let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
-        check_ttl(ttl_ms).map_err(invalid)?;
-        check_holder(identity).map_err(invalid)?;
+        check_ttl(ttl_ms).map_err(OnceError::invalid)?;
+        check_holder(identity).map_err(OnceError::invalid)?;
 
         Ok(Self(Arc::new(Attempts {
             leases: leases.clone(),
@@ -260,7 +264,7 @@ impl Acquisition {
 
     /// Acquires the lease if it is free. Otherwise returns `Continue` with a namespace version at
     /// which it was held.
-    pub(super) async fn try_acquire(&self) -> Result<ControlFlow<Lease, Version>, LeaseError> {
+    pub(super) async fn try_acquire(&self) -> Result<ControlFlow<Lease, Version>, OnceError> {
         let subscription = self.0.leases.subscription();
 
         // Wait until this node's abandoned claims of the lease are released. Otherwise a retry
@@ -269,7 +273,7 @@ impl Acquisition {
         if let Some(releases) = contention.pending_releases(&self.0.name) {
             let released = timeout(subscription.network().write_timeout(), releases.cancelled());
             if subscription.unless_down(released).await?.is_err() {
-                return Err(LeaseError::Offline);
+                return Err(subscription.network().client().timeout_error().into());
             }
         }
 
@@ -280,14 +284,14 @@ impl Acquisition {
         // There is no capacity. In a pool, finished leases whose release is only delayed may be
         // using it, so try once more after that delay.
         let LeaseKind::Reservation { release_delay } = self.0.leases.shared.options.kind else {
-            return Err(LeaseError::Full);
+            return Err(OnceError::Full);
         };
         subscription.unless_down(sleep(release_delay)).await?;
-        self.attempt().await?.ok_or(LeaseError::Full)
+        self.attempt().await?.ok_or(OnceError::Full)
     }
 
     /// Waits until the lease is acquired. Calls `on_wait` before it waits for anything.
-    pub(super) async fn acquire(&self, on_wait: impl Fn()) -> Result<Lease, LeaseError> {
+    pub(super) async fn acquire(&self, on_wait: impl Fn()) -> Result<Lease, OnceError> {
         let subscription = self.0.leases.subscription();
         let mut watcher = NameWatcher::new(subscription);
         let mut backoff = Backoff::AFTER_TIMEOUT;
@@ -310,7 +314,7 @@ impl Acquisition {
                         .wait_for_change(&self.0.name, held_at, RECHECK_INTERVAL)
                         .await?;
                 }
-                Err(LeaseError::Offline) => {
+                Err(error) if error.is_offline() => {
                     on_wait();
                     subscription.network().back_off(&mut backoff).await;
                 }
@@ -321,9 +325,9 @@ impl Acquisition {
 
     /// Repeats the attempt of a reservation until there is capacity. A lock fails instead, because
     /// its namespace is the program's own.
-    async fn wait_for_capacity(&self) -> Result<ControlFlow<Lease, Version>, LeaseError> {
+    async fn wait_for_capacity(&self) -> Result<ControlFlow<Lease, Version>, OnceError> {
         let ClaimHint::Reserves(reserver) = self.0.hint else {
-            return Err(LeaseError::Full);
+            return Err(OnceError::Full);
         };
 
         // The callers that share an allowance form one line, and only the one that opens it warns.
@@ -354,12 +358,12 @@ impl Acquisition {
     /// Makes one attempt, and returns `None` if there is no capacity for the lease.
     ///
     /// The future is boxed so that it is compiled here, and not again in every service.
-    fn attempt(&self) -> BoxFuture<'_, Result<Option<ControlFlow<Lease, Version>>, LeaseError>> {
+    fn attempt(&self) -> BoxFuture<'_, Result<Option<ControlFlow<Lease, Version>>, OnceError>> {
         self.send_until_settled().boxed()
     }
 
     /// Sends the command until the lease is acquired, is held by another claim, or has no capacity.
-    async fn send_until_settled(&self) -> Result<Option<ControlFlow<Lease, Version>>, LeaseError> {
+    async fn send_until_settled(&self) -> Result<Option<ControlFlow<Lease, Version>>, OnceError> {
         let subscription = self.0.leases.subscription();
         let network = subscription.network();
 
@@ -367,7 +371,7 @@ impl Acquisition {
             // Make a shutdown wait for the response. A node that stopped earlier could not release
             // the lease.
             let Some(cleanup) = network.drain().accept(Activity::Cleanup, self.0.origin) else {
-                return fail_cooperatively(LeaseError::NetworkDown).await;
+                return fail_cooperatively(OnceError::NetworkDown).await;
             };
 
             // The request stays open until its outcome is received or dropped. If the caller has
@@ -447,13 +451,13 @@ impl Attempts {
 
     /// Sends one command. This continues if the caller is canceled, and dropping the output then
     /// releases the lease.
-    async fn send(&self, permit: Permit) -> Result<Outcome, LeaseError> {
+    async fn send(&self, permit: Permit) -> Result<Outcome, OnceError> {
         let subscription = self.leases.subscription();
         let network = subscription.network();
 
         // A shutdown may have begun while the command waited for admission.
         if !network.drain().accepts(self.origin) {
-            return Err(LeaseError::NetworkDown);
+            return Err(OnceError::NetworkDown);
         }
 
         // The guard exists before the command is sent, so that dropping it releases the claim even

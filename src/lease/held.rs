@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::LeaseError;
 use super::session::Session;
 use crate::engine::node_state::RequestError;
 use crate::engine::node_state::State;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep};
 use crate::engine::state_machine::task::ClaimId;
+use crate::error::OnceError;
 use crate::id::Version;
 
 /// A lease that this process holds. Returned by [`Leases::acquire`](super::Leases::acquire).
@@ -101,13 +101,13 @@ impl Lease {
     ///
     /// # Errors
     ///
-    /// Returns [`LeaseError::Offline`] if no leader responds in time, in which case the release is
-    /// retried in the background. Returns [`LeaseError::NetworkDown`] after shutdown.
+    /// Returns [`OnceError::Offline`] if no leader responds in time, in which case the release is
+    /// retried in the background. Returns [`OnceError::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the lease is released in the background.
-    pub async fn release(self) -> Result<(), LeaseError> {
+    pub async fn release(self) -> Result<(), OnceError> {
         Ok(self.propose_release().await?)
     }
 

@@ -104,7 +104,6 @@
 
 mod acquire;
 mod assignment;
-mod error;
 mod held;
 pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
@@ -127,13 +126,13 @@ use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::server::leader::lease_turns::WAITER_TTL;
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{self, check_lease_name};
+use crate::error::OnceError;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::node::drain::Origin;
 use crate::subscription::Subscription;
 use crate::sync::lock;
 
-pub use error::LeaseError;
 pub use held::Lease;
 pub(crate) use queue::LeaseQueue;
 pub use queue::Queue;
@@ -141,7 +140,6 @@ pub use remote::{RemoteHolder, RemoteLease};
 pub use share::{Change, Share};
 pub use watch::{Holder, HolderWatch, Watch};
 
-use error::invalid;
 use session::Session;
 
 /// How long a lease survives without a heartbeat, by default.
@@ -269,8 +267,8 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// [`LeaseError::Invalid`], [`LeaseError::Full`], [`LeaseError::Denied`],
-    /// [`LeaseError::NetworkDown`].
+    /// [`OnceError::Invalid`], [`OnceError::Full`], [`OnceError::QueueFull`],
+    /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::NetworkDown`].
     ///
     /// # Cancel safety
     ///
@@ -281,9 +279,9 @@ impl Leases {
     /// A future that you keep but no longer poll may still acquire the lease, which then stays held
     /// until you drop the future. With [`in_order`](Self::in_order), it also keeps its place in the
     /// queue, and so blocks the later waiters on every node.
-    pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, LeaseError> {
+    pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, OnceError> {
         let name = name.into();
-        check_lease_name(&name).map_err(invalid)?;
+        check_lease_name(&name).map_err(OnceError::invalid)?;
         if self.shared.options.is_fifo {
             let identity = || self.shared.options.identity.clone();
             return LeaseQueue::new(self, &name).acquire(identity).await;
@@ -297,9 +295,10 @@ impl Leases {
     /// generator. Stop using the number when its lease is [lost](Lease::lost).
     ///
     /// ```
-    /// use raft_once::lease::{Lease, LeaseError, Leases};
+    /// use raft_once::OnceError;
+    /// use raft_once::lease::{Lease, Leases};
     ///
-    /// async fn any_free_id(workers: &Leases) -> Result<Option<(u16, Lease)>, LeaseError> {
+    /// async fn any_free_id(workers: &Leases) -> Result<Option<(u16, Lease)>, OnceError> {
     ///     for id in 0..1024_u16 {
     ///         if let Some(lease) = workers.try_acquire(id.to_string()).await? {
     ///             return Ok(Some((id, lease)));
@@ -321,14 +320,14 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// Fails like [`acquire`](Self::acquire), and also with [`LeaseError::Offline`].
+    /// Fails like [`acquire`](Self::acquire), and also with [`OnceError::Offline`].
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. An acquisition that was in flight is released in the background.
-    pub async fn try_acquire(&self, name: impl Into<String>) -> Result<Option<Lease>, LeaseError> {
+    pub async fn try_acquire(&self, name: impl Into<String>) -> Result<Option<Lease>, OnceError> {
         let name = name.into();
-        check_lease_name(&name).map_err(invalid)?;
+        check_lease_name(&name).map_err(OnceError::invalid)?;
         if self.shared.options.is_fifo {
             return LeaseQueue::new(self, &name).try_acquire().await;
         }
@@ -372,7 +371,7 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// Fails like [`acquire`](Self::acquire), and with [`LeaseError::NetworkDown`] if the node
+    /// Fails like [`acquire`](Self::acquire), and with [`OnceError::NetworkDown`] if the node
     /// begins to [shut down](crate::Network::shutdown) while it is a standby.
     ///
     /// # Panics
@@ -386,7 +385,7 @@ impl Leases {
         &self,
         name: impl Into<String>,
         mut work: F,
-    ) -> Result<Fut::Output, LeaseError>
+    ) -> Result<Fut::Output, OnceError>
     where
         F: FnMut(Arc<Lease>) -> Fut,
         Fut: Future,
@@ -432,7 +431,7 @@ impl Leases {
         &self,
         name: impl Into<String>,
         work: F,
-    ) -> Result<Option<Fut::Output>, LeaseError>
+    ) -> Result<Option<Fut::Output>, OnceError>
     where
         F: FnOnce(Arc<Lease>) -> Fut,
         Fut: Future,
@@ -463,13 +462,13 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// Fails like [`acquire`](Self::acquire), and with [`LeaseError::NetworkDown`] once a shutdown
+    /// Fails like [`acquire`](Self::acquire), and with [`OnceError::NetworkDown`] once a shutdown
     /// has begun.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn share(&self, shards: Range<u32>) -> Result<Share, LeaseError> {
+    pub async fn share(&self, shards: Range<u32>) -> Result<Share, OnceError> {
         // Members are identified by session, so each share needs its own, and only one.
         let leases = self.derive(|options| options.session_acquisitions_max = usize::MAX);
         acquire::unless_stopping(self, Share::join(leases, shards)).await
@@ -479,12 +478,12 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// [`LeaseError::Offline`], [`LeaseError::Denied`], [`LeaseError::NetworkDown`].
+    /// Fails if no quorum responds within the write timeout: see [`OnceError`].
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe because it only reads.
-    pub async fn holders(&self) -> Result<Vec<Holder>, LeaseError> {
+    pub async fn holders(&self) -> Result<Vec<Holder>, OnceError> {
         let (_, leases) = self.read(AsOf::Now, None).await?;
         Ok(watch::holders(leases))
     }
@@ -494,7 +493,7 @@ impl Leases {
     /// # Errors
     ///
     /// See [`holders`](Self::holders).
-    pub async fn holder(&self, name: &str) -> Result<Option<Holder>, LeaseError> {
+    pub async fn holder(&self, name: &str) -> Result<Option<Holder>, OnceError> {
         let (_, rows) = self.read(AsOf::Now, Some(name)).await?;
         Ok(watch::holders(rows).pop())
     }
@@ -505,12 +504,12 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// [`LeaseError::Denied`], [`LeaseError::NetworkDown`].
+    /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::NetworkDown`].
     pub async fn next_holder(
         &self,
         name: &str,
         last_token: Option<Version>,
-    ) -> Result<Option<Holder>, LeaseError> {
+    ) -> Result<Option<Holder>, OnceError> {
         watch::next_holder(self, name, last_token).await
     }
 
@@ -524,7 +523,7 @@ impl Leases {
     /// # Cancel safety
     ///
     /// This method is cancel safe because it only reads.
-    pub async fn queues(&self) -> Result<Vec<Queue>, LeaseError> {
+    pub async fn queues(&self) -> Result<Vec<Queue>, OnceError> {
         queue::queues(self).await
     }
 

@@ -17,11 +17,12 @@ use tokio::time::Instant;
 use super::acquire::Acquisition;
 use super::held::ClaimState;
 use super::session::{FinishedLeases, Session};
-use super::{Lease, LeaseError, LeaseKind, Leases};
+use super::{Lease, LeaseKind, Leases};
 use crate::engine::client::{Call, Contention};
 use crate::engine::node_state::State;
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::lease::LeaseStep;
+use crate::error::OnceError;
 use crate::executor::timeout;
 use crate::id::GroupId;
 use crate::node::Network;
@@ -77,16 +78,16 @@ impl LeasePool {
         &self,
         target: &Target,
         on_wait: impl Fn(),
-    ) -> Result<Lease, LeaseError> {
+    ) -> Result<Lease, OnceError> {
         self.acquisition(target)?.acquire(on_wait).await
     }
 
     /// Acquires the lease if it is free.
-    pub(crate) async fn try_acquire(&self, target: &Target) -> Result<Option<Lease>, LeaseError> {
+    pub(crate) async fn try_acquire(&self, target: &Target) -> Result<Option<Lease>, OnceError> {
         Ok(self.acquisition(target)?.try_acquire().await?.break_value())
     }
 
-    fn acquisition(&self, target: &Target) -> Result<Acquisition, LeaseError> {
+    fn acquisition(&self, target: &Target) -> Result<Acquisition, OnceError> {
         let hint = ClaimHint::of_reservation(target.group, Call::depth());
         let label = Some(target.store_id.clone());
         Acquisition::new(&self.0, &target.lease_name, label, hint)

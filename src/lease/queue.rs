@@ -11,13 +11,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::{Holder, Lease, LeaseError, Leases, RECHECK_INTERVAL, acquire, watch};
+use super::{Holder, Lease, Leases, RECHECK_INTERVAL, acquire, watch};
 use crate::backoff::Backoff;
 use crate::engine::client::Call;
-use crate::engine::node_state::RequestError;
+use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
 use crate::engine::state_machine::task::ClaimId;
+use crate::error::OnceError;
 use crate::id::Version;
 use crate::subscription::NameWatcher;
 
@@ -32,7 +33,7 @@ pub struct Queue {
 }
 
 /// Lists the held leases with their waiters, for `Leases::queues`.
-pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, LeaseError> {
+pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
     let (_, rows) = leases.read(AsOf::Now, None).await?;
     let (mut entries, named): (Vec<_>, Vec<_>) = rows
         .into_iter()
@@ -90,7 +91,7 @@ impl<'a> LeaseQueue<'a> {
     }
 
     /// Acquires the lease if it is free and its queue is empty.
-    pub async fn try_acquire(&self) -> Result<Option<Lease>, LeaseError> {
+    pub async fn try_acquire(&self) -> Result<Option<Lease>, OnceError> {
         let (_, queue) = self.read(AsOf::Now).await?;
         if !queue.is_empty() {
             return Ok(None);
@@ -102,19 +103,19 @@ impl<'a> LeaseQueue<'a> {
 
     /// Joins the queue and acquires the lease after all earlier waiters have acquired it or left.
     /// `identity` is called at the time of the acquisition.
-    pub(crate) async fn acquire(&self, identity: impl Fn() -> String) -> Result<Lease, LeaseError> {
+    pub(crate) async fn acquire(&self, identity: impl Fn() -> String) -> Result<Lease, OnceError> {
         let entry = self.enqueue().await?;
         self.acquire_queued(entry, identity).await
     }
 
     /// Joins the queue, retrying while there is no quorum. Waiters that join after this returns are
     /// served later. Dropping the entry leaves the queue.
-    pub async fn enqueue(&self) -> Result<Lease, LeaseError> {
+    pub async fn enqueue(&self) -> Result<Lease, OnceError> {
         let network = self.leases.subscription().network();
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
             match Call::waiting(self.try_enqueue()).await {
-                Err(LeaseError::Offline) => network.back_off(&mut backoff).await,
+                Err(error) if error.is_offline() => network.back_off(&mut backoff).await,
                 entry => return entry,
             }
         }
@@ -126,7 +127,7 @@ impl<'a> LeaseQueue<'a> {
         &self,
         mut entry: Lease,
         identity: impl Fn() -> String,
-    ) -> Result<Lease, LeaseError> {
+    ) -> Result<Lease, OnceError> {
         loop {
             tokio::select! {
                 biased;
@@ -140,7 +141,7 @@ impl<'a> LeaseQueue<'a> {
     }
 
     /// Acquires a queue entry under a random name that no other waiter holds.
-    async fn try_enqueue(&self) -> Result<Lease, LeaseError> {
+    async fn try_enqueue(&self) -> Result<Lease, OnceError> {
         let (_, entries) = self.read_monotonic().await?;
         let taken: BTreeSet<String> = entries.into_iter().map(|(name, _)| name).collect();
         let mut range = ENTRY_NAMES_MIN + 2 * taken.len() as u128;
@@ -168,7 +169,7 @@ impl<'a> LeaseQueue<'a> {
         &self,
         token: Version,
         identity: impl Fn() -> String,
-    ) -> Result<Lease, LeaseError> {
+    ) -> Result<Lease, OnceError> {
         let network = self.leases.subscription().network();
         let mut watcher = NameWatcher::new(self.leases.subscription());
         let mut backoff = Backoff::AFTER_TIMEOUT;
@@ -183,7 +184,7 @@ impl<'a> LeaseQueue<'a> {
                         .wait_for_change(&blocker, version, RECHECK_INTERVAL)
                         .await?;
                 }
-                Err(LeaseError::Offline) => network.back_off(&mut backoff).await,
+                Err(error) if error.is_offline() => network.back_off(&mut backoff).await,
                 Err(error) => return Err(error),
             }
         }
@@ -200,7 +201,7 @@ impl<'a> LeaseQueue<'a> {
         token: Version,
         identity: impl Fn() -> String,
         rejected_claim: &mut Option<ClaimId>,
-    ) -> Result<ControlFlow<Lease, (String, Version)>, LeaseError> {
+    ) -> Result<ControlFlow<Lease, (String, Version)>, OnceError> {
         let (version, mut entries) = self.read_monotonic().await?;
         match entries.iter().position(|(_, row)| row.changed == token) {
             Some(0) => {

@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::error::invalid;
-use super::{Holder, LeaseError, Leases};
+use super::{Holder, Leases};
 use crate::engine::client::RenewResponse;
 use crate::engine::protocol::{AsOf, ClaimHint, LeasesQuery, LeasesResponse, RequestBody};
 use crate::engine::state_machine::Op;
@@ -23,6 +22,7 @@ use crate::engine::state_machine::lease::{
     Acquire, HeldLease, LeaseCommand, LeaseState, LeaseStep, SessionId, check_holder,
     check_lease_name, check_ttl,
 };
+use crate::error::OnceError;
 use crate::executor::sleep;
 use crate::id::{NodeId, Version};
 
@@ -110,9 +110,9 @@ impl RemoteHolder {
     ///
     /// # Errors
     ///
-    /// Fails like [`Leases::try_acquire`], and with [`LeaseError::Invalid`] if this node joined
+    /// Fails like [`Leases::try_acquire`], and with [`OnceError::Invalid`] if this node joined
     /// with a ticket.
-    pub async fn hold(&self, name: &str) -> Result<RemoteLease, LeaseError> {
+    pub async fn hold(&self, name: &str) -> Result<RemoteLease, OnceError> {
         self.check_arguments(name)?;
         let deadline = Instant::now() + self.leases.subscription().network().write_timeout();
 
@@ -157,14 +157,15 @@ impl RemoteHolder {
             }
         }
 
-        Err(LeaseError::Offline)
+        let client = self.leases.subscription().network().client();
+        Err(client.timeout_error().into())
     }
 
     /// Renews a lease that this client holds according to this node's state. Returns `None`
     /// otherwise. Unlike [`hold`](Self::hold), it never commits, so it need not queue with writes.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
-    pub async fn renew_if_held(&self, name: &str) -> Result<Option<RemoteLease>, LeaseError> {
+    pub async fn renew_if_held(&self, name: &str) -> Result<Option<RemoteLease>, OnceError> {
         self.check_arguments(name)?;
         let (_, current) = self.read_holder(AsOf::AtLeast(Version::ZERO), name).await?;
         let Some((holder, held)) = current.filter(|(_, held)| self.is_current_holder(held)) else {
@@ -183,7 +184,7 @@ impl RemoteHolder {
     /// # Errors
     ///
     /// See [`hold`](Self::hold).
-    pub async fn release(&self, name: &str) -> Result<RemoteLease, LeaseError> {
+    pub async fn release(&self, name: &str) -> Result<RemoteLease, OnceError> {
         self.release_if(name, |_| true).await
     }
 
@@ -204,7 +205,7 @@ impl RemoteHolder {
         &self,
         name: &str,
         token: Version,
-    ) -> Result<RemoteLease, LeaseError> {
+    ) -> Result<RemoteLease, OnceError> {
         self.release_if(name, |actual| actual == token).await
     }
 
@@ -212,7 +213,7 @@ impl RemoteHolder {
         &self,
         name: &str,
         is_expected: impl FnOnce(Version) -> bool,
-    ) -> Result<RemoteLease, LeaseError> {
+    ) -> Result<RemoteLease, OnceError> {
         self.check_secret()?;
 
         let (_, current) = self.read_holder(AsOf::Now, name).await?;
@@ -234,11 +235,11 @@ impl RemoteHolder {
         })
     }
 
-    fn check_arguments(&self, name: &str) -> Result<(), LeaseError> {
+    fn check_arguments(&self, name: &str) -> Result<(), OnceError> {
         self.check_secret()?;
-        check_lease_name(name).map_err(invalid)?;
-        check_ttl(ttl_ms(&self.leases)).map_err(invalid)?;
-        check_holder(&self.leases.shared.options.identity).map_err(invalid)
+        check_lease_name(name).map_err(OnceError::invalid)?;
+        check_ttl(ttl_ms(&self.leases)).map_err(OnceError::invalid)?;
+        check_holder(&self.leases.shared.options.identity).map_err(OnceError::invalid)
     }
 
     /// Returns the session in which this client holds the lease, in a state that is no older than
@@ -248,7 +249,7 @@ impl RemoteHolder {
         &self,
         name: &str,
         version: Version,
-    ) -> Result<Option<SessionId>, LeaseError> {
+    ) -> Result<Option<SessionId>, OnceError> {
         let (_, current) = self.read_holder(AsOf::AtLeast(version), name).await?;
         let session = current.map(|(_, held)| held.session);
         Ok(session.filter(|session| session.node == self.node))
@@ -266,11 +267,11 @@ impl RemoteHolder {
     }
 
     /// Fails early on a ticket, because the voters' rejection would carry no readable reason.
-    fn check_secret(&self) -> Result<(), LeaseError> {
+    fn check_secret(&self) -> Result<(), OnceError> {
         if self.leases.subscription().network().client().has_secret() {
             return Ok(());
         }
-        Err(invalid(
+        Err(OnceError::invalid(
             "a ticket does not allow holding leases for other clients: start this node with the \
              secret",
         ))
@@ -285,7 +286,7 @@ impl RemoteHolder {
         &self,
         as_of: AsOf,
         name: &str,
-    ) -> Result<(Version, Option<(Holder, HeldLease)>), LeaseError> {
+    ) -> Result<(Version, Option<(Holder, HeldLease)>), OnceError> {
         let (version, mut rows) = self.leases.read(as_of, Some(name)).await?;
         let held = rows.pop().and_then(|(lease, row)| {
             let held = row.held?;
@@ -301,7 +302,7 @@ impl RemoteHolder {
 
     /// Renews a session, and returns whether it is still alive. A remote session has exactly one
     /// lease.
-    async fn renew(&self, session: SessionId) -> Result<bool, LeaseError> {
+    async fn renew(&self, session: SessionId) -> Result<bool, OnceError> {
         let subscription = self.leases.subscription();
         let group = subscription.group();
         let query = LeasesQuery::Renew(session);
@@ -317,7 +318,7 @@ impl RemoteHolder {
         &self,
         name: &str,
         read_version: Version,
-    ) -> Result<Option<Version>, LeaseError> {
+    ) -> Result<Option<Version>, OnceError> {
         let subscription = self.leases.subscription();
         let session = SessionId {
             node: self.node,
@@ -337,14 +338,14 @@ impl RemoteHolder {
             LeasesResponse::Acquire { state, .. } => match state {
                 LeaseState::Acquired(token) => Ok(Some(token)),
                 // The lease is still free after the command, so there was no capacity for it.
-                LeaseState::Free => Err(LeaseError::Full),
+                LeaseState::Free => Err(OnceError::Full),
                 LeaseState::Held | LeaseState::Changed => Ok(None),
             },
             _ => Ok(None),
         }
     }
 
-    pub(crate) async fn end_session(&self, session: SessionId) -> Result<(), LeaseError> {
+    pub(crate) async fn end_session(&self, session: SessionId) -> Result<(), OnceError> {
         let step = LeaseStep::End;
         let command = LeaseCommand { session, step };
         self.leases

@@ -23,10 +23,10 @@ use futures::{Stream, StreamExt};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::assignment::{Moves, member_name, rebalance};
-use super::error::invalid;
-use super::{Lease, LeaseError, Leases, WATCH_POLL_INTERVAL, acquire};
-use crate::engine::node_state::{RequestError, State};
+use super::{Lease, Leases, WATCH_POLL_INTERVAL, acquire};
+use crate::engine::node_state::State;
 use crate::engine::state_machine::task::ClaimId;
+use crate::error::OnceError;
 use crate::executor::poll_end_of_stream;
 use crate::executor::sleep;
 use crate::id::Version;
@@ -36,7 +36,7 @@ use crate::sync::lock;
 const SLOTS_MAX: usize = 10_000;
 
 /// The backoff before acquiring again when the namespace is full.
-const FULL_BACKOFF: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 const CONCURRENT_ACQUIRES_MAX: usize = 32;
 
@@ -82,9 +82,9 @@ struct ShareState {
 }
 
 impl Share {
-    pub(super) async fn join(leases: Leases, slots: Range<u32>) -> Result<Self, LeaseError> {
+    pub(super) async fn join(leases: Leases, slots: Range<u32>) -> Result<Self, OnceError> {
         if slots.is_empty() || slots.len() > SLOTS_MAX {
-            return Err(invalid("a share has 1 to 10,000 slots"));
+            return Err(OnceError::invalid("a share has 1 to 10,000 slots"));
         }
 
         // Membership is a lease too, by which the other members learn of this one.
@@ -228,7 +228,7 @@ impl Rebalancer {
         slots: &Range<u32>,
         name: &str,
         mut member: Lease,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), OnceError> {
         let state = leases.subscription().network().state_cell();
         loop {
             tokio::select! {
@@ -243,13 +243,13 @@ impl Rebalancer {
             self.shared.lose_all(false);
             drop(member);
             if state.get().is_stopping() {
-                return Err(LeaseError::NetworkDown);
+                return Err(OnceError::NetworkDown);
             }
 
             member = loop {
                 match acquire::acquire(leases, name).await {
-                    Err(LeaseError::Full) => wait_for_capacity(leases).await?,
-                    acquired => break acquired?,
+                    Ok(acquired) => break acquired,
+                    Err(error) => back_off(leases, error).await?,
                 }
             };
         }
@@ -262,23 +262,22 @@ impl Rebalancer {
         leases: &Leases,
         slots: &Range<u32>,
         member: &Lease,
-    ) -> Result<(), LeaseError> {
+    ) -> Result<(), OnceError> {
         let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_POLL_INTERVAL);
         loop {
             let rebalancing = async {
                 let (version, rows) = leases.read_monotonic(None).await?;
                 let moves = rebalance(slots, &rows, member.session.state.id);
                 self.apply_moves(leases, moves).await?;
-                Ok::<_, LeaseError>(version)
+                Ok::<_, OnceError>(version)
             };
-            match rebalancing.await {
-                Err(LeaseError::Full) => wait_for_capacity(leases).await?,
-                result => watcher.wait_for_change(result).await?,
+            if let Err(error) = watcher.wait_for_change(rebalancing.await).await {
+                back_off(leases, error).await?;
             }
         }
     }
 
-    async fn apply_moves(&self, leases: &Leases, moves: Moves) -> Result<(), LeaseError> {
+    async fn apply_moves(&self, leases: &Leases, moves: Moves) -> Result<(), OnceError> {
         // A slot's lease is released only after the program has been notified: see `next_change`.
         for slot in moves.release {
             self.shared.update(slot, |state| {
@@ -307,11 +306,16 @@ impl Rebalancer {
     }
 }
 
-/// Backs off while the namespace is full. The process keeps its current slots meanwhile.
-async fn wait_for_capacity(leases: &Leases) -> Result<(), RequestError> {
-    let error = LeaseError::Full;
+/// Backs off after an error that can end, such as a full namespace or a refusal of this node's
+/// secret, and returns any other. The process keeps its current slots meanwhile.
+async fn back_off(leases: &Leases, error: OnceError) -> Result<(), OnceError> {
+    if !error.is_retryable() && !matches!(error, OnceError::Refused(_)) {
+        return Err(error);
+    }
+
     tracing::warn!(group = %leases.group_id(), "a share cannot acquire all its slots: {error}");
-    leases.subscription().unless_down(sleep(FULL_BACKOFF)).await
+    let delay = sleep(RETRY_BACKOFF);
+    Ok(leases.subscription().unless_down(delay).await?)
 }
 
 impl fmt::Debug for Share {

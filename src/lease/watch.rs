@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 
-use super::{LeaseError, Leases, WATCH_POLL_INTERVAL};
+use super::{Leases, WATCH_POLL_INTERVAL};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow};
+use crate::error::OnceError;
 use crate::id::Version;
 use crate::subscription::{KeyWatcher, Subscription, impl_stream};
 
@@ -32,10 +33,11 @@ pub struct Holder {
 ///
 /// # Errors
 ///
-/// The stream ends after [`LeaseError::NetworkDown`] or [`LeaseError::Denied`].
-pub struct Watch(BoxStream<'static, Result<Vec<Holder>, LeaseError>>);
+/// The stream ends after [`OnceError::Refused`], [`OnceError::Denied`] or
+/// [`OnceError::NetworkDown`].
+pub struct Watch(BoxStream<'static, Result<Vec<Holder>, OnceError>>);
 
-impl_stream!(Watch: Result<Vec<Holder>, LeaseError>);
+impl_stream!(Watch: Result<Vec<Holder>, OnceError>);
 
 /// A stream of the holder of one lease, or `None` while it is free. Returned by
 /// [`Leases::watch_holder`].
@@ -47,9 +49,9 @@ impl_stream!(Watch: Result<Vec<Holder>, LeaseError>);
 /// # Errors
 ///
 /// See [`Watch`].
-pub struct HolderWatch(BoxStream<'static, Result<Option<Holder>, LeaseError>>);
+pub struct HolderWatch(BoxStream<'static, Result<Option<Holder>, OnceError>>);
 
-impl_stream!(HolderWatch: Result<Option<Holder>, LeaseError>);
+impl_stream!(HolderWatch: Result<Option<Holder>, OnceError>);
 
 struct LeaseChanges {
     leases: Leases,
@@ -78,7 +80,7 @@ impl LeaseChanges {
     fn stream(
         leases: Leases,
         only: Option<String>,
-    ) -> BoxStream<'static, Result<Vec<Holder>, LeaseError>> {
+    ) -> BoxStream<'static, Result<Vec<Holder>, OnceError>> {
         let changes = Self {
             watcher: KeyWatcher::new(leases.subscription().clone(), WATCH_POLL_INTERVAL),
             leases,
@@ -88,7 +90,7 @@ impl LeaseChanges {
 
         let stream = try_unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
-            Ok::<_, LeaseError>(Some((next, changes)))
+            Ok::<_, OnceError>(Some((next, changes)))
         });
         stream.boxed()
     }
@@ -121,7 +123,7 @@ pub(super) async fn next_holder(
     leases: &Leases,
     name: &str,
     last_token: Option<Version>,
-) -> Result<Option<Holder>, LeaseError> {
+) -> Result<Option<Holder>, OnceError> {
     let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_POLL_INTERVAL);
     loop {
         // Read linearizably, because `last_token` may come from a node that is ahead of this one.

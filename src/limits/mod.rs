@@ -17,7 +17,7 @@ pub(crate) struct LimitError {
 /// Limits on the load that other nodes can put on a voter. Observers ignore them.
 ///
 /// Give all voters the same limits, because a node whose request is refused retries with the
-/// others. [`Metrics`](crate::Metrics) counts the refusals.
+/// others. [`Metrics`](crate::admin::Metrics) counts the refusals.
 ///
 /// ```
 /// use raft_once::{Limits, Network};

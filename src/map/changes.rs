@@ -10,13 +10,14 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 use serde::de::DeserializeOwned;
 
+use super::decode;
 use super::key::{MapKey, decode_key};
-use super::read_value;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{Response, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
+use crate::error::OnceError;
 use crate::id::Version;
-use crate::once::{Decision, ReadError};
+use crate::once::Decision;
 use crate::subscription::{KeyWatcher, Subscription, impl_stream};
 
 /// A decided slot, as yielded by [`Changes`].
@@ -42,11 +43,11 @@ pub struct Change<K, V> {
 ///
 /// # Errors
 ///
-/// Yields [`ReadError::Decode`] for a slot of other types, and continues. Ends after
-/// [`ReadError::NetworkDown`] or [`ReadError::Denied`].
-pub struct Changes<K, V>(BoxStream<'static, Result<Change<K, V>, ReadError>>);
+/// Yields [`OnceError::Decode`] for a slot of other types, and continues. Ends after
+/// [`OnceError::Refused`], [`OnceError::Denied`] or [`OnceError::NetworkDown`].
+pub struct Changes<K, V>(BoxStream<'static, Result<Change<K, V>, OnceError>>);
 
-impl_stream!(Changes<K, V>: Result<Change<K, V>, ReadError>);
+impl_stream!(Changes<K, V>: Result<Change<K, V>, OnceError>);
 
 struct ChangePages {
     subscription: Arc<Subscription>,
@@ -71,7 +72,7 @@ where
 
         let changes = try_unfold(pages, |mut pages| async move {
             let next = pages.next().await?;
-            Ok::<_, ReadError>(Some((next, pages)))
+            Ok::<_, OnceError>(Some((next, pages)))
         });
 
         // Decode outside the `try_unfold`, so that its future holds no `K` or `V` and a decode
@@ -84,10 +85,10 @@ where
 fn decode_change<K: MapKey, V: DeserializeOwned>(
     (slot, record): &Decided,
     winner_name: Option<String>,
-) -> Result<Change<K, V>, ReadError> {
+) -> Result<Change<K, V>, OnceError> {
     Ok(Change {
-        key: decode_key(slot).map_err(ReadError::Decode)?,
-        value: read_value(record)?,
+        key: decode_key(slot)?,
+        value: decode(record)?,
         version: record.version,
         decision: Decision::new(record, winner_name),
     })

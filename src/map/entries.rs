@@ -6,18 +6,18 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, unfold};
 use serde::de::DeserializeOwned;
 
+use super::decode;
 use super::key::{MapKey, decode_key};
-use super::read_value;
 use crate::engine::client::SlotsResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
-use crate::once::ReadError;
+use crate::error::OnceError;
 use crate::subscription::{Subscription, impl_stream};
 
 /// A stream of decided slots in key order. Returned by [`OnceMap::iter`](crate::OnceMap::iter).
-pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), ReadError>>);
+pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), OnceError>>);
 
-impl_stream!(Entries<K, V>: Result<(K, V), ReadError>);
+impl_stream!(Entries<K, V>: Result<(K, V), OnceError>);
 
 struct EntryPages {
     subscription: Arc<Subscription>,
@@ -47,13 +47,13 @@ where
 
 fn decode_entry<K: MapKey, V: DeserializeOwned>(
     (slot, record): &Decided,
-) -> Result<(K, V), ReadError> {
-    let key = decode_key(slot).map_err(ReadError::Decode)?;
-    Ok((key, read_value(record)?))
+) -> Result<(K, V), OnceError> {
+    let key = decode_key(slot)?;
+    Ok((key, decode(record)?))
 }
 
 impl EntryPages {
-    async fn next(&mut self) -> Option<Result<Decided, ReadError>> {
+    async fn next(&mut self) -> Option<Result<Decided, OnceError>> {
         loop {
             if let Some(slot) = self.page.pop_front() {
                 return Some(Ok(slot));

@@ -15,21 +15,20 @@ use crate::codec::DecodeError;
 use crate::engine::client::{Call, CountResponse};
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey};
+use crate::error::OnceError;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::node::drain::Activity;
-use crate::once::ProposalError;
 use crate::once::{
-    BoxError, Claim, ClaimError, Error, ExclusiveError, InitError, OnceConfig, OnceError, Pending,
-    READER, ReadError, Reserve, ReserveError, SlotMap, SlotWriter, WRITER, When, exclusive, init,
-    reserve,
+    Claim, Error, InitError, OnceConfig, Pending, READER, Reserve, SlotMap, SlotWriter, WRITER,
+    When, exclusive, init, reserve,
 };
 use crate::subscription::Subscription;
 
 use super::changes::Changes;
 use super::entries::Entries;
 use super::key::{MapKey, encode_key, encode_range};
-use super::{OnceMapReader, decode, read_value};
+use super::{OnceMapReader, decode};
 
 /// A map of write-once slots that is shared by all nodes of a cluster.
 ///
@@ -131,21 +130,6 @@ where
     ) -> Self {
         Self::open(network, store_id.into(), config, None)
     }
-
-    /// Opens a map for reading and writing. Alias for [`writer`](Self::writer).
-    pub fn new(network: &Network, store_id: impl Into<StoreId>) -> Self {
-        Self::writer(network, store_id)
-    }
-
-    /// Opens a map with the given configuration. Alias for
-    /// [`writer_with_config`](Self::writer_with_config).
-    pub fn new_with_config(
-        network: &Network,
-        store_id: impl Into<StoreId>,
-        config: OnceConfig,
-    ) -> Self {
-        Self::writer_with_config(network, store_id, config)
-    }
 }
 
 /// Opening a map whose entries expire.
@@ -194,7 +178,7 @@ where
     ///   that loses does not change the deadline.
     /// - **A read of one key** may return an entry after its deadline only while this node's clock
     ///   has not reached it. From then on it queries the leader, and fails with
-    ///   [`ReadError::Offline`](crate::ReadError::Offline) without a quorum.
+    ///   [`OnceError::Offline`] without a quorum.
     /// - **Any read can need a quorum.** A voter serves a read only if it has applied the newest
     ///   write to the map that this node has seen, because it could otherwise return an entry that
     ///   has expired. In an outage, one missed write can therefore make every key fail or wait.
@@ -312,22 +296,19 @@ where
     /// Returns the value of a slot. `Some` is final, whereas `None` may be stale; use
     /// [`get_linearizable`](Self::get_linearizable) to rule that out.
     ///
+    /// The key may be borrowed, such as a `&str` for `String` keys.
+    ///
     /// # Errors
     ///
-    /// Returns [`ReadError::Offline`] if no voter responds within the write timeout,
-    /// [`ReadError::Decode`] if the value is not a `V`, [`ReadError::Key`] if the key is too long,
-    /// and [`ReadError::NetworkDown`] after shutdown.
-    pub async fn get(&self, key: &K) -> Result<Option<V>, ReadError> {
-        let record = self.read_record(key, self.shared.map.monotonic()).await?;
-        record.as_deref().map(read_value).transpose()
-    }
-
-    /// Works like [`get`](Self::get) with a borrowed key, such as a `&str` for `String` keys.
-    pub async fn get_by<Q>(&self, key: &Q) -> Result<Option<V>, ReadError>
+    /// Returns [`OnceError::Offline`] if no voter responds within the write timeout,
+    /// [`OnceError::Decode`] if the value is not a `V`, and [`OnceError::Encoding`] if the key is
+    /// too long. See [`OnceError`] for the failures that all calls share.
+    pub async fn get<Q>(&self, key: &Q) -> Result<Option<V>, OnceError>
     where
         Q: ToOwned<Owned = K> + ?Sized,
     {
-        self.get(&key.to_owned()).await
+        let record = self.read_record(key, self.shared.map.monotonic()).await?;
+        Ok(record.as_deref().map(decode).transpose()?)
     }
 
     /// Performs a linearizable read of a slot. `None` means that no claim was acknowledged on any
@@ -336,23 +317,32 @@ where
     /// # Errors
     ///
     /// See [`get`](Self::get).
-    pub async fn get_linearizable(&self, key: &K) -> Result<Option<V>, ReadError> {
+    pub async fn get_linearizable<Q>(&self, key: &Q) -> Result<Option<V>, OnceError>
+    where
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
         let record = self.read_record(key, AsOf::Now).await?;
-        record.as_deref().map(read_value).transpose()
+        Ok(record.as_deref().map(decode).transpose()?)
     }
 
     /// Returns `true` if the slot is decided, even with a value that this node cannot decode.
     ///
     /// # Errors
     ///
-    /// Fails like [`get`](Self::get), but never with [`ReadError::Decode`].
-    pub async fn contains_key(&self, key: &K) -> Result<bool, ReadError> {
+    /// Fails like [`get`](Self::get), but never with [`OnceError::Decode`].
+    pub async fn contains_key<Q>(&self, key: &Q) -> Result<bool, OnceError>
+    where
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
         let record = self.read_record(key, self.shared.map.monotonic()).await?;
         Ok(record.is_some())
     }
 
-    async fn read_record(&self, key: &K, as_of: AsOf) -> Result<Option<Arc<Record>>, ReadError> {
-        let slot = encode_key(key).map_err(ReadError::Key)?;
+    async fn read_record<Q>(&self, key: &Q, as_of: AsOf) -> Result<Option<Arc<Record>>, OnceError>
+    where
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
+        let slot = encode_key(&key.to_owned())?;
         Ok(self.shared.map.read(slot, as_of).await?)
     }
 
@@ -360,8 +350,8 @@ where
     ///
     /// # Errors
     ///
-    /// [`ReadError::Offline`], [`ReadError::NetworkDown`].
-    pub async fn len(&self) -> Result<u64, ReadError> {
+    /// Fails if no voter responds within the write timeout: see [`OnceError`].
+    pub async fn len(&self) -> Result<u64, OnceError> {
         let query = StateQuery::Count(self.group_id());
         let CountResponse(count) = self.subscription().read_monotonic(query).await?;
         self.shared.map.check_kind_if_unused();
@@ -373,7 +363,7 @@ where
     /// # Errors
     ///
     /// See [`len`](Self::len).
-    pub async fn is_empty(&self) -> Result<bool, ReadError> {
+    pub async fn is_empty(&self) -> Result<bool, OnceError> {
         Ok(self.len().await? == 0)
     }
 
@@ -382,21 +372,21 @@ where
     ///
     /// # Errors
     ///
-    /// [`ReadError::Decode`], [`ReadError::Key`], [`ReadError::NetworkDown`]. Never
-    /// [`ReadError::Offline`].
-    pub async fn wait(&self, key: &K) -> Result<V, ReadError> {
-        let slot = encode_key(key).map_err(ReadError::Key)?;
+    /// Fails like [`Once::wait`](crate::Once::wait), and with [`OnceError::Encoding`] if the key is
+    /// too long.
+    pub async fn wait<Q>(&self, key: &Q) -> Result<V, OnceError>
+    where
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
+        let slot = encode_key(&key.to_owned())?;
         let subscription = self.shared.map.subscribe(slot);
 
         let record = match &self.shared.map.expiring {
             Some(expiring) => expiring.wait(&subscription).await?,
-            None => {
-                let decided = subscription.view().wait_for_record();
-                subscription.unless_down(decided).await?.clone()
-            }
+            None => subscription.wait_for_record().await?.clone(),
         };
 
-        self.observe_and_decode(&record).map_err(ReadError::Decode)
+        Ok(self.observe_and_decode(&record)?)
     }
 
     /// Decodes a record from a slot's own subscription, and advances the map's version so that
@@ -411,9 +401,9 @@ where
     ///
     /// # Errors
     ///
-    /// The stream yields [`ReadError::Decode`] for a slot of other types, and continues. It ends
-    /// with [`ReadError::Offline`] if no quorum responds within the write timeout, and with
-    /// [`ReadError::NetworkDown`] after shutdown.
+    /// The stream yields [`OnceError::Decode`] for a slot of other types, and continues. It ends
+    /// after any other error, such as [`OnceError::Offline`] if no quorum responds within the write
+    /// timeout.
     pub fn iter(&self) -> Entries<K, V> {
         self.range(..)
     }
@@ -461,35 +451,18 @@ where
     V: Serialize + DeserializeOwned + Send + 'static,
 {
     /// Proposes a value for a slot and reports whether it won, like
-    /// [`Once::claim`](crate::Once::claim). A [`Pending`] is bound to its key. A claim needs a
-    /// quorum even if the slot is decided, so call [`get`](Self::get) first if a replica must find
-    /// its slots again during an outage.
+    /// [`Once::claim`](crate::Once::claim). A claim needs a quorum even if the slot is decided, so
+    /// call [`get`](Self::get) first if a replica must find its slots again during an outage.
     ///
     /// The version is a fencing token: within one map, later decisions have greater versions.
-    pub async fn claim(
-        &self,
-        key: K,
-        value: impl Into<Pending<V>>,
-    ) -> Result<Claim<V>, ClaimError<V>> {
-        let mut pending = value.into();
-        let outcome = match encode_key(&key) {
-            Ok(slot) => {
-                self.slot_writer(self.subscription(), slot)
-                    .claim(&mut pending)
-                    .await
-            }
-            Err(error) => Err(ProposalError::Encoding(error)),
-        };
-
-        match outcome {
-            Ok(outcome) => outcome
-                .into_claim(decode, || pending.into_value())
-                .map_err(ClaimError::Decode),
-            Err(error) => Err(error.into_claim_error(pending)),
-        }
+    pub async fn claim(&self, key: K, value: V) -> Result<Claim<V>, OnceError> {
+        let writer = self.slot_writer(self.subscription(), encode_key(&key)?);
+        let bound = writer.bind_new(&value)?;
+        let outcome = writer.claim_or_continue(bound).await?;
+        Ok(outcome.into_claim(decode, || value)?)
     }
 
-    /// Works like [`claim`](Self::claim), but can be canceled and repeated: see
+    /// Works like [`claim`](Self::claim), but the caller keeps the proposal: see
     /// [`Once::claim_pending`](crate::Once::claim_pending). In an [expiring](Self::expiring) map,
     /// the result stays the same until the entry expires.
     pub async fn claim_pending(
@@ -501,7 +474,8 @@ where
         V: Clone,
     {
         let writer = self.slot_writer(self.subscription(), encode_key(&key)?);
-        let outcome = writer.claim_unless_refused(pending).await?;
+        let bound = writer.bind(pending)?;
+        let outcome = writer.claim(&bound).await?;
         Ok(outcome.into_claim(decode, || pending.value().clone())?)
     }
 
@@ -519,36 +493,27 @@ where
 
     /// Returns the value of a slot, running `init` and proposing the result if the slot is empty:
     /// see [`Once::get_or_init`](crate::Once::get_or_init).
-    ///
-    /// If the key is empty or too long, `init` does not run and the error is
-    /// [`ClaimError::Decode`], because [`ClaimError::Encoding`] needs a value.
-    pub async fn get_or_init<F, Fut>(&self, key: K, init: F) -> Result<V, ClaimError<V>>
+    pub async fn get_or_init<F, Fut>(&self, key: K, init: F) -> Result<V, OnceError>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = V>,
     {
         let init = || async { Ok::<V, Infallible>(init().await) };
-        self.get_or_try_init(key, init)
-            .await
-            .map_err(|error| match error {
-                InitError::Claim(error) => error,
-                InitError::Init(never) => match never {},
-            })
+        Ok(self.get_or_try_init(key, init).await?)
     }
 
     /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
     /// failure the slot stays empty, and another call may try.
-    pub async fn get_or_try_init<E, F, Fut>(&self, key: K, init: F) -> Result<V, InitError<V, E>>
+    pub async fn get_or_try_init<E, F, Fut>(&self, key: K, init: F) -> Result<V, InitError<E>>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        let invalid_key = |error| InitError::Claim(ClaimError::Decode(DecodeError::of_key(&error)));
-        let slot = encode_key(&key).map_err(invalid_key)?;
+        let slot = encode_key(&key).map_err(OnceError::Encoding)?;
         Call::waiting(self.init_slot(slot, init)).await
     }
 
-    async fn init_slot<E, F, Fut>(&self, slot: SlotKey, init: F) -> Result<V, InitError<V, E>>
+    async fn init_slot<E, F, Fut>(&self, slot: SlotKey, init: F) -> Result<V, InitError<E>>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
@@ -556,8 +521,8 @@ where
         // A decided slot needs neither the lock nor a quorum.
         let map = &self.shared.map;
         let stored = map.read(slot.clone(), map.monotonic()).await;
-        if let Some(record) = stored.map_err(|error| InitError::from_read_error(error.into()))? {
-            return read_value(&record).map_err(InitError::from_read_error);
+        if let Some(record) = stored.map_err(OnceError::from)? {
+            return Ok(decode(&record).map_err(OnceError::Decode)?);
         }
 
         let subscription = map.subscribe(slot.clone());
@@ -565,7 +530,7 @@ where
 
         // The winner also returns the decoded value, because serde may skip fields.
         let value = self.observe_and_decode(&record);
-        value.map_err(|error| InitError::Claim(ClaimError::Decode(error)))
+        Ok(value.map_err(OnceError::Decode)?)
     }
 
     /// Returns the value of a slot, running `init` if the slot is empty and no other caller in the
@@ -574,17 +539,13 @@ where
     ///
     /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
     /// [expiring](Self::expiring) map, both can need a quorum.
-    pub async fn get_or_init_exclusive<F, Fut>(
-        &self,
-        key: K,
-        init: F,
-    ) -> Result<V, ExclusiveError<V>>
+    pub async fn get_or_init_exclusive<F, Fut>(&self, key: K, init: F) -> Result<V, OnceError>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = V>,
     {
         let init = || async { Ok::<V, Infallible>(init().await) };
-        self.get_or_try_init_exclusive(key, init).await
+        Ok(self.get_or_try_init_exclusive(key, init).await?)
     }
 
     /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that
@@ -593,16 +554,15 @@ where
         &self,
         key: K,
         init: F,
-    ) -> Result<V, ExclusiveError<V>>
+    ) -> Result<V, InitError<E>>
     where
-        E: Into<BoxError>,
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        let slot = encode_key(&key).map_err(ExclusiveError::Key)?;
+        let slot = encode_key(&key).map_err(OnceError::Encoding)?;
         let writer = self.slot_writer(self.subscription(), slot);
         let record = exclusive::get_or_init(writer, init).await?;
-        decode(&record).map_err(ExclusiveError::Decode)
+        Ok(decode(&record).map_err(OnceError::Decode)?)
     }
 
     /// Returns the value of a slot, or a [`Reservation`](crate::Reservation) with which this caller
@@ -611,14 +571,14 @@ where
     ///
     /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
     /// [expiring](Self::expiring) map, both can need a quorum.
-    pub async fn reserve(&self, key: K) -> Result<Reserve<V>, ReserveError> {
-        let slot = encode_key(&key).map_err(ReserveError::Key)?;
+    pub async fn reserve(&self, key: K) -> Result<Reserve<V>, OnceError> {
+        let slot = encode_key(&key)?;
         let writer = self.slot_writer(self.subscription(), slot);
         Reserve::decode(reserve::reserve(writer, Activity::Reservation).await?)
     }
 
     /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the key,
-    /// and [`ReserveError::Offline`] if no quorum responds within the write timeout.
+    /// and [`OnceError::Offline`] if no quorum responds within the write timeout.
     ///
     /// ```
     /// use std::time::Duration;
@@ -640,8 +600,8 @@ where
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn try_reserve(&self, key: K) -> Result<Option<Reserve<V>>, ReserveError> {
-        let slot = encode_key(&key).map_err(ReserveError::Key)?;
+    pub async fn try_reserve(&self, key: K) -> Result<Option<Reserve<V>>, OnceError> {
+        let slot = encode_key(&key)?;
         let reserved = reserve::try_reserve(self.slot_writer(self.subscription(), slot)).await?;
         reserved.map(Reserve::decode).transpose()
     }

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::{DecodeError, decode_value};
 use crate::engine::state_machine::Record;
-use crate::once::{READER, ReadError, WRITER};
+use crate::once::{READER, WRITER};
 
 pub use changes::{Change, Changes};
 pub use entries::Entries;
@@ -31,8 +31,4 @@ pub type OnceMapReader<K, V> = OnceMap<K, V, READER>;
 
 fn decode<V: DeserializeOwned>(record: &Record) -> Result<V, DecodeError> {
     decode_value(&record.proposal.value)
-}
-
-fn read_value<V: DeserializeOwned>(record: &Record) -> Result<V, ReadError> {
-    decode(record).map_err(ReadError::Decode)
 }

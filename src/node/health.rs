@@ -33,7 +33,7 @@ const TRANSIT_TIMEOUT: Duration = Duration::from_secs(3);
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(100);
 
 /// A voter's replication lag and latencies. See
-/// [`VoterStatus::health`](crate::VoterStatus::health).
+/// [`VoterStatus::health`](crate::admin::VoterStatus::health).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct VoterHealth {

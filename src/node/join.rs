@@ -17,7 +17,9 @@ pub(super) async fn from_env(ticket: &Ticket) -> Result<Network, NetworkError> {
     builder.start().await
 }
 
-/// Implements [`Network::join_briefly`]. The command `once` has its own setting for the relay.
+/// Joins as an observer that is tuned for the command `once`, hundreds of which may start
+/// concurrently: it waits longer for a busy voter before redialing. `total_timeout` is how long the
+/// process will try, and a quarter of it becomes the write timeout.
 pub async fn briefly(
     ticket: &Ticket,
     total_timeout: Duration,

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Network;
+use super::{AdminError, Network};
 use crate::engine::client::{FromResponse, MembersResponse};
-use crate::engine::node_state::{RequestError, impl_from_request_error};
-use crate::engine::peer::bootstrap::wait_reason::{has_quorum_lost_data, quorum_loss_message};
-use crate::engine::peer::{Denied, VoterListError};
+use crate::engine::node_state::RequestError;
+use crate::engine::peer::bootstrap::wait_reason::has_quorum_lost_data;
 use crate::engine::protocol::{MemberStatus, MembersRequest, RequestBody};
 use crate::engine::raft::MembersRefused;
 use crate::executor::sleep;
@@ -22,48 +21,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many consecutive polls must indicate quorum loss before it is reported.
 const QUORUM_LOSS_POLLS: u32 = 10;
 
-/// Error returned when listing or changing the members.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum MembersError {
-    /// The voter list is invalid.
-    #[error(transparent)]
-    VoterList(#[from] VoterListError),
-    /// The leader rejected the change. The voters are unchanged.
-    #[error(transparent)]
-    Refused(#[from] MembersRefused),
-    /// No leader responded within the write timeout. A change may still take effect, so retry it.
-    #[error(
-        "no quorum is reachable; find the cause with `once status` or \
-         Network::status, then try again"
-    )]
-    Offline,
-    /// This node's ticket does not permit the operation. Nothing was changed.
-    #[error(transparent)]
-    Denied(#[from] Denied),
-    /// The node was shut down.
-    #[error("this node was shut down or has failed; check its status, then start a new one")]
-    NetworkDown,
-    /// Quorum loss: most voters are running with an empty disk, so no leader can be elected to
-    /// change the membership.
-    #[error("{}", quorum_loss_message())]
-    MostLost,
-}
-
-debug_is_display!(MembersError);
-
-impl_from_request_error!(MembersError);
-
 /// Requests a change until it completes or is rejected permanently, or quorum loss makes it
 /// impossible.
 pub(super) async fn change(
     network: &Network,
     request: MembersRequest,
-) -> Result<Vec<MemberStatus>, MembersError> {
+) -> Result<Vec<MemberStatus>, AdminError> {
     tokio::select! {
         biased;
         result = request_with_retry(network, request) => result,
-        () = wait_for_quorum_loss(network) => Err(MembersError::MostLost),
+        () = wait_for_quorum_loss(network) => Err(AdminError::MostLost),
     }
 }
 
@@ -86,13 +53,13 @@ async fn wait_for_quorum_loss(network: &Network) {
 async fn request_with_retry(
     network: &Network,
     request: MembersRequest,
-) -> Result<Vec<MemberStatus>, MembersError> {
+) -> Result<Vec<MemberStatus>, AdminError> {
     let mut last_progress_at = Instant::now();
     let mut has_begun = false;
 
     loop {
         let result = self::send_request(network, request.clone()).await;
-        let Err(MembersError::Refused(refusal)) = &result else {
+        let Err(AdminError::Members(refusal)) = &result else {
             return result;
         };
 
@@ -105,7 +72,7 @@ async fn request_with_retry(
             // The change that keeps the leader busy may be this one, so report an unknown outcome
             // instead of a refusal.
             MembersRefused::Busy if has_begun && last_progress_at.elapsed() >= STARTUP_TIMEOUT => {
-                return Err(MembersError::Offline);
+                return Err(AdminError::NO_RESPONSE);
             }
             MembersRefused::Busy
             | MembersRefused::NoAnswer { .. }
@@ -123,7 +90,7 @@ async fn request_with_retry(
 pub(super) async fn send_request(
     network: &Network,
     request: MembersRequest,
-) -> Result<Vec<MemberStatus>, MembersError> {
+) -> Result<Vec<MemberStatus>, AdminError> {
     let deadline = Instant::now() + network.write_timeout();
     let call = network
         .client()

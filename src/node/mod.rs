@@ -8,6 +8,7 @@
 //! Start reading at [`start::Node::start`]. `engine::node_state` says why a call waits or fails.
 
 mod addresses;
+mod admin_error;
 mod builder;
 pub(crate) mod drain;
 mod error;
@@ -61,15 +62,15 @@ use crate::id::{NodeId, ProposalId};
 use crate::limits::JobRules;
 use crate::sync::lock;
 
+pub use admin_error::AdminError;
 pub use builder::NetworkBuilder;
 pub use error::NetworkError;
 pub use health::VoterHealth;
-pub use members::MembersError;
 pub use readiness::ReadinessError;
 pub use state::NodeState;
 pub use status::{CellStatus, NetworkStatus, Role, VoterStatus};
-pub use tickets::{TicketRefused, TicketStatus, TicketsError};
-pub use upgrade::{UpgradeError, UpgradeStatus};
+pub use tickets::{TicketRefused, TicketStatus};
+pub use upgrade::UpgradeStatus;
 
 pub use crate::engine::protocol::{MemberRole, MemberStatus};
 pub use crate::engine::raft::MembersRefused;
@@ -127,9 +128,11 @@ use start::Node;
 /// | Request | If the wait is long | If 100,000 are waiting |
 /// |---|---|---|
 /// | Heartbeats | keeps waiting | is retried |
-/// | Work that has begun: an initializer's or reservation's value, a release, an outcome, and up to eight concurrent calls inside an initializer or an action | keeps waiting | `Offline`; the library's own requests are retried |
-/// | Calls of one request, such as `claim`, `get`, `try_acquire` and `try_reserve` | `Offline` after the write timeout | `Offline` |
-/// | Calls that wait anyway, and any further calls inside an initializer or an action | keeps waiting while the cluster responds | `get_or_init` returns `ClaimError::Unreached`; `get_or_init_exclusive`, `reserve` and `acquire` return `Full`; `run` and `ensure` return `TaskError::Busy` |
+/// | Work that has begun: an initializer's or reservation's value, a release, an outcome, and up to eight concurrent calls inside an initializer or an action | keeps waiting | `Overloaded`; the library's own requests are retried |
+/// | Calls of one request, such as `claim`, `get`, `try_acquire` and `try_reserve` | `Overloaded` after the write timeout | `Overloaded` |
+/// | Calls that wait anyway, and any further calls inside an initializer or an action | keeps waiting while the cluster responds | `QueueFull`; a task's `run` and `ensure` return `Busy` |
+///
+/// `write` and the calls of tasks and jobs report `Overloaded` as their `Offline`.
 ///
 /// Heartbeats are load too: each running task sends one every 3 s, and each
 /// [`Leases`](crate::lease::Leases) handle with a held lease one every 5 s, so share a handle among
@@ -162,10 +165,16 @@ impl Network {
     ///
     /// Fails if the name is empty or too long, or no loopback port can be bound.
     ///
+    /// Also fails if `RAFT_ONCE_VOTERS`, `RAFT_ONCE_TICKET` or `RAFT_ONCE_TICKET_FILE` names a
+    /// cluster, because each replica of a service would then decide alone. Call
+    /// [`from_env`](Self::from_env) to join that cluster.
+    ///
     /// # Cancel safety
     ///
     /// Dropping the future stops the node.
     pub async fn new(name: impl Into<String>) -> Result<Self, NetworkError> {
+        builder::environment::require_no_cluster()?;
+
         Self::builder(name)
             .voters([("solo", "127.0.0.1:0")])
             .name("solo")
@@ -242,23 +251,6 @@ impl Network {
         join::from_env(&ticket).await
     }
 
-    /// Joins as [`join`](Self::join) does, with this [relay](NetworkBuilder::relay). Cancel safe.
-    pub async fn join_with_relay(ticket: &Ticket, url: &str) -> Result<Self, NetworkError> {
-        NetworkBuilder::from_ticket(ticket).relay(url).start().await
-    }
-
-    /// Joins as an observer that is tuned for short-lived processes, hundreds of which may start
-    /// concurrently: it waits longer for a busy voter before redialing. `timeout` is how long the
-    /// process will try in total. The write timeout is a quarter of it, clamped to between 0.5 and
-    /// 5 seconds.
-    ///
-    /// # Errors
-    ///
-    /// Errors and cancel safety are as for [`join`](Self::join).
-    pub async fn join_briefly(ticket: &Ticket, timeout: Duration) -> Result<Self, NetworkError> {
-        join::briefly(ticket, timeout, NetworkBuilder::relay_from_env()?).await
-    }
-
     /// Waits until a voter is connected or most voters reject this node permanently. Returns the
     /// reason in the latter case.
     #[doc(hidden)]
@@ -279,9 +271,8 @@ impl Network {
         self.node.diagnose()
     }
 
-    /// Returns the name of the cluster, which all its nodes share. This is not the node's own
-    /// [name](NetworkBuilder::name).
-    pub fn name(&self) -> &str {
+    /// Returns the name of the cluster, which all its nodes share.
+    pub fn cluster_name(&self) -> &str {
         &self.node.network
     }
 
@@ -323,13 +314,13 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// [`Denied`](TicketsError::Denied) without [`TicketScope::admin`],
-    /// [`Offline`](TicketsError::Offline), [`NetworkDown`](TicketsError::NetworkDown).
+    /// [`Denied`](AdminError::Denied) without [`TicketScope::admin`],
+    /// [`Offline`](AdminError::Offline), [`NetworkDown`](AdminError::NetworkDown).
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe because it only reads.
-    pub async fn tickets(&self) -> Result<Vec<TicketStatus>, TicketsError> {
+    pub async fn tickets(&self) -> Result<Vec<TicketStatus>, AdminError> {
         tickets::list(self).await
     }
 
@@ -343,7 +334,7 @@ impl Network {
     /// # Cancel safety
     ///
     /// The tickets may still be revoked if the future is dropped.
-    pub async fn revoke_ticket(&self, name: &str) -> Result<(), TicketsError> {
+    pub async fn revoke_ticket(&self, name: &str) -> Result<(), AdminError> {
         tickets::revoke(self, name).await
     }
 
@@ -489,12 +480,12 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// [`Offline`](MembersError::Offline) and [`NetworkDown`](MembersError::NetworkDown).
+    /// [`Offline`](AdminError::Offline) and [`NetworkDown`](AdminError::NetworkDown).
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe because it only reads.
-    pub async fn members(&self) -> Result<Vec<MemberStatus>, MembersError> {
+    pub async fn members(&self) -> Result<Vec<MemberStatus>, AdminError> {
         members::send_request(self, MembersRequest::List).await
     }
 
@@ -524,7 +515,7 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// [`Refused`](MembersError::Refused) says what to do first. After any other error, repeat the
+    /// [`Members`](AdminError::Members) says what to do first. After any other error, repeat the
     /// call, which resumes the change.
     ///
     /// # Cancel safety
@@ -533,7 +524,7 @@ impl Network {
     pub async fn set_voters<N, A>(
         &self,
         voters: impl IntoIterator<Item = (N, A)>,
-    ) -> Result<Vec<MemberStatus>, MembersError>
+    ) -> Result<Vec<MemberStatus>, AdminError>
     where
         N: Into<String>,
         A: Into<String>,
@@ -556,7 +547,7 @@ impl Network {
     /// # Errors and cancel safety
     ///
     /// See [`set_voters`](Self::set_voters).
-    pub async fn replace_voter(&self, name: &str) -> Result<Vec<MemberStatus>, MembersError> {
+    pub async fn replace_voter(&self, name: &str) -> Result<Vec<MemberStatus>, AdminError> {
         members::change(self, MembersRequest::Replace(name.into())).await
     }
 
@@ -564,8 +555,8 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// [`Offline`](UpgradeError::Offline) and [`NetworkDown`](UpgradeError::NetworkDown).
-    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, UpgradeError> {
+    /// [`Offline`](AdminError::Offline) and [`NetworkDown`](AdminError::NetworkDown).
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, AdminError> {
         upgrade::status(self).await
     }
 
@@ -578,13 +569,14 @@ impl Network {
     ///
     /// # Errors
     ///
-    /// [`Missing`](UpgradeError::Missing) and [`Outdated`](UpgradeError::Outdated) name the voters
-    /// to start or upgrade first. After [`Offline`](UpgradeError::Offline), retry.
+    /// [`Missing`](AdminError::Missing) and [`Outdated`](AdminError::Outdated) name the voters
+    /// to start or upgrade first. After [`Offline`](AdminError::Offline), retry, and do not roll
+    /// back before you have a result.
     ///
     /// # Cancel safety
     ///
     /// The upgrade may still be finalized if the future is dropped.
-    pub async fn finalize_upgrade(&self) -> Result<UpgradeStatus, UpgradeError> {
+    pub async fn finalize_upgrade(&self) -> Result<UpgradeStatus, AdminError> {
         upgrade::finalize(self).await
     }
 
@@ -808,6 +800,7 @@ impl Network {
     /// `refused` is set, this node closes and rejects all connections with the voter. Returns
     /// whether a voter with this name exists.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn refuse_voter(&self, voter: &str, refused: bool) -> bool {
         self.node.refuse_voter(voter, refused)
     }

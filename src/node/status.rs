@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::health::VoterHealth;
 use super::start::Node;
-use super::{MembersError, Network};
+use super::{AdminError, Network};
 use crate::engine::client::{FromResponse, ReadIndexResponse};
 use crate::engine::node_state::RequestError;
 use crate::engine::peer::Presence;
@@ -122,13 +122,13 @@ impl NetworkStatus {
     ///
     /// # Errors
     ///
-    /// [`Offline`](MembersError::Offline) if no leader responds; the voters are tested nonetheless,
-    /// so [`Network::status`] may show the cause. Also [`NetworkDown`](MembersError::NetworkDown).
+    /// [`Offline`](AdminError::Offline) if no leader responds; the voters are tested nonetheless,
+    /// so [`Network::status`] may show the cause. Also [`NetworkDown`](AdminError::NetworkDown).
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe because it changes no data.
-    pub async fn probe(network: &Network) -> Result<Self, MembersError> {
+    pub async fn probe(network: &Network) -> Result<Self, AdminError> {
         let probe = async {
             // Request the leader's commit index, which each voter must reach.
             let deadline = Instant::now() + network.write_timeout();
@@ -165,7 +165,7 @@ impl NetworkStatus {
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Network")
-            .field("name", &self.name())
+            .field("cluster_name", &self.cluster_name())
             .field("node_id", &self.node_id())
             .field("local_addr", &self.local_addr())
             .finish_non_exhaustive()

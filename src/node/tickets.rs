@@ -6,41 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
-use super::Network;
+use super::{AdminError, Network};
 use crate::engine::client::{CommitResponse, FromResponse, SlotsResponse};
-use crate::engine::node_state::{RequestError, impl_from_request_error};
-use crate::engine::peer::{
-    Denied, Links, Refusal, ScopeError, Ticket, TicketScope, check_presented_ticket,
-};
+use crate::engine::node_state::RequestError;
+use crate::engine::peer::{Links, Refusal, Ticket, TicketScope, check_presented_ticket};
 use crate::engine::protocol::{AsOf, RequestBody, Response, StateQuery};
 use crate::engine::server::tickets;
 use crate::engine::state_machine::{Op, Proposal, Range};
-
-/// Error returned when listing or revoking tickets.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TicketsError {
-    /// The ticket name is invalid.
-    #[error(transparent)]
-    Name(#[from] ScopeError),
-    /// No quorum responded within the write timeout. A revocation may still take effect, so retry
-    /// it.
-    #[error(
-        "no quorum is reachable; find the cause with `once status` or \
-         Network::status, then try again"
-    )]
-    Offline,
-    /// This node's ticket does not permit the operation. Nothing was changed.
-    #[error(transparent)]
-    Denied(#[from] Denied),
-    /// The node was shut down.
-    #[error("this node was shut down or has failed; check its status, then start a new one")]
-    NetworkDown,
-}
-
-debug_is_display!(TicketsError);
-
-impl_from_request_error!(TicketsError);
 
 /// A ticket that was used or revoked. See [`Network::tickets`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +57,7 @@ pub(super) fn check(links: &Links, ticket: &Ticket) -> Result<(), TicketRefused>
     })
 }
 
-pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, TicketsError> {
+pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, AdminError> {
     let mut by_name = BTreeMap::new();
     let mut range = Some(Range::default());
     while let Some(unread) = range.take() {
@@ -124,7 +96,7 @@ pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, Tickets
     Ok(by_name.into_values().collect())
 }
 
-pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsError> {
+pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), AdminError> {
     TicketScope::run().name(name).check()?;
 
     let value = Vec::new();
@@ -147,7 +119,7 @@ pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), TicketsE
 async fn request<R: FromResponse>(
     network: &Network,
     request: RequestBody,
-) -> Result<R, TicketsError> {
+) -> Result<R, AdminError> {
     let deadline = Instant::now() + network.write_timeout();
     unless_shutdown(network, network.client().request(request, deadline)).await
 }
@@ -155,7 +127,7 @@ async fn request<R: FromResponse>(
 async fn unless_shutdown<R: FromResponse>(
     network: &Network,
     request: impl Future<Output = Result<Response, RequestError>>,
-) -> Result<R, TicketsError> {
+) -> Result<R, AdminError> {
     let result = network.stop_token().run_until_cancelled(request).await;
     let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
     Ok(R::from_response(response)?)

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::Network;
+use super::{AdminError, Network};
 use crate::engine::client::FromResponse;
-use crate::engine::node_state::{RequestError, impl_from_request_error};
-use crate::engine::peer::Denied;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{Levels, MembersRequest, RequestBody};
 use crate::engine::state_machine::level::LEVEL;
 
@@ -52,44 +51,11 @@ impl UpgradeStatus {
     }
 }
 
-/// Error returned when querying or finalizing an upgrade.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum UpgradeError {
-    /// These voters are unreachable. If they run an older release, finalizing would stop them
-    /// permanently.
-    #[error(
-        "these voters do not answer: {}. Start them, or replace them: see `once status`",
-        .0.join(", ")
-    )]
-    Missing(Vec<String>),
-    /// These voters run an older release. Nothing was changed.
-    #[error("these voters run an older release: {}. Upgrade them first", .0.join(", "))]
-    Outdated(Vec<String>),
-    /// No leader responded in time. The upgrade may still be finalized, so retry, and do not roll
-    /// back before you have a result.
-    #[error(
-        "no quorum is reachable; try again, and keep the new release on all \
-         voters until you have a result"
-    )]
-    Offline,
-    /// This node's ticket does not permit the operation. Nothing was changed.
-    #[error(transparent)]
-    Denied(#[from] Denied),
-    /// The node was shut down.
-    #[error("this node was shut down or has failed; check its status, then start a new one")]
-    NetworkDown,
-}
-
-debug_is_display!(UpgradeError);
-
-impl_from_request_error!(UpgradeError);
-
-pub(super) async fn status(network: &Network) -> Result<UpgradeStatus, UpgradeError> {
+pub(super) async fn status(network: &Network) -> Result<UpgradeStatus, AdminError> {
     request(network, MembersRequest::Levels).await
 }
 
-pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, UpgradeError> {
+pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, AdminError> {
     let before = require_all_upgraded(status(network).await?)?;
     if !before.can_finalize() {
         return Ok(before);
@@ -105,21 +71,18 @@ pub(super) async fn finalize(network: &Network) -> Result<UpgradeStatus, Upgrade
 }
 
 /// Fails if a voter is unreachable or runs an older release.
-fn require_all_upgraded(status: UpgradeStatus) -> Result<UpgradeStatus, UpgradeError> {
+fn require_all_upgraded(status: UpgradeStatus) -> Result<UpgradeStatus, AdminError> {
     let owned = |names: Vec<&str>| names.into_iter().map(String::from).collect();
     if !status.missing().is_empty() {
-        return Err(UpgradeError::Missing(owned(status.missing())));
+        return Err(AdminError::Missing(owned(status.missing())));
     }
     if !status.outdated().is_empty() {
-        return Err(UpgradeError::Outdated(owned(status.outdated())));
+        return Err(AdminError::Outdated(owned(status.outdated())));
     }
     Ok(status)
 }
 
-async fn request(
-    network: &Network,
-    request: MembersRequest,
-) -> Result<UpgradeStatus, UpgradeError> {
+async fn request(network: &Network, request: MembersRequest) -> Result<UpgradeStatus, AdminError> {
     let deadline = Instant::now() + network.write_timeout();
     let sending = network
         .client()

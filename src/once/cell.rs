@@ -9,6 +9,7 @@ use crate::engine::client::View;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
+use crate::error::OnceError;
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
 
@@ -140,20 +141,13 @@ impl<T> Cell<T> {
     }
 
     /// Waits until this node has the decision, and decodes it.
-    pub(super) async fn wait_for_value(&self) -> Result<&T, &DecodeError> {
-        self.decode_once(self.view().wait_for_record().await)
+    pub(super) async fn wait_for_value(&self) -> Result<&T, OnceError> {
+        let record = self.subscription.wait_for_record().await?;
+        Ok(self.decode_once(record).map_err(Clone::clone)?)
     }
 
     /// Waits until the view has the decision, or everything that was committed before the call.
     pub(super) async fn catch_up(&self) -> Result<(), RequestError> {
         catch_up(&self.subscription, AsOf::Now).await
-    }
-
-    /// Runs `future` to completion, or fails if the node shuts down first.
-    pub(super) async fn unless_shutdown<O>(
-        &self,
-        future: impl Future<Output = O>,
-    ) -> Result<O, RequestError> {
-        self.subscription.unless_down(future).await
     }
 }

@@ -6,7 +6,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::engine::node_state::OfflineCause;
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, WatchKey};
 use crate::id::{ProposalId, Version};
 
@@ -52,16 +51,13 @@ impl<T> Claim<T> {
     }
 }
 
-/// A value to [`claim`](crate::Once::claim) with, and the proposal ID that makes retries
-/// idempotent.
+/// A value for [`claim_pending`](crate::Once::claim_pending), and the proposal ID that makes
+/// retries idempotent.
 ///
 /// Each claim of the same cell with one `Pending` retries **the same proposal**: if that has won,
-/// the result is [`Claim::Won`] with the original version. In contrast, claiming with the result of
-/// [`into_value`](Self::into_value) makes a new proposal, which loses to the old one.
-///
-/// [`claim_pending`](crate::Once::claim_pending) borrows a `Pending`, which therefore survives a
-/// cancellation. `claim(value)` creates one implicitly, and returns it in
-/// [`ClaimError::Offline`](crate::ClaimError::Offline) if the claim times out.
+/// the result is [`Claim::Won`] with the original version, however often it is repeated. In
+/// contrast, claiming with the result of [`into_value`](Self::into_value) makes a new proposal,
+/// which loses to the old one.
 ///
 /// A `Pending` can be used on several cells and slots of maps, in any order. It makes a separate
 /// proposal for each, so it can win more than one, and it recognizes each win when it returns.
@@ -85,18 +81,20 @@ impl<T> Claim<T> {
 pub struct Pending<T> {
     value: T,
     bound: Option<Arc<BoundProposal>>,
-    /// Why the claim that returned this has failed.
-    pub(crate) cause: OfflineCause,
 }
 
 /// A proposal bound to one slot. It keeps the encoded value so that all retries send identical
 /// bytes, even if `Serialize` is not deterministic.
 pub(crate) struct BoundProposal {
-    key: WatchKey,
-    proposal: Proposal,
+    pub(super) key: WatchKey,
+    pub(super) proposal: Proposal,
 }
 
 impl BoundProposal {
+    pub(super) fn new(key: WatchKey, proposal: Proposal) -> Self {
+        Self { key, proposal }
+    }
+
     pub(crate) fn id(&self) -> ProposalId {
         self.proposal.id
     }
@@ -165,10 +163,7 @@ impl<T> Pending<T> {
             proposal.id.random = previous.nonce_on(key);
         }
 
-        let bound = Arc::new(BoundProposal {
-            key: key.clone(),
-            proposal,
-        });
+        let bound = Arc::new(BoundProposal::new(key.clone(), proposal));
         self.bound = Some(bound.clone());
         Ok(bound)
     }
@@ -177,11 +172,7 @@ impl<T> Pending<T> {
 /// Wraps a value that has not been proposed yet.
 impl<T> From<T> for Pending<T> {
     fn from(value: T) -> Self {
-        Self {
-            value,
-            bound: None,
-            cause: OfflineCause::NoResponse,
-        }
+        Self { value, bound: None }
     }
 }
 

@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn default_group_id_matches_reference() {
         let store_id = crate::StoreId::from("cell-0");
-        let group = crate::GroupId::of_once(store_id, OnceConfig::new().type_name_of::<u64>());
+        let group =
+            crate::admin::GroupId::of_once(store_id, OnceConfig::new().type_name_of::<u64>());
         assert_eq!(
             group.to_string(),
             "acab3b27c7fd6bc2548bc4b45163c63059a1ac2981ea52cb8ccf3818555cefab"

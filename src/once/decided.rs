@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::stream::{BoxStream, StreamExt, unfold};
 use tokio::time::Instant;
 
-use super::ReadError;
 use crate::engine::client::{CellsResponse, FromResponse};
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, NamedCell, WatchKey};
+use crate::error::OnceError;
 use crate::id::{GroupId, NodeId, StoreId, Version};
 use crate::node::Network;
 use crate::subscription::{fail_cooperatively, impl_stream};
@@ -37,11 +38,11 @@ pub struct DecidedCell {
 
 /// A stream of a cluster's decided cells.
 ///
-/// After [`ReadError::Offline`], polling again resumes at the same position. Any other error ends
-/// the stream.
-pub struct DecidedCells(BoxStream<'static, Result<DecidedCell, ReadError>>);
+/// After a [retryable](OnceError::is_retryable) error, polling again resumes at the same position.
+/// Any other error ends the stream.
+pub struct DecidedCells(BoxStream<'static, Result<DecidedCell, OnceError>>);
 
-impl_stream!(DecidedCells: Result<DecidedCell, ReadError>);
+impl_stream!(DecidedCells: Result<DecidedCell, OnceError>);
 
 struct CellPages {
     network: Network,
@@ -84,7 +85,7 @@ impl DecidedCells {
             match pages.next_cell().await {
                 Ok(Some(cell)) => Some((Ok(cell), Some(pages))),
                 Ok(None) => None,
-                Err(ReadError::Offline) => Some((Err(ReadError::Offline), Some(pages))),
+                Err(error) if error.is_retryable() => Some((Err(error), Some(pages))),
                 Err(error) => Some((Err(error), None)),
             }
         });
@@ -95,17 +96,17 @@ impl DecidedCells {
 async fn read_linearizable<R: FromResponse>(
     network: &Network,
     query: StateQuery,
-) -> Result<R, ReadError> {
+) -> Result<R, OnceError> {
     let deadline = Instant::now() + network.write_timeout();
     let request = network.client().read(AsOf::Now, query, deadline);
     let Some(response) = network.stop_token().run_until_cancelled(request).await else {
-        return fail_cooperatively(ReadError::NetworkDown).await;
+        return fail_cooperatively(OnceError::NetworkDown).await;
     };
     Ok(R::from_response(response?)?)
 }
 
 impl CellPages {
-    async fn next_cell(&mut self) -> Result<Option<DecidedCell>, ReadError> {
+    async fn next_cell(&mut self) -> Result<Option<DecidedCell>, OnceError> {
         loop {
             if let Some(cell) = self.page.pop_front() {
                 // Cells are ordered by store ID, so the first one without the prefix ends the list.
@@ -136,18 +137,18 @@ impl DecidedCell {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Offline`], [`ReadError::Denied`], [`ReadError::NetworkDown`].
+    /// Fails if no voter that has the value responds within the write timeout: see [`OnceError`].
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe because it only reads.
-    pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, ReadError> {
+    pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, OnceError> {
         let key = WatchKey::for_group(self.group);
         let record = tokio::select! {
             biased;
             state = read_linearizable::<KeyState>(network, StateQuery::Key(key.clone())) => {
                 // Decisions are permanent, so a linearizable read must find the record.
-                state?.record.ok_or(ReadError::Offline)?
+                state?.record.ok_or(RequestError::NO_RESPONSE)?
             }
             record = network.client().find_without_quorum(&key, None) => record,
         };

@@ -7,22 +7,21 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::error::{BoxError, ExclusiveError, ReserveError};
-use super::grant::Uncommitted;
+use super::error::InitError;
 use super::reserve::reserve;
 use super::slot::SlotWriter;
 use crate::engine::client::Call;
 use crate::engine::state_machine::Record;
+use crate::error::OnceError;
 use crate::node::drain::Activity;
 
 /// Returns the slot's decision, running `init` and committing its result if there is none.
 pub(crate) async fn get_or_init<T, E, F, Fut>(
     writer: SlotWriter<'_>,
     init: F,
-) -> Result<Arc<Record>, ExclusiveError<T>>
+) -> Result<Arc<Record>, InitError<E>>
 where
     T: Serialize + DeserializeOwned,
-    E: Into<BoxError>,
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
@@ -30,8 +29,7 @@ where
     let map = writer.map;
     let slot = writer.slot.clone();
 
-    let reserved = reserve(writer, Activity::Closure).await;
-    let grant = match reserved.map_err(from_reserve_error)? {
+    let grant = match reserve(writer, Activity::Closure).await? {
         Break(record) => return Ok(record),
         Continue(grant) => grant,
     };
@@ -42,13 +40,13 @@ where
         biased;
         () = grant.locks.lease.lost() => {
             let error = if network.state_cell().get().has_grace_ended() {
-                ExclusiveError::NetworkDown
+                OnceError::NetworkDown
             } else {
-                ExclusiveError::Interrupted
+                OnceError::Interrupted
             };
-            return grant.slot.cached_decision().ok_or(error);
+            return grant.slot.cached_decision().ok_or(error.into());
         }
-        result = Call::user_code(async { init().await }) => result.map_err(Into::<BoxError>::into),
+        result = Call::user_code(async { init().await }) => result,
     };
 
     let value = match result {
@@ -67,26 +65,11 @@ where
             {
                 decision = decision.or(map.read(slot, map.monotonic()).await.unwrap_or(None));
             }
-            return decision.ok_or(ExclusiveError::Init(cause));
+            return decision.ok_or(InitError::Init(cause));
         }
     };
 
     let proposal = grant.slot.writer().new_proposal(&value);
-    let proposal = proposal.map_err(|error| ExclusiveError::Encoding(value, error))?;
-    grant.commit(proposal).await.map_err(|error| match error {
-        Uncommitted::Refused(reason) => ExclusiveError::Refused(reason),
-        Uncommitted::NetworkDown => ExclusiveError::NetworkDown,
-    })
-}
-
-fn from_reserve_error<T>(error: ReserveError) -> ExclusiveError<T> {
-    match error {
-        ReserveError::Offline => ExclusiveError::Interrupted,
-        ReserveError::Key(cause) => ExclusiveError::Key(cause),
-        ReserveError::Decode(cause) => ExclusiveError::Decode(cause),
-        ReserveError::Denied(denied) => ExclusiveError::Denied(denied),
-        ReserveError::Refused(reason) => ExclusiveError::Refused(reason),
-        ReserveError::Full => ExclusiveError::Full,
-        ReserveError::NetworkDown => ExclusiveError::NetworkDown,
-    }
+    let committed = grant.commit(proposal.map_err(OnceError::Encoding)?).await;
+    Ok(committed.map_err(OnceError::from)?)
 }

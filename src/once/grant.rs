@@ -31,19 +31,13 @@ pub(crate) struct Grant {
     pub(super) slot: OwnedSlot,
 }
 
-/// Why a commit has stopped before the slot was decided.
-pub(super) enum Uncommitted {
-    Refused(String),
-    NetworkDown,
-}
-
 impl Grant {
     /// Starts to commit `proposal`, and returns a future of the slot's decision. The holder's work
     /// has had its effects, so dropping the future does not stop the commit.
     pub(super) fn commit(
         mut self,
         proposal: Proposal,
-    ) -> impl Future<Output = Result<Arc<Record>, Uncommitted>> + Send + use<> {
+    ) -> impl Future<Output = Result<Arc<Record>, RequestError>> + Send + use<> {
         let (tx, rx) = oneshot::channel();
         let subscription = self.slot.subscription.clone();
         let network = subscription.network();
@@ -53,7 +47,7 @@ impl Grant {
         network.spawn_cleanup(self.commit_and_release(proposal, tx).in_current_span());
 
         async move {
-            let committed = rx.await.unwrap_or(Err(Uncommitted::NetworkDown));
+            let committed = rx.await.unwrap_or(Err(RequestError::NetworkDown));
             // The decision may have reached the view although the commit failed.
             committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
         }
@@ -62,7 +56,7 @@ impl Grant {
     async fn commit_and_release(
         self,
         proposal: Proposal,
-        tx: oneshot::Sender<Result<Arc<Record>, Uncommitted>>,
+        tx: oneshot::Sender<Result<Arc<Record>, RequestError>>,
     ) {
         let writer = self.slot.writer();
         let committed = Call::begun(commit(&writer, proposal)).await;
@@ -92,7 +86,7 @@ impl Grant {
 
 /// Proposes until the slot is decided. This continues after the lease has expired, because the value
 /// may still win.
-async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, Uncommitted> {
+async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, RequestError> {
     let subscription = writer.subscription;
     let network = subscription.network();
     let op = Op::Set {
@@ -110,11 +104,10 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
             let cached = subscription.view().record().cloned();
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
-                (None, Err(RequestError::Denied(denied))) => {
-                    return Err(Uncommitted::Refused(denied.to_string()));
+                (None, Ok(None) | Err(RequestError::Offline(_) | RequestError::QueueFull)) => {
+                    network.back_off(&mut backoff).await;
                 }
-                (None, Err(RequestError::NetworkDown)) => return Err(Uncommitted::NetworkDown),
-                (None, Ok(None) | Err(_)) => network.back_off(&mut backoff).await,
+                (None, Err(error)) => return Err(error),
             }
         }
     };
@@ -122,6 +115,6 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
     tokio::select! {
         biased;
         result = retry => result,
-        reason = network.state_cell().wait_for_refusal() => Err(Uncommitted::Refused(reason)),
+        refusal = network.state_cell().wait_for_refusal() => Err(refusal),
     }
 }

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::codec::DecodeError;
 use crate::engine::client::Call;
 use crate::engine::state_machine::Record;
+use crate::error::OnceError;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::node::drain::Activity;
@@ -19,10 +20,7 @@ use super::cell::Cell;
 use super::claim::{Claim, Pending};
 use super::config::OnceConfig;
 use super::decision::Decision;
-use super::error::{
-    BoxError, ClaimError, Error, ExclusiveError, InitError, ReadError, ReserveError,
-};
-use super::once_error::OnceError;
+use super::error::{Error, InitError};
 use super::reservation::Reserve;
 use super::when::When;
 use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
@@ -293,23 +291,20 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     ///
     /// # Errors
     ///
-    /// Returns [`ReadError::Decode`] if the value is not a `T`, [`ReadError::Denied`] if this node's
-    /// ticket does not permit reading the cell, and [`ReadError::NetworkDown`] if the node shuts
-    /// down before it has a value. Never returns [`ReadError::Offline`].
+    /// Returns [`OnceError::Decode`] if the value is not a `T`, and [`OnceError::Denied`] if this
+    /// node's ticket does not permit reading the cell. Returns [`OnceError::Refused`] or
+    /// [`OnceError::NetworkDown`] if the voters reject this node or it shuts down before it has a
+    /// value.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn wait(&self) -> Result<&T, ReadError> {
-        let outcome = self
-            .cell
-            .unless_shutdown(self.cell.wait_for_value())
-            .await?;
-        outcome.map_err(|error| ReadError::Decode(error.clone()))
+    pub async fn wait(&self) -> Result<&T, OnceError> {
+        self.cell.wait_for_value().await
     }
 
     /// Waits like [`wait`](Self::wait), and returns a clone of the value.
-    pub async fn await_value(&self) -> Result<T, ReadError>
+    pub async fn await_value(&self) -> Result<T, OnceError>
     where
         T: Clone,
     {
@@ -324,14 +319,13 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     ///
     /// # Errors
     ///
-    /// Returns [`ReadError::Offline`] if no quorum responds within the write timeout,
-    /// [`ReadError::Decode`] if the value is not a `T`, [`ReadError::Denied`] if this node's ticket
-    /// does not permit reading the cell, and [`ReadError::NetworkDown`] after shutdown.
+    /// Fails like [`wait`](Self::wait), and with [`OnceError::Offline`] or
+    /// [`OnceError::Overloaded`] if no quorum responds within the write timeout.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn read_linearizable(&self) -> Result<Option<T>, ReadError>
+    pub async fn read_linearizable(&self) -> Result<Option<T>, OnceError>
     where
         T: Clone,
     {
@@ -345,8 +339,7 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
         }
 
         let outcome = self.cell.outcome().transpose();
-        let value = outcome.map_err(|error| ReadError::Decode(error.clone()))?;
-        Ok(value.cloned())
+        Ok(outcome.map_err(Clone::clone)?.cloned())
     }
 }
 
@@ -383,8 +376,9 @@ where
     ///
     /// Returns [`Error::Offline`] if no quorum confirms the write within the write timeout; the
     /// write may still win. Returns [`Error::Encoding`] if the value cannot be encoded or is too
-    /// large, and [`Error::Denied`] if this node's ticket does not permit the write. All three
-    /// contain the value. Returns [`Error::NetworkDown`] after shutdown.
+    /// large, [`Error::Denied`] if this node's ticket does not permit the write, and
+    /// [`Error::Refused`] if the voters reject this node. All four contain the value.
+    /// Returns [`Error::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
     ///
@@ -404,9 +398,8 @@ where
     /// Proposes a value and reports whether it won. At most one claim of a cell returns
     /// [`Claim::Won`]; the others return [`Claim::Lost`] with the winning value.
     ///
-    /// A claim that times out may still have won. Retry its [`Pending`] to find out, which returns
-    /// `Won` if it did. Because this method takes a value or a `Pending`, write `"a".to_string()`
-    /// rather than `"a".into()`.
+    /// A claim that times out or is canceled may still have won. Claim the same value again to find
+    /// out: see [below](#repeating-a-claim).
     ///
     /// If the winner crashes, the cell stays decided and [`decision`](Self::decision) names the
     /// winner, but only the side effects of its action can show whether that ran. Move on to
@@ -435,8 +428,7 @@ where
     /// process that claims again after a restart makes a new claim, which loses to its earlier one.
     /// To recognize that case, compare the winner with the replica's own name, which must be unique
     /// and stable across restarts, such as the one that you pass to
-    /// [`NetworkBuilder::name`](crate::NetworkBuilder::name). [`Network::name`] will not do, because
-    /// it names the cluster.
+    /// [`NetworkBuilder::name`](crate::NetworkBuilder::name).
     ///
     /// ```
     /// # use raft_once::{Claim, Network, Once};
@@ -456,34 +448,40 @@ where
     /// # }
     /// ```
     ///
+    /// # Repeating a claim
+    ///
+    /// If a claim ends without a result, the node remembers its proposal. One later claim of this
+    /// cell on the same node continues that proposal if its value encodes to the same bytes, and
+    /// returns `Won` if it has won. A claim that has returned a result is not continued, so a
+    /// second claim of the same value loses to it.
+    ///
+    /// A node remembers its last 100,000 such proposals until it stops. If two callers claim the
+    /// same bytes, either can receive the other's abandoned win, but never both. Only
+    /// [`claim_pending`](Self::claim_pending) guarantees each caller the result of its own
+    /// proposal.
+    ///
     /// # Errors
     ///
-    /// Returns [`ClaimError::Offline`], with a [`Pending`] to retry, if no quorum confirms the
-    /// claim within the write timeout. Returns [`ClaimError::Encoding`] with the value if it cannot
-    /// be encoded, [`ClaimError::Denied`] if this node's ticket does not permit the claim,
-    /// [`ClaimError::Decode`] if the winning value is not a `T`, and [`ClaimError::NetworkDown`]
-    /// after shutdown.
+    /// After [`OnceError::Offline`] and [`OnceError::Overloaded`], the claim may still win, so call
+    /// again. The others are not [retryable](OnceError::is_retryable): `Refused`, `Denied`,
+    /// `Encoding`, `NetworkDown`, and `Decode` if the winning value is not a `T`.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the claim may still win, and no caller then receives `Won`. Under
-    /// a timeout or in `select!`, use [`claim_pending`](Self::claim_pending) instead.
-    pub async fn claim(&self, value: impl Into<Pending<T>>) -> Result<Claim<T>, ClaimError<T>>
+    /// If the future is dropped, the claim may still win, which [repeating](#repeating-a-claim) it
+    /// reveals.
+    pub async fn claim(&self, value: T) -> Result<Claim<T>, OnceError>
     where
         T: Clone,
     {
-        let mut pending = value.into();
-        match self.cell.writer().claim(&mut pending).await {
-            Ok(outcome) => outcome
-                .into_claim(|record| self.decode_winner(record), || pending.into_value())
-                .map_err(ClaimError::Decode),
-            Err(error) => Err(error.into_claim_error(pending)),
-        }
+        let writer = self.cell.writer();
+        let bound = writer.bind_new(&value)?;
+        let outcome = writer.claim_or_continue(bound).await?;
+        Ok(outcome.into_claim(|record| self.decode_winner(record), || value)?)
     }
 
-    /// Works like [`claim`](Self::claim), but borrows the proposal, so that the call can be
-    /// canceled and repeated. Every call on this cell with the same [`Pending`] gets the same
-    /// result.
+    /// Works like [`claim`](Self::claim), but the caller keeps the proposal. Every call on this
+    /// cell with the same [`Pending`] gets the same result, however the earlier ones have ended.
     ///
     /// The loop below needs no backoff, because a claim waits before it returns a retryable error.
     /// It ends if the voters refuse this node permanently, for example after its ticket was
@@ -514,9 +512,7 @@ where
     ///
     /// # Errors
     ///
-    /// After [`OnceError::NoQuorum`] and [`OnceError::Overloaded`], the claim may still win, so
-    /// call again. The others are not [retryable](OnceError::is_retryable): `Refused`, `Denied`,
-    /// `Encoding`, `Decode` and `NetworkDown`.
+    /// See [`claim`](Self::claim).
     ///
     /// # Cancel safety
     ///
@@ -526,7 +522,9 @@ where
     where
         T: Clone,
     {
-        let outcome = self.cell.writer().claim_unless_refused(pending).await?;
+        let writer = self.cell.writer();
+        let bound = writer.bind(pending)?;
+        let outcome = writer.claim(&bound).await?;
         let claim = outcome.into_claim(
             |record| self.decode_winner(record),
             || pending.value().clone(),
@@ -565,9 +563,9 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`ClaimError::Unreached`], without running `init`, if no quorum confirms that the
-    /// cell is empty. Otherwise fails like [`claim`](Self::claim) with the value that `init`
-    /// returned.
+    /// Fails like [`read_linearizable`](Self::read_linearizable) before `init` runs, and like
+    /// [`claim`](Self::claim) afterward. After [`OnceError::Offline`], the value may still win, and
+    /// another call runs `init` again only if it has not.
     ///
     /// # Cancel safety
     ///
@@ -575,18 +573,13 @@ where
     /// was already proposed may still win.
     ///
     /// An initializer that initializes the same cell deadlocks, as with tokio.
-    pub async fn get_or_init<F, Fut>(&self, init: F) -> Result<&T, ClaimError<T>>
+    pub async fn get_or_init<F, Fut>(&self, init: F) -> Result<&T, OnceError>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = T>,
     {
         let init = || async { Ok::<T, Infallible>(init().await) };
-        self.get_or_try_init(init)
-            .await
-            .map_err(|error| match error {
-                InitError::Claim(error) => error,
-                InitError::Init(never) => match never {},
-            })
+        Ok(self.get_or_try_init(init).await?)
     }
 
     /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
@@ -595,13 +588,13 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`InitError::Init`] with the initializer's error, or [`InitError::Claim`] with an
+    /// Returns [`InitError::Init`] with the initializer's error, or [`InitError::Once`] with an
     /// error of [`get_or_init`](Self::get_or_init).
     ///
     /// # Cancel safety
     ///
     /// See [`get_or_init`](Self::get_or_init).
-    pub async fn get_or_try_init<E, F, Fut>(&self, init: F) -> Result<&T, InitError<T, E>>
+    pub async fn get_or_try_init<E, F, Fut>(&self, init: F) -> Result<&T, InitError<E>>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
@@ -612,7 +605,7 @@ where
 
         let record = Call::waiting(init::get_or_init(self.cell.writer(), init)).await?;
         let value = self.cell.decode_once(&record);
-        value.map_err(|error| InitError::Claim(ClaimError::Decode(error.clone())))
+        value.map_err(|error| OnceError::Decode(error.clone()).into())
     }
 
     /// Returns the cell's value, running `init` if the cell is empty and no other caller in the
@@ -663,7 +656,9 @@ where
     ///
     /// # Errors
     ///
-    /// See [`ExclusiveError`].
+    /// Fails like [`reserve`](Self::reserve) before `init` runs, so an outage is no error. Returns
+    /// [`OnceError::Interrupted`] if `init` is dropped because its lease is lost, and
+    /// [`OnceError::Encoding`] if its value cannot be stored.
     ///
     /// # Cancel safety
     ///
@@ -671,22 +666,18 @@ where
     /// has returned, its value is committed in the background regardless.
     ///
     /// An initializer that initializes the same cell deadlocks, as with tokio.
-    pub async fn get_or_init_exclusive<F, Fut>(&self, init: F) -> Result<&T, ExclusiveError<T>>
+    pub async fn get_or_init_exclusive<F, Fut>(&self, init: F) -> Result<&T, OnceError>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = T>,
     {
         let init = || async { Ok::<T, Infallible>(init().await) };
-        self.get_or_try_init_exclusive(init).await
+        Ok(self.get_or_try_init_exclusive(init).await?)
     }
 
     /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that
     /// can fail. Only its own caller gets the error; the cell stays empty, and a waiting caller
     /// takes over.
-    ///
-    /// `E` can be any `Error + Send + Sync`, `anyhow::Error`, `Box<dyn Error + Send + Sync>` or a
-    /// string. It becomes the [`source`](std::error::Error::source) of [`ExclusiveError::Init`].
-    /// To keep any other error type, use [`reserve`](Self::reserve).
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -701,12 +692,8 @@ where
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn get_or_try_init_exclusive<E, F, Fut>(
-        &self,
-        init: F,
-    ) -> Result<&T, ExclusiveError<T>>
+    pub async fn get_or_try_init_exclusive<E, F, Fut>(&self, init: F) -> Result<&T, InitError<E>>
     where
-        E: Into<BoxError>,
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
@@ -716,7 +703,7 @@ where
 
         let record = exclusive::get_or_init(self.cell.writer(), init).await?;
         let value = self.cell.decode_once(&record);
-        value.map_err(|error| ExclusiveError::Decode(error.clone()))
+        value.map_err(|error| OnceError::Decode(error.clone()).into())
     }
 
     /// Returns the cell's value, or a [`Reservation`](crate::Reservation) with which this caller
@@ -724,8 +711,8 @@ where
     /// empty cell has no quorum.
     ///
     /// [`get_or_init_exclusive`](Self::get_or_init_exclusive) does this around a closure, and the
-    /// two exclude each other. Use `reserve` to keep your own error type, to bound the wait without
-    /// canceling the work, or to get a fencing token.
+    /// two exclude each other. Use `reserve` to bound the wait without canceling the work, or to
+    /// get a fencing token.
     ///
     /// ```
     /// use raft_once::{Network, Once, Reserve};
@@ -756,7 +743,7 @@ where
     /// Each reservation or exclusive initializer is a lease, which `once -n raft-once.init locks`
     /// shows until shortly after its commit. A cluster holds 20,000 of them, and divides them so
     /// that one busy map cannot stop the others. Without room, `reserve` and exclusive initializers
-    /// wait, and `try_reserve` returns [`ReserveError::Full`].
+    /// wait, and `try_reserve` returns [`OnceError::Full`].
     ///
     /// | Reservations in the cluster | Who gets another |
     /// |---|---|
@@ -766,7 +753,9 @@ where
     ///
     /// # Errors
     ///
-    /// See [`ReserveError`]. Never returns [`ReserveError::Offline`].
+    /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::QueueFull`],
+    /// [`OnceError::NetworkDown`], and [`OnceError::Decode`] if the value is not a `T`. The caller
+    /// then holds nothing.
     ///
     /// # Cancel safety
     ///
@@ -774,7 +763,7 @@ where
     ///
     /// A future that you keep but no longer poll may still acquire the cell's lease, which then
     /// stays held until you drop the future.
-    pub async fn reserve(&self) -> Result<Reserve<T>, ReserveError> {
+    pub async fn reserve(&self) -> Result<Reserve<T>, OnceError> {
         Reserve::decode(reserve::reserve(self.cell.writer(), Activity::Reservation).await?)
     }
 
@@ -783,13 +772,13 @@ where
     ///
     /// # Errors
     ///
-    /// Fails like `reserve`, and with [`ReserveError::Offline`] if no quorum responds within the
+    /// Fails like `reserve`, and with [`OnceError::Offline`] if no quorum responds within the
     /// write timeout.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
-    pub async fn try_reserve(&self) -> Result<Option<Reserve<T>>, ReserveError> {
+    pub async fn try_reserve(&self) -> Result<Option<Reserve<T>>, OnceError> {
         let reserved = reserve::try_reserve(self.cell.writer()).await?;
         reserved.map(Reserve::decode).transpose()
     }

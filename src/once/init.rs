@@ -7,13 +7,12 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::claim::Pending;
-use super::error::{ClaimError, InitError};
+use super::error::InitError;
 use super::slot::SlotWriter;
 use crate::engine::client::Call;
-use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::Record;
+use crate::error::OnceError;
 use crate::node::drain::{Activity, Origin};
 
 /// Returns the slot's decision, running `init` and proposing its result if there is none.
@@ -23,7 +22,7 @@ use crate::node::drain::{Activity, Origin};
 pub(crate) async fn get_or_init<T, E, F, Fut>(
     writer: SlotWriter<'_>,
     init: F,
-) -> Result<Arc<Record>, InitError<T, E>>
+) -> Result<Arc<Record>, InitError<E>>
 where
     T: Serialize + DeserializeOwned,
     F: FnOnce() -> Fut,
@@ -31,7 +30,6 @@ where
 {
     let subscription = writer.subscription;
     let view = subscription.view();
-    let read_failed = |error: RequestError| InitError::from_read_error(error.into());
     let read = || writer.read_decision(AsOf::Now);
 
     // Try the lock before the first await, so that the first caller initializes first, as with
@@ -41,7 +39,7 @@ where
 
     // Read before waiting for the lock, so that during an outage callers time out concurrently
     // instead of one after another.
-    if let Some(record) = read().await.map_err(read_failed)? {
+    if let Some(record) = read().await.map_err(OnceError::from)? {
         return Ok(record);
     }
 
@@ -52,12 +50,12 @@ where
                 biased;
                 record = writer.wait_for_decision() => return Ok(record),
                 guard = subscription.unless_down(view.initializing.lock()) => {
-                    guard.map_err(read_failed)?
+                    guard.map_err(OnceError::from)?
                 }
             };
 
             // The previous holder of the lock may have decided the slot.
-            if let Some(record) = read().await.map_err(read_failed)? {
+            if let Some(record) = read().await.map_err(OnceError::from)? {
                 return Ok(record);
             }
             guard
@@ -66,11 +64,11 @@ where
 
     let network = subscription.network();
     let is_allowed = network.client().authorize_write(subscription.group());
-    is_allowed.map_err(|denied| InitError::Claim(ClaimError::Denied(None, denied)))?;
+    is_allowed.map_err(OnceError::Denied)?;
 
     // A graceful shutdown waits for the value, so that no other node has to compute it.
     let Some(running) = network.drain().accept(Activity::Closure, Origin::current()) else {
-        return Err(InitError::Claim(ClaimError::NetworkDown));
+        return Err(OnceError::NetworkDown.into());
     };
 
     // `init` may fail because another node was faster, for example with "already exists". Subscribe
@@ -87,9 +85,7 @@ where
     let _committing = network.drain().track(Activity::Cleanup);
     drop(running);
 
-    let mut pending = Pending::from(value);
-    match Call::begun(writer.submit(&mut pending)).await {
-        Ok(outcome) => Ok(outcome.record),
-        Err(error) => Err(InitError::Claim(error.into_claim_error(pending))),
-    }
+    let bound = writer.bind_new(&value).map_err(OnceError::Encoding)?;
+    let outcome = Call::begun(writer.submit(&bound)).await;
+    Ok(outcome.map_err(OnceError::from)?.record)
 }

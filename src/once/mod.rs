@@ -22,7 +22,6 @@ pub(crate) mod expiring;
 mod grant;
 mod handle;
 pub(crate) mod init;
-mod once_error;
 #[cfg(any(test, all(feature = "cli", unix)))]
 #[cfg_attr(not(feature = "cli"), allow(dead_code))]
 #[allow(missing_docs)]
@@ -44,13 +43,11 @@ pub use claim::{Claim, Pending};
 pub use config::OnceConfig;
 pub use decided::{DecidedCell, DecidedCells};
 pub use decision::Decision;
-pub use error::{ClaimError, Error, ExclusiveError, InitError, ReadError, ReserveError};
+pub use error::{Error, InitError};
 pub use handle::Once;
-pub use once_error::OnceError;
 pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
-pub(crate) use error::{BoxError, ProposalError};
 pub(crate) use slot::SlotWriter;
 pub(crate) use slot_map::SlotMap;
 

@@ -4,14 +4,14 @@
 //! A handle lives for one request. Unlike a typed handle, it therefore subscribes to a permanent
 //! slot only to wait for it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::claim::BoundProposal;
 use super::expiring::ExpiringSlots;
-use super::{OnceConfig, Pending, ProposalError, SlotMap, SlotWriter};
+use super::{OnceConfig, SlotMap, SlotWriter};
 use crate::engine::client::FromResponse;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
@@ -148,10 +148,7 @@ impl RawSlot {
         let slot = Subscription::named(&self.network, self.key.clone(), self.name().cloned());
         let record = match self.expiring() {
             Some(expiring) => expiring.wait(&slot).await?,
-            None => {
-                let decided = slot.view().wait_for_record();
-                slot.unless_down(decided).await?.clone()
-            }
+            None => slot.wait_for_record().await?.clone(),
         };
         Ok(RawValue(record))
     }
@@ -176,22 +173,14 @@ impl RawSlot {
             proposal.id = ProposalId::new(nonce, self.network.node_id(), [0; 16], encoded);
         }
 
-        // A `Pending` that is already bound sends its proposal instead of encoding its value, so
-        // the value is only a placeholder.
-        let mut pending = Pending::from(());
-        let Ok(_) = pending.bind_to(&self.key, |()| Ok::<_, Infallible>(proposal));
-
         let writer = SlotWriter {
             subscription: &subscription,
             slot: self.key.slot.clone(),
             config: &OnceConfig::new(),
             map,
         };
-        match writer.claim(&mut pending).await {
-            Ok(outcome) => Ok(RawValue(outcome.record)),
-            Err(ProposalError::Request(error)) => Err(error),
-            Err(ProposalError::Encoding(_)) => unreachable!("a bound proposal is already encoded"),
-        }
+        let bound = BoundProposal::new(self.key.clone(), proposal);
+        Ok(RawValue(writer.claim(&bound).await?.record))
     }
 
     fn name(&self) -> Option<&CellName> {

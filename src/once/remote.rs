@@ -15,8 +15,9 @@ use super::raw::{RawSlot, RawValue};
 use super::reserve::{NAMESPACE, lease_name};
 use crate::engine::protocol::{AsOf, ClaimHint};
 use crate::engine::state_machine::lease::{TTL_MS_MAX, TTL_MS_MIN};
+use crate::error::OnceError;
 use crate::id::Version;
-use crate::lease::{LeaseError, Leases, RemoteHolder};
+use crate::lease::{Leases, RemoteHolder};
 
 /// The holder's name. It is the same at every voter, because a change would replace the lease.
 const IDENTITY: &str = "an HTTP client";
@@ -57,7 +58,7 @@ impl<'a> RemoteReservation<'a> {
     /// Reserves the slot for `hold` if it is empty and free, or renews this client's reservation.
     ///
     /// If this fails or is canceled, the client may hold the slot until `hold` has passed.
-    pub async fn try_reserve(&self, hold: Duration) -> Result<RemoteReserve, LeaseError> {
+    pub async fn try_reserve(&self, hold: Duration) -> Result<RemoteReserve, OnceError> {
         let mut holder = RemoteHolder::new(&self.leases.ttl(hold), self.id);
         let nesting_depth = 0;
         holder.hint = ClaimHint::of_reservation(self.slot.key.group, nesting_depth);
@@ -94,7 +95,7 @@ impl<'a> RemoteReservation<'a> {
     }
 
     /// Gives up this client's reservation, if it has one.
-    pub async fn release(&self) -> Result<(), LeaseError> {
+    pub async fn release(&self) -> Result<(), OnceError> {
         self.holder().release(&lease_name(&self.slot.key)).await?;
         Ok(())
     }

@@ -8,11 +8,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::Instrument;
 
-use super::error::{NETWORK_DOWN, ReserveError};
-use super::grant::{Grant, Uncommitted};
-use super::once_error::OnceError;
+use super::grant::Grant;
 use super::reserve::DecidedOr;
-use crate::codec::{DecodeError, EncodeError, decode_value};
+use crate::codec::{EncodeError, decode_value};
+use crate::error::OnceError;
 use crate::id::Version;
 
 /// The result of [`Once::reserve`](crate::Once::reserve) or
@@ -29,11 +28,9 @@ pub enum Reserve<T> {
 }
 
 impl<T: DeserializeOwned> Reserve<T> {
-    pub(crate) fn decode(reserved: DecidedOr<Box<Grant>>) -> Result<Self, ReserveError> {
+    pub(crate) fn decode(reserved: DecidedOr<Box<Grant>>) -> Result<Self, OnceError> {
         Ok(match reserved {
-            Break(record) => {
-                Self::Decided(decode_value(&record.proposal.value).map_err(ReserveError::Decode)?)
-            }
+            Break(record) => Self::Decided(decode_value(&record.proposal.value)?),
             Continue(grant) => Self::Granted(Reservation {
                 grant,
                 value: PhantomData,
@@ -91,7 +88,7 @@ impl<T> Reservation<T> {
     ///
     /// # Errors
     ///
-    /// Returns [`OnceError::NoQuorum`] or [`OnceError::Overloaded`] if the release is not confirmed
+    /// Returns [`OnceError::Offline`] or [`OnceError::Overloaded`] if the release is not confirmed
     /// within the write timeout, in which case it continues in the background. Otherwise
     /// [`OnceError::Refused`] or [`OnceError::NetworkDown`].
     ///
@@ -105,7 +102,7 @@ impl<T> Reservation<T> {
             let released = grant.locks.lease.propose_release().instrument(span).await;
             drop(grant.locks.initializing);
             drop(grant.work);
-            released.map_err(OnceError::of_request)
+            Ok(released?)
         }
     }
 
@@ -168,13 +165,10 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
         };
 
         async move {
-            let record = started?.await.map_err(|error| match error {
-                Uncommitted::Refused(reason) => CommitError::Refused(reason),
-                Uncommitted::NetworkDown => CommitError::NetworkDown,
-            })?;
+            let record = started?.await.map_err(OnceError::from)?;
 
             // The winner also returns the decoded value, because serde may skip fields.
-            decode_value(&record.proposal.value).map_err(CommitError::Decode)
+            Ok(decode_value(&record.proposal.value).map_err(OnceError::Decode)?)
         }
     }
 }
@@ -188,26 +182,21 @@ impl<T> fmt::Debug for Reservation<T> {
     }
 }
 
-/// Error returned by [`Reservation::commit`].
+/// Error returned by [`Reservation::commit`]. It converts into [`OnceError`].
 ///
 /// An outage is not an error, because the commit waits for a quorum.
+///
+/// Exhaustive, so that a `match` handles every case.
 #[derive(thiserror::Error)]
-#[non_exhaustive]
 pub enum CommitError<T> {
     /// The value could not be encoded, or is too large. Nothing was sent, and the key stays reserved
     /// until this error or its reservation is dropped.
     #[error("{2}")]
     Encoding(Reservation<T>, T, EncodeError),
-    /// Another value has won, and cannot be decoded as a `T`.
+    /// The voters reject this node, or it was shut down, and the value may still win. Or another
+    /// value has won, and cannot be decoded as a `T`.
     #[error(transparent)]
-    Decode(DecodeError),
-    /// The voters reject this node, for example because its ticket was revoked. A value that was in
-    /// flight may still win.
-    #[error("the voters reject this node: {0}")]
-    Refused(String),
-    /// The node was shut down. A value that was in flight may still win.
-    #[error("{}", NETWORK_DOWN)]
-    NetworkDown,
+    Once(#[from] OnceError),
 }
 
 debug_is_display!(CommitError<T>);
@@ -224,9 +213,7 @@ impl<T> From<CommitError<T>> for OnceError {
     fn from(error: CommitError<T>) -> Self {
         match error {
             CommitError::Encoding(_, _, cause) => Self::Encoding(cause),
-            CommitError::Decode(cause) => Self::Decode(cause),
-            CommitError::Refused(reason) => Self::Refused(reason),
-            CommitError::NetworkDown => Self::NetworkDown,
+            CommitError::Once(cause) => cause,
         }
     }
 }

@@ -23,7 +23,6 @@ use futures::FutureExt;
 use tokio::sync::{Mutex, oneshot};
 use tracing::Instrument;
 
-use super::error::ReserveError;
 use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
 use super::slot::{OwnedSlot, SlotWriter};
@@ -31,6 +30,7 @@ use crate::engine::client::{Call, LineFor};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, WatchKey};
+use crate::error::OnceError;
 use crate::executor::timeout;
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, Target};
@@ -55,7 +55,7 @@ pub(crate) type DecidedOr<T> = ControlFlow<Arc<Record>, T>;
 pub(crate) async fn reserve(
     writer: SlotWriter<'_>,
     activity: Activity,
-) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
+) -> Result<DecidedOr<Box<Grant>>, OnceError> {
     let span = writer.span();
     let call = async {
         let slot = match read_stale(writer).await {
@@ -83,7 +83,7 @@ pub(crate) async fn reserve(
             biased;
             record = decision => Ok(Break(record)),
             locked = lock(&slot, &pool, &on_wait) => locked,
-            reason = network.state_cell().wait_for_refusal() => Err(ReserveError::Refused(reason)),
+            refusal = network.state_cell().wait_for_refusal() => Err(refusal.into()),
             never = network.client().count_wait(view) => match never {},
         };
 
@@ -96,7 +96,7 @@ pub(crate) async fn reserve(
 /// Returns `None` if another caller holds the slot. Ends within the write timeout.
 pub(crate) async fn try_reserve(
     writer: SlotWriter<'_>,
-) -> Result<Option<DecidedOr<Box<Grant>>>, ReserveError> {
+) -> Result<Option<DecidedOr<Box<Grant>>>, OnceError> {
     let network = writer.subscription.network();
     let span = writer.span();
 
@@ -115,7 +115,7 @@ pub(crate) async fn try_reserve(
             biased;
             locked = try_lock(&slot, &pool) => locked.transpose(),
             record = found => Some(Ok(Break(record))),
-            reason = network.state_cell().wait_for_refusal() => Some(Err(ReserveError::Refused(reason))),
+            refusal = network.state_cell().wait_for_refusal() => Some(Err(refusal.into())),
         };
         let Some(locked) = locked else {
             return Ok(None);
@@ -154,9 +154,9 @@ async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
 /// may not have its value yet, for example if it is an observer that has just opened the cell.
 async fn read_if_shutting_down(
     slot: &OwnedSlot,
-    locked: Result<DecidedOr<Locks>, ReserveError>,
-) -> Result<DecidedOr<Locks>, ReserveError> {
-    if !matches!(locked, Err(ReserveError::NetworkDown)) {
+    locked: Result<DecidedOr<Locks>, OnceError>,
+) -> Result<DecidedOr<Locks>, OnceError> {
+    if !matches!(locked, Err(OnceError::NetworkDown)) {
         return locked;
     }
 
@@ -172,9 +172,9 @@ async fn read_if_shutting_down(
 fn grant(
     slot: OwnedSlot,
     pool: LeasePool,
-    locked: Result<DecidedOr<Locks>, ReserveError>,
+    locked: Result<DecidedOr<Locks>, OnceError>,
     activity: Activity,
-) -> Result<DecidedOr<Box<Grant>>, ReserveError> {
+) -> Result<DecidedOr<Box<Grant>>, OnceError> {
     let error = match locked {
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
         Ok(Continue(locks)) => {
@@ -187,7 +187,7 @@ fn grant(
                     slot,
                 })));
             }
-            ReserveError::NetworkDown
+            OnceError::NetworkDown
         }
         Err(error) => error,
     };
@@ -213,7 +213,7 @@ async fn lock(
     slot: &OwnedSlot,
     pool: &LeasePool,
     on_wait: &impl Fn(),
-) -> Result<DecidedOr<Locks>, ReserveError> {
+) -> Result<DecidedOr<Locks>, OnceError> {
     let target = target(slot);
     let wanted = LineFor::Lease(&target.lease_name);
     let has_quorum = slot.subscription.network().state_cell().get().has_quorum();
@@ -233,7 +233,7 @@ async fn lock_as_first(
     pool: &LeasePool,
     target: &Target,
     on_wait: &impl Fn(),
-) -> Result<DecidedOr<Locks>, ReserveError> {
+) -> Result<DecidedOr<Locks>, OnceError> {
     let network = slot.subscription.network();
     let view = slot.subscription.view();
 
@@ -256,8 +256,7 @@ async fn lock_as_first(
 
     loop {
         network.state_cell().wait_for_quorum().await?;
-        let acquired = pool.acquire(target, on_wait).await;
-        let lease = acquired.map_err(ReserveError::of_lease)?;
+        let lease = pool.acquire(target, on_wait).await?;
 
         // Lock the mutex after the lease, so that a plain `get_or_init` never waits for another
         // node's lease.
@@ -319,7 +318,7 @@ async fn wait_until_unlocked(network: &Network, mutex: &Arc<Mutex<()>>) {
 async fn try_lock(
     slot: &OwnedSlot,
     pool: &LeasePool,
-) -> Result<Option<DecidedOr<Locks>>, ReserveError> {
+) -> Result<Option<DecidedOr<Locks>>, OnceError> {
     let network = slot.subscription.network();
 
     if let Some(record) = read_cell_on_observer(slot).await? {
@@ -349,14 +348,13 @@ async fn try_lock_as_first(
     slot: &OwnedSlot,
     pool: &LeasePool,
     target: &Target,
-) -> Result<Option<Locks>, ReserveError> {
+) -> Result<Option<Locks>, OnceError> {
     let mutex = &slot.subscription.view().initializing;
     if mutex.try_lock().is_err() {
         return Ok(None);
     }
 
-    let acquired = pool.try_acquire(target).await;
-    let Some(lease) = acquired.map_err(ReserveError::of_lease)? else {
+    let Some(lease) = pool.try_acquire(target).await? else {
         return Ok(None);
     };
 

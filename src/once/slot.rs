@@ -10,18 +10,17 @@ use serde::de::DeserializeOwned;
 use tracing::{Instrument, Span};
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::TypeCheck;
-use crate::engine::node_state::{OfflineCause, RequestError};
+use crate::engine::client::{AbandonedClaims, TypeCheck};
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
 use crate::id::Version;
 
-use super::claim::{Claim, Pending};
+use super::claim::{BoundProposal, Claim, Pending};
 use super::commit::commit_slot;
 use super::config::OnceConfig;
-use super::error::{Error, ProposalError};
+use super::error::Error;
 use super::expiring::ExpiringSlots;
-use super::once_error::OnceError;
 use super::slot_map::SlotMap;
 use crate::subscription::{Subscription, fail_cooperatively};
 
@@ -110,6 +109,21 @@ impl ProposalOutcome {
     }
 }
 
+/// A claim that is abandoned if it is dropped without a result.
+struct RunningClaim<'a> {
+    abandoned: &'a AbandonedClaims,
+    bound: &'a BoundProposal,
+    has_result: bool,
+}
+
+impl Drop for RunningClaim<'_> {
+    fn drop(&mut self) {
+        if !self.has_result {
+            self.abandoned.insert(&self.bound.key, &self.bound.proposal);
+        }
+    }
+}
+
 impl SlotWriter<'_> {
     /// Commits a write and returns its version, even if the slot was already decided.
     pub(crate) async fn write<T: Serialize + DeserializeOwned>(
@@ -142,27 +156,74 @@ impl SlotWriter<'_> {
             (Ok(reply), _) => Ok(reply.version),
             // The response was lost, but the record shows that this write won.
             (Err(_), Some(record)) if record.proposal.id == id => Ok(record.version),
-            (Err(RequestError::Denied(denied)), _) => Err(Error::Denied(value, denied)),
-            (Err(RequestError::NetworkDown), _) => Err(Error::NetworkDown),
-            (Err(_), _) => Err(Error::Offline(value)),
+            (Err(error), _) => Err(Error::of_request(value, error)),
         }
     }
 
-    /// Submits a proposal whose caller wants to know whether it won, and counts the result. Every
-    /// claim, from Rust or over HTTP, takes this path.
-    pub(crate) async fn claim<T: Serialize + DeserializeOwned>(
+    /// Binds a caller's `Pending` to this slot. That takes no await, so the claim can be canceled
+    /// and repeated.
+    pub(crate) fn bind<T: Serialize + DeserializeOwned>(
         &self,
         pending: &mut Pending<T>,
-    ) -> Result<ProposalOutcome, ProposalError> {
-        let metrics = &self.subscription.network().client().metrics;
+    ) -> Result<Arc<BoundProposal>, EncodeError> {
+        pending.bind_to(&self.key(), |value| self.new_proposal(value))
+    }
 
-        let outcome = self.submit(pending).await;
+    /// Binds a new proposal of `value` to this slot.
+    pub(crate) fn bind_new<T: Serialize + DeserializeOwned>(
+        &self,
+        value: &T,
+    ) -> Result<BoundProposal, EncodeError> {
+        Ok(BoundProposal::new(self.key(), self.new_proposal(value)?))
+    }
+
+    /// Claims the slot for a caller that cannot retry `bound` itself.
+    ///
+    /// This continues an abandoned claim of the same bytes. If it ends without a result too, it is
+    /// abandoned in turn: see `client::abandoned_claims`.
+    pub(crate) async fn claim_or_continue(
+        &self,
+        mut bound: BoundProposal,
+    ) -> Result<ProposalOutcome, RequestError> {
+        let abandoned = &self.subscription.network().client().abandoned_claims;
+        if let Some(nonce) = abandoned.take_any(&bound.key, &bound.proposal) {
+            bound.proposal.id.random = nonce;
+        }
+
+        let mut running = RunningClaim {
+            abandoned,
+            bound: &bound,
+            has_result: false,
+        };
+        let mut outcome = self.submit_unless_refused(&bound).await;
+
+        // Concurrent callers can abandon several claims, and any of them may be the one that won.
+        if let Ok(ProposalOutcome { record, is_won }) = &mut outcome {
+            running.has_result = true;
+            let winner = record.proposal.id.random;
+            *is_won = *is_won || abandoned.take(&bound.key, &bound.proposal, winner);
+        }
+        self.count_claim(outcome)
+    }
+
+    /// Claims the slot for a caller that can retry `bound`.
+    pub(crate) async fn claim(
+        &self,
+        bound: &BoundProposal,
+    ) -> Result<ProposalOutcome, RequestError> {
+        self.count_claim(self.submit_unless_refused(bound).await)
+    }
+
+    /// Counts the result of a claim, from Rust or over HTTP.
+    fn count_claim(
+        &self,
+        outcome: Result<ProposalOutcome, RequestError>,
+    ) -> Result<ProposalOutcome, RequestError> {
+        let metrics = &self.subscription.network().client().metrics;
         match &outcome {
             Ok(outcome) if outcome.is_won => metrics.claims_won.increment(),
             Ok(_) => metrics.claims_lost.increment(),
-            // A refusal is not an outage, so it is not counted as one.
-            Err(ProposalError::Request(RequestError::Offline(OfflineCause::Refused(_)))) => {}
-            Err(ProposalError::Request(RequestError::Offline(_) | RequestError::QueueFull)) => {
+            Err(RequestError::Offline(_) | RequestError::QueueFull) => {
                 metrics.claims_offline.increment();
             }
             Err(_) => {}
@@ -170,38 +231,34 @@ impl SlotWriter<'_> {
         outcome
     }
 
-    /// Works like [`claim`](Self::claim), but fails as soon as the voters are known to reject this
-    /// node. A caller whose own timeout is shorter than the write timeout would never learn that.
-    pub(crate) async fn claim_unless_refused<T: Serialize + DeserializeOwned>(
+    /// Works like [`submit`](Self::submit), but fails as soon as the voters are known to reject
+    /// this node. A caller whose own timeout is shorter than the write timeout would never learn
+    /// that.
+    async fn submit_unless_refused(
         &self,
-        pending: &mut Pending<T>,
-    ) -> Result<ProposalOutcome, OnceError> {
-        let state = self.subscription.network().state_cell().get();
-        if let Some(reason) = state.refusal()
-            && self.cached_record().is_none()
-        {
-            return Err(OnceError::Refused(reason.to_string()));
+        bound: &BoundProposal,
+    ) -> Result<ProposalOutcome, RequestError> {
+        let refusal = self.subscription.network().state_cell().get().refusal();
+        if let Some(reason) = refusal {
+            self.load_view().await;
+            if self.cached_record().is_none() {
+                return fail_cooperatively(RequestError::Refused(reason)).await;
+            }
         }
 
-        self.claim(pending).await.map_err(OnceError::of_proposal)
+        self.submit(bound).await
     }
 
     /// Submits a proposal and returns the slot's decision. The proposal has won exactly if the
     /// record carries its ID, so the outcome is the same for a retry and for a record that arrived
     /// through the subscription.
-    ///
-    /// `pending` is bound before the first await, so this can be canceled and repeated.
-    pub(crate) async fn submit<T: Serialize + DeserializeOwned>(
+    pub(super) async fn submit(
         &self,
-        pending: &mut Pending<T>,
-    ) -> Result<ProposalOutcome, ProposalError> {
+        bound: &BoundProposal,
+    ) -> Result<ProposalOutcome, RequestError> {
         if self.subscription.is_down() {
-            return fail_cooperatively(ProposalError::Request(RequestError::NetworkDown)).await;
+            return fail_cooperatively(RequestError::NetworkDown).await;
         }
-
-        let key = WatchKey::new(self.subscription.group(), self.slot.clone());
-        let bound = pending.bind_to(&key, |value| self.new_proposal(value));
-        let bound = bound.map_err(ProposalError::Encoding)?;
 
         self.load_view().await;
         let result = match self.cached_record() {
@@ -213,17 +270,20 @@ impl SlotWriter<'_> {
         };
 
         // The decision may have reached the view although the request failed.
-        let error = match (self.cached_record().cloned(), result) {
+        match (self.cached_record().cloned(), result) {
             (Some(record), _) | (None, Ok(Some(record))) => {
                 let is_won = bound.has_won(&record);
-                return Ok(ProposalOutcome { record, is_won });
+                Ok(ProposalOutcome { record, is_won })
             }
             // The state machine always replies with a record, so treat its absence as an unknown
             // outcome.
-            (None, Ok(None)) => RequestError::NO_RESPONSE,
-            (None, Err(error)) => error,
-        };
-        Err(ProposalError::Request(error))
+            (None, Ok(None)) => Err(RequestError::NO_RESPONSE),
+            (None, Err(error)) => Err(error),
+        }
+    }
+
+    fn key(&self) -> WatchKey {
+        WatchKey::new(self.subscription.group(), self.slot.clone())
     }
 
     /// Returns the store ID of the cell or map, for the log.

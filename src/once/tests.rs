@@ -15,10 +15,10 @@ async fn network() -> Network {
 /// Commits a claim and discards the reply, as if it had been lost.
 async fn claim_without_reply(once: &Once<u64>, value: u64) -> (Pending<u64>, Version) {
     let mut pending = Pending::from(value);
-    let bound = pending
-        .bind_to(&once.cell.view().key, |value| {
-            once.cell.writer().new_proposal(value)
-        })
+    let bound = once
+        .cell
+        .writer()
+        .bind(&mut pending)
         .expect("a u64 encodes");
     let reply = once
         .cell
@@ -33,11 +33,14 @@ async fn claim_without_reply(once: &Once<u64>, value: u64) -> (Pending<u64>, Ver
 async fn retry_of_winning_claim_returns_original_version() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
-    let (pending, won_at) = claim_without_reply(&once, 1).await;
+    let (mut pending, won_at) = claim_without_reply(&once, 1).await;
     once.write(2).await.unwrap();
     // Retry through another handle, which may not have seen the decision yet.
     let other = Once::<u64>::writer(&network, "slot");
-    assert_eq!(other.claim(pending).await.unwrap(), Claim::Won(won_at));
+    assert_eq!(
+        other.claim_pending(&mut pending).await.unwrap(),
+        Claim::Won(won_at)
+    );
     network.shutdown().await;
 }
 
@@ -46,13 +49,13 @@ async fn retry_of_losing_claim_loses_again() {
     let network = network().await;
     let once = Once::<u64>::writer(&network, "slot");
     let won_at = once.write(2).await.unwrap();
-    let (pending, _) = claim_without_reply(&once, 2).await;
+    let (mut pending, _) = claim_without_reply(&once, 2).await;
     let lost = Claim::Lost {
         winner: 2,
         version: won_at,
         offered: 2,
     };
-    assert_eq!(once.claim(pending).await.unwrap(), lost);
+    assert_eq!(once.claim_pending(&mut pending).await.unwrap(), lost);
     network.shutdown().await;
 }
 
@@ -62,8 +65,8 @@ async fn winning_claim_does_not_carry_over_to_other_cell() {
     let first = Once::<u64>::writer(&network, "first");
     let second = Once::<u64>::writer(&network, "second");
     second.write(7).await.unwrap();
-    let (pending, won_at) = claim_without_reply(&first, 7).await;
-    assert!(!second.claim(pending).await.unwrap().is_won());
+    let (mut pending, won_at) = claim_without_reply(&first, 7).await;
+    assert!(!second.claim_pending(&mut pending).await.unwrap().is_won());
     first.wait().await.unwrap();
     assert_eq!(first.decision().unwrap().version, won_at);
     network.shutdown().await;

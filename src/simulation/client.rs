@@ -12,9 +12,10 @@ use tokio::time::timeout;
 use super::handle::{Handle, is_slot, open};
 use super::records::{ExpiringRecords, HeldLeases, Reservations, StartedTask, StreamProgress};
 use super::states::checked;
+use crate::engine::node_state::MaybeOffline;
 use crate::sync::lock;
 use crate::testing::{Call, History, OpId, Outcome};
-use crate::{Claim, ClaimError, Error, Network, OnceError, Pending, ReadError};
+use crate::{Claim, Error, Network, OnceError, Pending};
 
 /// The maximum number of attempts for a claim whose outcome is indeterminate.
 const CLAIMS_MAX: u32 = 4;
@@ -204,19 +205,17 @@ async fn execute(network: &Network, handle: &Handle, call: Call, claims: u32) ->
     match call {
         Call::Write(value) => match checked(network, handle.write(value).await) {
             Ok(version) => Outcome::Acknowledged { version },
-            Err(Error::Offline(_) | Error::NetworkDown) => Outcome::Unclear,
+            Err(Error::Offline(_) | Error::Refused(..) | Error::NetworkDown) => Outcome::Unclear,
             Err(error) => panic!("a write: {error}"),
         },
         Call::Claim(value) if value % 2 == 0 => {
             claim_impatiently(network, handle, value, claims).await
         }
         Call::Claim(value) => {
-            let mut pending = Pending::from(value);
             for _ in 0..claims {
-                match checked(network, handle.claim(pending).await) {
+                match checked(network, handle.claim(value).await) {
                     Ok(claim) => return claim_outcome(claim),
-                    Err(ClaimError::Offline(retry)) => pending = retry,
-                    Err(ClaimError::NetworkDown) => return Outcome::Unclear,
+                    Err(error) if is_unconfirmed(&error) => {}
                     Err(error) => panic!("a claim: {error}"),
                 }
             }
@@ -224,9 +223,7 @@ async fn execute(network: &Network, handle: &Handle, call: Call, claims: u32) ->
         }
         Call::GetOrInit(value) => match checked(network, handle.get_or_init(value).await) {
             Ok(value) => handle.observation(Some(value)),
-            Err(ClaimError::Offline(_) | ClaimError::Unreached | ClaimError::NetworkDown) => {
-                Outcome::Unclear
-            }
+            Err(error) if is_unconfirmed(&error) => Outcome::Unclear,
             Err(error) => panic!("get_or_init: {error}"),
         },
         Call::Read => read_outcome(network, handle, handle.read().await),
@@ -235,19 +232,31 @@ async fn execute(network: &Network, handle: &Handle, call: Call, claims: u32) ->
             let waited = timeout(Duration::from_millis(WAIT_TIMEOUT_MS), handle.wait()).await;
             match waited.map(|result| checked(network, result)) {
                 Ok(Ok(value)) => handle.observation(Some(value)),
-                Ok(Err(ReadError::NetworkDown)) | Err(_) => Outcome::Unclear,
+                Ok(Err(OnceError::NetworkDown | OnceError::Refused(_))) | Err(_) => {
+                    Outcome::Unclear
+                }
                 Ok(Err(error)) => panic!("a wait: {error}"),
             }
         }
     }
 }
 
-/// Cancels and repeats a claim. Its timeout starts below a round trip, and grows past any other.
+/// Returns whether a fault of the simulation can make a call end with `error`.
+pub(super) fn is_unconfirmed(error: &OnceError) -> bool {
+    error.is_offline() || matches!(error, OnceError::Refused(_) | OnceError::NetworkDown)
+}
+
+/// Cancels and repeats a claim, for half of the values with a `Pending`. Its timeout starts below a
+/// round trip, and grows past any other.
 async fn claim_impatiently(network: &Network, handle: &Handle, value: u64, claims: u32) -> Outcome {
     let mut pending = Pending::from(value);
     for attempt in 0..=claims {
         let call_timeout = Duration::from_millis((1 + value % 7) << (3 * attempt));
-        let claimed = timeout(call_timeout, handle.claim_pending(&mut pending)).await;
+        let claimed = if value.is_multiple_of(4) {
+            timeout(call_timeout, handle.claim_pending(&mut pending)).await
+        } else {
+            timeout(call_timeout, handle.claim(value)).await
+        };
         match claimed.map(|result| checked(network, result)) {
             Ok(Ok(claim)) => return claim_outcome(claim),
             Ok(Err(OnceError::NetworkDown | OnceError::Refused(_))) => break,
@@ -270,11 +279,11 @@ fn claim_outcome(claim: Claim<u64>) -> Outcome {
 fn read_outcome(
     network: &Network,
     handle: &Handle,
-    read: Result<Option<u64>, ReadError>,
+    read: Result<Option<u64>, OnceError>,
 ) -> Outcome {
     match checked(network, read) {
         Ok(value) => handle.observation(value),
-        Err(ReadError::Offline | ReadError::NetworkDown) => Outcome::Unclear,
+        Err(error) if is_unconfirmed(&error) => Outcome::Unclear,
         Err(error) => panic!("a read: {error}"),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::NodeId;
+use crate::admin::NodeId;
 use crate::engine::storage::{
     Disk, Log, LogConfig, LogPosition, LogWriterMode, SimDisk, StateConfig, Vote, VoterState,
 };

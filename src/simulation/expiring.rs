@@ -27,9 +27,7 @@ use crate::id::GroupId;
 use crate::once::expiring::ExpiringSlots;
 use crate::subscription::Subscription;
 use crate::testing::expiring::{Request, Response};
-use crate::{
-    Claim, ClaimError, ExclusiveError, MapKey, Network, OnceConfig, OnceMap, Pending, Version,
-};
+use crate::{Claim, MapKey, Network, OnceConfig, OnceError, OnceMap, Version};
 
 /// The shortest TTL is below the duration of many calls.
 pub(super) const TTLS_MS: [u64; 4] = [50, 400, 1_500, 4_000];
@@ -132,11 +130,10 @@ impl ExpiringHandle {
         let value = lock_state(&self.state).next_value();
         let ttl_ms = self.ttl_ms;
         let call = self.begin(key, Request::Claim { value, ttl_ms });
-        let mut pending = Pending::from(value);
         for attempt in 0..attempts {
             let seen = self.version();
             let last = lock_state(&self.state).expiring.last_claim(key);
-            let claimed = self.map.claim(key, pending).await;
+            let claimed = self.map.claim(key, value).await;
             let (version, winner, read_version) = match self.checked(claimed) {
                 Ok(Claim::Won(version)) => (version, value, Version::new(version.as_u64() - 1)),
                 Ok(Claim::Lost {
@@ -145,11 +142,8 @@ impl ExpiringHandle {
                     assert_ne!(winner, value, "a claim has lost to itself");
                     (version, winner, version.max(seen))
                 }
-                Err(ClaimError::Offline(retry)) => {
-                    pending = retry;
-                    continue;
-                }
-                Err(ClaimError::NetworkDown) => break,
+                Err(error) if error.is_retryable() => continue,
+                Err(OnceError::Refused(_) | OnceError::NetworkDown) => break,
                 Err(error) => panic!("a claim of an expiring key: {error}"),
             };
             if attempt > 0 {
@@ -214,11 +208,7 @@ impl ExpiringHandle {
                 };
                 self.end(call, response);
             }
-            Ok(Err(
-                ExclusiveError::Refused(_)
-                | ExclusiveError::Interrupted
-                | ExclusiveError::NetworkDown,
-            ))
+            Ok(Err(OnceError::Refused(_) | OnceError::Interrupted | OnceError::NetworkDown))
             | Err(_) => {}
             Ok(Err(error)) => panic!("an exclusive initializer: {error}"),
         }

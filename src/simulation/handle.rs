@@ -1,9 +1,7 @@
 //! A uniform handle on either a cell or one slot of a map. The history treats both as cells.
 
 use crate::testing::Outcome;
-use crate::{
-    Claim, ClaimError, Error, Network, Once, OnceConfig, OnceError, OnceMap, Pending, ReadError,
-};
+use crate::{Claim, Error, Network, Once, OnceConfig, OnceError, OnceMap, Pending};
 
 /// One in this many cells is a map slot.
 const SLOT_STRIDE: u32 = 3;
@@ -53,21 +51,21 @@ impl Handle {
     }
 
     /// Reads the value without requiring linearizability.
-    pub(super) async fn read(&self) -> Result<Option<u64>, ReadError> {
+    pub(super) async fn read(&self) -> Result<Option<u64>, OnceError> {
         match self {
             Self::Cell(cell) => Ok(cell.read()),
             Self::Slot(map, slot) => map.get(slot).await,
         }
     }
 
-    pub(super) async fn read_linearizable(&self) -> Result<Option<u64>, ReadError> {
+    pub(super) async fn read_linearizable(&self) -> Result<Option<u64>, OnceError> {
         match self {
             Self::Cell(cell) => cell.read_linearizable().await,
             Self::Slot(map, slot) => map.get_linearizable(slot).await,
         }
     }
 
-    pub(super) async fn wait(&self) -> Result<u64, ReadError> {
+    pub(super) async fn wait(&self) -> Result<u64, OnceError> {
         match self {
             Self::Cell(cell) => cell.await_value().await,
             Self::Slot(map, slot) => map.wait(slot).await,
@@ -82,10 +80,10 @@ impl Handle {
         version.map(|version| version.as_u64())
     }
 
-    pub(super) async fn claim(&self, pending: Pending<u64>) -> Result<Claim<u64>, ClaimError<u64>> {
+    pub(super) async fn claim(&self, value: u64) -> Result<Claim<u64>, OnceError> {
         match self {
-            Self::Cell(cell) => cell.claim(pending).await,
-            Self::Slot(map, slot) => map.claim(*slot, pending).await,
+            Self::Cell(cell) => cell.claim(value).await,
+            Self::Slot(map, slot) => map.claim(*slot, value).await,
         }
     }
 
@@ -99,7 +97,7 @@ impl Handle {
         }
     }
 
-    pub(super) async fn get_or_init(&self, value: u64) -> Result<u64, ClaimError<u64>> {
+    pub(super) async fn get_or_init(&self, value: u64) -> Result<u64, OnceError> {
         match self {
             Self::Cell(cell) => cell.get_or_init(|| async move { value }).await.copied(),
             Self::Slot(map, slot) => map.get_or_init(*slot, || async move { value }).await,

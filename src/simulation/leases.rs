@@ -14,7 +14,8 @@ use super::client::{SharedState, lock_state};
 use super::records::SLOTS;
 use super::states::checked;
 use crate::Network;
-use crate::lease::{Change, LeaseError, Leases};
+use crate::error::OnceError;
+use crate::lease::{Change, Leases};
 
 /// The lease TTL. It is short, so that holders are replaced during a run.
 const TTL: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ pub(super) async fn run_lease_holder(
         let acquired = timeout(acquire_timeout, leases.acquire(name.to_string())).await;
         let lease = match acquired.map(|result| checked(&network, result)) {
             Ok(Ok(lease)) => lease,
-            Ok(Err(LeaseError::NetworkDown)) => return,
+            Ok(Err(OnceError::Refused(_) | OnceError::NetworkDown)) => return,
             Ok(Err(error)) => panic!("a lease: {error}"),
             Err(_) => continue,
         };

@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::NAMES;
 use super::world::World;
+use crate::admin::{MemberRole, MemberStatus};
 use crate::engine::storage::SimDisk;
-use crate::{EmptyDisk, MemberRole, MemberStatus, Network};
+use crate::{EmptyDisk, Network};
 
 const EPISODES: usize = 3;
 

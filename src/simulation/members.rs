@@ -10,9 +10,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::disks::has_log;
 use super::plan::{NAMES, VoterClocks};
 use super::world::{World, addr};
+use crate::Network;
+use crate::admin::{AdminError, MemberRole, MemberStatus};
 use crate::engine::raft::MembersRefused;
 use crate::engine::storage::SimDisk;
-use crate::{MemberRole, MemberStatus, MembersError, Network};
 
 /// How long an operator waits for a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,7 +61,7 @@ impl World {
     /// refused.
     fn spawn_operator<F>(&mut self, action: impl Fn(Network) -> F + Send + 'static) -> bool
     where
-        F: Future<Output = Result<(), MembersError>> + Send + 'static,
+        F: Future<Output = Result<(), AdminError>> + Send + 'static,
     {
         let mut networks = self.networks();
         if !self.plan.changes_members || !self.is_bootstrapped || networks.is_empty() {
@@ -75,7 +76,7 @@ impl World {
             for network in networks {
                 match timeout(CHANGE_TIMEOUT, action(network)).await {
                     Ok(Ok(())) => return true,
-                    Ok(Err(MembersError::Refused(_))) => return false,
+                    Ok(Err(AdminError::Members(_))) => return false,
                     _ => {}
                 }
             }
@@ -181,7 +182,7 @@ async fn restore(network: &Network, voters: &[usize]) -> Result<(), String> {
 
     // A voter that has lost its disk counts as down until it is replaced, which can prevent the
     // change. The replacement fails harmlessly for a name that is not a voter yet.
-    if let Ok(Err(MembersError::Refused(MembersRefused::NoMajority))) = set {
+    if let Ok(Err(AdminError::Members(MembersRefused::NoMajority))) = set {
         for n in voters {
             let _ = timeout(CHANGE_TIMEOUT, network.replace_voter(NAMES[*n])).await;
         }

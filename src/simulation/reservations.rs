@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::client::{SharedState, lock_state};
 use super::records::{ReservedKey, ReservedKind};
 use super::states::checked;
-use crate::{CommitError, Network, Once, OnceMap, Reservation, Reserve, ReserveError};
+use crate::{CommitError, Network, Once, OnceError, OnceMap, Reservation, Reserve};
 
 /// How often a new key comes into use, in seconds. It exceeds a reservation's TTL, so that clients
 /// still request a key when its holder's lease expires.
@@ -53,15 +53,15 @@ impl ReservingClient {
                 }
                 Ok(Ok(Some(Reserve::Granted(reservation)))) => self.hold(key, reservation).await,
                 Ok(Ok(None)) => self.count("reservations refused"),
-                Ok(Err(ReserveError::NetworkDown)) => return,
-                Ok(Err(ReserveError::Offline | ReserveError::Refused(_))) => {}
+                Ok(Err(OnceError::NetworkDown)) => return,
+                Ok(Err(OnceError::Offline(_) | OnceError::Overloaded | OnceError::Refused(_))) => {}
                 Ok(Err(error)) => panic!("a reservation: {error}"),
                 Err(_) => self.count("reservations canceled"),
             }
         }
     }
 
-    async fn reserve(&mut self, key: ReservedKey) -> Result<Option<Reserve<u64>>, ReserveError> {
+    async fn reserve(&mut self, key: ReservedKey) -> Result<Option<Reserve<u64>>, OnceError> {
         let (kind, number) = key;
         let should_wait = self.rng.random_bool(0.5);
         let map: OnceMap<u64, u64> = match kind {
@@ -109,7 +109,8 @@ impl ReservingClient {
                 self.count("reservations committed");
                 self.observe(key, winner);
             }
-            Ok(Err(CommitError::Refused(_) | CommitError::NetworkDown)) | Err(_) => {}
+            Ok(Err(CommitError::Once(OnceError::Refused(_) | OnceError::NetworkDown))) | Err(_) => {
+            }
             Ok(Err(error)) => panic!("a commit: {error}"),
         }
     }

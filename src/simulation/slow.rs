@@ -10,9 +10,10 @@ use tokio::time::{sleep, timeout};
 use super::client::lock_state;
 use super::plan::MACHINES;
 use super::world::{World, addr};
+use crate::admin::NetworkStatus;
 use crate::lease::Leases;
 use crate::task::{Claimed, Outcome, Tasks};
-use crate::{Network, NetworkStatus, Once};
+use crate::{Network, Once};
 
 /// How long an operation that is retried may take, including an election or two.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -15,14 +15,12 @@ use futures::{FutureExt, StreamExt};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout};
 
-use crate::engine::node_state::{OfflineCause, RequestError, State};
-use crate::lease::LeaseError;
+use crate::admin::Role;
+use crate::engine::node_state::{RequestError, State};
+use crate::error::OnceError;
 use crate::sync::lock;
 use crate::task::TaskError;
-use crate::{
-    ClaimError, CommitError, Error, ExclusiveError, InitError, Network, NodeState, OnceError,
-    ReadError, ReserveError, Role,
-};
+use crate::{CommitError, Error, InitError, Network, NodeState};
 
 const DESIGN: &str = include_str!("../../docs/design.md");
 
@@ -119,8 +117,6 @@ pub(super) enum Blame {
     Refused,
     /// The node is running and not refused, but got no response.
     NoResponse,
-    /// The error has no room for a cause, so it only says that the node has not stopped.
-    Offline,
     Nothing,
 }
 
@@ -139,7 +135,6 @@ pub(super) fn check_error(network: &Network, error: &impl Blames) {
         Blame::Down => state.is_stopping(),
         Blame::Refused => state.refusal().is_some(),
         Blame::NoResponse => !state.has_stopped() && state.refusal().is_none(),
-        Blame::Offline => !state.has_stopped(),
         Blame::Nothing => true,
     };
 
@@ -199,13 +194,6 @@ fn check_accessors(network: &Network) {
     });
 }
 
-fn blame_cause(cause: &OfflineCause) -> Blame {
-    match cause {
-        OfflineCause::Refused(_) => Blame::Refused,
-        _ => Blame::NoResponse,
-    }
-}
-
 /// Implements [`Blames`] for each type from its match arms. Other variants blame nothing.
 macro_rules! impl_blames {
     ($($error:ty { $($pattern:pat => $blame:expr),+ $(,)? })+) => {$(
@@ -221,29 +209,28 @@ macro_rules! impl_blames {
 }
 
 impl_blames! {
-    RequestError { Self::NetworkDown => Blame::Down, Self::Offline(cause) => blame_cause(cause) }
-    Error<u64> { Self::NetworkDown => Blame::Down, Self::Offline(_) => Blame::Offline }
-    ReadError { Self::NetworkDown => Blame::Down, Self::Offline => Blame::Offline }
-    LeaseError { Self::NetworkDown => Blame::Down, Self::Offline => Blame::Offline }
-    TaskError { Self::NetworkDown => Blame::Down, Self::Offline => Blame::Offline }
-    InitError<u64, &str> { Self::Claim(error) => error.blame() }
-    ExclusiveError<u64> { Self::NetworkDown => Blame::Down, Self::Refused(_) => Blame::Refused }
-    CommitError<u64> { Self::NetworkDown => Blame::Down, Self::Refused(_) => Blame::Refused }
-    ClaimError<u64> {
+    RequestError {
         Self::NetworkDown => Blame::Down,
-        Self::Offline(pending) => blame_cause(&pending.cause),
-        Self::Unreached => Blame::Offline,
+        Self::Refused(_) => Blame::Refused,
+        Self::Offline(_) => Blame::NoResponse,
     }
     OnceError {
         Self::NetworkDown => Blame::Down,
         Self::Refused(_) => Blame::Refused,
-        Self::NoQuorum | Self::Overloaded => Blame::NoResponse,
+        Self::Offline(_) | Self::Overloaded => Blame::NoResponse,
     }
-    ReserveError {
+    TaskError {
         Self::NetworkDown => Blame::Down,
         Self::Refused(_) => Blame::Refused,
-        Self::Offline => Blame::NoResponse,
+        Self::Offline(_) => Blame::NoResponse,
     }
+    Error<u64> {
+        Self::NetworkDown => Blame::Down,
+        Self::Refused(_, error) => error.blame(),
+        Self::Offline(_) => Blame::NoResponse,
+    }
+    InitError<&str> { Self::Once(error) => error.blame() }
+    CommitError<u64> { Self::Once(error) => error.blame() }
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ async fn run_task(state: &SharedState, network: &Network, tasks: &Tasks, number:
             Ok(_) => return,
             Err(TaskError::InDoubt(_)) if claims_left > 1 => claims_left -= 1,
             Err(TaskError::InDoubt(_)) => return,
-            Err(TaskError::Offline | TaskError::NetworkDown | TaskError::Busy) => return,
+            Err(TaskError::Offline(_) | TaskError::NetworkDown | TaskError::Busy) => return,
             Err(error) => panic!("a claim of a task: {error}"),
         }
     }
@@ -67,7 +67,7 @@ async fn run_task(state: &SharedState, network: &Network, tasks: &Tasks, number:
                 started.has_succeeded = true;
             }
         }
-        Err(TaskError::Offline | TaskError::NetworkDown | TaskError::Busy) => {}
+        Err(TaskError::Offline(_) | TaskError::NetworkDown | TaskError::Busy) => {}
         Err(error) => panic!("finishing a task: {error}"),
     }
 }

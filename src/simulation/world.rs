@@ -23,10 +23,11 @@ use super::reservations::ReservingClient;
 use super::states::{check_transitions, run_health_checks};
 use super::subscriber::run_change_stream;
 use super::tasks::run_task_worker;
+use crate::admin::Role;
 use crate::clock::Clock;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
-use crate::{Network, NetworkBuilder, NetworkError, Role};
+use crate::{Network, NetworkBuilder, NetworkError};
 
 /// How long a cell may take to become writable after healing, regardless of the timeout of a single
 /// write.

@@ -204,6 +204,26 @@ impl Subscription {
         self.unless_down(request).await?
     }
 
+    /// Works like [`unless_down`](Self::unless_down) for a wait that only the voters can end, and
+    /// that therefore also fails if they reject this node.
+    pub(crate) async fn unless_refused<O>(
+        &self,
+        wait: impl Future<Output = O>,
+    ) -> Result<O, RequestError> {
+        tokio::select! {
+            biased;
+            output = self.unless_down(wait) => output,
+            refusal = self.network.state_cell().wait_for_refusal() => Err(refusal),
+        }
+    }
+
+    /// Waits until the slot to which this subscribes is decided.
+    pub(crate) async fn wait_for_record(&self) -> Result<&Arc<Record>, RequestError> {
+        // A voter that is refused still has the values on its disk.
+        self.unless_down(self.view().load()).await?;
+        self.unless_refused(self.view().wait_for_record()).await
+    }
+
     /// Runs `work`, but fails if the node shuts down first or its ticket does not permit watching
     /// the key.
     pub(crate) async fn unless_down<O>(

@@ -62,7 +62,7 @@ impl<'a> NameWatcher<'a> {
 
         // The caller reads again whether the name has changed or the interval has elapsed.
         let changed = timeout(poll_interval, changed);
-        let _ = namespace.unless_down(changed).await?;
+        let _ = namespace.unless_refused(changed).await?;
         Ok(())
     }
 }

@@ -54,9 +54,9 @@ impl<H: Deref<Target = Subscription>> KeyWatcher<H> {
                 match self.poll_interval {
                     Some(interval) => {
                         let changed = timeout(interval, changed);
-                        drop(self.subscription.unless_down(changed).await?);
+                        drop(self.subscription.unless_refused(changed).await?);
                     }
-                    None => drop(self.subscription.unless_down(changed).await?),
+                    None => drop(self.subscription.unless_refused(changed).await?),
                 }
                 self.backoff = RETRY_BACKOFF;
             }

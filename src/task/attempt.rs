@@ -30,6 +30,7 @@ pub enum Claimed {
 
 /// The result of a [`run`](super::Task::run).
 #[derive(Debug)]
+#[must_use = "the action may have failed: check the result, or use `ensure` to get an error"]
 pub enum Ran<T, E> {
     /// This process ran the action.
     Here(Here<T, E>),

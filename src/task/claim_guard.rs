@@ -72,8 +72,8 @@ impl<'a> ClaimGuard<'a> {
                 self.work = Some(work.ok_or(TaskError::NetworkDown)?);
             }
             // These say nothing about a claim that was sent earlier, so the guard keeps it.
-            Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
-            Err(TaskError::Busy | TaskError::NetworkDown) => {}
+            Err(TaskError::Offline(_) | TaskError::InDoubt(_)) => {}
+            Err(TaskError::Busy | TaskError::Refused(_) | TaskError::NetworkDown) => {}
             // Any other result counts as a lost claim, which needs no release.
             Ok(_) | Err(_) => self.sent = None,
         }

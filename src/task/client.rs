@@ -83,7 +83,7 @@ pub async fn page_at<B: TaskService>(
                 page.extend(statuses.map(|(name, observed)| Status::new(name, &observed)));
                 cursor = next;
             }
-            _ => return Err(TaskError::Offline.into()),
+            _ => return Err(TaskError::NO_RESPONSE.into()),
         }
     }
 
@@ -101,8 +101,13 @@ pub async fn history<B: TaskService>(backend: &B) -> Result<Vec<HistoryEntry>, B
         TasksResponse::History { history, .. } => {
             Ok(history.into_iter().map(HistoryEntry::from_row).collect())
         }
-        _ => Err(TaskError::Offline.into()),
+        _ => Err(TaskError::NO_RESPONSE.into()),
     }
+}
+
+/// Returns whether a command that has failed with `error` may still commit.
+fn is_unconfirmed(error: &TaskError) -> bool {
+    matches!(error, TaskError::Offline(_) | TaskError::Refused(_))
 }
 
 /// The result of a claim, independent of the backend.
@@ -155,7 +160,7 @@ impl TaskClient {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
             match step().await {
-                Err(TaskError::Offline) if network.permanent_fault().is_none() => {}
+                Err(TaskError::Offline(_)) => {}
                 result => return result,
             }
             network.back_off(&mut backoff).await;
@@ -182,7 +187,7 @@ impl TaskClient {
                     return Ok(status);
                 }
                 Ok(status) => status,
-                Err(TaskError::Offline) => {
+                Err(TaskError::Offline(_)) => {
                     let delay = subscription.network().back_off(&mut backoff);
                     subscription.unless_down(delay).await?;
                     continue;
@@ -262,7 +267,7 @@ impl<B: TaskService> TaskClient<B> {
 
             let reply = match response.and_then(Self::reply_of) {
                 // The claim was sent, so it may still commit.
-                Err(error) if error.as_task_error() == Some(&TaskError::Offline) => {
+                Err(error) if error.as_task_error().is_some_and(is_unconfirmed) => {
                     return Err(TaskError::InDoubt(claim).into());
                 }
                 reply => reply?,
@@ -463,7 +468,7 @@ impl<B: TaskService> TaskClient<B> {
         let task = self.name.clone();
         match self.backend.query(TasksQuery::Get { task }).await? {
             TasksResponse::Task { version, observed } => Ok((version, observed)),
-            _ => Err(TaskError::Offline.into()),
+            _ => Err(TaskError::NO_RESPONSE.into()),
         }
     }
 

@@ -144,7 +144,7 @@ where
         let result = run(client, &mut options, &mut guard, &mut action).await;
         match &result {
             // No action was started, so retry. The voters of a new service may still be starting.
-            Err(TaskError::Offline | TaskError::InDoubt(_)) => {}
+            Err(TaskError::Offline(_) | TaskError::InDoubt(_)) => {}
             // The attempt failed here, and no quorum responded when the next one was due.
             Ok(Ran::Here(here))
                 if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
@@ -152,7 +152,7 @@ where
         }
 
         // The time is checked as of before `run`, so a last try follows the final backoff.
-        if remaining == Some(Duration::ZERO) || network.permanent_fault().is_some() {
+        if remaining == Some(Duration::ZERO) {
             break result;
         }
         let backoff_max = time_left().unwrap_or(Duration::MAX);

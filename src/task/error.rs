@@ -2,13 +2,12 @@
 
 use super::ClaimId;
 use super::status::Status;
-use crate::engine::node_state::impl_from_request_error;
+use crate::engine::node_state::{NETWORK_DOWN, OfflineCause, impl_from_request_error};
 use crate::engine::peer::Denied;
 
 /// Error returned when a task operation failed or its outcome is unknown.
-///
-/// Exhaustive, so that a `match` handles every case.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum TaskError {
     /// A name or another argument is invalid. Nothing was sent.
     #[error("{0}")]
@@ -17,10 +16,14 @@ pub enum TaskError {
     /// [`run`](super::Task::run), nothing was claimed. Any other operation may still commit, and is
     /// safe to retry.
     #[error(
-        "no quorum (a majority of the voters) is reachable; nothing was started here: find the \
-         cause with `once status` or Network::status, then try again"
+        "{0}; nothing was started here: find the cause with `once status` or Network::state, then \
+         try again"
     )]
-    Offline,
+    Offline(OfflineCause),
+    /// The voters reject this node, for example because of a wrong secret or a revoked ticket.
+    /// Retrying does not help. No action was started, but another change may have committed.
+    #[error("the voters reject this node: {0}")]
+    Refused(String),
     /// The claim timed out but may still commit, blocking other claimants. The action was not
     /// started. Call [`claim_as`](super::Task::claim_as) with the same ID to learn the result.
     #[error(
@@ -56,8 +59,8 @@ pub enum TaskError {
     )]
     NotAbandoned(Box<Status>),
     /// Every retry conflicted with a concurrent change to the task, or 100,000 calls wait for
-    /// admission on this node: see [`NetworkStatus::overload`](crate::NetworkStatus::overload).
-    /// Nothing was changed.
+    /// admission on this node: see
+    /// [`NetworkStatus::overload`](crate::admin::NetworkStatus::overload). Nothing was changed.
     #[error("too many concurrent changes to this task, or this node is overloaded; try again")]
     Busy,
     /// The action panicked with this message. The attempt is recorded as failed if a quorum is
@@ -68,7 +71,7 @@ pub enum TaskError {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The node was shut down.
-    #[error("this node was shut down or has failed; check its status, then start a new one")]
+    #[error("{}", NETWORK_DOWN)]
     NetworkDown,
 }
 
@@ -77,16 +80,12 @@ debug_is_display!(TaskError);
 impl TaskError {
     /// Returns whether the same call may succeed later. That is `false` for `InDoubt`, after which
     /// only [`claim_as`](super::Task::claim_as) with its ID may.
-    ///
-    /// `Offline` does not show whether the voters reject this node permanently, as they do after
-    /// its ticket is revoked, so bound the retries. [`Network::state`](crate::Network::state) has
-    /// the cause.
     pub fn is_retryable(&self) -> bool {
-        matches!(self, Self::Offline | Self::Busy)
+        matches!(self, Self::Offline(_) | Self::Busy)
     }
 }
 
-impl_from_request_error!(TaskError, Busy);
+impl_from_request_error!(TaskError, Self::Busy);
 
 /// Converts a validation failure into `TaskError::Invalid`.
 pub(super) fn invalid(reason: &'static str) -> TaskError {

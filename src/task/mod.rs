@@ -368,7 +368,7 @@ impl Tasks {
 
         match self.query(query).await? {
             TasksResponse::Renewed(is_running) => Ok(is_running),
-            _ => Err(TaskError::Offline),
+            _ => Err(TaskError::NO_RESPONSE),
         }
     }
 }

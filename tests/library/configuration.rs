@@ -3,9 +3,10 @@
 
 use std::net::UdpSocket;
 
+use raft_once::admin::VoterListError;
 use raft_once::{
     EncodeError, Error, Network, NetworkBuilder, NetworkError, Once, OnceConfig, Secret,
-    SecretError, Ticket, TicketError, VoterListError,
+    SecretError, Ticket, TicketError,
 };
 
 use crate::support::output::Finished;
@@ -273,7 +274,7 @@ async fn nodes_with_different_secrets_do_not_connect_and_report_why() {
     expect_voter_error(&right[0], "c", &phrases).await;
     expect_voter_error(&right[1], "c", &phrases).await;
     let write = Once::<u64>::writer(&wrong, "cell").write(1).await;
-    assert!(matches!(write, Err(Error::Offline(1))), "{write:?}");
+    assert!(matches!(write, Err(Error::Refused(1, _))), "{write:?}");
 
     // Restarted with the right secret, the voter joins.
     wrong.shutdown().await;
@@ -460,9 +461,39 @@ async fn join_reads_the_relay_from_the_environment() {
         .voters(three_voters())
         .secret(SECRET);
     let ticket = cluster.ticket().unwrap();
-    let briefly = Network::join_briefly(&ticket, std::time::Duration::ZERO).await;
-    for joined in [Network::join(&ticket).await, briefly] {
-        let error = joined.unwrap_err().to_string();
-        assert!(error.starts_with("RAFT_ONCE_RELAY: invalid"), "{error}");
+    let error = Network::join(&ticket).await.unwrap_err().to_string();
+    assert!(error.starts_with("RAFT_ONCE_RELAY: invalid"), "{error}");
+}
+
+#[tokio::test]
+async fn in_memory_cluster_does_not_start_where_the_environment_names_one() {
+    const VARIABLES: [&str; 3] = [
+        "RAFT_ONCE_VOTERS",
+        "RAFT_ONCE_TICKET",
+        "RAFT_ONCE_TICKET_FILE",
+    ];
+
+    let is_set = |variable: &&str| std::env::var_os(variable).is_some();
+    let Some(variable) = VARIABLES.into_iter().find(is_set) else {
+        for variable in VARIABLES {
+            // An empty variable counts as unset, as it does for `from_env`.
+            for value in ["a=127.0.0.1:7400", ""] {
+                let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+                child
+                    .args([&current_test(), "--exact"])
+                    .env(variable, value);
+                assert!(Finished::run(&mut child).expect(0).contains("1 passed"));
+            }
+        }
+        return;
+    };
+
+    let started = Network::new("demo").await;
+    if std::env::var_os(variable).unwrap().is_empty() {
+        return started.unwrap().shutdown().await;
     }
+    let error = started.unwrap_err().to_string();
+    assert!(error.starts_with(&format!("{variable}: ")), "{error}");
+    assert!(error.contains("Network::from_env"), "{error}");
+    assert!(error.contains(&format!("`env -u {variable}`")), "{error}");
 }

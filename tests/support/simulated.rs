@@ -14,10 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use raft_once::admin::{NodeId, VoterStatus};
 use raft_once::testing::{self, SimNet};
-use raft_once::{
-    Network, NetworkBuilder, NodeId, Once, OnceReader, OnceWriter, TicketScope, VoterStatus,
-};
+use raft_once::{Network, NetworkBuilder, Once, OnceReader, OnceWriter, TicketScope};
 
 use super::wait::Polling;
 pub use super::wait::within;

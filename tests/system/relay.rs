@@ -418,9 +418,8 @@ async fn voter_stays_reachable_through_the_relay_after_a_rebind() {
         .relay(&url)
         .accepted_max(1);
     let voter = voter.start().await.unwrap();
-    let observer = Network::join_with_relay(&voter.ticket(), &url)
-        .await
-        .unwrap();
+    let observer = raft_once::NetworkBuilder::from_ticket(voter.ticket()).relay(&url);
+    let observer = observer.start().await.unwrap();
     let cell = Once::<u64>::writer(&observer, "cell");
     finish("the first connection", cell.when().online()).await;
     // That connection has reached `accepted_max`.

@@ -4,13 +4,12 @@ use std::io;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
+use raft_once::admin::{AdminError, Denied};
+use raft_once::internal::MaybeOffline;
 use raft_once::internal::inspect::InspectError;
 use raft_once::job::{JobsError, StopError};
-use raft_once::lease::LeaseError;
 use raft_once::task::{ClaimId, Failure, Outcome, State, Status, TaskError};
-use raft_once::{
-    Denied, MembersError, Network, NetworkError, ReadError, TicketError, TicketsError, UpgradeError,
-};
+use raft_once::{Network, NetworkError, OnceError, TicketError};
 
 /// The operation failed, or its result is negative, for example because the task is missing or in
 /// another state.
@@ -39,8 +38,8 @@ const SIGNAL_BASE: u8 = 128;
 pub(crate) struct CliError {
     pub(super) code: u8,
     pub(super) message: String,
-    /// Whether a request got no response. The library's errors do not include the cause, so
-    /// `with_reason` gets it from the node.
+    /// Whether a request got no response. The library's errors do not name the missing voters, so
+    /// `with_reason` gets those from the node.
     got_no_response: bool,
 }
 
@@ -152,17 +151,14 @@ impl From<TaskError> for CliError {
         let code = match &error {
             TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
             TaskError::Invalid(_) => USAGE,
-            TaskError::Offline => return Self::no_response(error.to_string()),
+            TaskError::Offline(_) | TaskError::Refused(_) => {
+                return Self::no_response(error.to_string());
+            }
             TaskError::NetworkDown | TaskError::Full | TaskError::Busy => UNAVAILABLE,
             TaskError::InDoubt(claim) => {
                 return Self::in_doubt(*claim, "no quorum responded in time");
             }
-            TaskError::Exists(_)
-            | TaskError::Superseded
-            | TaskError::Ended(_)
-            | TaskError::NotAbandoned(_)
-            | TaskError::Denied(_)
-            | TaskError::Panicked(_) => FAILED,
+            _ => FAILED,
         };
         Self::new(code, error.to_string())
     }
@@ -193,46 +189,31 @@ impl ExitCode for Denied {
     }
 }
 
-impl ExitCode for ReadError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Offline | Self::NetworkDown => UNAVAILABLE,
-            Self::Denied(_) | Self::Decode(_) | Self::Key(_) => FAILED,
-        }
-    }
-
-    fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline)
-    }
-}
-
-impl ExitCode for LeaseError {
+impl ExitCode for OnceError {
     fn exit_code(&self) -> u8 {
         match self {
             Self::Invalid(_) => USAGE,
-            Self::Denied(_) => FAILED,
-            Self::Offline | Self::Full | Self::NetworkDown => UNAVAILABLE,
+            Self::Denied(_) | Self::Decode(_) | Self::Encoding(_) => FAILED,
+            _ => UNAVAILABLE,
         }
     }
 
     fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline)
+        self.is_offline() || matches!(self, Self::Refused(_))
     }
 }
 
 impl ExitCode for JobsError {
     fn exit_code(&self) -> u8 {
         match self {
-            Self::Refused(_) => USAGE,
+            Self::Invalid(_) => USAGE,
             Self::Missing | Self::AlreadyRequested | Self::NameTaken | Self::Denied(_) => FAILED,
-            Self::Offline | Self::Full | Self::ClockJumped | Self::Busy | Self::NetworkDown => {
-                UNAVAILABLE
-            }
+            _ => UNAVAILABLE,
         }
     }
 
     fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline)
+        matches!(self, Self::Offline(_) | Self::Refused(_))
     }
 }
 
@@ -246,7 +227,7 @@ impl ExitCode for StopError {
     }
 
     fn got_no_response(&self) -> bool {
-        matches!(self, Self::Jobs(JobsError::Offline))
+        matches!(self, Self::Jobs(error) if error.got_no_response())
     }
 }
 
@@ -269,44 +250,17 @@ impl ExitCode for NetworkError {
     }
 }
 
-impl ExitCode for MembersError {
+impl ExitCode for AdminError {
     fn exit_code(&self) -> u8 {
         match self {
-            Self::VoterList(_) => USAGE,
-            Self::Refused(_) | Self::Denied(_) => FAILED,
+            Self::VoterList(_) | Self::Name(_) => USAGE,
+            Self::Members(_) | Self::Missing(_) | Self::Outdated(_) | Self::Denied(_) => FAILED,
             _ => UNAVAILABLE,
         }
     }
 
     fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline)
-    }
-}
-
-impl ExitCode for UpgradeError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Missing(_) | Self::Outdated(_) | Self::Denied(_) => FAILED,
-            _ => UNAVAILABLE,
-        }
-    }
-
-    fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline)
-    }
-}
-
-impl ExitCode for TicketsError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Name(_) => USAGE,
-            Self::Denied(_) => FAILED,
-            _ => UNAVAILABLE,
-        }
-    }
-
-    fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline)
+        matches!(self, Self::Offline(_) | Self::Refused(_))
     }
 }
 

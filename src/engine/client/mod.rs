@@ -13,6 +13,7 @@
 //! Both return a boxed future. The body of an `async fn` is compiled in the crate that awaits it,
 //! so every service would otherwise compile the client, and through it the server, a second time.
 
+mod abandoned_claims;
 mod admission;
 mod awaited_download;
 mod contention;
@@ -42,8 +43,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(crate) use abandoned_claims::AbandonedClaims;
 pub(crate) use admission::{Call, Permit};
 pub(crate) use contention::{Contention, LineFor, PendingRelease};
 #[cfg(feature = "jobs")]
@@ -65,7 +67,7 @@ use views::Views;
 use write::FirstAttempt;
 
 use crate::backoff::Backoff;
-use crate::engine::node_state::{OfflineCause, RequestError, State, StateCell};
+use crate::engine::node_state::{RequestError, State, StateCell};
 use crate::engine::peer::{Denied, FrameStream, Links, Permission, wait_for_voter_link};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, LEVEL_TOO_LOW, MembersRequest, Request, RequestBody, Response,
@@ -93,10 +95,6 @@ const OUTAGE_BACKOFF_FACTOR: u32 = 8;
 /// that a slow cluster completes the request eventually.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a refused request waits before it fails, unless its deadline comes first. The wait
-/// keeps callers that retry `Offline` from spinning.
-const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
-
 /// How long a command is retried while the cluster's feature level is too low for it. A new cluster
 /// raises its level shortly after its first election, and a leader of 0.1.8 refuses until then.
 const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -120,6 +118,7 @@ pub struct Client {
     last_refusal: Mutex<Option<String>>,
 
     pub(crate) metrics: Arc<NodeMetrics>,
+    pub(crate) abandoned_claims: AbandonedClaims,
     pub(crate) type_checks: TypeChecks,
     pub(crate) recent_cells: recent_cells::RecentCells,
 }
@@ -157,6 +156,7 @@ impl Client {
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
             metrics,
+            abandoned_claims: AbandonedClaims::default(),
             type_checks: TypeChecks::default(),
             recent_cells: Default::default(),
         });
@@ -281,9 +281,6 @@ impl Client {
                     tracing::debug!(?group, %version, command = %description, %leader, "committed");
                 }
             }
-            // A voter has refused this one command, so it has not timed out.
-            Err(RequestError::Offline(OfflineCause::Refused(_)))
-                if self.state.get().refusal().is_none() => {}
             Err(RequestError::Offline(_)) if !permit.is_abandoned() => {
                 self.metrics.proposals_unconfirmed.increment();
             }
@@ -603,8 +600,8 @@ impl Client {
                 Response::Refused { reason } if awaits_raise(&reason, &mut level_too_low_since) => {
                 }
                 Response::Refused { reason } => {
-                    self.back_off_after_refusal(&reason, deadline).await;
-                    return Err(RequestError::Offline(OfflineCause::Refused(reason.into())));
+                    self.report_refusal(reason.clone());
+                    return Err(RequestError::Refused(reason.into()));
                 }
                 response => {
                     self.record_response(voter, body, &response);
@@ -633,16 +630,6 @@ impl Client {
             self.views.outage().record_success();
         }
         self.hedging.record_commit(voter);
-    }
-
-    /// Reports a refusal, then waits. Most public errors can express a refusal only as `Offline`.
-    /// Callers retry that without a backoff of their own, because it normally arrives only after
-    /// the write timeout.
-    async fn back_off_after_refusal(&self, reason: &str, deadline: Instant) {
-        self.report_refusal(reason.into());
-
-        // End in time, or the caller would get a timeout instead of the reason.
-        sleep_until(deadline.min(Instant::now() + REFUSAL_BACKOFF)).await;
     }
 
     /// Records a refusal for the status, and logs it unless it repeats the last one.

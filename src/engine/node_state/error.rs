@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use crate::engine::peer::Denied;
 
+pub(crate) const NETWORK_DOWN: &str =
+    "this node was shut down or has failed; check its status, then start a new one";
+
 /// The reason why a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestError {
@@ -12,29 +15,38 @@ pub enum RequestError {
     /// Too many calls wait for admission on this node. Nothing was sent. Only calls that would retry
     /// `Offline` indefinitely get this error; the others get [`OfflineCause::Overloaded`].
     QueueFull,
+    /// The voters reject this node or this request for the given reason, and will do so again. An
+    /// earlier attempt of a command may still commit.
+    Refused(Arc<str>),
     /// This node's ticket does not permit the request. Nothing was sent.
     Denied(Denied),
     /// This node has stopped, or is stopping and accepts no new work.
     NetworkDown,
 }
 
-/// Why no voter has confirmed a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Why no quorum has confirmed a call within the write timeout.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum OfflineCause {
-    /// No leader with a quorum has sent a usable response in time.
+    /// No leader with a quorum has responded.
+    #[error("no quorum (a majority of the voters) responded in time")]
     NoResponse,
-    /// The cluster responds, but this node makes calls faster than it serves them.
+    /// The cluster responds, but this node makes calls faster than they are served. Cells, maps and
+    /// leases report this as [`OnceError::Overloaded`](crate::OnceError::Overloaded).
+    #[error("this node is overloaded")]
     Overloaded,
-    /// The voters reject this node or this request for the given reason, and will do so again.
-    Refused(Arc<str>),
+    /// A new cluster has not started yet. The text says what it is waiting for.
+    #[error("{0}")]
+    Bootstrapping(Arc<str>),
 }
 
 impl RequestError {
-    pub(crate) const NO_RESPONSE: Self = Self::Offline(OfflineCause::NoResponse);
+    pub const NO_RESPONSE: Self = Self::Offline(OfflineCause::NoResponse);
 }
 
 /// An error type that can stand for [`RequestError::Offline`].
-pub(crate) trait MaybeOffline {
+pub trait MaybeOffline {
+    /// Returns whether a request has timed out, so that a call that waits should repeat it.
     fn is_offline(&self) -> bool;
 }
 
@@ -44,32 +56,35 @@ impl MaybeOffline for RequestError {
     }
 }
 
-/// Implements `From<RequestError>` for a public error type that has variants of the same names.
-///
-/// Released enums cannot gain a variant or a field, so their `Offline` has no cause. The optional
-/// second argument names the variant that stands for `QueueFull`, which is `Offline` by default.
+/// Implements `From<RequestError>` for a public error type that has variants of the same names. The
+/// second argument is the error that stands for `QueueFull`.
 macro_rules! impl_from_request_error {
-    ($error:ty) => {
-        $crate::engine::node_state::impl_from_request_error!($error, Offline);
-    };
-    ($error:ty, $queue_full:ident) => {
+    ($error:ty, $queue_full:expr) => {
+        #[doc(hidden)]
+        impl $error {
+            pub const NO_RESPONSE: Self =
+                Self::Offline($crate::engine::node_state::OfflineCause::NoResponse);
+        }
+
         #[doc(hidden)]
         impl From<$crate::engine::node_state::RequestError> for $error {
             fn from(error: $crate::engine::node_state::RequestError) -> Self {
                 use $crate::engine::node_state::RequestError;
 
                 match error {
-                    RequestError::Offline(_) => Self::Offline,
-                    RequestError::QueueFull => Self::$queue_full,
+                    RequestError::Offline(cause) => Self::Offline(cause),
+                    RequestError::QueueFull => $queue_full,
+                    RequestError::Refused(reason) => Self::Refused(reason.to_string()),
                     RequestError::Denied(denied) => Self::Denied(denied),
                     RequestError::NetworkDown => Self::NetworkDown,
                 }
             }
         }
 
+        #[doc(hidden)]
         impl $crate::engine::node_state::MaybeOffline for $error {
             fn is_offline(&self) -> bool {
-                matches!(self, Self::Offline)
+                matches!(self, Self::Offline(_))
             }
         }
     };

@@ -18,7 +18,7 @@
 //! |---|---|---|---|
 //! | `Serving` | `true` | runs | runs |
 //! | `Joining`, `NoQuorum` | waits | fails at the timeout | waits for a quorum |
-//! | `Refused` | waits | fails, at the timeout at the latest | `wait` and `acquire` keep waiting; the others fail when their current request fails |
+//! | `Refused` | waits | fails, at the timeout at the latest | fails, when its current request does at the latest |
 //! | `Stopped` | `false` | fails immediately, also if it was waiting | fails immediately |
 //!
 //! A call needs no quorum if this node already has its result, such as the value of a decided cell
@@ -30,20 +30,8 @@
 //! initializer or an action is refused when its call has found that there is no result yet. Reads,
 //! writes and claims do not count as work, because they are over after one request.
 //!
-//! # The error that the caller sees
-//!
-//! | Cause | `claim_pending` | `reserve`, `try_reserve`, `get_or_init_exclusive` | Other calls |
-//! |---|---|---|---|
-//! | `NoResponse` | `NoQuorum` | `Offline` | `Offline` |
-//! | `Overloaded` | `Overloaded` | `Offline` | `Offline` |
-//! | `QueueFull` | | `Full` | `Full` or `Busy` |
-//! | `Refused` | `Refused` | `Refused` | `Offline` |
-//! | `NetworkDown` | `NetworkDown` | `NetworkDown` | `NetworkDown` |
-//!
-//! In the last column, `get_or_init` says `Unreached` if its initializer has not run, and a task's
-//! claim says `InDoubt` if it may have committed. These are released variants without room for a
-//! cause, so they count as retryable and convert to `OnceError::NoQuorum` if they convert at all.
-//! Only `ClaimError::Offline` keeps the cause, in its `Pending`.
+//! A [`Share`](crate::lease::Share) and a job worker have no caller to report a refusal to, so they
+//! wait for it to end.
 //!
 //! # Why a call waits or fails although the node is serving
 //!
@@ -62,8 +50,8 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
-pub(crate) use error::{MaybeOffline, impl_from_request_error};
-pub use error::{OfflineCause, RequestError};
+pub use error::{MaybeOffline, OfflineCause, RequestError};
+pub(crate) use error::{NETWORK_DOWN, impl_from_request_error};
 
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::{Diagnosis, Links, permanent_refusal};
@@ -258,7 +246,7 @@ impl State {
     pub(crate) fn timeout_error(&self, is_overloaded: bool) -> RequestError {
         let cause = match self.service() {
             None => return RequestError::NetworkDown,
-            Some(Service::Refused(reason)) => OfflineCause::Refused(reason.clone()),
+            Some(Service::Refused(reason)) => return RequestError::Refused(reason.clone()),
             // Without a quorum the queues fill up too, but then they are not the cause.
             Some(Service::Serving(_)) if is_overloaded => OfflineCause::Overloaded,
             Some(_) => OfflineCause::NoResponse,
@@ -398,10 +386,10 @@ impl StateCell {
         }
     }
 
-    /// Waits until the voters reject this node, and returns the reason.
-    pub(crate) async fn wait_for_refusal(&self) -> String {
+    /// Waits until the voters reject this node, and returns that error.
+    pub(crate) async fn wait_for_refusal(&self) -> RequestError {
         let state = self.wait_until(|state| state.refusal().is_some()).await;
-        state.refusal().unwrap_or_default().to_string()
+        RequestError::Refused(state.refusal().unwrap_or_default())
     }
 
     /// Describes which voters are missing at this moment, and why.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
+use crate::backoff::Backoff;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{JobsResponse, Response, StateQuery};
 use crate::engine::state_machine::job::{self, JobRow};
@@ -24,6 +25,7 @@ pub(crate) fn wait_for_changes(
         let subscription = &*client.subscription;
         let group = client.group();
         let mut watcher = KeyWatcher::new(subscription, None);
+        let mut backoff = Backoff::AFTER_TIMEOUT;
 
         loop {
             let query = StateQuery::JobChanges { group, after };
@@ -37,8 +39,14 @@ pub(crate) fn wait_for_changes(
                 _ => ControlFlow::Continue(after),
             });
 
-            if let Some(changes) = watcher.break_or_wait(read).await? {
-                return Ok(changes);
+            match watcher.break_or_wait(read).await {
+                Ok(Some(changes)) => return Ok(changes),
+                Ok(None) => {}
+                // The worker outlasts a refusal, which ends if the voters change.
+                Err(RequestError::Refused(_)) => {
+                    subscription.network().back_off(&mut backoff).await;
+                }
+                Err(error) => return Err(error),
             }
         }
     })

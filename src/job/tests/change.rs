@@ -32,7 +32,7 @@ async fn reapplying_expired_document_changes_nothing() {
     let retried = handle.create_once("key", &json).await.unwrap();
     assert_eq!(retried.id(), created.id());
     match handle.apply("another", &json).await {
-        Err(JobsError::Refused(error)) => assert_eq!(error.field, "schedule"),
+        Err(JobsError::Invalid(error)) => assert_eq!(error.field, "schedule"),
         other => panic!("{other:?}"),
     }
 }
@@ -53,7 +53,7 @@ async fn unclaimed_job_can_be_changed_after_its_only_tick() {
     // Changing it to another time in the past is still refused.
     let other = new.replace(&tick(1).to_string(), &tick(2).to_string());
     match handle.apply("job", &other).await {
-        Err(JobsError::Refused(error)) => assert_eq!(error.field, "schedule"),
+        Err(JobsError::Invalid(error)) => assert_eq!(error.field, "schedule"),
         other => panic!("{other:?}"),
     }
 }
@@ -115,7 +115,7 @@ async fn past_ticks_are_not_due_when_creator_clock_lags() {
     assert!(matches!(claim, Ok(ClaimResult::Lost(_))), "{claim:?}");
     let json = single("https://example.com/");
     match jobs(&operator).create(&json).await {
-        Err(JobsError::Refused(error)) => assert_eq!(error.field, "schedule"),
+        Err(JobsError::Invalid(error)) => assert_eq!(error.field, "schedule"),
         other => panic!("{other:?}"),
     }
 }
@@ -138,7 +138,7 @@ async fn running_job_cannot_move_to_western_zone() {
         Ok(ClaimResult::Won(..))
     ));
     match jobs.apply("job", &json("America/New_York")).await {
-        Err(JobsError::Refused(error)) => assert_eq!(error.field, "timezone"),
+        Err(JobsError::Invalid(error)) => assert_eq!(error.field, "timezone"),
         other => panic!("{other:?}"),
     }
     job.finish(claim, tick(1), Outcome::SUCCESS.into())

@@ -254,7 +254,7 @@ async fn claim_with_lost_response_is_resolved_by_retry() {
         handle.when().online().await;
         match claim {
             Ok(ClaimResult::Won(..)) => won += 1,
-            Err(JobsError::Offline) => in_doubt += 1,
+            Err(JobsError::Offline(_)) => in_doubt += 1,
             other => panic!("after {ms} ms: {other:?}"),
         }
         // The earlier of the two claims wins, which is the unconfirmed one if it committed.

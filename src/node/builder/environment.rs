@@ -33,6 +33,22 @@ pub(super) fn builder() -> Result<NetworkBuilder, NetworkError> {
     configure(lookup, host_name())
 }
 
+/// Fails if the environment names a cluster, which a node of [`Network::new`] would not join.
+pub(in crate::node) fn require_no_cluster() -> Result<(), NetworkError> {
+    let variables = Variables(|variable: &str| std::env::var(variable).ok());
+    let is_set = |variable: &&str| variables.get(variable).is_some();
+    let Some(variable) = [VOTERS, TICKET, TICKET_FILE].into_iter().find(is_set) else {
+        return Ok(());
+    };
+
+    let reason = format!(
+        "it names a cluster, but Network::new starts a separate one in memory, where this process \
+         would decide alone: call Network::from_env instead, or run a test with \
+         `env -u {variable}`"
+    );
+    Err(invalid(variable, reason))
+}
+
 /// Returns the relay for a node that joins with a ticket.
 pub(super) fn relay() -> Result<Option<RelayUrl>, NetworkError> {
     parse_relay(std::env::var(RELAY).ok())

@@ -1,6 +1,6 @@
 //! `NetworkBuilder`: the configuration of a node.
 
-mod environment;
+pub(super) mod environment;
 mod launch;
 mod occupants;
 
@@ -373,6 +373,7 @@ impl NetworkBuilder {
     /// Sets the maximum size of a log segment in bytes. Small segments let a test exercise segment
     /// rotation and checkpoints within seconds.
     #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
     pub fn segment_bytes_max(mut self, bytes: u64) -> Self {
         self.log_config.segment_bytes_max = bytes;
         self
@@ -388,6 +389,7 @@ impl NetworkBuilder {
     /// Works like [`data_dir`](Self::data_dir), but aborts the process after `changes` file
     /// operations, for crash tests.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn aborting_data_dir(mut self, dir: impl Into<PathBuf>, changes: u64) -> Self {
         self.storage = Some(DataLocation::Aborting(dir.into(), changes));
         self
@@ -396,6 +398,7 @@ impl NetworkBuilder {
     /// Sets after how many accepted connections this voter rebinds its socket. The default is
     /// 100,000.
     #[cfg(feature = "testing")]
+    #[doc(hidden)]
     pub fn accepted_max(mut self, connections: usize) -> Self {
         self.link_config.accepted_max = connections;
         self

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::machines::{SimCluster, addr_of, raft};
 use super::slow::{set_transfer_ms_per_mb, write_80_mb};
 use super::tuned::TunedCluster;
-use crate::node::{MembersError, Network, NetworkStatus, VoterHealth};
+use crate::node::{AdminError, Network, NetworkStatus, VoterHealth};
 use crate::once::Once;
 use crate::sync::lock;
 
@@ -176,7 +176,7 @@ async fn probe_without_a_leader_fails_but_shows_the_cause() {
     }
     assert_eq!(
         NetworkStatus::probe(&observer).await,
-        Err(MembersError::Offline)
+        Err(AdminError::NO_RESPONSE)
     );
     assert_eq!(faulty(&observer.status()), "abc");
     assert_eq!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{MembersError, Network, NetworkBuilder, NetworkError};
+use super::super::{AdminError, Network, NetworkBuilder, NetworkError};
 use crate::clock::Clock;
 use crate::engine::peer::EmptyDisk;
 use crate::engine::raft::{Members, Raft};
@@ -111,7 +111,7 @@ impl SimCluster {
     }
 
     /// Changes the voters through the leader, as an operator would.
-    pub(crate) async fn set_voters(&self, names: &str) -> Result<(), MembersError> {
+    pub(crate) async fn set_voters(&self, names: &str) -> Result<(), AdminError> {
         let list = names.chars();
         let list = list.map(|name| (name, addr_of(name).to_string()));
         let leader = &self.nodes[&self.leader().await];

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::super::{MemberRole, MembersError, MembersRefused, Network, NetworkError};
+use super::super::{AdminError, MemberRole, MembersRefused, Network, NetworkError};
 use super::machines::{SimCluster, addr_of, raft, settings};
 use crate::engine::raft::RaftStatus;
 use crate::engine::storage::SimDisk;
 use crate::once::Once;
 use crate::task::{State, Tasks};
 
-fn refused(refusal: MembersRefused) -> Result<(), MembersError> {
-    Err(MembersError::Refused(refusal))
+fn refused(refusal: MembersRefused) -> Result<(), AdminError> {
+    Err(AdminError::Members(refusal))
 }
 
 /// Schedule 1: a voter that was once the whole cluster returns with an empty disk.
@@ -176,7 +176,7 @@ async fn unresponsive_voter_is_not_added() {
     cluster.kill('e');
     sleep(Duration::from_secs(30)).await;
     match cluster.set_voters("abcde").await {
-        Err(MembersError::Refused(MembersRefused::NoAnswer { voters })) => {
+        Err(AdminError::Members(MembersRefused::NoAnswer { voters })) => {
             assert_eq!((voters.len(), &*voters[0].0), (1, "e"), "{voters:?}");
         }
         other => panic!("{other:?}"),

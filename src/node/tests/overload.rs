@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep};
 use super::tuned::TunedCluster;
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::state_machine::{Command, Op};
+use crate::error::OnceError;
 use crate::id::GroupId;
-use crate::lease::{LeaseError, Leases};
+use crate::lease::Leases;
 use crate::task::{TaskError, Tasks};
-use crate::{ClaimError, ExclusiveError, Network, Once};
+use crate::{Network, Once};
 
 const QUEUED_MAX: usize = 20;
 const CALLS: usize = 200;
@@ -26,15 +27,15 @@ async fn call(node: &Network, kind: &str, number: usize) -> bool {
     let cell = Once::<u8>::writer(node, &*name);
     let error = match kind {
         "claim" => match cell.claim(1).await {
-            Err(ClaimError::Offline(_)) => return false,
+            Err(OnceError::Overloaded) => return false,
             result => result.err().map(|error| error.to_string()),
         },
         "exclusive" => match cell.get_or_init_exclusive(async || 1).await {
-            Err(ExclusiveError::Full) => return false,
+            Err(OnceError::QueueFull) => return false,
             result => result.err().map(|error| error.to_string()),
         },
         "acquire" => match Leases::new(node, "tests").acquire(name).await {
-            Err(LeaseError::Full) => return false,
+            Err(OnceError::QueueFull) => return false,
             result => result.err().map(|error| error.to_string()),
         },
         _ => {

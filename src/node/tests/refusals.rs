@@ -5,14 +5,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::start_voters;
-use crate::engine::node_state::{OfflineCause, RequestError};
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::RequestBody;
 use crate::engine::transport::sim::SimNet;
 use crate::node::Network;
 use crate::task::{TaskError, Tasks};
 
 #[tokio::test(start_paused = true)]
-async fn refused_request_backs_off_and_status_names_cause() {
+async fn refused_request_fails_without_a_delay_and_status_names_cause() {
     let net = SimNet::new(1);
     let mut nodes = start_voters(&net).await;
     let observer = Network::join_simulated(nodes[0].ticket(), &net);
@@ -20,16 +20,15 @@ async fn refused_request_backs_off_and_status_names_cause() {
     for node in &nodes {
         assert!(node.ready().await);
         assert_eq!(node.status().last_refusal, None);
-        let refused = OfflineCause::Refused("the command is malformed".into());
-        for timeout in [Duration::from_millis(100), Duration::from_secs(5)] {
-            let started_at = Instant::now();
-            let malformed = RequestBody::Commit([0xff].into());
-            let response = node.client().request(malformed, started_at + timeout).await;
-            assert_eq!(response, Err(RequestError::Offline(refused.clone())));
-            let waited = started_at.elapsed();
-            assert!(waited >= timeout.min(Duration::from_secs(1)), "{waited:?}");
-            assert!(waited <= timeout, "{waited:?}");
-        }
+
+        let started_at = Instant::now();
+        let malformed = RequestBody::Commit([0xff].into());
+        let deadline = started_at + Duration::from_secs(5);
+        let response = node.client().request(malformed, deadline).await;
+        let refused = RequestError::Refused("the command is malformed".into());
+        assert_eq!(response, Err(refused));
+        assert!(started_at.elapsed() < Duration::from_millis(100));
+
         let cause = node.status().last_refusal;
         assert_eq!(cause.as_deref(), Some("the command is malformed"));
     }

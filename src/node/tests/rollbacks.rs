@@ -99,7 +99,7 @@ async fn refused_disk_fails_calls_that_would_wait_for_a_quorum() {
         let node = cluster.start(roles.restored, "abc").await;
         let cell = Once::<u64>::writer(&node, "k");
         let reserved = timeout(Duration::from_secs(30), cell.reserve()).await;
-        let reserve_error = OnceError::from(reserved.unwrap().err().unwrap());
+        let reserve_error = reserved.unwrap().err().unwrap();
         let claimed = cell.claim_pending(&mut 2.into()).await;
         for error in [reserve_error, claimed.unwrap_err()] {
             assert!(matches!(error, OnceError::Refused(_)), "{error}");

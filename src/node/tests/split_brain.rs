@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{MembersError, Network};
+use super::super::{AdminError, Network};
 use super::machines::{SimCluster, raft, settings};
 use crate::engine::peer::Ticket;
 use crate::once::{Error, Once};
@@ -260,6 +260,6 @@ async fn quorum_loss_advice_points_to_disaster_recovery() {
     }
     let started_at = Instant::now();
     let result = cluster.nodes[&'a'].replace_voter("b").await;
-    assert_eq!(result, Err(MembersError::MostLost));
+    assert_eq!(result, Err(AdminError::MostLost));
     assert!(started_at.elapsed() < Duration::from_secs(2));
 }

@@ -11,8 +11,9 @@ use crate::engine::protocol::{
 };
 use crate::engine::server::tickets;
 use crate::engine::state_machine::{Command, Op, Range, WatchKey, lease, task};
+use crate::error::OnceError;
 use crate::id::{GroupId, Version};
-use crate::once::{ClaimError, Error, Observed, ReadError};
+use crate::once::{Error, Observed};
 use crate::task::{ClaimId, TaskError, Tasks};
 
 const NEEDS_ADMIN: Denied = Denied::Permission(Permission::Admin);
@@ -48,8 +49,8 @@ async fn run_ticket_writes_but_cannot_administer() {
         assert_eq!(denied, Some(TaskError::Denied(NEEDS_ADMIN)));
     }
     let members = web.replace_voter("a").await;
-    assert_eq!(members, Err(MembersError::Denied(NEEDS_ADMIN)));
-    assert_eq!(web.tickets().await, Err(TicketsError::Denied(NEEDS_ADMIN)));
+    assert_eq!(members, Err(AdminError::Denied(NEEDS_ADMIN)));
+    assert_eq!(web.tickets().await, Err(AdminError::Denied(NEEDS_ADMIN)));
     assert!(matches!(
         web.ticket_for(TicketScope::admin()),
         Err(NetworkError::NoSecret)
@@ -72,7 +73,7 @@ async fn read_ticket_cannot_write_and_gets_values_back() {
     let needs_run = Denied::Permission(Permission::Run);
     assert!(matches!(other.write(8).await, Err(Error::Denied(8, denied)) if denied == needs_run));
     let result = other.claim(9).await;
-    assert!(matches!(result, Err(ClaimError::Denied(Some(9), denied)) if denied == needs_run));
+    assert!(matches!(result, Err(OnceError::Denied(denied)) if denied == needs_run));
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,11 +87,11 @@ async fn namespace_ticket_is_confined_to_its_namespace() {
     assert_eq!(other.list().await, Err(denied));
     let cell = Once::<u64>::reader(&shop, "seed");
     // Waits fail immediately, because no update would ever arrive.
-    assert_eq!(cell.wait().await, Err(ReadError::Denied(Denied::Namespace)));
+    assert_eq!(cell.wait().await, Err(OnceError::Denied(Denied::Namespace)));
     assert_eq!(cell.when().online().await, Observed::Denied);
     let map = OnceMap::<u64, u64>::reader(&shop, "map");
     let mut changes = map.changes(..);
-    let denied = Some(Err(ReadError::Denied(Denied::Namespace)));
+    let denied = Some(Err(OnceError::Denied(Denied::Namespace)));
     assert_eq!(changes.next().await, denied);
     assert_eq!(changes.next().await, None);
 }

@@ -8,7 +8,7 @@ use crate::engine::state_machine::level::{FLOOR, INITIAL, LEVEL};
 use crate::engine::storage::AtomicFile;
 use crate::id::NetworkId;
 use crate::node::voter_store::IDENTITY;
-use crate::node::{UpgradeError, UpgradeStatus};
+use crate::node::{AdminError, UpgradeStatus};
 
 async fn wait_for_current_level(network: &Network) -> UpgradeStatus {
     loop {
@@ -45,7 +45,7 @@ async fn upgrade_is_not_finalized_while_a_voter_is_down() {
     wait_for_current_level(&nodes[0]).await;
     assert_eq!(nodes[0].finalize_upgrade().await.unwrap().level, LEVEL);
     nodes.pop().unwrap().shutdown().await;
-    let expected = UpgradeError::Missing(vec!["c".into()]);
+    let expected = AdminError::Missing(vec!["c".into()]);
     assert_eq!(nodes[0].finalize_upgrade().await, Err(expected));
 }
 

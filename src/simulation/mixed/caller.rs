@@ -21,7 +21,7 @@ use crate::once::raw::{RawSlot, RawValue};
 use crate::once::remote::{RemoteReservation, RemoteReserve};
 use crate::simulation::states::{Blames, check_error};
 use crate::task::Tasks;
-use crate::{Claim, ExclusiveError, InitError, Network, OnceMap, Reserve, ReserveError};
+use crate::{Claim, InitError, Network, OnceError, OnceMap, Reserve};
 
 /// For how long after a shutdown has begun running work must be undisturbed: the default grace
 /// period, less a margin for the time between a call's result and its check.
@@ -309,7 +309,7 @@ impl Caller {
         };
         match result {
             Ok(value) => self.observe(call, value),
-            Err(ExclusiveError::Init(_)) => {}
+            Err(InitError::Init(_)) => {}
             Err(error) => return Err(self.failure(error)),
         }
         Ok(())
@@ -319,7 +319,7 @@ impl Caller {
         &self,
         call: &Call,
         should_wait: bool,
-    ) -> Result<Option<Reserve<u64>>, ReserveError> {
+    ) -> Result<Option<Reserve<u64>>, OnceError> {
         let cell = || open_cell(&self.network, &call.key);
         match (self.map(call), should_wait) {
             (Some(map), true) => map.reserve(call.key.clone()).await.map(Some),

@@ -158,7 +158,7 @@ fn rust_and_http_clients_share_cells_and_leases() {
         let seed = Once::<String>::reader(&network, "seed");
         assert_eq!(seed.wait().await.unwrap(), "s");
         let owners = OnceMap::<String, String>::reader(&network, "owners");
-        assert_eq!(owners.wait(&"7".into()).await.unwrap(), "web-1");
+        assert_eq!(owners.wait("7").await.unwrap(), "web-1");
         let leases = Leases::new(&network, "default").identity("rust");
         let holders = leases.holders().await.unwrap();
         assert_eq!(

@@ -278,7 +278,7 @@ async fn create(jobs: &Jobs, per_kind: usize, target: SocketAddr) -> (BTreeMap<J
                 match jobs.create_once(&key, &job).await {
                     Ok(created) => return (created.id(), is_at_most_once),
                     // A busy machine may not respond in time.
-                    Err(error) => assert!(matches!(error, JobsError::Offline), "{error}"),
+                    Err(error) => assert!(matches!(error, JobsError::Offline(_)), "{error}"),
                 }
             }
         });
@@ -392,7 +392,7 @@ fn no_tick_runs_twice_or_is_lost_while_voters_are_killed() {
             pausing.spawn(async move {
                 // A busy machine may not respond in time.
                 while let Err(error) = jobs.pause(id).await {
-                    assert!(matches!(error, JobsError::Offline), "{error}");
+                    assert!(matches!(error, JobsError::Offline(_)), "{error}");
                 }
             });
         }

@@ -6,8 +6,9 @@ mod versions;
 
 use std::collections::BTreeSet;
 
+use raft_once::admin::{GroupId, Metrics};
 use raft_once::testing::SimNet;
-use raft_once::{Claim, GroupId, Limits, Metrics, Network, NetworkError, Once, OnceWriter};
+use raft_once::{Claim, Limits, Network, NetworkError, Once, OnceWriter};
 use recorder::MemoryRecorder;
 
 use crate::support::simulated::*;

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use raft_once::lease::Leases;
-use raft_once::{ClaimError, Error, Network, NetworkBuilder, Observed, Once, ReadError};
+use raft_once::{Error, Network, NetworkBuilder, Observed, Once, OnceError};
 use tokio::runtime::Handle;
 
 use crate::support::ports::free_addr;
@@ -287,7 +287,7 @@ async fn after_shutdown_reads_succeed_and_nothing_hangs() {
         finish("the shutdown", node.shutdown()).await;
 
         let ended = finish("a pending wait", waiting).await.unwrap();
-        assert_eq!(ended, Err(ReadError::NetworkDown));
+        assert_eq!(ended, Err(OnceError::NetworkDown));
         assert_eq!(
             finish("an observer", updated).await.unwrap(),
             Observed::NetworkDown
@@ -299,18 +299,18 @@ async fn after_shutdown_reads_succeed_and_nothing_hangs() {
             assert!(set.decision().is_some() && empty.read().is_none());
             for cell in [&set, &empty] {
                 assert!(matches!(cell.write(1).await, Err(Error::NetworkDown)));
-                assert!(matches!(cell.claim(1).await, Err(ClaimError::NetworkDown)));
+                assert!(matches!(cell.claim(1).await, Err(OnceError::NetworkDown)));
                 assert_eq!(cell.when().online().await, Observed::NetworkDown);
             }
-            assert_eq!(empty.wait().await, Err(ReadError::NetworkDown));
-            assert_eq!(empty.read_linearizable().await, Err(ReadError::NetworkDown));
+            assert_eq!(empty.wait().await, Err(OnceError::NetworkDown));
+            assert_eq!(empty.read_linearizable().await, Err(OnceError::NetworkDown));
             let init = empty
                 .get_or_init(async || unreachable!("run after shutdown"))
                 .await;
-            assert!(matches!(init, Err(ClaimError::NetworkDown)));
+            assert!(matches!(init, Err(OnceError::NetworkDown)));
             assert_eq!(set.get_or_init(async || unreachable!()).await.unwrap(), &42);
             let late = Once::<u64>::writer(node, "late");
-            assert_eq!(late.wait().await, Err(ReadError::NetworkDown));
+            assert_eq!(late.wait().await, Err(OnceError::NetworkDown));
             assert!(matches!(late.write(1).await, Err(Error::NetworkDown)));
         })
         .await;

@@ -6,7 +6,7 @@ use futures::{StreamExt, poll, stream};
 use raft_once::lease::Leases;
 use raft_once::task::{TaskError, Tasks};
 use raft_once::testing::Cluster;
-use raft_once::{ClaimError, Network, Once, OnceMap};
+use raft_once::{Network, OfflineCause, Once, OnceError, OnceMap};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::simulated::ms;
@@ -97,7 +97,7 @@ async fn queued_claims_time_out_together_without_a_quorum_and_reads_continue() {
     };
     let claims = join_all((0..CALLS).map(|key| map.claim(key, key)));
     let (claims, (value, read_after)) = tokio::join!(claims, read);
-    assert!((claims.iter()).all(|claim| matches!(claim, Err(ClaimError::Offline(_)))));
+    assert!((claims.iter()).all(|claim| claim.as_ref().is_err_and(OnceError::is_retryable)));
     assert!(started_at.elapsed() < ms(5_100));
     assert_eq!((value, read_after < ms(200)), (Ok(Some(7)), true));
     assert_eq!(observer.status().overload, None, "it is an outage");
@@ -123,7 +123,7 @@ async fn queued_tasks_fail_without_a_quorum_although_stale_reads_succeed() {
     };
     tokio::select! {
         errors = timeout(ms(5_100), join_all((0..CALLS).map(run))) => {
-            assert_eq!(errors.unwrap(), vec![Some(TaskError::Offline); CALLS as usize]);
+            assert_eq!(errors.unwrap(), vec![Some(TaskError::Offline(OfflineCause::NoResponse)); CALLS as usize]);
         }
         () = reads => {}
     }

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use raft_once::testing::Cluster;
-use raft_once::{Claim, Network, Once, OnceError, OnceMap, Pending, ReserveError, TicketScope};
+use raft_once::{Claim, Network, Once, OnceError, OnceMap, Pending, TicketScope};
 use tokio::time::{sleep, timeout};
 
 use crate::support::simulated::ms;
@@ -23,7 +23,7 @@ async fn outage_is_retryable_and_the_retry_wins() {
     let (cell, mut pending) = (Once::<u8>::writer(cluster.voter(0), "cell"), 1.into());
     cluster.partition(&[0]);
     let error = cell.claim_pending(&mut pending).await.unwrap_err();
-    assert!(matches!(error, OnceError::NoQuorum) && error.is_retryable());
+    assert!(matches!(error, OnceError::Offline(_)) && error.is_retryable());
     assert!(cell.claim(2).await.unwrap_err().is_retryable());
     cluster.heal();
     sleep(ms(5_000)).await;
@@ -74,14 +74,6 @@ async fn election_ends_after_a_revocation() {
 
     let error = cell.claim(1).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("revoked"));
-    assert!(matches!(error.into(), OnceError::Refused(_)));
-    let map = OnceMap::<u8, u8>::writer(&node, "map");
-    for refused in [
-        cell.try_reserve().await.err(),
-        map.try_reserve(0).await.err(),
-    ] {
-        assert!(matches!(refused, Some(ReserveError::Refused(_))));
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@
 use crate::support::simulated::*;
 use futures::future::join_all;
 use raft_once::testing::SimNet;
-use raft_once::{Claim, ClaimError, Network, Once, OnceWriter, Pending, Version};
+use raft_once::{Claim, Network, Once, OnceError, OnceWriter, Pending, Version};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
@@ -14,8 +14,8 @@ async fn claim_with_retries(cell: &OnceWriter<u32>, value: impl Into<Pending<u32
     let mut pending = value.into();
     let retrying = async {
         loop {
-            match cell.claim(pending).await {
-                Err(ClaimError::Offline(same)) => pending = same,
+            match cell.claim_pending(&mut pending).await {
+                Err(OnceError::Offline(_)) => {}
                 result => return result.expect("a claim ends with a result or with Offline"),
             }
         }
@@ -26,10 +26,9 @@ async fn claim_with_retries(cell: &OnceWriter<u32>, value: impl Into<Pending<u32
 /// Makes a claim that must fail with `Offline`.
 async fn offline(cell: &OnceWriter<u32>, value: u32) -> Pending<u32> {
     let started = Instant::now();
-    let pending = match cell.claim(value).await {
-        Err(ClaimError::Offline(pending)) => pending,
-        other => panic!("no quorum could confirm this: {other:?}"),
-    };
+    let mut pending = Pending::from(value);
+    let result = cell.claim_pending(&mut pending).await;
+    assert!(matches!(result, Err(OnceError::Offline(_))), "{result:?}");
     assert!(
         started.elapsed() <= WRITE_TIMEOUT + ms(100),
         "{:?}",
@@ -238,10 +237,8 @@ async fn pending_claim_that_was_never_sent_wins_or_loses_as_it_happens() {
             cluster.net.isolate(nodes[node].local_addr());
             let mut pending = offline(&cells[node], 1).await;
             // A retry fails too while the node is partitioned.
-            pending = match cells[node].claim(pending).await {
-                Err(ClaimError::Offline(pending)) => pending,
-                other => panic!("{other:?}"),
-            };
+            let retry = cells[node].claim_pending(&mut pending).await;
+            assert!(matches!(retry, Err(OnceError::Offline(_))), "{retry:?}");
             let rival = if contended {
                 Some(claim_with_retries(&cells[(node + 1) % 3], 2).await)
             } else {

@@ -58,7 +58,7 @@ async fn voter_without_a_quorum_knows_what_had_succeeded() {
     cluster.net.isolate(last.local_addr());
     ensure_without_start(last, "good").await.unwrap();
     match ensure_without_start(last, "never run").await {
-        Err(EnsureError::Task(TaskError::Offline)) => {}
+        Err(EnsureError::Task(TaskError::Offline(_))) => {}
         other => panic!("{other:?}"),
     }
 }
@@ -75,7 +75,7 @@ async fn expired_success_does_not_count_without_a_quorum() {
     ensure_without_start(last, "later").await.unwrap();
     cluster.net.isolate(last.local_addr());
     match ensure_without_start(last, "brief").await {
-        Err(EnsureError::Task(TaskError::Offline)) => {}
+        Err(EnsureError::Task(TaskError::Offline(_))) => {}
         other => panic!("{other:?}"),
     }
 }
@@ -145,7 +145,7 @@ async fn node_with_an_expired_ticket_does_not_wait() {
     let ticket = cluster.voters[0].ticket_for(expired).unwrap();
     let node = Network::join_simulated(ticket, &cluster.net).await.unwrap();
     let error = ensure(&node, "migrate", Ok(())).await.unwrap_err();
-    assert!(error.contains("no quorum"), "{error}");
+    assert!(error.contains("the ticket has expired"), "{error}");
 }
 
 /// In real time: simulated time does not wait for the real disk.

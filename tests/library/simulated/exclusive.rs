@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{FutureExt, poll};
 use raft_once::testing::{Cluster, SimNet};
-use raft_once::{ExclusiveError, Network, Once, OnceMap, TicketScope};
+use raft_once::{Network, Once, OnceError, OnceMap, TicketScope};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
@@ -19,14 +19,14 @@ use crate::support::simulated::{for_seeds, ms, voter, voter_list};
 
 const TTL: Duration = Duration::from_secs(15);
 
-type Call = JoinHandle<Result<u32, ExclusiveError<u32>>>;
+type Call = JoinHandle<Result<u32, OnceError>>;
 
 fn call<Fut>(node: &Network, init: Fut) -> Call
 where
     Fut: Future<Output = Result<u32, &'static str>> + Send + 'static,
 {
     let cell = Once::<u32>::writer(node, "cell");
-    tokio::spawn(async move { cell.get_or_try_init_exclusive(|| init).await.copied() })
+    tokio::spawn(async move { Ok(*cell.get_or_try_init_exclusive(|| init).await?) })
 }
 
 /// Starts a call, and returns once its initializer runs. The initializer returns what is sent to it.
@@ -93,7 +93,7 @@ async fn waiter_takes_over_immediately_after_a_failure_a_panic_or_a_cancellation
             let taken_over = timeout(ms(200), second).await.expect(ending);
             assert_eq!(taken_over.unwrap().unwrap(), 2);
             match first.await {
-                Ok(Err(ExclusiveError::Init(error))) => assert_eq!(error.to_string(), "no bucket"),
+                Ok(Err(OnceError::Init(error))) => assert_eq!(error.to_string(), "no bucket"),
                 Err(error) => assert_eq!(error.is_panic(), ending == "panic"),
                 other => panic!("{ending}: {other:?}"),
             }
@@ -110,7 +110,7 @@ async fn waiter_takes_over_after_the_ttl_when_the_node_dies() {
     let taken_over = timeout(TTL + ms(3_000), second).await.unwrap();
     assert_eq!(taken_over.unwrap().unwrap(), 2);
     let first = first.await.unwrap();
-    assert!(matches!(first, Err(ExclusiveError::NetworkDown)));
+    assert!(matches!(first, Err(OnceError::NetworkDown)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,7 +122,7 @@ async fn partitioned_initializer_is_stopped_before_the_next_one_starts() {
     });
     cluster.partition(&[0]);
     let first = first.await.unwrap();
-    assert!(matches!(first, Err(ExclusiveError::Interrupted)));
+    assert!(matches!(first, Err(OnceError::Interrupted)));
     assert_eq!(second.await.unwrap().unwrap(), 2);
 }
 
@@ -196,7 +196,7 @@ async fn wrong_secret_ends_the_wait_and_is_named() {
     }
     let result = timeout(ms(30_000), call(&nodes[2], pending())).await;
     let error = result.unwrap().unwrap().unwrap_err();
-    assert!(matches!(error, ExclusiveError::Refused(_)), "{error}");
+    assert!(matches!(error, OnceError::Refused(_)), "{error}");
     assert!(error.to_string().contains("same secret"), "{error}");
 }
 
@@ -209,14 +209,11 @@ async fn initializer_does_not_run_without_permission_or_for_an_invalid_key() {
             .await
             .unwrap();
         let result = call(&node, pending()).await.unwrap();
-        assert!(
-            matches!(result, Err(ExclusiveError::Denied(_))),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(OnceError::Denied(_))), "{result:?}");
     }
     let map = OnceMap::<String, u32>::writer(cluster.voter(0), "map");
     let result = map.get_or_init_exclusive("k".repeat(2_000), pending).await;
-    assert!(matches!(result, Err(ExclusiveError::Key(_))));
+    assert!(matches!(result, Err(OnceError::Encoding(_))));
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use raft_once::testing::Cluster;
-use raft_once::{Claim, ClaimError, Network, OnceMap, ReadError};
+use raft_once::{Claim, Network, OfflineCause, OnceError, OnceMap};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::support::simulated::{STEP_TIMEOUT, ms, within};
@@ -91,7 +91,10 @@ async fn partitioned_voter_serves_an_entry_only_until_its_deadline() {
     sleep(TTL / 2).await;
     assert_eq!(map.get(&7).await, Ok(Some(1)));
     sleep(TTL / 2 + MARGIN).await;
-    assert_eq!(map.get(&7).await, Err(ReadError::Offline));
+    assert_eq!(
+        map.get(&7).await,
+        Err(OnceError::Offline(OfflineCause::NoResponse))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,10 +133,8 @@ async fn pending_that_is_retried_after_expiry_is_a_new_claim() {
     assert!(other.claim(2, 2).await.unwrap().is_won());
     let mut retried = Vec::new();
     for (key, result) in (1..).zip(unanswered) {
-        let Err(ClaimError::Offline(pending)) = result else {
-            panic!("{result:?}");
-        };
-        retried.push(map.claim(key, pending).await.unwrap());
+        assert!(matches!(result, Err(OnceError::Offline(_))), "{result:?}");
+        retried.push(map.claim(key, 1).await.unwrap());
     }
     assert!(retried[0].is_won() && retried[0].version() > first.version());
     assert!(matches!(retried[1], Claim::Lost { winner: 2, .. }));

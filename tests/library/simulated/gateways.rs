@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_once::lease::{LeaseError, Leases, RemoteHolder};
-use raft_once::{Network, TicketRefused, TicketScope};
+use raft_once::admin::TicketRefused;
+use raft_once::lease::{Leases, RemoteHolder};
+use raft_once::{Network, OnceError, TicketScope};
 
 use crate::support::simulated::*;
 
@@ -49,7 +50,7 @@ async fn node_with_a_ticket_cannot_hold_remote_leases_without_the_secret() {
     let ann = client(&cluster.observer(0).await, "ann");
     for refused in [ann.hold("a").await, ann.release("a").await] {
         let names_the_secret =
-            matches!(&refused, Err(LeaseError::Invalid(reason)) if reason.contains("secret"));
+            matches!(&refused, Err(OnceError::Invalid(reason)) if reason.contains("secret"));
         assert!(names_the_secret, "{refused:?}");
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::simulated::*;
 use futures::future::join_all;
-use raft_once::{ClaimError, InitError, Once, OnceMap, Version, testing};
+use raft_once::{InitError, Once, OnceError, OnceMap, Version, testing};
 
 #[tokio::test(start_paused = true)]
 async fn closure_is_not_run_when_the_cell_is_set_anywhere() {
@@ -223,7 +223,7 @@ async fn in_a_minority_the_closure_is_not_run() {
         let started = tokio::time::Instant::now();
         let init = async || unreachable!("there is no quorum");
         let result = cells[isolated].get_or_init(init).await;
-        assert!(matches!(result, Err(ClaimError::Unreached)), "{result:?}");
+        assert!(matches!(result, Err(OnceError::Offline(_))), "{result:?}");
         assert!(started.elapsed() <= WRITE_TIMEOUT + ms(100));
         cluster.heal().await;
         eventually("the observer reconnects", || {
@@ -278,7 +278,7 @@ async fn callers_on_one_node_time_out_concurrently_even_beside_an_exclusive_one(
     tokio::task::yield_now().await;
     let requests = (0..50).map(async |_| {
         let result = cell().get_or_init(async || 2).await.copied();
-        assert!(matches!(result, Err(ClaimError::Unreached)));
+        assert!(matches!(result, Err(OnceError::Offline(_))));
     });
     within("all fail", WRITE_TIMEOUT + ms(100), join_all(requests)).await;
 }

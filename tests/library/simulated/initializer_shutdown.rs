@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
 use raft_once::testing::Cluster;
-use raft_once::{ClaimError, ExclusiveError, Network, Once, TicketScope};
+use raft_once::{Network, Once, OnceError, TicketScope};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::support::simulated::{eventually, ms};
 
-type Call = JoinHandle<Result<usize, ExclusiveError<String>>>;
+type Call = JoinHandle<Result<usize, OnceError>>;
 
 /// Two observers that initialize one cell. The first runs its initializer and the second waits.
 struct Race {
@@ -80,7 +80,7 @@ async fn longer_initializer_is_dropped_after_a_second_and_its_lease_released() {
     let began = Instant::now();
     race.first.shutdown().await;
     let result = race.running.await.unwrap();
-    assert!(matches!(result, Err(ExclusiveError::NetworkDown)));
+    assert!(matches!(result, Err(OnceError::NetworkDown)));
     assert_eq!(race.waiting.await.unwrap().unwrap(), 1);
     let elapsed = began.elapsed();
     assert!((ms(1_000)..ms(1_500)).contains(&elapsed), "{elapsed:?}");
@@ -95,7 +95,7 @@ async fn shutdown_without_a_quorum_ends_after_two_seconds() {
     race.first.shutdown().await;
     assert!(began.elapsed() < ms(2_200), "{:?}", began.elapsed());
     let result = race.running.await.unwrap();
-    assert!(matches!(result, Err(ExclusiveError::NetworkDown)));
+    assert!(matches!(result, Err(OnceError::NetworkDown)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,5 +123,5 @@ async fn plain_initializer_does_not_run_if_the_ticket_may_not_write() {
     let node = Network::join_simulated(ticket, cluster.net()).await;
     let cell = Once::<u32>::writer(&node.unwrap(), "cell");
     let result = tokio::time::timeout(ms(10_000), cell.get_or_init(pending)).await;
-    assert!(matches!(result, Ok(Err(ClaimError::Denied(None, _)))));
+    assert!(matches!(result, Ok(Err(OnceError::Denied(_)))));
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::simulated::*;
-use raft_once::lease::{Change, Holder, Lease, LeaseError, Leases, Share};
+use raft_once::lease::{Change, Holder, Lease, Leases, Share};
 use raft_once::testing::SimNet;
-use raft_once::{Network, TicketScope};
+use raft_once::{Network, OnceError, TicketScope};
 use tokio::sync::{Mutex, mpsc};
 
 const TTL: Duration = Duration::from_secs(15);
@@ -127,7 +127,7 @@ async fn shutdown_releases_leases_immediately() {
         let next = acquire(&cluster.voters[0], "lease 42");
         drop(within("it is free", MARGIN, next).await);
         let error = open(&node).acquire("a").await.unwrap_err();
-        assert_eq!(error, LeaseError::NetworkDown);
+        assert_eq!(error, OnceError::NetworkDown);
     }
 }
 
@@ -278,7 +278,7 @@ async fn one_holder_leads_at_a_time_and_a_partitioned_one_leads_again_later() {
     let next = within("a leads again", STEP_TIMEOUT, starts.recv()).await;
     assert_eq!(next, Some("a"));
     a.shutdown().await;
-    assert_eq!(first.await.unwrap(), Err(LeaseError::NetworkDown));
+    assert_eq!(first.await.unwrap(), Err(OnceError::NetworkDown));
 }
 
 #[tokio::test(start_paused = true)]
@@ -308,10 +308,10 @@ async fn ticket_decides_who_may_hold_leases() {
     let reader = join(TicketScope::read()).await;
     assert_eq!(open(&reader).holders().await.unwrap().len(), 1);
     let denied = open(&reader).acquire("b").await.unwrap_err();
-    assert!(matches!(denied, LeaseError::Denied(_)));
+    assert!(matches!(denied, OnceError::Denied(_)));
     let elsewhere = join(TicketScope::run().name("x").namespace("elsewhere")).await;
     let denied = open(&elsewhere).try_acquire("b").await.unwrap_err();
-    assert!(matches!(denied, LeaseError::Denied(_)));
+    assert!(matches!(denied, OnceError::Denied(_)));
     let inside = join(TicketScope::run().name("y").namespace("tests")).await;
     assert!(is_free(&inside, "b").await);
 }
@@ -328,7 +328,7 @@ async fn impossible_requests_are_refused() {
         leases.share(3..3).await.err(),
     ];
     for error in refused {
-        assert!(matches!(error, Some(LeaseError::Invalid(_))), "{error:?}");
+        assert!(matches!(error, Some(OnceError::Invalid(_))), "{error:?}");
     }
 }
 

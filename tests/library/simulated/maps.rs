@@ -7,8 +7,8 @@ use crate::support::simulated::*;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
 use raft_once::{
-    Changes, Claim, ClaimError, EncodeError, Error, InitError, Network, OnceMap, OnceMapReader,
-    OnceMapWriter, ReadError, Version,
+    Changes, Claim, EncodeError, Error, InitError, Network, OfflineCause, OnceError, OnceMap,
+    OnceMapReader, OnceMapWriter, Version,
 };
 
 type Map = OnceMapWriter<u64, String>;
@@ -275,18 +275,19 @@ async fn minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
         &[&cluster.voters[2]],
         &[&cluster.voters[0], &cluster.voters[1]],
     );
-    let pending = match maps[2].claim(2, "two".to_string()).await {
-        Err(ClaimError::Offline(pending)) => pending,
-        other => panic!("no quorum could confirm this: {other:?}"),
-    };
+    let claim = maps[2].claim(2, "two".to_string()).await;
+    assert!(matches!(claim, Err(OnceError::Offline(_))), "{claim:?}");
     assert_eq!(
         maps[2].get(&1).await,
         Ok(Some("known".into())),
         "what is known stays so"
     );
-    assert_eq!(maps[2].get_linearizable(&2).await, Err(ReadError::Offline));
+    assert_eq!(
+        maps[2].get_linearizable(&2).await,
+        Err(OnceError::Offline(OfflineCause::NoResponse))
+    );
     let unreached = maps[2].get_or_init(3, async || unreachable!()).await;
-    assert!(matches!(unreached, Err(ClaimError::Unreached)));
+    assert!(matches!(unreached, Err(OnceError::Offline(_))));
     assert!(
         maps[0]
             .claim(2, "other".to_string())
@@ -295,7 +296,7 @@ async fn minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
             .is_won()
     );
     cluster.heal().await;
-    match within("the retry", STEP_TIMEOUT, maps[2].claim(2, pending)).await {
+    match within("the retry", STEP_TIMEOUT, maps[2].claim(2, "two".into())).await {
         Ok(Claim::Lost {
             winner, offered, ..
         }) => {
@@ -306,21 +307,19 @@ async fn minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bad_keys_and_values_are_returned_and_other_types_are_errors() {
+async fn bad_keys_and_values_and_other_types_are_errors() {
     let cluster = Cluster::start(9, 1).await;
     let node = &cluster.voters[0];
     let map = OnceMap::<String, String>::writer(node, "strings");
     let long = "k".repeat(2_000);
     match map.claim(long.clone(), "value".to_string()).await {
-        Err(ClaimError::Encoding(value, EncodeError::KeyLength { bytes, .. })) => {
-            assert_eq!((&*value, bytes), ("value", 2_002));
-        }
+        Err(OnceError::Encoding(EncodeError::KeyLength { bytes, .. })) => assert_eq!(bytes, 2_002),
         other => panic!("{other:?}"),
     }
-    assert!(matches!(map.get(&long).await, Err(ReadError::Key(_))));
+    assert!(matches!(map.get(&long).await, Err(OnceError::Encoding(_))));
     let init = map.get_or_init(long, async || panic!("it ran")).await;
     let message = init.unwrap_err().to_string();
-    let expected = "the initializer did not run, because the encoded key has 2002 bytes";
+    let expected = "the encoded key has 2002 bytes";
     assert!(message.starts_with(expected), "{message}");
     let large = map.write("k".into(), "v".repeat(2 << 20)).await;
     assert!(matches!(
@@ -334,17 +333,14 @@ async fn bad_keys_and_values_are_returned_and_other_types_are_errors() {
     texts.write("a".into(), "text".into()).await.unwrap();
     let numbers = OnceMap::<u64, u64>::reader_with_config(node, "named", named());
     let read: Vec<_> = numbers.iter().collect().await;
-    assert!(matches!(&read[..], [Err(ReadError::Decode(_))]), "{read:?}");
+    assert!(matches!(&read[..], [Err(OnceError::Decode(_))]), "{read:?}");
     let claims = OnceMap::<String, u64>::writer_with_config(node, "named", named());
     assert!(matches!(
         claims.claim("a".into(), 1).await,
-        Err(ClaimError::Decode(_))
+        Err(OnceError::Decode(_))
     ));
-    assert_eq!(claims.contains_key(&"a".into()).await, Ok(true));
-    assert!(matches!(
-        claims.get(&"a".into()).await,
-        Err(ReadError::Decode(_))
-    ));
+    assert_eq!(claims.contains_key("a").await, Ok(true));
+    assert!(matches!(claims.get("a").await, Err(OnceError::Decode(_))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -363,16 +359,16 @@ async fn nothing_hangs_after_shutdown() {
     cluster.voters[0].shutdown().await;
     assert_eq!(
         within("it ends", STEP_TIMEOUT, waiting).await.unwrap(),
-        Err(ReadError::NetworkDown)
+        Err(OnceError::NetworkDown)
     );
     let (last, none) = within("it ends", STEP_TIMEOUT, next).await.unwrap();
-    assert_eq!((last, none), (Some(Err(ReadError::NetworkDown)), None));
+    assert_eq!((last, none), (Some(Err(OnceError::NetworkDown)), None));
     assert!(matches!(
         map.write(3, "three".into()).await,
         Err(Error::NetworkDown)
     ));
-    assert_eq!(map.get(&1).await, Err(ReadError::NetworkDown));
-    assert_eq!(map.len().await, Err(ReadError::NetworkDown));
+    assert_eq!(map.get(&1).await, Err(OnceError::NetworkDown));
+    assert_eq!(map.len().await, Err(OnceError::NetworkDown));
     assert!(map.version() > Version::ZERO);
 }
 

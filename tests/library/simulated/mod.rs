@@ -39,7 +39,9 @@ mod outage_cost;
 mod own_writes;
 mod partitions;
 mod redeployment;
+mod refusals;
 mod remote_release;
+mod repeated_claims;
 #[cfg(feature = "own-tests")]
 mod reservation_load;
 mod reservations;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use raft_once::testing::Cluster;
-use raft_once::{DecidedCells, Network, Once, OnceMap, ReadError, Reserve};
+use raft_once::{DecidedCells, Network, OfflineCause, Once, OnceError, OnceMap, Reserve};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -424,7 +424,10 @@ async fn last_voter_may_lack_the_newest_key_which_then_never_seems_empty() {
 
     assert_eq!(without_value(&observer).await, []);
     assert_eq!(map.contains_key(&0).await, Ok(true));
-    assert_eq!(map.get(&NEWEST).await, Err(ReadError::Offline));
+    assert_eq!(
+        map.get(&NEWEST).await,
+        Err(OnceError::Offline(OfflineCause::NoResponse))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -558,5 +561,5 @@ async fn writes_expiring_entries_and_being_online_still_need_a_quorum() {
     assert!(cell.write(1).await.is_err());
     assert!(timeout(SETTLE_TIME, cell.when().online()).await.is_err());
     let entry = expiring(&observer).get_linearizable(&0).await;
-    assert_eq!(entry, Err(ReadError::Offline));
+    assert_eq!(entry, Err(OnceError::Offline(OfflineCause::NoResponse)));
 }

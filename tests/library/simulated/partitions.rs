@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use crate::support::simulated::*;
 use futures::future::join_all;
 use raft_once::testing::SimNet;
-use raft_once::{Error, Network, OnceWriter, ReadError};
+use raft_once::{Error, Network, OfflineCause, OnceError, OnceWriter};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
@@ -78,7 +78,10 @@ async fn minority_returns_the_value_and_the_majority_decides() {
                 .collect();
             assert_eq!(agreed_value(&rest).await, 2);
             assert!(minority.is_none(), "it cannot know");
-            assert_eq!(minority.read_linearizable().await, Err(ReadError::Offline));
+            assert_eq!(
+                minority.read_linearizable().await,
+                Err(OnceError::Offline(OfflineCause::NoResponse))
+            );
             cluster.heal().await;
             assert_eq!(agreed_value(&cells).await, 2);
             minority.write(4).await.expect("the partition has healed");
@@ -422,7 +425,7 @@ async fn voter_that_missed_the_decision_reads_nothing_stale_linearizably() {
             let expected = if heals {
                 Ok(Some(5))
             } else {
-                Err(ReadError::Offline)
+                Err(OnceError::Offline(OfflineCause::NoResponse))
             };
             assert_eq!(value, expected);
         }
@@ -479,7 +482,7 @@ async fn linearizable_reads_around_a_write(seed: u64) {
                         );
                         nones += 1;
                     }
-                    Err(ReadError::Offline) => {}
+                    Err(OnceError::Offline(_)) => {}
                     Err(error) => panic!("{error:?}"),
                 }
                 drop(cell);

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use raft_once::task::Tasks;
 use raft_once::testing::Cluster;
-use raft_once::{Network, Once, OnceMap, Reserve, ReserveError};
+use raft_once::{Network, Once, OnceError, OnceMap, Reserve};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -101,7 +101,7 @@ async fn map_at_the_limit_leaves_room_for_others_and_for_nested_calls() {
     // The limit is the cluster's, and a call that waits does so there too.
     let same_map = Map::writer(&other, "map");
     let refused = same_map.try_reserve(LIMIT).await;
-    assert_eq!(refused.unwrap_err(), ReserveError::Full);
+    assert_eq!(refused.unwrap_err(), OnceError::Full);
     let waiting = tokio::spawn(async move { same_map.reserve(LIMIT).await });
     let cell = Once::<u32>::writer(&other, "cell");
     let nested = async || map.get_or_init_exclusive(LIMIT + 1, async || 7).await;

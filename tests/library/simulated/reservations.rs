@@ -8,8 +8,8 @@ use futures::future::join_all;
 use raft_once::lease::Leases;
 use raft_once::testing::Cluster;
 use raft_once::{
-    CommitError, EncodeError, Network, Once, OnceMap, Reservation, Reserve, ReserveError,
-    TicketScope,
+    CommitError, EncodeError, Network, OfflineCause, Once, OnceError, OnceMap, Reservation,
+    Reserve, TicketScope,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,7 +20,7 @@ const TTL: Duration = Duration::from_secs(15);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-type Reserved = Result<Option<Reserve<String>>, ReserveError>;
+type Reserved = Result<Option<Reserve<String>>, OnceError>;
 
 #[derive(Debug, Clone, Copy)]
 enum Kind {
@@ -259,7 +259,11 @@ async fn without_a_quorum_values_are_replayed_and_try_reserve_fails_after_the_wr
         let failures = join_all([1, 1, 2].map(|key| kind.try_reserve(node, key))).await;
         assert!(began.elapsed() <= WRITE_TIMEOUT + ms(10), "{kind:?}");
         for failure in failures {
-            assert_eq!(failure.unwrap_err(), ReserveError::Offline, "{kind:?}");
+            assert_eq!(
+                failure.unwrap_err(),
+                OnceError::Offline(OfflineCause::NoResponse),
+                "{kind:?}"
+            );
         }
         let replay = timeout(ms(1_000), kind.try_reserve(node, 0)).await;
         assert_eq!(decided(replay.unwrap()), "first");
@@ -303,7 +307,7 @@ async fn shutdown_gives_a_holder_one_second_and_then_passes_the_key_on() {
     tokio::join!(node.shutdown(), work);
     drop(granted(timeout(ms(1_000), waiter).await.unwrap().unwrap()));
     let late = Kind::Map.try_reserve(&node, 1).await;
-    assert_eq!(late.unwrap_err(), ReserveError::NetworkDown);
+    assert_eq!(late.unwrap_err(), OnceError::NetworkDown);
 }
 
 #[tokio::test(start_paused = true)]
@@ -324,7 +328,7 @@ async fn only_a_ticket_that_may_write_reserves_and_only_a_valid_key() {
             ];
             for result in results {
                 match result {
-                    Err(ReserveError::Denied(_)) if !may_write => {}
+                    Err(OnceError::Denied(_)) if !may_write => {}
                     Ok(Some(Reserve::Granted(_))) if may_write => {}
                     other => panic!("{kind:?}: {other:?}"),
                 }
@@ -333,7 +337,7 @@ async fn only_a_ticket_that_may_write_reserves_and_only_a_valid_key() {
     }
     let map = OnceMap::<String, u8>::writer(cluster.voter(0), "map");
     let result = map.try_reserve("k".repeat(2_000)).await;
-    assert!(matches!(result, Err(ReserveError::Key(_))));
+    assert!(matches!(result, Err(OnceError::Encoding(_))));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,12 +5,10 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::future::join_all;
-use raft_once::lease::{LeaseError, Leases};
+use raft_once::lease::Leases;
 use raft_once::task::{TaskError, Tasks};
 use raft_once::testing::Cluster;
-use raft_once::{
-    ClaimError, Network, NetworkBuilder, Once, OnceMap, Reservation, Reserve, ReserveError,
-};
+use raft_once::{Network, NetworkBuilder, Once, OnceError, OnceMap, Reservation, Reserve};
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -86,11 +84,11 @@ async fn begun_work_keeps_its_locks_and_makes_calls_while_new_work_is_refused() 
         let competitor = locks(cluster.voter(0)).try_acquire("earlier").await;
         assert!(competitor.unwrap().is_none());
         let lock = locks(&node).acquire("new").await;
-        assert_eq!(lock.unwrap_err(), LeaseError::NetworkDown);
+        assert_eq!(lock.unwrap_err(), OnceError::NetworkDown);
         let reserved = map(&node).try_reserve(1).await;
-        assert_eq!(reserved.unwrap_err(), ReserveError::NetworkDown);
+        assert_eq!(reserved.unwrap_err(), OnceError::NetworkDown);
         let init = map(&node).get_or_init(2, async || unreachable!()).await;
-        assert!(matches!(init, Err(ClaimError::NetworkDown)));
+        assert!(matches!(init, Err(OnceError::NetworkDown)));
         let claim = Tasks::new(&node, "tests").task("new").claim().await;
         assert_eq!(claim.unwrap_err(), TaskError::NetworkDown);
     };
@@ -135,7 +133,7 @@ async fn reservations_do_not_admit_each_other_until_the_grace_period_ends() {
         first.commit(7).await.unwrap();
 
         let third = map(&node).reserve(2).await;
-        assert_eq!(third.unwrap_err(), ReserveError::NetworkDown);
+        assert_eq!(third.unwrap_err(), OnceError::NetworkDown);
         let _lock = locks(&node).acquire("stock").await.unwrap();
         second.commit(8).await.unwrap()
     };
@@ -161,7 +159,7 @@ async fn stopping_node_wins_no_election_and_takes_no_slot_beside_a_reservation()
 
         assert_eq!(other.holders().await.unwrap(), []);
         let late = leases.lead("leader", |_| async {}).await;
-        assert_eq!(late, Err(LeaseError::NetworkDown));
+        assert_eq!(late, Err(OnceError::NetworkDown));
         reservation.commit(7).await.unwrap();
     };
     let shutdown = async {
@@ -169,7 +167,7 @@ async fn stopping_node_wins_no_election_and_takes_no_slot_beside_a_reservation()
         tokio::join!(node.shutdown(), step_down);
     };
     let (result, ()): (Result<(), _>, ()) = tokio::join!(standby, shutdown);
-    assert_eq!(result, Err(LeaseError::NetworkDown));
+    assert_eq!(result, Err(OnceError::NetworkDown));
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::support::simulated::*;
 use futures::future::join_all;
-use raft_once::Network;
 use raft_once::task::{
     Claimed, Failure, HistoryAction, Outcome, Policy, Ran, State, Status, Task, TaskError, Tasks,
 };
+use raft_once::{Network, OfflineCause};
 
 fn open(node: &Network) -> Tasks {
     Tasks::new(node, "tests")
@@ -398,7 +398,10 @@ async fn without_a_quorum_nothing_starts_and_an_outcome_is_recorded_later() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     let other = open(&cluster.voters[0]).task("u");
     let ran = other.run(|_| async { panic!("it was started") as Result<(), String> });
-    assert_eq!(ran.await.unwrap_err(), TaskError::Offline);
+    assert_eq!(
+        ran.await.unwrap_err(),
+        TaskError::Offline(OfflineCause::NoResponse)
+    );
     cluster.heal().await;
     let Ok(Ran::Here(here)) = within("it is recorded", STEP_TIMEOUT, running)
         .await

@@ -1,8 +1,9 @@
 //! Which nodes may join a cluster, why the others are refused, and when bootstrap completes.
 
 use crate::support::simulated::*;
+use raft_once::admin::Role;
 use raft_once::testing::SimNet;
-use raft_once::{Claim, Error, Network, Once, Role};
+use raft_once::{Claim, Error, Network, NodeState, Once};
 use tokio::time::Instant;
 
 async fn start(net: &SimNet, name: &str, voters: &[(&str, String)]) -> Network {
@@ -53,7 +54,10 @@ async fn cannot_write(node: &Network) {
     let cell = Once::<u32>::writer(node, "cell");
     let started = Instant::now();
     let written = cell.write(666).await;
-    assert!(matches!(written, Err(Error::Offline(666))), "{written:?}");
+    match node.state() {
+        NodeState::Refused { .. } => assert!(matches!(written, Err(Error::Refused(666, _)))),
+        _ => assert!(matches!(written, Err(Error::Offline(666))), "{written:?}"),
+    }
     assert!(started.elapsed() <= WRITE_TIMEOUT + ms(100));
     assert!(cell.is_none());
 }

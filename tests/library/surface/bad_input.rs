@@ -1,8 +1,6 @@
 //! Values that cannot be sent or read.
 
-use raft_once::{
-    ClaimError, EncodeError, Error, Network, Once, OnceConfig, OnceMap, ReadError, Version,
-};
+use raft_once::{EncodeError, Error, Network, Once, OnceConfig, OnceError, OnceMap, Version};
 use serde::{Deserialize, Serialize};
 
 use super::network;
@@ -46,7 +44,7 @@ async fn value_that_cannot_be_encoded_is_returned() {
         other => panic!("{other:?}"),
     }
     let claimed = cell.claim(big).await;
-    assert!(matches!(claimed, Err(ClaimError::Encoding(..))));
+    assert!(matches!(claimed, Err(OnceError::Encoding(..))));
     assert!(cell.write("x".repeat(9)).await.is_ok());
 
     let default = Once::<Vec<u8>>::writer(&network, "default");
@@ -64,10 +62,7 @@ async fn value_that_cannot_be_encoded_is_returned() {
         other => panic!("{other:?}"),
     }
     let init = odd.get_or_init(async || Odd::WillNotEncode).await;
-    assert!(matches!(
-        init,
-        Err(ClaimError::Encoding(Odd::WillNotEncode, _))
-    ));
+    assert!(matches!(init, Err(OnceError::Encoding(_))));
     assert!(odd.is_none());
     odd.write(Odd::Fine).await.unwrap();
     network.shutdown().await;
@@ -84,19 +79,19 @@ async fn value_of_another_type_is_an_error_wherever_one_can_be_returned() {
     let waiting = tokio::spawn(async move { waiting.await_value().await });
     text.write("not two numbers".into()).await.unwrap();
 
-    assert!(matches!(waiting.await.unwrap(), Err(ReadError::Decode(_))));
+    assert!(matches!(waiting.await.unwrap(), Err(OnceError::Decode(_))));
     assert!(number.is_some() && !number.is_empty() && !number.is_none());
     assert_eq!(number.read(), None);
     assert_eq!(number.get_ref(), None);
     assert!(number.decision().is_some());
     let linearizable = number.read_linearizable().await;
-    assert!(matches!(linearizable, Err(ReadError::Decode(_))));
+    assert!(matches!(linearizable, Err(OnceError::Decode(_))));
     assert!(matches!(
         number.claim((1, 2)).await,
-        Err(ClaimError::Decode(_))
+        Err(OnceError::Decode(_))
     ));
     let init = number.get_or_init(async || unreachable!()).await;
-    assert!(matches!(init, Err(ClaimError::Decode(_))));
+    assert!(matches!(init, Err(OnceError::Decode(_))));
     // A write is acknowledged and ignored, as ever.
     assert!(number.write((1, 2)).await.unwrap() > Version::ZERO);
     assert!(format!("{number:?}").contains("undecodable"));
@@ -112,7 +107,7 @@ async fn panic_in_deserialize_is_a_decode_error_and_the_node_survives() {
     let number = Once::<u8>::writer_with_config(&network, "odd", config());
     assert!(number.claim(2).await.unwrap().is_won());
     match odd.wait().await {
-        Err(ReadError::Decode(error)) => assert!(error.reason.contains("panicked"), "{error}"),
+        Err(OnceError::Decode(error)) => assert!(error.reason.contains("panicked"), "{error}"),
         other => panic!("{other:?}"),
     }
     let version = odd.version();
@@ -143,7 +138,7 @@ async fn value_that_no_node_could_read_is_refused() {
         let claimed = map.claim(1, value).await;
         let unreadable = matches!(
             claimed,
-            Err(ClaimError::Encoding(_, EncodeError::Unreadable(_)))
+            Err(OnceError::Encoding(EncodeError::Unreadable(_)))
         );
         assert!(unreadable, "{claimed:?}");
         assert!(cell.is_none());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use raft_once::{Claim, ClaimError, InitError, Once, OnceMap, Pending, Version};
+use raft_once::{Claim, InitError, Once, OnceError, OnceMap, Pending, Version};
 
 use super::{alone, network};
 
@@ -128,13 +128,14 @@ async fn failed_initializer_leaves_the_cell_to_the_next() {
 async fn pending_claim_from_elsewhere_is_a_new_one_here() {
     let alone = alone(50).await;
     let there = Once::<u64>::writer(&alone, "there");
-    let Err(ClaimError::Offline(pending)) = there.claim(7).await else {
+    let mut pending = raft_once::Pending::from(7);
+    let Err(OnceError::Offline(_)) = there.claim_pending(&mut pending).await else {
         panic!("two voters are missing");
     };
     let network = network().await;
     let here = Once::<u64>::writer(&network, "here");
     here.write(7).await.unwrap();
-    match here.claim(pending).await.unwrap() {
+    match here.claim_pending(&mut pending).await.unwrap() {
         Claim::Lost { winner, .. } => assert_eq!(winner, 7),
         won => panic!("the write won, not the claim: {won:?}"),
     }

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 
 use raft_once::{
-    DecidedCells, EncodeError, Encoding, Error, Network, Once, OnceConfig, OnceMap, ReadError,
+    DecidedCells, EncodeError, Encoding, Error, Network, Once, OnceConfig, OnceError, OnceMap,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -97,7 +97,7 @@ async fn types_that_need_a_self_describing_format_are_stored() {
 }
 
 /// Writes `old`, and reads it as a `New` with the same type name.
-async fn evolved<New: Value>(network: &Network, old: impl Value) -> Result<New, ReadError> {
+async fn evolved<New: Value>(network: &Network, old: impl Value) -> Result<New, OnceError> {
     let config = self_describing().type_name("evolving");
     let id = format!("{old:?}");
     let writer = Once::writer_with_config(network, &*id, config.clone());
@@ -164,7 +164,7 @@ async fn decode_error_quotes_the_stored_value_as_one_short_line() {
 
     let name = "é\"\nERROR \u{1b}[2J\u{202e}";
     let result = evolved::<Plan>(&network, name.to_string()).await;
-    let Err(ReadError::Decode(error)) = result else {
+    let Err(OnceError::Decode(error)) = result else {
         panic!("{result:?}");
     };
     assert!(error.reason.contains(name), "{error}");

@@ -4,7 +4,7 @@ use std::io;
 
 use anyhow::Context;
 use raft_once::task::{EnsureError, Tasks};
-use raft_once::{InitError, Network, Once};
+use raft_once::{InitError, Network, Once, OnceError};
 
 use super::network;
 
@@ -41,7 +41,9 @@ async fn initializer_errors_keep_their_chain() {
     let typed = cell
         .get_or_try_init_exclusive(load_typed_key)
         .await
+        .map_err(OnceError::from)
         .unwrap_err();
+    assert_eq!(typed, typed.clone());
     assert!(format!("{typed:?}").ends_with("loading key: the disk is gone"));
     assert!(std::error::Error::source(&typed).unwrap().is::<KeyError>());
     network.shutdown().await;
@@ -70,6 +72,10 @@ async fn chain_of_an_exclusive_initializer_names_each_cause_once() {
     let cell = Once::<u32>::writer(&network, "key");
     let error = cell.get_or_try_init_exclusive(load_key).await.unwrap_err();
     let expected = "the initializer failed: loading key: the disk is gone";
+    assert_eq!(format!("{:#}", anyhow::Error::from(error)), expected);
+
+    let error = cell.get_or_try_init_exclusive(load_key).await.unwrap_err();
+    let error = OnceError::from(error);
     assert_eq!(format!("{error:?}"), expected);
     assert_eq!(format!("{:#}", anyhow::Error::from(error)), expected);
     network.shutdown().await;

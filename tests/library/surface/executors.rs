@@ -5,9 +5,10 @@ use std::thread;
 
 use futures::executor::block_on;
 use futures::{StreamExt, join};
+use raft_once::admin::NetworkStatus;
 use raft_once::lease::Leases;
 use raft_once::task::Tasks;
-use raft_once::{DecidedCells, Error, Network, NetworkStatus, Once, OnceMap, TicketScope, backup};
+use raft_once::{DecidedCells, Error, Network, Once, OnceMap, TicketScope, backup};
 
 use super::alone;
 

@@ -1,8 +1,7 @@
 //! Standard traits, borrowed keys, and programs ported from mosaik.
 
-use raft_once::{
-    Error, GroupId, NodeId, Once, OnceConfig as SyncConfig, OnceMap, StoreId, Ticket, Version,
-};
+use raft_once::admin::{GroupId, NodeId};
+use raft_once::{Error, Once, OnceConfig as SyncConfig, OnceMap, StoreId, Ticket, Version};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -45,7 +44,7 @@ async fn values_need_not_be_clone_and_keys_can_be_borrowed() -> Result<(), Failu
     assert_eq!(cell.get_or_init(async || Key(1)).await?, &Key(1));
     let map = OnceMap::<String, Key>::writer(&network, "map");
     map.write("a".into(), Key(2)).await?;
-    assert_eq!(map.get_by("a").await?, Some(Key(2)));
+    assert_eq!(map.get("a").await?, Some(Key(2)));
     network.shutdown().await;
     Ok(())
 }
@@ -81,6 +80,7 @@ async fn program_for_mosaik_needs_another_import_and_one_match_arm() {
         }
         Err(Error::Offline(_) | Error::Encoding(..) | Error::NetworkDown) => panic!("no write"),
         Err(Error::Denied(_, denied)) => panic!("{denied}"),
+        Err(Error::Refused(_, cause)) => panic!("{cause}"),
     }
     assert_eq!(reader.get(), Some("first".into()));
     network.shutdown().await;

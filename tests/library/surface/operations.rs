@@ -1,8 +1,8 @@
 //! Opening, reading, writing and observing.
 
+use raft_once::admin::GroupId;
 use raft_once::{
-    ClaimError, Error, GroupId, Observed, Once, OnceConfig, OnceReader, OnceWriter, Pending,
-    StoreId, Version,
+    Error, Observed, Once, OnceConfig, OnceError, OnceReader, OnceWriter, Pending, StoreId, Version,
 };
 
 use super::{Failure, network};
@@ -89,6 +89,7 @@ async fn examples_of_the_reference_work() -> Result<(), Failure> {
         Err(Error::Offline(value)) => panic!("offline with {value}"),
         Err(Error::Encoding(value, err)) => panic!("{value}: {err}"),
         Err(Error::Denied(value, denied)) => panic!("{value}: {denied}"),
+        Err(Error::Refused(value, cause)) => panic!("{value}: {cause}"),
         Err(Error::NetworkDown) => panic!("down"),
     }
     network.shutdown().await;
@@ -146,7 +147,7 @@ fn handles_and_futures_go_anywhere() {
     goes_anywhere::<OnceReader<String>>();
     goes_anywhere::<Pending<String>>();
     goes_anywhere::<Error<String>>();
-    goes_anywhere::<ClaimError<String>>();
+    goes_anywhere::<OnceError>();
     let _ = |cell: OnceWriter<String>| {
         sent(&cell.write(String::new()));
         sent(&cell.claim(String::new()));

@@ -6,7 +6,8 @@
 
 use std::any::type_name;
 
-use raft_once::{GroupId, NodeId, OnceMap, Ticket, UniqueId, Version};
+use raft_once::admin::{GroupId, NodeId};
+use raft_once::{OnceMap, Ticket, UniqueId, Version};
 
 use super::network;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_once::{ClaimError, Error, Observed, Once, ReadError, Version};
+use raft_once::{Error, Observed, OfflineCause, Once, OnceError, Version};
 
 use super::{alone, network};
 
@@ -23,7 +23,7 @@ async fn after_shutdown_reads_succeed_and_other_calls_fail_immediately() {
 
     let late = Once::<u64>::reader(&network, "late");
     let results = async {
-        assert_eq!(waiting.await.unwrap(), Err(ReadError::NetworkDown));
+        assert_eq!(waiting.await.unwrap(), Err(OnceError::NetworkDown));
         for observer in observers {
             assert_eq!(observer.await.unwrap(), Observed::NetworkDown);
         }
@@ -38,18 +38,18 @@ async fn after_shutdown_reads_succeed_and_other_calls_fail_immediately() {
         for cell in [&set, &empty] {
             assert!(matches!(cell.write(1).await, Err(Error::NetworkDown)));
             assert!(matches!(cell.set(1).await, Err(Error::NetworkDown)));
-            assert!(matches!(cell.claim(1).await, Err(ClaimError::NetworkDown)));
+            assert!(matches!(cell.claim(1).await, Err(OnceError::NetworkDown)));
             assert_eq!(cell.when().online().await, Observed::NetworkDown);
             assert_eq!(cell.when().offline().await, Observed::NetworkDown);
             assert_eq!(cell.when().updated().await, Observed::NetworkDown);
         }
-        assert_eq!(empty.read_linearizable().await, Err(ReadError::NetworkDown));
-        assert_eq!(empty.wait().await, Err(ReadError::NetworkDown));
+        assert_eq!(empty.read_linearizable().await, Err(OnceError::NetworkDown));
+        assert_eq!(empty.wait().await, Err(OnceError::NetworkDown));
         let init = empty.get_or_init(async || unreachable!()).await;
-        assert!(matches!(init, Err(ClaimError::NetworkDown)));
+        assert!(matches!(init, Err(OnceError::NetworkDown)));
         assert_eq!(set.get_or_init(async || unreachable!()).await.unwrap(), &42);
         // A cell that was opened after the shutdown knows nothing.
-        assert_eq!(late.wait().await, Err(ReadError::NetworkDown));
+        assert_eq!(late.wait().await, Err(OnceError::NetworkDown));
     };
     let finished = tokio::time::timeout(Duration::from_secs(60), results);
     finished.await.expect("nothing hangs");
@@ -97,33 +97,28 @@ async fn cell_keeps_its_node_alive() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_every_call_returns_its_value_in_time() {
+async fn without_a_quorum_every_call_fails_in_time() {
     let network = alone(300).await;
     let cell = Once::<String>::writer(&network, "cell");
     match cell.write("mine".into()).await {
         Err(Error::Offline(value)) => assert_eq!(value, "mine"),
         other => panic!("{other:?}"),
     }
-    let pending = match cell.claim("mine".to_string()).await {
-        Err(ClaimError::Offline(pending)) => pending,
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(pending.value(), "mine");
-    let pending = match cell.claim(pending).await {
-        Err(ClaimError::Offline(pending)) => pending,
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(pending.into_value(), "mine");
+    let claim = cell.claim("mine".into()).await;
+    assert!(matches!(claim, Err(OnceError::Offline(_))), "{claim:?}");
     let init = cell
         .get_or_init(async || unreachable!("not run offline"))
         .await;
-    assert!(matches!(init, Err(ClaimError::Unreached)));
-    assert_eq!(cell.read_linearizable().await, Err(ReadError::Offline));
+    assert!(matches!(init, Err(OnceError::Offline(_))));
+    assert_eq!(
+        cell.read_linearizable().await,
+        Err(OnceError::Offline(OfflineCause::NoResponse))
+    );
     assert_eq!(cell.when().offline().await, Observed::Reached);
     // Shutdown ends what still waits.
     let waiting = tokio::spawn(async move { cell.await_value().await });
     network.shutdown().await;
-    assert_eq!(waiting.await.unwrap(), Err(ReadError::NetworkDown));
+    assert_eq!(waiting.await.unwrap(), Err(OnceError::NetworkDown));
 }
 
 #[tokio::test]

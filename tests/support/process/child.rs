@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use raft_once::{
-    Claim, ClaimError, Error, Network, NetworkError, Once, Pending, ReadError, Secret,
-};
+use raft_once::{Claim, Error, Network, NetworkError, Once, OnceError, Secret};
 
 use super::{CHILD, FIELD, MARK, RECORD, Spec};
 use crate::support::wait::HANG_TIMEOUT;
@@ -160,7 +158,6 @@ pub fn child_entry_with(more: More) {
             network,
             more,
             cells: Mutex::default(),
-            pending: Mutex::default(),
         });
         while let Some(line) = received.recv().await {
             let node = node.clone();
@@ -185,7 +182,6 @@ struct Running {
     network: Network,
     more: More,
     cells: Mutex<HashMap<String, Once<String>>>,
-    pending: Mutex<HashMap<String, Pending<String>>>,
 }
 
 impl Running {
@@ -205,31 +201,21 @@ impl Running {
                 Err(Error::Offline(value)) => reply(&[&"offline", &value]),
                 Err(error) => reply(&[&"error", &error]),
             },
-            // Retries the proposal that an earlier claim of this value left behind.
-            ["claim", cell, value] => {
-                let key = format!("{cell}{FIELD}{value}");
-                let left = self.pending.lock().unwrap().remove(&key);
-                let pending = left.unwrap_or_else(|| Pending::from(value.to_string()));
-                match self.cell(cell).claim(pending).await {
-                    Ok(Claim::Won(version)) => reply(&[&"won", &version.as_u64()]),
-                    Ok(Claim::Lost {
-                        winner,
-                        version,
-                        offered,
-                        ..
-                    }) => reply(&[&"lost", &version.as_u64(), &winner, &offered]),
-                    Err(ClaimError::Offline(same)) => {
-                        let value = same.value().clone();
-                        self.pending.lock().unwrap().insert(key, same);
-                        reply(&[&"offline", &value])
-                    }
-                    Err(error) => reply(&[&"error", &error]),
-                }
-            }
+            ["claim", cell, value] => match self.cell(cell).claim(value.to_string()).await {
+                Ok(Claim::Won(version)) => reply(&[&"won", &version.as_u64()]),
+                Ok(Claim::Lost {
+                    winner,
+                    version,
+                    offered,
+                    ..
+                }) => reply(&[&"lost", &version.as_u64(), &winner, &offered]),
+                Err(OnceError::Offline(_)) => reply(&[&"offline", &value]),
+                Err(error) => reply(&[&"error", &error]),
+            },
             ["read", cell] => found(self.cell(cell).read()),
             ["linear", cell] => match self.cell(cell).read_linearizable().await {
                 Ok(value) => found(value),
-                Err(ReadError::Offline) => reply(&[&"offline"]),
+                Err(OnceError::Offline(_)) => reply(&[&"offline"]),
                 Err(error) => reply(&[&"error", &error]),
             },
             ["wait", cell] => match self.cell(cell).await_value().await {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use raft_once::testing::{Call, History, Outcome};
-use raft_once::{Claim, ClaimError, Error, Network, Once, Pending, ReadError};
+use raft_once::{Claim, Error, Network, Once, OnceError, Pending};
 
 use super::leases;
 
@@ -201,9 +201,7 @@ impl Handle<'_> {
             Call::Claim(value) => self.claim(value).await,
             Call::GetOrInit(value) => match self.once.get_or_init(async || value).await {
                 Ok(value) => self.saw(Some(*value)),
-                Err(ClaimError::Offline(_) | ClaimError::Unreached | ClaimError::NetworkDown) => {
-                    Outcome::Unclear
-                }
+                Err(error) if is_unconfirmed(&error) => Outcome::Unclear,
                 Err(error) => unexpected(&error),
             },
             Call::Read => self.saw(self.once.read()),
@@ -221,25 +219,24 @@ impl Handle<'_> {
     async fn claim(&self, value: u64) -> Outcome {
         let mut pending = Pending::from(value);
         for _ in 0..CLAIMS_MAX {
-            match self.once.claim(pending).await {
+            match self.once.claim_pending(&mut pending).await {
                 Ok(Claim::Won(version)) => {
                     return Outcome::Won {
                         version: version.as_u64(),
                     };
                 }
                 Ok(Claim::Lost { winner, .. }) => return Outcome::Lost { winner },
-                Err(ClaimError::Offline(same)) => pending = same,
-                Err(ClaimError::NetworkDown) => break,
+                Err(error) if is_unconfirmed(&error) => {}
                 Err(error) => unexpected(&error),
             }
         }
         Outcome::Unclear
     }
 
-    fn read(&self, read: Result<Option<u64>, ReadError>) -> Outcome {
+    fn read(&self, read: Result<Option<u64>, OnceError>) -> Outcome {
         match read {
             Ok(value) => self.saw(value),
-            Err(ReadError::Offline | ReadError::NetworkDown) => Outcome::Unclear,
+            Err(error) if is_unconfirmed(&error) => Outcome::Unclear,
             Err(error) => unexpected(&error),
         }
     }
@@ -250,6 +247,11 @@ impl Handle<'_> {
             version: self.once.version().as_u64(),
         }
     }
+}
+
+/// Returns whether a fault explains `error`.
+fn is_unconfirmed(error: &OnceError) -> bool {
+    error.is_retryable() || *error == OnceError::NetworkDown
 }
 
 /// What [`unexpected`] logs, also in released test binaries.

@@ -7,8 +7,8 @@ use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
-use raft_once::Network;
-use raft_once::lease::{Lease, LeaseError, Leases};
+use raft_once::lease::{Lease, Leases};
+use raft_once::{Network, OnceError};
 
 use super::client::now_ns;
 
@@ -31,8 +31,8 @@ pub async fn hold(network: Network, file: File) {
         let name = rand::random_range(0..NAMES);
         match leases.acquire(name.to_string()).await {
             Ok(lease) => rely(&lease, name, &file).await,
-            Err(LeaseError::Offline) => {}
-            Err(LeaseError::NetworkDown) => return,
+            Err(OnceError::Offline(_) | OnceError::Overloaded) => {}
+            Err(OnceError::NetworkDown) => return,
             Err(error) => panic!("no fault explains this: {error}"),
         }
     }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
+use raft_once::EmptyDisk;
+use raft_once::admin::Permission;
 use raft_once::internal::duration::parse as duration;
-use raft_once::{EmptyDisk, Permission};
 use url::Url;
 
 /// The voters of a cluster, and its secret.

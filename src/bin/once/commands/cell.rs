@@ -7,14 +7,14 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use raft_once::{Error, Once, OnceConfig, ReadError};
+use raft_once::{Once, OnceConfig, OnceError};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::args::CommonArgs;
 use crate::args::cell::CellArgs;
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
-use crate::error::{CliError, ExitResult, FAILED, RUNNING, UNAVAILABLE};
+use crate::error::{CliError, ExitResult, FAILED, RUNNING};
 use crate::local::LocalCells;
 use crate::output::console;
 use crate::store::cluster::{Cluster, retry_while_offline};
@@ -80,21 +80,16 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
     let message = "no quorum responds, so it is unknown which value the cell gets";
     let offline = CliError::no_response(message);
 
-    let propose = || async {
-        let written = cell.write(CellBytes(value.clone())).await;
-        written.map_err(|error| match error {
-            Error::Offline(_) => offline.clone(),
-            Error::Encoding(_, error) => CliError::usage(error.to_string()),
-            Error::Denied(_, denied) => denied.into(),
-            Error::NetworkDown => CliError::new(UNAVAILABLE, error.to_string()),
-        })
-    };
-    let writing = retry_while_offline(cluster.retry_timeout, offline.clone(), propose);
+    let propose = || async { Ok(cell.write(CellBytes(value.clone())).await?) };
+    let writing = retry_while_offline(cluster.retry_timeout, propose);
     tokio::select! {
         biased;
-        written = cluster.unless_refused(cluster.with_slow_notice(writing)) => {
-            written??;
-        }
+        written = cluster.unless_refused(cluster.with_slow_notice(writing)) => match written? {
+            Ok(_) => {}
+            Err(OnceError::Offline(_)) => return Err(offline),
+            Err(OnceError::Encoding(error)) => return Err(CliError::usage(error.to_string())),
+            Err(error) => return Err(error.into()),
+        },
         () = wait_until_decided_without_quorum(cluster, &cell) => {}
     }
 
@@ -116,7 +111,7 @@ async fn wait_until_decided_without_quorum(cluster: &Cluster, cell: &Once<CellBy
 async fn read(cluster: &Cluster, name: &str) -> Result<Option<Vec<u8>>, CliError> {
     let cell = open_cell(cluster, name);
     let read_value = || cell.read_linearizable();
-    let reading = retry_while_offline(cluster.retry_timeout, ReadError::Offline, read_value);
+    let reading = retry_while_offline(cluster.retry_timeout, read_value);
     let value = cluster
         .unless_refused(cluster.with_slow_notice(reading))
         .await??;

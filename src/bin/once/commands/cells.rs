@@ -2,7 +2,8 @@
 
 use std::io::Write;
 
-use raft_once::{DecidedCell, DecidedCells, ReadError, StoreId};
+use raft_once::admin::DecidedCell;
+use raft_once::{DecidedCells, OnceError, StoreId};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +31,7 @@ async fn next_with_retry(
     let deadline = Instant::now() + cluster.retry_timeout;
     loop {
         match cells.next().await.transpose() {
-            Err(ReadError::Offline) if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
+            Err(OnceError::Offline(_)) if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
             cell => return Ok(cell?),
         }
     }
@@ -120,7 +121,7 @@ async fn get(cluster: &Cluster, common: &CommonArgs, args: &GetCellArgs) -> Exit
     };
 
     let request = || cell.encoded_value(&cluster.network);
-    let value = retry_while_offline(cluster.retry_timeout, ReadError::Offline, request).await?;
+    let value = retry_while_offline(cluster.retry_timeout, request).await?;
     if args.raw {
         let mut out = std::io::stdout().lock();
         let written = out.write_all(&value).and_then(|()| out.flush());

@@ -8,7 +8,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raft_once::{Network, NetworkBuilder, Permission, Secret, Ticket, TicketScope};
+use raft_once::admin::Permission;
+use raft_once::{Network, NetworkBuilder, Secret, Ticket, TicketScope};
 
 use super::api_port::wait_for_file_blocking;
 use crate::args::cluster::{ClusterArgs, SecretArgs};

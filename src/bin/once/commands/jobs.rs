@@ -70,7 +70,7 @@ async fn request<T, F>(common: &CommonArgs, request: impl FnMut() -> F) -> Resul
 where
     F: Future<Output = Result<T, JobsError>>,
 {
-    retry_while_offline(common.answer_within, JobsError::Offline, request).await
+    retry_while_offline(common.answer_within, request).await
 }
 
 /// Waits until the cluster responds, so that a later retry indicates a lost response and not a slow
@@ -138,7 +138,10 @@ async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) ->
         let (job, applied) = match retry_change(common, || jobs.apply(name, text)).await {
             Ok(result) => result,
             Err(error) => {
-                let is_offline = matches!(error, JobsError::Offline | JobsError::NetworkDown);
+                let is_offline = matches!(
+                    error,
+                    JobsError::Offline(_) | JobsError::Refused(_) | JobsError::NetworkDown
+                );
                 let mut cli_error = CliError::from(error);
                 cli_error.message = format!("{}: {}", path.display(), cli_error.message);
                 // The remaining files would fail in the same way.

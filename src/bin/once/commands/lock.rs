@@ -8,10 +8,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use raft_once::Version;
 use raft_once::internal::{CommandGuard, LeaseQueue, check_holder, check_lease_name};
-use raft_once::lease::{Lease, LeaseError, Leases, Queue};
+use raft_once::lease::{Lease, Leases, Queue};
 use raft_once::task::{Failure, Outcome};
+use raft_once::{OfflineCause, OnceError, Version};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -377,8 +377,7 @@ async fn acquire(
     let queue = LeaseQueue::new(&leases, &args.name);
 
     let first_attempt = || queue.try_acquire();
-    let first_attempt =
-        retry_while_offline(cluster.retry_timeout, LeaseError::Offline, first_attempt);
+    let first_attempt = retry_while_offline(cluster.retry_timeout, first_attempt);
     if let Some(lease) = cluster.with_slow_notice(first_attempt).await? {
         return Ok(lease);
     }
@@ -400,7 +399,7 @@ async fn acquire(
         // with may have finished long ago.
         Err(contended) => match timeout(QUORUM_CHECK_TIMEOUT, cluster.network.ready()).await {
             Ok(true) => Err(contended),
-            _ => Err(LeaseError::Offline.into()),
+            _ => Err(OnceError::Offline(OfflineCause::NoResponse).into()),
         },
     }
 }
@@ -459,7 +458,7 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
         TaskStore::Cluster(cluster) => {
             let leases = Leases::new(&cluster.network, namespace);
             let request = || leases.queues();
-            let response = retry_while_offline(cluster.retry_timeout, LeaseError::Offline, request);
+            let response = retry_while_offline(cluster.retry_timeout, request);
             let queues = cluster
                 .unless_refused(cluster.with_slow_notice(response))
                 .await??;

@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus};
 use raft_once::internal::ReportedFault;
-use raft_once::{MemberRole, MemberStatus, MembersError, NetworkStatus};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -42,7 +42,7 @@ pub(crate) async fn members(
         && confirm::is_interactive()
     {
         let list = || cluster.network.members();
-        let current = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
+        let current = retry_while_offline(cluster.retry_timeout, list);
         check_keeps_running_voters(&current.await?, args)?;
     }
 
@@ -179,7 +179,7 @@ fn address_mismatch_warning(members: &[MemberStatus], args: &SetVotersArgs) -> O
 async fn change_membership(
     cluster: &Cluster,
     command: &Option<MembersCommand>,
-) -> Result<Vec<MemberStatus>, MembersError> {
+) -> Result<Vec<MemberStatus>, AdminError> {
     let network = &cluster.network;
     let request = || async {
         match command {
@@ -188,7 +188,7 @@ async fn change_membership(
             Some(MembersCommand::Replace { name }) => network.replace_voter(name).await,
         }
     };
-    retry_while_offline(cluster.retry_timeout, MembersError::Offline, request).await
+    retry_while_offline(cluster.retry_timeout, request).await
 }
 
 const MEMBERS_HEADER: [&str; 4] = ["NAME", "ADDRESS", "ROLE", "STATE"];

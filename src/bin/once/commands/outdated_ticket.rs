@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use raft_once::admin::{MemberRole, MemberStatus};
 use raft_once::internal::ReportedFault;
-use raft_once::{MemberRole, MemberStatus};
 
 /// Returns a warning if the ticket names a voter that is no member, or an IP address that no member
 /// has. A host name is not compared, because it can lead to a new machine.

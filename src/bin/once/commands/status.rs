@@ -9,10 +9,10 @@ mod next_step;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raft_once::internal::{ALL_EMPTY_ADVICE, Diagnosis, ReportedFault};
-use raft_once::{
-    BrokenLink, MemberRole, MemberStatus, MembersError, NetworkStatus, VoterHealth, VoterStatus,
+use raft_once::admin::{
+    BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth, VoterStatus,
 };
+use raft_once::internal::{ALL_EMPTY_ADVICE, Diagnosis, ReportedFault};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -42,7 +42,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     // Retry, because one attempt can time out while this client is still checking a restored voter
     // for a split brain.
     let list = || cluster.network.members();
-    let listing = retry_while_offline(cluster.retry_timeout, MembersError::Offline, list);
+    let listing = retry_while_offline(cluster.retry_timeout, list);
     let response = timeout(STATUS_TIMEOUT, listing).await;
 
     let listed = response.ok().and_then(Result::ok);

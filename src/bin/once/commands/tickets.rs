@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal};
 use std::time::SystemTime;
 
-use raft_once::{TicketScope, TicketStatus, TicketsError};
+use raft_once::TicketScope;
+use raft_once::admin::TicketStatus;
 use serde_json::{Value, json};
 
 use super::credentials;
@@ -60,12 +61,11 @@ pub(crate) async fn tickets(
 
     if let Some(TicketsCommand::Revoke { name }) = &args.command {
         let revoke = || network.revoke_ticket(name);
-        retry_while_offline(cluster.retry_timeout, TicketsError::Offline, revoke).await?;
+        retry_while_offline(cluster.retry_timeout, revoke).await?;
 
         // Warn if no ticket of this name was ever used, because the name may be misspelled.
         let list = || network.tickets();
-        let statuses =
-            retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
+        let statuses = retry_while_offline(cluster.retry_timeout, list).await?;
         let is_unused = |ticket: &TicketStatus| ticket.name == *name && ticket.used_at.is_none();
         if statuses.iter().any(is_unused) {
             let text = format!("no ticket named {name} has been used: see `once tickets`");
@@ -77,7 +77,7 @@ pub(crate) async fn tickets(
     }
 
     let list = || network.tickets();
-    let tickets = retry_while_offline(cluster.retry_timeout, TicketsError::Offline, list).await?;
+    let tickets = retry_while_offline(cluster.retry_timeout, list).await?;
     let entries: Vec<Value> = tickets.iter().map(to_json).collect();
     console::print_result(common.json, &entries, || table(&tickets))
 }

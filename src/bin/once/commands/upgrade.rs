@@ -1,7 +1,7 @@
 //! `once upgrade`: shows the feature level of each voter during a rolling upgrade, and finalizes
 //! it.
 
-use raft_once::{UpgradeError, UpgradeStatus};
+use raft_once::admin::{AdminError, UpgradeStatus};
 use serde_json::{Value, json};
 
 use super::members::require_cluster;
@@ -33,10 +33,16 @@ pub(crate) async fn upgrade(
             network.upgrade_status().await
         }
     };
-    let response = retry_while_offline(cluster.retry_timeout, UpgradeError::Offline, request);
+    let response = retry_while_offline(cluster.retry_timeout, request);
     let status = cluster
         .unless_refused(cluster.with_slow_notice(response))
-        .await??;
+        .await?
+        .map_err(|error| match error {
+            AdminError::Offline(cause) if args.finalize => CliError::no_response(format!(
+                "{cause}; try again, and keep the new release on all voters until you have a result"
+            )),
+            error => error.into(),
+        })?;
     console::print_result(common.json, &to_json(&status), || to_text(&status))
 }
 

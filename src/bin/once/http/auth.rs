@@ -9,7 +9,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN, WWW_AUTHENTICATE};
 use hyper::{StatusCode, Uri, Version};
-use raft_once::{Network, Ticket, TicketRefused};
+use raft_once::admin::TicketRefused;
+use raft_once::{Network, Ticket};
 use tokio::time::sleep;
 
 use super::Api;

@@ -32,6 +32,6 @@ impl LocalCells<'_> {
                     .write_cell(name.into(), CELL_TYPE, encoded),
             )
         })?;
-        Ok(decode(&winner.ok_or(TaskError::Offline)?))
+        Ok(decode(&winner.ok_or(TaskError::NO_RESPONSE)?))
     }
 }

@@ -25,11 +25,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
+use raft_once::Version;
+use raft_once::admin::{GroupId, NodeId};
 use raft_once::internal::{
     LocalState, Response, TaskCommand, TaskService, TasksQuery, TasksResponse, lock,
 };
 use raft_once::task::{ClaimId, TaskError};
-use raft_once::{GroupId, NodeId, Version};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
@@ -286,7 +287,7 @@ impl TaskService for LocalTasks {
 fn resolve_now<T>(
     response: impl Future<Output = Result<T, TaskStoreError>>,
 ) -> Result<T, CliError> {
-    Ok(response.now_or_never().ok_or(TaskError::Offline)??)
+    Ok(response.now_or_never().ok_or(TaskError::NO_RESPONSE)??)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use raft_once::GroupId;
+use raft_once::admin::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::lock_heirs::Heirs;

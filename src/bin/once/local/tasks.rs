@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::future::ready;
 
+use raft_once::Version;
+use raft_once::admin::GroupId;
 use raft_once::internal::{
     ClaimLocks, LocalState, Process, Response, StorageError, TaskCommand, TaskService, TasksQuery,
     TasksResponse,
 };
 use raft_once::task::{ClaimId, TaskError};
-use raft_once::{GroupId, Version};
 
 use super::claim_locks::{self, ClaimHolder};
 use super::database::Table;
@@ -97,7 +98,7 @@ impl Transaction<'_> {
 
     fn respond<T>(&self, result: Result<Option<T>, StorageError>) -> Result<T, TaskStoreError> {
         let response = self.check(result).map_err(TaskStoreError::Local)?;
-        Ok(response.ok_or(TaskError::Offline)?)
+        Ok(response.ok_or(TaskError::NO_RESPONSE)?)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_once::NetworkStatus;
+use raft_once::admin::NetworkStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use raft_once::internal::{TaskClaim, TaskClient, join_briefly};
+use raft_once::internal::{MaybeOffline, TaskClaim, TaskClient, join_briefly};
 use raft_once::task::{ClaimId, TaskError, Tasks};
 use raft_once::{Network, Ticket};
 use tokio::time::{Instant, sleep, timeout};
@@ -74,11 +74,10 @@ pub(crate) async fn leave(network: &Network) {
     let _ = timeout(LEAVE_TIMEOUT, shutdown).await;
 }
 
-/// Retries `request` for up to `retry_timeout` while it fails with `offline`. The request must be
+/// Retries `request` for up to `retry_timeout` while the cluster is offline. The request must be
 /// idempotent.
-pub(crate) async fn retry_while_offline<T, E: PartialEq, F>(
+pub(crate) async fn retry_while_offline<T, E: MaybeOffline, F>(
     retry_timeout: Duration,
-    offline: E,
     mut request: impl FnMut() -> F,
 ) -> Result<T, E>
 where
@@ -87,7 +86,7 @@ where
     let deadline = Instant::now() + retry_timeout;
     loop {
         match request().await {
-            Err(error) if error == offline && Instant::now() < deadline => {
+            Err(error) if error.is_offline() && Instant::now() < deadline => {
                 sleep(RETRY_BACKOFF).await;
             }
             result => return result,
@@ -168,7 +167,7 @@ impl Cluster {
     where
         F: Future<Output = Result<T, TaskError>>,
     {
-        let retrying = retry_while_offline(self.retry_timeout, TaskError::Offline, request);
+        let retrying = retry_while_offline(self.retry_timeout, request);
         Ok(self
             .unless_refused(self.with_slow_notice(retrying))
             .await??)
@@ -243,8 +242,9 @@ impl Cluster {
                 }
                 // An in-doubt claim may block other claimants, so keep retrying despite the
                 // deadline and `stop`.
-                Err(TaskError::Offline) if in_doubt_since.is_some() => {}
-                Err(TaskError::Offline) if Instant::now() < deadline && !stop.is_cancelled() => {}
+                Err(TaskError::Offline(_) | TaskError::Refused(_)) if in_doubt_since.is_some() => {}
+                Err(TaskError::Offline(_)) if Instant::now() < deadline && !stop.is_cancelled() => {
+                }
                 Err(error) => return Err(error.into()),
             }
 

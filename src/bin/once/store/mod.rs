@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use futures::stream::iter;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use raft_once::Network;
-use raft_once::Ticket;
 use raft_once::internal::{
     AttemptRow, HEARTBEAT_INTERVAL_MS, Process, Response, TaskClaim, TaskClient, TaskCommand,
     TaskService, TaskSpec, TasksQuery, TasksResponse, history, page_at,
 };
 use raft_once::job::{Jobs, JobsError};
 use raft_once::task::{ClaimId, HistoryEntry, Outcome, State, Status, TaskError, Tasks};
+use raft_once::{Network, Ticket};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -251,7 +250,7 @@ impl TaskStore {
         }
 
         change.await.map_err(|error| match error {
-            TaskStoreError::Task(TaskError::Offline) => {
+            TaskStoreError::Task(TaskError::Offline(_) | TaskError::Refused(_)) => {
                 let message = format!(
                     "no quorum confirmed the change in time, but it may still \
                      commit: check with `once get {name}` before you repeat it"

@@ -229,7 +229,7 @@ pub(super) async fn deliver_or_save(
             let message = format!("{error}; {advice}, given a ticket that allows it");
             return Err(CliError::new(FAILED, message));
         }
-        TaskError::Offline => cluster.outage_cause(),
+        TaskError::Offline(_) | TaskError::Refused(_) => cluster.outage_cause(),
         _ => error.to_string(),
     };
     let message = format!(
@@ -264,12 +264,12 @@ async fn retry_delivery<T, F: Future<Output = Result<T, TaskError>>>(
             Err(_) => {
                 saved.get_or_insert_with(&save);
                 let result = stop.run_until_cancelled(attempt).await;
-                result.unwrap_or(Err(TaskError::Offline))
+                result.unwrap_or(Err(TaskError::NO_RESPONSE))
             }
         };
 
         match result {
-            Err(TaskError::Offline) if Instant::now() < deadline && !stop.is_cancelled() => {
+            Err(TaskError::Offline(_)) if Instant::now() < deadline && !stop.is_cancelled() => {
                 saved.get_or_insert_with(&save);
                 sleep(RETRY_BACKOFF).await;
             }
@@ -317,7 +317,7 @@ mod tests {
             (Ok(()), false),
             (Err(TaskError::Superseded), false),
             (Err(TaskError::Missing), false),
-            (Err(TaskError::Offline), true),
+            (Err(TaskError::NO_RESPONSE), true),
             (Err(TaskError::NetworkDown), true),
             (Err(TaskError::Busy), true),
         ] {

@@ -12,7 +12,8 @@ use futures::future::join_all;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
-use raft_once::{MemberRole, Network, Once, Ticket};
+use raft_once::admin::MemberRole;
+use raft_once::{Network, Once, Ticket};
 
 use crate::support::once::{Cluster, KillOnDrop, Lab, NAMES, signal, three_voters};
 use crate::support::wait::until;

@@ -95,3 +95,37 @@ async fn winner_learns_that_it_has_won_wherever_claim_pending_is_dropped() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn repeated_claim_wins_once_wherever_the_first_is_dropped() {
+    for caller in CALLERS {
+        let fixture = Fixture::start(4, caller).await;
+        for kind in ["cell", "map", "expiring map"] {
+            for_each_point(async |point| {
+                let id = format!("{caller:?} {kind} at {point}");
+                // Each claim has a new handle, because it is the node that remembers.
+                let claim = async || {
+                    let (node, hour) = (&fixture.node, Duration::from_secs(3_600));
+                    let claim = match kind {
+                        "cell" => Once::<u32>::writer(node, &*id).claim(1).await,
+                        "map" => OnceMap::<u32, u32>::writer(node, &*id).claim(7, 1).await,
+                        _ => {
+                            OnceMap::<u32, u32>::expiring(node, &*id, hour)
+                                .claim(7, 1)
+                                .await
+                        }
+                    };
+                    claim.unwrap().is_won()
+                };
+
+                let first = drop_at(point, claim()).await;
+                let second = within(&id, PROMPTLY, claim()).await;
+                assert!(first.unwrap_or(second), "{id}");
+                assert_eq!(second, first.is_none(), "{id}");
+                assert!(!claim().await, "{id}");
+                first.is_some()
+            })
+            .await;
+        }
+    }
+}

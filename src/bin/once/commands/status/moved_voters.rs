@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use raft_once::{MemberRole, MemberStatus, MembersError, NetworkStatus, VoterStatus};
+use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus, VoterStatus};
 use tokio::time::{sleep, timeout};
 
 use crate::store::cluster::Cluster;
@@ -58,7 +58,7 @@ async fn dial_voter(cluster: &Cluster, member: &MemberStatus) {
 pub(super) async fn probe(
     cluster: &Cluster,
     members: &[MemberStatus],
-) -> Result<NetworkStatus, MembersError> {
+) -> Result<NetworkStatus, AdminError> {
     let status = NetworkStatus::probe(&cluster.network).await?;
 
     let is_report_lost = |voter: &VoterStatus| {

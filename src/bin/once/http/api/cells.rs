@@ -11,8 +11,10 @@ use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode, Uri};
-use raft_once::internal::{OfflineCause, RawSlot, RawValue, RemoteReservation, RequestError};
-use raft_once::{MapKey, Permission, StoreId};
+use raft_once::OfflineCause;
+use raft_once::admin::Permission;
+use raft_once::internal::{RawSlot, RawValue, RemoteReservation, RequestError};
+use raft_once::{MapKey, StoreId};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::parameters::{Parameters, check_key, check_name};
@@ -171,14 +173,15 @@ async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
 
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
-        let cause = match &error {
-            RequestError::Denied(denied) => return (*denied).into(),
+        let cause = match error {
+            RequestError::Denied(denied) => return denied.into(),
             RequestError::NetworkDown => return Self::stopping(),
-            RequestError::Offline(OfflineCause::NoResponse) => "no quorum responded",
+            RequestError::Offline(OfflineCause::NoResponse) => "no quorum responded".into(),
             RequestError::Offline(OfflineCause::Overloaded) | RequestError::QueueFull => {
-                "this voter is overloaded"
+                "this voter is overloaded".into()
             }
-            RequestError::Offline(OfflineCause::Refused(reason)) => reason,
+            RequestError::Offline(cause) => cause.to_string(),
+            RequestError::Refused(reason) => reason.to_string(),
         };
         Self::offline(format!(
             "{cause}: retry, or try another voter; a value that you sent may still win"

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use hyper::{Method, StatusCode, Uri};
-use raft_once::Permission;
+use raft_once::admin::Permission;
 use raft_once::internal::RawSlot;
 use utoipa::IntoResponses;
 

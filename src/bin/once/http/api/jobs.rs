@@ -8,9 +8,10 @@ use axum::response::IntoResponse;
 use hyper::header::{CONTENT_TYPE, HeaderMap, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Uri};
+use raft_once::Version;
+use raft_once::admin::Permission;
 use raft_once::internal::{ExecutionView, JobView, NewJob, UPCOMING_RUNS_SHOWN};
 use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopError, explain};
-use raft_once::{Permission, Version};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
@@ -461,7 +462,7 @@ pub(super) async fn stop(job: NamedJob) -> ApiResult {
 impl From<JobsError> for ApiError {
     fn from(error: JobsError) -> Self {
         let status = match &error {
-            JobsError::Refused(refused) => {
+            JobsError::Invalid(refused) => {
                 return Self::bad_request(&refused.field, &refused.message);
             }
             JobsError::Missing => StatusCode::NOT_FOUND,
@@ -471,7 +472,7 @@ impl From<JobsError> for ApiError {
             | JobsError::NameTaken => StatusCode::CONFLICT,
             JobsError::Denied(_) => StatusCode::FORBIDDEN,
             JobsError::Full => StatusCode::INSUFFICIENT_STORAGE,
-            JobsError::Offline | JobsError::NetworkDown => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
     }

@@ -7,9 +7,10 @@ use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use hyper::{Method, StatusCode, Uri};
+use raft_once::admin::Permission;
 use raft_once::internal::{check_holder, check_lease_name};
-use raft_once::lease::{Holder, LeaseError, Leases, RemoteHolder, RemoteLease};
-use raft_once::{Permission, Version};
+use raft_once::lease::{Holder, Leases, RemoteHolder, RemoteLease};
+use raft_once::{OnceError, Version};
 use serde::Serialize;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
@@ -292,16 +293,17 @@ pub(super) async fn release(
     lease.respond(released)
 }
 
-impl From<LeaseError> for ApiError {
-    fn from(error: LeaseError) -> Self {
+impl From<OnceError> for ApiError {
+    fn from(error: OnceError) -> Self {
         match error {
-            LeaseError::Invalid(message) => Self::bad_request("", message),
-            LeaseError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
-            LeaseError::Denied(denied) => denied.into(),
-            LeaseError::NetworkDown => Self::stopping(),
-            LeaseError::Offline => {
+            OnceError::Invalid(message) => Self::bad_request("", message),
+            OnceError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
+            OnceError::Denied(denied) => denied.into(),
+            OnceError::NetworkDown => Self::stopping(),
+            OnceError::Offline(_) => {
                 Self::offline("no quorum responded: retry with the same id, or try another voter")
             }
+            _ => Self::offline(error),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use axum::extract::{Extension, State};
 use hyper::Uri;
-use raft_once::Permission;
+use raft_once::admin::Permission;
 use raft_once::internal::JobView;
 use raft_once::job::{self, Jobs};
 use raft_once::task::{self, Tasks};

@@ -1,8 +1,9 @@
 //! Authorization: the API token permits everything, and a ticket permits what its scope allows.
 
 use hyper::StatusCode;
+use raft_once::admin::{Denied, GroupId, Permission};
 use raft_once::internal::RawSlot;
-use raft_once::{Denied, GroupId, Permission, Ticket, TicketScope};
+use raft_once::{Ticket, TicketScope};
 
 use crate::http::response::ApiError;
 

@@ -8,9 +8,9 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Extension, Path, State};
 use axum::response::IntoResponse;
 use hyper::{Method, StatusCode, Uri};
-use raft_once::Permission;
+use raft_once::OnceError;
+use raft_once::admin::Permission;
 use raft_once::internal::{RawSlot, RemoteReservation, RemoteReserve};
-use raft_once::lease::LeaseError;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
@@ -61,7 +61,7 @@ async fn reserve(
     }
 
     // If this voter already has the value, the request needs neither a quorum nor a reservation.
-    if let Some(value) = slot.read_stale().await.map_err(LeaseError::from)? {
+    if let Some(value) = slot.read_stale().await.map_err(OnceError::from)? {
         return Ok(value_response(&value));
     }
 
@@ -122,8 +122,8 @@ fn open<'a>(slot: &'a RawSlot, params: &'a Parameters) -> Result<RemoteReservati
 }
 
 /// Converts the error of the underlying lease, naming reservations if their limit is reached.
-fn to_reserve_error(error: LeaseError) -> ApiError {
-    if error != LeaseError::Full {
+fn to_reserve_error(error: OnceError) -> ApiError {
+    if error != OnceError::Full {
         return error.into();
     }
     let message = "the cluster is at its limit of reservations: retry when some have ended";

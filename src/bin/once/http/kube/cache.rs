@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
 
+use raft_once::Version;
+use raft_once::admin::GroupId;
 use raft_once::internal::TasksDelta;
 use raft_once::task::{Policy, State, Status};
-use raft_once::{GroupId, Version};
 
 use crate::task_steps::expires_at;
 

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{TryStreamExt, iter};
+use raft_once::admin::GroupId;
 use raft_once::internal::VoterTasks;
 use raft_once::task::TaskError;
-use raft_once::{GroupId, Network, Version};
+use raft_once::{Network, Version};
 use tokio::sync::{Mutex, broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -122,7 +123,7 @@ impl TaskFeed {
             }
         };
         let latest = timeout(self.network.write_timeout(), retry).await;
-        let latest = latest.map_err(|_| KubeError::from_task_error(TaskError::Offline, ""))?;
+        let latest = latest.map_err(|_| KubeError::from_task_error(TaskError::NO_RESPONSE, ""))?;
 
         match client_version {
             Some(client_version) if client_version > latest => {

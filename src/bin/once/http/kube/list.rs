@@ -6,8 +6,9 @@ use axum::extract::Path;
 use axum::response::Response;
 use futures::stream::{StreamExt, iter};
 use hyper::HeaderMap;
+use raft_once::Version;
+use raft_once::admin::GroupId;
 use raft_once::task::Status;
-use raft_once::{GroupId, Version};
 use serde_json::json;
 
 use super::error::KubeError;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_once::GroupId;
+use raft_once::admin::GroupId;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

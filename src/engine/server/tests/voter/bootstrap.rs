@@ -4,7 +4,7 @@ use futures::future::join_all;
 
 use super::*;
 use crate::engine::client::Client;
-use crate::engine::node_state::{OfflineCause, RequestError, StateCell};
+use crate::engine::node_state::{RequestError, StateCell};
 use crate::engine::protocol::{JobsQuery, JobsResponse, Levels, MembersRequest};
 use crate::engine::server::leader::members::finish_bootstrap;
 use crate::engine::state_machine::job::{JobCommand, JobId, JobStep};
@@ -145,7 +145,7 @@ async fn client_retries_for_a_while_if_the_level_is_too_low() {
     let reason = "this needs a higher feature level: run `once upgrade --finalize`";
     leader.respond_with(Response::refused(reason));
 
-    let refused = RequestError::Offline(OfflineCause::Refused(reason.into()));
+    let refused = RequestError::Refused(reason.into());
     assert_eq!(request().await, Err(refused));
 
     let served = Response::ReadIndex(Version::ZERO);

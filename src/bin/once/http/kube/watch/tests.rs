@@ -136,7 +136,7 @@ async fn new_watch_omits_deleted_and_expired_tasks() {
     task.delete().await.unwrap();
 
     let expired = tasks.task("b").ttl(Duration::ZERO);
-    expired
+    let _ = expired
         .run(|_| async { Ok::<_, Infallible>(()) })
         .await
         .unwrap();
