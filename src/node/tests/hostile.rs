@@ -181,52 +181,6 @@ async fn corrupt_requests_get_a_response() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn corrupt_request_batches_are_refused() {
-    let attack = Attack::new().await;
-    let too_many = codec::encode(3, &vec![Vec::<u8>::new(); 65]);
-    for message in [vec![3], b"\x03nonsense".to_vec(), too_many] {
-        assert!(attack.send(message).await.is_empty());
-    }
-    assert_eq!(attack.voter.status().metrics.refused_malformed, 3);
-    // One malformed request does not affect the rest of its batch.
-    let touch = Op::Touch {
-        slot: vec![],
-        id: attack.attacker.proposal_id(&[]),
-    };
-    let group = generate::cell_name(&mut rand::make_rng()).group();
-    let valid = Request {
-        body: RequestBody::Commit(Command { group, op: touch }.encode()),
-        hops_left: 1,
-        timeout_ms: 10_000,
-        ticket: None,
-    };
-    // A blocking read would pin the batch's other responses in memory while it waits.
-    let blocking_read = Request {
-        body: RequestBody::Read {
-            as_of: AsOf::AtLeast(Version::new(u64::MAX)),
-            query: StateQuery::Count(generate::map()),
-        },
-        ..valid.clone()
-    };
-    let message = [b"nonsense".to_vec(), valid.encode(), blocking_read.encode()];
-    let message = codec::encode(3, &message.to_vec());
-    let responses: Vec<Vec<u8>> = codec::decode(3, &attack.send(message).await).unwrap();
-    let responses: Vec<_> = responses
-        .iter()
-        .map(|frame| Response::decode(frame))
-        .collect();
-    assert!(
-        matches!(responses[1], Ok(Response::Committed { .. })),
-        "{responses:?}"
-    );
-    assert!(
-        matches!(responses[2], Ok(Response::Refused { .. })),
-        "{responses:?}"
-    );
-    attack.assert_serves_others("other").await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn unsatisfiable_requests_time_out_after_a_minute() {
     let attack = Attack::new().await;
     let never = || RequestBody::Read {

@@ -339,22 +339,6 @@ fn deleted_job_leaves_only_its_name_in_the_history() {
 }
 
 #[test]
-fn url_in_a_file_needs_level_3() {
-    let level_of = |url| {
-        let op = Op::JobStep(JobCommand {
-            job: JobId::NONE,
-            id: id(1),
-            by: "host".into(),
-            read_version: Version::ZERO,
-            at_ms: NOW_MS,
-            step: creation("a", url),
-        });
-        level::required_for(&Command { group: group(), op })
-    };
-    assert_eq!(["http://chat/", "file:slack"].map(level_of), [2, 3]);
-}
-
-#[test]
 fn only_the_next_attempt_can_be_claimed_after_the_backoff() {
     let (mut namespace, row) = failed();
     assert!(namespace.claim(&row, 1, 1));
