@@ -219,23 +219,10 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
             continue;
         }
 
-        let mut is_permanent = false;
-        let mut has_timed_out = false;
         let started_at = Instant::now();
-        // A voter that is neither a member nor configured has no candidates, so nothing is dialed.
-        for contact in links.contacts.candidates(&name) {
-            match establish::dial(&links, &contact).await {
-                Ok(()) => break,
-                // The voter has dialed this node meanwhile, which may be the only direction that
-                // works, so this is no outage.
-                Err(LinkError::Unresponsive { .. }) if links.peer_named(&name).is_some() => break,
-                Err(error) => {
-                    is_permanent = error.is_permanent();
-                    has_timed_out = matches!(error, LinkError::Unresponsive { .. });
-                    links.record_outage(&name, error);
-                }
-            }
-        }
+        let error = dial_candidates(&links, &name).await;
+        let is_permanent = error.as_ref().is_some_and(LinkError::is_permanent);
+        let has_timed_out = matches!(error, Some(LinkError::Unresponsive { .. }));
 
         let elapsed_ms = started_at.elapsed().as_millis() as u64;
         backoff.raise_to(Duration::from_millis(elapsed_ms));
@@ -268,6 +255,37 @@ async fn run_redial_loop(links: Arc<Links>, name: String) {
         };
         let _ = timeout(delay, interrupted).await;
     }
+}
+
+/// Dials the contacts of a voter until one links it, and records the errors. Returns the last error
+/// that it has recorded.
+///
+/// During a secret rotation a voter has two keys, so one of them is always wrong. A wrong key
+/// counts as a refusal, and is therefore recorded only if no contact is left to try, and no other
+/// key has got further at that address.
+async fn dial_candidates(links: &Arc<Links>, name: &str) -> Option<LinkError> {
+    // A voter that is neither a member nor configured has no candidates, so nothing is dialed.
+    let candidates = links.contacts.candidates(name);
+    let mut failed_otherwise = BTreeSet::new();
+    let mut last_error = None;
+
+    for contact in &candidates {
+        let is_decisive =
+            candidates.last() == Some(contact) && !failed_otherwise.contains(&contact.addr);
+        match establish::dial(links, contact).await {
+            Ok(()) => break,
+            // The voter has dialed this node meanwhile, which may be the only direction that works,
+            // so this is no outage.
+            Err(LinkError::Unresponsive { .. }) if links.peer_named(name).is_some() => break,
+            Err(LinkError::KeyMismatch { .. }) if !is_decisive => {}
+            Err(error) => {
+                failed_otherwise.insert(&contact.addr);
+                links.record_outage(name, error.clone());
+                last_error = Some(error);
+            }
+        }
+    }
+    last_error
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::machines::addr_of;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::once::Once;
+use crate::sync::lock;
 use crate::{NetworkBuilder, Ticket};
 
 const OLD: &str = "the old secret of the tests";
@@ -83,4 +84,36 @@ async fn secret_is_rotated_without_outage() {
     let late = join(&old_ticket, &net).await;
     let ready = timeout(Duration::from_secs(30), late.ready()).await;
     assert!(ready.is_err(), "the old ticket is still accepted");
+}
+
+/// One of the ticket's two keys for the voter is wrong, whichever secret the voter prefers.
+#[tokio::test(start_paused = true)]
+async fn ticket_with_both_keys_is_never_refused() {
+    let net = SimNet::new(1);
+    net.set_delay(Duration::from_millis(50), Duration::from_millis(50));
+    let builder = |secret, other| {
+        let builder = builder_with_secrets(&net, secret, Some(other));
+        builder.voters([("a", addr_of('a').to_string())])
+    };
+    let disk = SimDisk::new(1);
+    let ticket = builder(NEW, OLD).ticket().unwrap();
+
+    let mut observers = Vec::new();
+    for (secret, other) in [(OLD, NEW), (NEW, OLD), (OLD, NEW)] {
+        let voter = builder(secret, other).name("a").on_disk(&disk);
+        let voter = voter.start().await.unwrap();
+        observers.push(join(&ticket, &net).await);
+
+        for observer in &observers {
+            let cell = Once::<u64>::writer(observer, "cell");
+            assert_eq!(cell.get_or_init_exclusive(async || 7).await, Ok(&7));
+            assert!(observer.ready().await);
+
+            let history = lock(&observer.state_cell().history);
+            let refusal = history.iter().find_map(|(_, state)| state.refusal());
+            assert_eq!(refusal, None);
+        }
+        voter.shutdown().await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
 }
