@@ -39,8 +39,8 @@ pub enum OnceError {
     /// No quorum responded within the write timeout. A value that was proposed **may still win**,
     /// and a lease that was acquired nonetheless is released in the background.
     #[error(
-        "{0}; a proposed value may still win: find the cause with `once status` or \
-         Network::state, then try again"
+        "{0}; if the call has proposed a value, that may still win: find the cause with \
+         `once status` or Network::state, then try again"
     )]
     Offline(OfflineCause),
     /// The cluster responds, but the call has timed out because this node makes calls faster than

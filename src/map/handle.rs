@@ -186,10 +186,11 @@ where
     ///   entry until the leader removes it, usually within a second, but minutes later if very many
     ///   expire together. `changes` reports no removals. It and [`wait`](Self::wait) miss an entry
     ///   that expires before they read it.
-    /// - **A [`Pending`](crate::Pending)** that is retried after its entry has expired is a new
-    ///   claim: it wins with a greater version, or loses to a newer entry. So is a call's own retry
-    ///   if the TTL is shorter than the write timeout. A claim that has returned a result never
-    ///   takes effect again.
+    /// - **A [repeated claim](crate::Once#repeating-a-claim)** can report a win of its first
+    ///   attempt, whose TTL is already running. If that entry has expired, it is a new claim: it
+    ///   wins with a greater version, or loses to a newer entry. So is a call's own retry if the
+    ///   TTL is shorter than the write timeout. A claim that has returned a result never takes
+    ///   effect again.
     /// - If an initializer fails, the call returns its error even if another node has decided the
     ///   key in the meantime.
     ///

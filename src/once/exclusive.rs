@@ -39,10 +39,11 @@ where
     let result = tokio::select! {
         biased;
         () = grant.locks.lease.lost() => {
-            let error = if network.state_cell().get().has_grace_ended() {
-                OnceError::NetworkDown
-            } else {
-                OnceError::Interrupted
+            let state = network.state_cell().get();
+            let error = match state.refusal() {
+                _ if state.has_grace_ended() => OnceError::NetworkDown,
+                Some(reason) => OnceError::Refused(reason.to_string()),
+                None => OnceError::Interrupted,
             };
             return grant.slot.cached_decision().ok_or(error.into());
         }

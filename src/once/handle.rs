@@ -657,8 +657,8 @@ where
     /// # Errors
     ///
     /// Fails like [`reserve`](Self::reserve) before `init` runs, so an outage is no error. Returns
-    /// [`OnceError::Interrupted`] if `init` is dropped because its lease is lost, and
-    /// [`OnceError::Encoding`] if its value cannot be stored.
+    /// [`OnceError::Interrupted`] if `init` is dropped because its lease is lost, unless a refusal
+    /// or a shutdown is the cause, and [`OnceError::Encoding`] if its value cannot be stored.
     ///
     /// # Cancel safety
     ///

@@ -151,14 +151,26 @@ impl From<TaskError> for CliError {
         let code = match &error {
             TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
             TaskError::Invalid(_) => USAGE,
-            TaskError::Offline(_) | TaskError::Refused(_) => {
-                return Self::no_response(error.to_string());
-            }
+            TaskError::Offline(_) => return Self::no_response(error.to_string()),
+            TaskError::Refused(reason) => return Self::new(UNAVAILABLE, reason),
             TaskError::NetworkDown | TaskError::Full | TaskError::Busy => UNAVAILABLE,
             TaskError::InDoubt(claim) => {
                 return Self::in_doubt(*claim, "no quorum responded in time");
             }
             _ => FAILED,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl From<OnceError> for CliError {
+    fn from(error: OnceError) -> Self {
+        let code = match &error {
+            error if error.is_offline() => return Self::no_response(error.to_string()),
+            OnceError::Refused(reason) => return Self::new(UNAVAILABLE, reason),
+            OnceError::Invalid(_) => USAGE,
+            OnceError::Denied(_) | OnceError::Decode(_) | OnceError::Encoding(_) => FAILED,
+            _ => UNAVAILABLE,
         };
         Self::new(code, error.to_string())
     }
@@ -186,20 +198,6 @@ impl ExitCode for InspectError {
 impl ExitCode for Denied {
     fn exit_code(&self) -> u8 {
         FAILED
-    }
-}
-
-impl ExitCode for OnceError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Invalid(_) => USAGE,
-            Self::Denied(_) | Self::Decode(_) | Self::Encoding(_) => FAILED,
-            _ => UNAVAILABLE,
-        }
-    }
-
-    fn got_no_response(&self) -> bool {
-        self.is_offline() || matches!(self, Self::Refused(_))
     }
 }
 

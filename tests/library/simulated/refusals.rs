@@ -120,6 +120,18 @@ async fn calls_that_are_waiting_end_with_the_revocation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn running_initializer_is_stopped_with_the_cause() {
+    let (cluster, node) = start().await;
+    let cell = Once::<u8>::writer(&node, "cell");
+
+    let initializing = cell.get_or_init_exclusive(async || {
+        revoke(&cluster).await;
+        std::future::pending().await
+    });
+    assert_eq!(initializing.await, Err(OnceError::Refused(CAUSE.into())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn refused_node_keeps_its_values_and_gets_its_property_back() {
     let (cluster, node) = start().await;
     let known = Once::<u8>::writer(&node, "known");
