@@ -349,6 +349,12 @@ impl NodeId {
         Self(id)
     }
 
+    /// Parses the 16 hexadecimal digits that `Display` prints and a voter logs.
+    pub fn from_hex(text: &str) -> Option<Self> {
+        let id = u64::from_str_radix(text, 16).ok()?;
+        (text.len() == 16 && id > 0).then_some(Self(id))
+    }
+
     /// Returns the ID as a number, which is never zero.
     pub const fn as_u64(self) -> u64 {
         self.0

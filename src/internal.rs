@@ -61,8 +61,12 @@ pub use crate::engine::state_machine::task::{
 // Why a node cannot serve, or a request has failed.
 pub use crate::engine::node_state::{MaybeOffline, RequestError};
 pub use crate::engine::peer::Diagnosis;
-pub use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, RECOVERY_ADVICE};
+pub use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, BOOTSTRAP_ID_FORM, RECOVERY_ADVICE};
 pub use crate::engine::peer::reported_fault::ReportedFault;
+
+// Starting a new cluster.
+pub use crate::engine::peer::bootstrap::init::Initialized;
+pub use crate::node::init::init_cluster;
 
 // Joining a cluster, and waiting for a lock in it.
 pub use crate::engine::transport::RelayUrl;

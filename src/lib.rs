@@ -80,9 +80,10 @@
 //! work on any executor, and [from plain threads](Network#blocking-calls).
 //!
 //! Three voters tolerate one failure, and five tolerate two. To add readers, add observers rather
-//! than voters. A new cluster bootstraps only when all its voters are up, because only the others
-//! can tell whether a voter with an empty disk is new or has lost its data. Until then,
-//! [`Network::status`] lists the missing voters.
+//! than voters. A voter with an empty disk cannot tell whether it is new or has lost its data, so a
+//! new cluster waits until all its voters are up and an operator
+//! [starts it](NetworkBuilder::bootstrap). Until then, [`Network::state`] names the next step.
+//! Voters that are all on loopback need no operator.
 //!
 #![doc = include_str!("../docs/guarantees.md")]
 //!

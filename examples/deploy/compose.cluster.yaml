@@ -2,6 +2,9 @@
 #   ONCE_VOTER=a
 #   HOST_ADDRESS=10.0.0.1
 #   ONCE_VOTERS=a=a.internal:7400,b=b.internal:7400,c=c.internal:7400
+#
+# The voters of a new cluster are unhealthy until you run this by hand, on one of the hosts:
+#   docker compose exec -T voter /once init
 services:
   voter:
     image: once:latest
@@ -13,7 +16,6 @@ services:
     environment:
       ONCE_VOTER: ${ONCE_VOTER}
       ONCE_VOTERS: ${ONCE_VOTERS}
-      ONCE_EMPTY_DISK: ${ONCE_EMPTY_DISK:-bootstrap} # After the first start, set wait or rejoin.
       ONCE_SECRET_FILE: /run/once/secret
       ONCE_BIND: 0.0.0.0:7400
       ONCE_HEALTH: 127.0.0.1:7401

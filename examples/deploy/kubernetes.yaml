@@ -7,6 +7,11 @@
 #       --voters once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400 > ticket)
 #   kubectl create secret generic once-secret --from-file=secret
 #   kubectl create secret generic once-ticket --from-file=ticket
+# Apply this file. The voters of a new cluster are not ready until you run this by hand:
+#   kubectl wait pod once-0 --for create --timeout 10m
+#   kubectl wait pod once-0 --for jsonpath='{.status.phase}'=Running --timeout 10m
+#   kubectl exec once-0 -- /once init --answer-within 10m
+#
 # The names of the voters resolve in this namespace only. Otherwise write once-0.NAMESPACE.svc.
 # A pod whose volume was lost is not ready, and logs the reason. Then run:
 #   kubectl exec once-0 -- sh -c \
@@ -124,9 +129,8 @@ spec:
         - name: ONCE_VOTER
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - {name: ONCE_VOTERS, value: "once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400"}
-        # Enable this after the first start, so that empty volumes never start a second cluster. For
-        # volumes that die with their nodes, consider `rejoin`: see docs/membership.md#empty-disks.
-        # - {name: ONCE_EMPTY_DISK, value: wait}
+        # For volumes that die with their nodes, consider this: see docs/membership.md#empty-disks.
+        # - {name: ONCE_EMPTY_DISK, value: rejoin}
         - {name: ONCE_SECRET_FILE, value: /etc/once/secret}
         - {name: ONCE_DATA_DIR, value: /state/voter}
         - {name: ONCE_BIND, value: "0.0.0.0:7400"} # and [::]:7400

@@ -110,7 +110,7 @@ step restore "$first"
 step move_into_place "$first"
 for voter in $others; do step move_aside "$voter"; done
 
-# 4. Start the first voter, and wait until it leads. Otherwise all could start without data.
+# 4. Start the first voter, and wait until it leads.
 start "$first"
 step once --ticket-file "admin.$now" --answer-within 10m members
 

@@ -9,8 +9,8 @@ backup=${1:?name the backup to restore}
 now=$(date +%Y%m%d-%H%M%S)
 once inspect "$backup"
 
-# Says how to give up a node and its volume. Scaling down comes first, because voters that all get
-# empty volumes could start a cluster without the data.
+# Says how to give up a node and its volume. Scaling down comes first, so that no voter starts
+# with a new volume meanwhile.
 give_up() {
     echo "$1
 Bring the node back, or add one if there are too few. If a node is permanently gone, run these
@@ -128,7 +128,7 @@ on $name-restore-1 "$move_aside; sync" < /dev/null
 on $name-restore-2 "$move_aside; sync" < /dev/null
 kubectl delete pod -l app=$name,role=restore
 
-# 6. Start the first voter, and wait until it leads. Otherwise all could start without data.
+# 6. Start the first voter, and wait until it leads.
 admin='ticket=$(once ticket --may admin); ONCE_TICKET=$ticket once --answer-within 10m'
 kubectl scale statefulset $name --replicas 1
 wait_until_running $name-0

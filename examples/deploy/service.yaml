@@ -8,6 +8,7 @@
 #   once secret --out secret
 #   kubectl create secret generic orders-secret --from-file=secret
 #
+# The voters of a new cluster are not ready until you start it: see docs/deploy.md#the-first-start.
 # For status, rollouts, lost volumes and backups, see docs/deploy.md#operating-a-service.
 apiVersion: v1
 kind: Service
@@ -122,9 +123,8 @@ spec:
         - name: RAFT_ONCE_NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - {name: RAFT_ONCE_VOTERS, value: "orders-0=orders-0:7400,orders-1=orders-1:7400,orders-2=orders-2:7400"}
-        # Enable this after the first start, so that empty volumes never start a second cluster. For
-        # volumes that die with their nodes, consider `rejoin`: see docs/membership.md#empty-disks.
-        # - {name: RAFT_ONCE_EMPTY_DISK, value: wait}
+        # For volumes that die with their nodes, consider this: see docs/membership.md#empty-disks.
+        # - {name: RAFT_ONCE_EMPTY_DISK, value: rejoin}
         - {name: RAFT_ONCE_SECRET_FILE, value: /etc/orders/secret}
         - {name: RAFT_ONCE_DATA_DIR, value: /data/raft-once}
         - {name: RAFT_ONCE_BIND, value: "0.0.0.0:7400"} # The listed name is that of a Service.

@@ -293,8 +293,9 @@ pub async fn check(file: &File) -> Result<Backup, BackupError> {
         .map(Backup::from)
 }
 
-/// Creates the data directory of a voter named `voter` from a backup. The directory must be missing
-/// or empty. See [After a restore](self#after-a-restore) for the next steps.
+/// Creates the data directory of a voter named `voter` from a backup. The directory must be
+/// missing, empty, or that of a stopped voter that has never joined a cluster. See
+/// [After a restore](self#after-a-restore) for the next steps.
 ///
 /// # Errors
 ///

@@ -13,6 +13,8 @@ mod builder;
 pub(crate) mod drain;
 mod error;
 mod health;
+#[cfg(any(test, all(feature = "cli", unix)))]
+pub(crate) mod init;
 pub(crate) mod join;
 #[cfg(all(feature = "cli", unix))]
 pub(crate) mod joint_stop;
@@ -197,10 +199,14 @@ impl Network {
     /// | `RAFT_ONCE_TICKET_FILE`, `RAFT_ONCE_TICKET` | the [`Ticket`] with which an observer joins instead of the secret |
     /// | `RAFT_ONCE_ROUND_TRIP_MS` | a [hint](NetworkBuilder::round_trip_ms) for a voter's timers; rarely needed |
     /// | `RAFT_ONCE_DATA_DIR` | a voter's own data directory, on a local disk |
-    /// | `RAFT_ONCE_EMPTY_DISK` | what a voter does [with an empty data directory](crate::EmptyDisk): `bootstrap` (the default), `wait` or `rejoin` |
+    /// | `RAFT_ONCE_EMPTY_DISK` | what a voter does [with an empty data directory](crate::EmptyDisk): `wait`, `rejoin` or `bootstrap` |
+    /// | `RAFT_ONCE_BOOTSTRAP` | the ID that [starts a new cluster](NetworkBuilder::bootstrap), instead of `once init` |
     /// | `RAFT_ONCE_BIND` | the address to bind if it is not the listed one: `0.0.0.0:7400` |
     /// | `RAFT_ONCE_NETWORK` | the name of the cluster; by default `once` |
     /// | `RAFT_ONCE_RELAY` | the URL of a [relay](NetworkBuilder::relay); by default none |
+    ///
+    /// Unless they are all on loopback, the voters of a new cluster wait until you run `once init`
+    /// or set `RAFT_ONCE_BOOTSTRAP`, because they cannot tell a first start from lost disks.
     ///
     /// An observer with a ticket needs no other variable, no disk and no stable name. To add
     /// settings, use [`NetworkBuilder::from_env`].
@@ -460,14 +466,6 @@ impl Network {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }
 
-    /// Returns the connected voters that refuse to bootstrap a cluster while all voters are empty.
-    #[cfg(feature = "cli")]
-    #[doc(hidden)]
-    pub async fn guarded_empty_voters(&self) -> Vec<String> {
-        let links = &self.node.links;
-        boxed_in_runtime(peer::guarded_empty_voters(links)).await
-    }
-
     /// Dials a voter at this address without waiting for the dial of another address to time out.
     #[cfg(feature = "cli")]
     #[doc(hidden)]
@@ -494,9 +492,7 @@ impl Network {
     ///
     /// Start new voters first, with an empty data directory and a voter list that also names a
     /// running voter. They wait until this call adds them. Voters that stay keep their data. Voters
-    /// that are not listed are removed permanently, and stop. **Keep them from starting again
-    /// before you delete their data directories**: restarted empty, they could bootstrap a second
-    /// cluster, in which a holder of an old ticket gets a second value.
+    /// that are not listed are removed permanently, and stop.
     ///
     /// Writes continue during the change. New voters first receive a snapshot of all data, which
     /// can take a long time.

@@ -5,15 +5,17 @@
 //! the log index jumps forward, so fencing tokens never repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::executor::block_on;
 use tokio::sync::oneshot;
 
 use super::NetworkError;
-use super::voter_store::{IDENTITY, UNFINISHED, is_data};
+use super::voter_store::{IDENTITY, Store, UNFINISHED, is_data};
 use crate::clock::Clock;
-use crate::engine::peer::{Identity, Member};
+use crate::engine::peer::{Identity, Member, VoterStore};
 use crate::engine::raft::Members;
 use crate::engine::server::BackupHead;
 use crate::engine::state_machine::job::{self, JobId, JobStep, Retry, Slot};
@@ -42,10 +44,41 @@ const COMMANDS_PER_MS_MAX: u64 = 100;
 /// cluster commits between two backups.
 const COMMANDS_SINCE_BACKUP_MAX: u64 = 1 << 36;
 
+/// Returns the identity in a directory whose voter has only waited: it has never joined a cluster,
+/// and has no data. Any doubt, such as a file that cannot be read, counts as data.
+fn identity_of_unused(dir: &Path) -> Option<Identity> {
+    let (store, identity) = Store::open_stopped(dir).ok()?;
+    let has_data = store.has_log() || !store.members_at_start.voters.is_empty();
+    block_on(store.close());
+
+    (identity.network.is_none() && !has_data).then_some(identity)
+}
+
+/// Durably removes the files of a voter without data.
+fn clear(disk: &dyn Disk) -> io::Result<()> {
+    for name in disk.list()?.iter().filter(|name| is_data(name)) {
+        disk.remove(name)?;
+    }
+    disk.sync_dir()?;
+
+    disk.remove(IDENTITY)?;
+    disk.sync_dir()
+}
+
 impl RestoringVoter {
     pub(crate) fn begin(dir: &Path) -> Result<Self, NetworkError> {
         let open_error = |error: OpenError| NetworkError::from_open_error(dir, error);
+        let unused_identity = identity_of_unused(dir);
         let disk: Arc<dyn Disk> = Arc::new(DataDir::open(dir).map_err(open_error)?);
+
+        // A voter may have run between the check and the lock, but it changes its identity before
+        // it stores any data.
+        if let Some(identity) = unused_identity {
+            let stored = AtomicFile::new(disk.clone(), IDENTITY).read();
+            if stored.map_err(open_error)? == Some(identity.encode()) {
+                clear(&*disk).map_err(|error| NetworkError::invalid_data(dir, &error))?;
+            }
+        }
 
         let names = disk
             .list()

@@ -61,6 +61,7 @@ pub(super) struct NodeConfig {
     /// The voter's name and data location, or `None` for an observer.
     pub(super) voter: Option<(String, DataLocation)>,
     pub(super) empty_disk: EmptyDisk,
+    pub(super) bootstrap_id: Option<NodeId>,
     pub(super) voters: Vec<Contact>,
     pub(super) access: Access,
     pub(super) ticket: Ticket,
@@ -216,7 +217,8 @@ impl Node {
         match &self.store {
             Some(store) => self.spawn_voter(store, timing),
             None => {
-                let observer = run_observer(Arc::downgrade(self), links.clone());
+                let observer =
+                    run_observer(Arc::downgrade(self), links.clone(), self.state.clone());
                 links.context.spawn(observer);
             }
         }
@@ -425,15 +427,23 @@ fn open_store(
         retirement: store.retirement(),
         guard: Guard {
             setting: config.empty_disk,
+            bootstrap_id: config.bootstrap_id,
             temporary_storage: location.temporary_storage(),
         },
     };
     Ok((Some(store), Some(voter)))
 }
 
-/// Stops an observer when its cluster turns out to be replaced or split.
-async fn run_observer(node: Weak<Node>, links: Arc<Links>) {
-    let reason = peer::wait_for_network_mismatch(&links).await;
+/// Reports to an observer's state that its voters wait for a first start, and stops the observer
+/// when its cluster turns out to be replaced or split.
+async fn run_observer(node: Weak<Node>, links: Arc<Links>, state: Arc<StateCell>) {
+    let report = |reason| _ = state.report(Event::Startup(reason));
+    let reason = tokio::select! {
+        biased;
+        reason = peer::wait_for_network_mismatch(&links) => reason,
+        never = bootstrap::observe(&links, report) => match never {},
+    };
+
     if let Some(node) = node.upgrade() {
         node.fail(reason);
     }

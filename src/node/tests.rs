@@ -8,6 +8,7 @@ mod expiry;
 mod failed_fsyncs;
 mod failed_opens;
 mod false_refusals;
+mod first_start;
 mod guarded_bootstrap;
 mod health;
 mod hostile;

@@ -21,7 +21,7 @@ pub(super) fn has_log(disk: &SimDisk) -> bool {
 impl World {
     /// Restarts a voter with an empty disk. Returns whether it did.
     pub(super) async fn unmount(&mut self, n: usize) -> Result<bool, String> {
-        // A single voter would bootstrap a second cluster, as would voters that are all empty.
+        // Voters that are all empty could have `bootstrap`. `lost_disks` covers the others.
         let has_own_disk = |other: usize| other != n && self.voters[other].detached.is_none();
         let is_last = !(0..self.plan.voters).any(has_own_disk) && !self.plan.changes_members;
         if is_last || !self.is_bootstrapped || self.voters[n].detached.is_some() {

@@ -2,7 +2,8 @@
 //! setting for an empty disk. The usual workloads run throughout, and their history shows any second
 //! value. Each episode also checks what the settings promise:
 //!
-//! - With a guard on any voter, voters that are all empty start no cluster.
+//! - Unless every voter has `bootstrap`, voters that are all empty start no cluster, even if they
+//!   still have the ID of the first start.
 //! - A voter with `rejoin` replaces its lost disk without an operator, and no other voter does.
 //! - A disk that returns within a minute is still a voter.
 
@@ -33,9 +34,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn check(world: &mut World) -> Result<(), String> {
     world.is_bootstrapped = true;
 
+    // A run of `once init` that had not seen this cluster yet would rightly start another.
+    world.init.abort_all();
+
     let has_guard = world.plan.empty_disk[..world.plan.voters]
         .iter()
-        .any(|setting| *setting != EmptyDisk::Bootstrap);
+        .any(|setting| *setting != Some(EmptyDisk::Bootstrap));
 
     for _ in 0..EPISODES {
         world.add_cell();
@@ -119,7 +123,7 @@ async fn lose_one(world: &mut World) -> Result<(), String> {
     }
     world.heal().await?;
 
-    let rejoins = world.plan.empty_disk[n] == EmptyDisk::Rejoin;
+    let rejoins = world.plan.empty_disk[n] == Some(EmptyDisk::Rejoin);
     if !rejoins && world.has_joined(n) {
         return Err(format!("empty voter {n} joined without its consent"));
     }
@@ -178,7 +182,7 @@ async fn wait_for_all_voters(world: &mut World) -> Result<(), String> {
         }
 
         for n in missing {
-            if world.plan.empty_disk[n] != EmptyDisk::Rejoin && !world.has_joined(n) {
+            if world.plan.empty_disk[n] != Some(EmptyDisk::Rejoin) && !world.has_joined(n) {
                 let _ = timeout(REQUEST_TIMEOUT, operator.replace_voter(NAMES[n])).await;
             }
         }

@@ -4,6 +4,7 @@
 //!
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
+//! - `first_start`: the operator who lets the empty voters start their cluster
 //! - `faults`, `clocks`, `disks`, `copies`, `rollbacks`, `polls`, `slow`, `overload`: fault injection
 //! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `reservations`, `members`,
 //!   `burst`: workloads
@@ -19,8 +20,9 @@
 //!
 //! - QUIC and threads. A slow link is simply kept full, without congestion control, and background
 //!   work runs inline.
-//! - A disk swap or a membership change before bootstrap, and the loss of all disks without a
-//!   guard. During membership changes, a disk is emptied only while all voters are up.
+//! - A disk swap or a membership change before bootstrap, and the loss of all disks if every
+//!   voter has `bootstrap`. During membership changes, a disk is emptied only while all voters are
+//!   up.
 //! - Snapshot transfers, because the runs are too short for them. They have scripted tests.
 //! - A process that really stops: a paused one keeps running without its network and disk.
 //! - Clocks that run behind, except in runs with an expiring map.
@@ -38,6 +40,7 @@ mod disks;
 mod expiring;
 mod expiring_check;
 mod faults;
+mod first_start;
 mod handle;
 #[cfg(feature = "jobs")]
 mod jobs;

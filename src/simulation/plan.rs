@@ -46,8 +46,9 @@ pub(super) struct Plan {
     pub(super) changes_members: bool,
     /// Whether disks are rolled back. That can excuse a run, so most runs have none.
     pub(super) has_rollbacks: bool,
-    /// Each machine's setting for an empty disk, from its first restart after the bootstrap on.
-    pub(super) empty_disk: [EmptyDisk; MACHINES],
+    /// Each machine's setting for an empty disk, if any, from its first restart after the bootstrap
+    /// on.
+    pub(super) empty_disk: [Option<EmptyDisk>; MACHINES],
     /// Whether episodes of lost disks replace the other faults.
     pub(super) loses_disks: bool,
     /// Whether the lease workload runs.
@@ -216,10 +217,12 @@ impl Plan {
         }
     }
 
-    /// Replaces the faults with episodes of lost disks. In every third run, all voters have `rejoin`.
+    /// Replaces the faults with episodes of lost disks. In a third of the runs, all voters have
+    /// `rejoin`, and in another third none has a setting.
     pub(super) fn with_lost_disks(self) -> Self {
         let empty_disk = match self.seed % 3 {
-            0 => [EmptyDisk::Rejoin; MACHINES],
+            0 => [Some(EmptyDisk::Rejoin); MACHINES],
+            1 => [None; MACHINES],
             _ => draw_empty_disk(self.seed, true),
         };
 
@@ -252,8 +255,8 @@ impl Plan {
 }
 
 /// Draws each machine's setting for an empty disk.
-fn draw_empty_disk(seed: u64, may_rejoin: bool) -> [EmptyDisk; MACHINES] {
-    let settings = [EmptyDisk::Bootstrap, EmptyDisk::Wait, EmptyDisk::Rejoin];
+fn draw_empty_disk(seed: u64, may_rejoin: bool) -> [Option<EmptyDisk>; MACHINES] {
+    let settings = [Some(EmptyDisk::Bootstrap), None, Some(EmptyDisk::Rejoin)];
     let count = if may_rejoin { 3 } else { 2 };
 
     let mut rng = StdRng::seed_from_u64(seed ^ 0xE3D);

@@ -204,9 +204,7 @@ fn history_counts(checked: &Checked) -> [(&'static str, u64); 7] {
 /// Injects faults until the step budget is used up, then heals the cluster and checks that it
 /// recovers.
 async fn run_scenario(world: &mut World) -> Result<(), String> {
-    for n in 0..world.plan.voters {
-        world.power_up(n).await?;
-    }
+    world.start_cluster().await?;
     if !world.plan.has_bootstrap_faults
         && !wait_until(CONVERGE_TIMEOUT, || world.has_converged()).await
     {

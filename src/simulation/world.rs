@@ -27,7 +27,8 @@ use crate::admin::Role;
 use crate::clock::Clock;
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
-use crate::{Network, NetworkBuilder, NetworkError};
+use crate::id::NodeId;
+use crate::{EmptyDisk, Network, NetworkBuilder, NetworkError};
 
 /// How long a cell may take to become writable after healing, regardless of the timeout of a single
 /// write.
@@ -127,6 +128,10 @@ pub(super) struct World {
     pub(super) observers: Vec<Incarnation>,
     /// Whether the initial voters have converged at least once.
     pub(super) is_bootstrapped: bool,
+    /// The ID of the first start, which every later start of a voter is given too.
+    pub(super) bootstrap_id: Option<NodeId>,
+    /// The run of `once init`, if the first start uses that instead.
+    pub(super) init: JoinSet<()>,
     last_incarnation: u64,
     pub(super) started_at: Instant,
     /// Event counts, by label.
@@ -145,8 +150,10 @@ pub(super) struct World {
     pub(super) reliable_from: Instant,
 }
 
+/// Returns a machine's address. It is not on loopback, where empty voters would start by
+/// themselves.
 pub(super) fn addr(n: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 100 + n as u16))
+    SocketAddr::from(([192, 0, 2, 1], 100 + n as u16))
 }
 
 impl World {
@@ -175,6 +182,8 @@ impl World {
             voters: voters.collect(),
             observers: Vec::new(),
             is_bootstrapped: false,
+            bootstrap_id: None,
+            init: JoinSet::new(),
             last_incarnation: 0,
             started_at: Instant::now(),
             counts: BTreeMap::new(),
@@ -347,7 +356,7 @@ impl World {
     }
 
     /// Returns a builder for a node with this name.
-    fn node_builder(&mut self, name: &str, clock: &MachineClock) -> NetworkBuilder {
+    pub(super) fn node_builder(&mut self, name: &str, clock: &MachineClock) -> NetworkBuilder {
         // The list is shuffled because its order must not matter. After bootstrap it only provides
         // contact addresses, so it may name every machine.
         let listed = if self.is_bootstrapped {
@@ -383,8 +392,16 @@ impl World {
         }
         let clock = self.voters[n].clock.clone();
         let mut node = self.node_builder(NAMES[n], &clock);
-        if self.is_bootstrapped {
-            node = node.empty_disk(self.plan.empty_disk[n]);
+        let setting = if self.is_bootstrapped {
+            self.plan.empty_disk[n]
+        } else {
+            (!self.plan.loses_disks).then_some(EmptyDisk::Bootstrap)
+        };
+        if let Some(setting) = setting {
+            node = node.empty_disk(setting);
+        }
+        if let Some(id) = self.bootstrap_id {
+            node = node.bootstrap(id);
         }
         let mut started = node.clone().on_disk(&self.voters[n].disk).start().await;
         if let Err(NetworkError::Removed { .. }) = &started {

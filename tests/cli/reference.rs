@@ -446,6 +446,7 @@ value: printf '\\377' | once cell bytes - --json
 cell: once cells get text --json
 member: once members --json
 status: once status --json
+init: once --json init
 upgrade: once upgrade --json
 ticket: once tickets --json
 revocation: once tickets revoke other --json

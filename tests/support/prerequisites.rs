@@ -69,6 +69,8 @@ prerequisites! {
     PID_NAMESPACES: "root, to create PID namespaces", "unshare -pf --mount-proc true";
     IPV6: "IPv6 on loopback", "[ $(uname) != Linux ] || grep -q ' lo$' /proc/net/if_inet6";
     SHARED_MEMORY_DIR: "a writable /dev/shm", "[ -w /dev/shm ]";
+    PERSISTENT_TMP: "temporary files on a real disk, for `once init`: set TMPDIR",
+        "! stat -f -c %T \"${TMPDIR:-/tmp}\" | grep -qE 'tmpfs|ramfs|overlay'";
     DEFAULT_SIGNALS: "SIGHUP, SIGINT and SIGQUIT not to be ignored, as they are under nohup or `&`",
         "ulimit -c 0; for s in HUP INT QUIT; do ! sh -c \"kill -$s \\$\\$\" || exit 1; done";
     PRELOAD: "glibc and `cc`, to stall fsync with LD_PRELOAD", "getconf GNU_LIBC_VERSION && cc --version";

@@ -99,7 +99,7 @@ impl Internet {
         let name = NAMES[at];
         let line = format!(
             "serve --voter {name} --voters {VOTERS} --bind 0.0.0.0:7400 --secret-file secret \
-             --data-dir {name} 2>> {name}.log"
+             --data-dir {name} --empty-disk bootstrap 2>> {name}.log"
         );
         self.voters[at] = Some(KillOnDrop(self.spawn(at, &line)));
     }

@@ -25,6 +25,7 @@ const ROUTER: usize = 4;
 
 const VOTERS: &str = "a=10.78.0.2:7400,b=10.78.1.2:7400,c=10.78.2.2:7400";
 const RELAY: &str = "--relay http://relay.test:3340";
+const DISPOSABLE: &str = "--empty-disk bootstrap";
 const PLAIN: &str = "http_bind_addr = '10.78.9.1:3340'";
 
 /// Appends the output to the file `log` of the lab.
@@ -174,7 +175,7 @@ impl Site {
             let name = NAMES[at];
             let args = format!(
                 "serve {relay} --voter {name} --voters {VOTERS} --bind 0.0.0.0:7400 \
-                 --secret-file secret --data-dir {name}"
+                 --secret-file secret --data-dir {name} {DISPOSABLE}"
             );
             spawn_logged(self.once(at, &args), &self.lab, &format!("{name}.log"))
         })
@@ -277,7 +278,12 @@ fn https_relay_needs_a_trusted_certificate_for_its_name() {
     };
     let serve = "serve --voters a=10.78.0.2:7400 --secret-file secret --data-dir a";
     let relay = "--relay https://relay.test";
-    let _voter = start(0, &format!("{relay} {serve}"), "ca.crt", "a.log");
+    let _voter = start(
+        0,
+        &format!("{relay} {serve} {DISPOSABLE}"),
+        "ca.crt",
+        "a.log",
+    );
     let run = "--answer-within 2m -v run task -- echo the task ran";
 
     let (args, other) = (
@@ -324,7 +330,8 @@ fn voter_regains_a_socket_that_was_held_during_an_address_change() {
     let site = Site::new(voters);
     site.drop_udp(false);
     let serve = format!(
-        "serve {RELAY} --voters {voters} --bind 0.0.0.0:7400 --secret-file secret --data-dir a"
+        "serve {RELAY} --voters {voters} --bind 0.0.0.0:7400 --secret-file secret --data-dir a \
+         {DISPOSABLE}"
     );
     let voter = spawn_logged(site.once(0, &serve), &site.lab, "a.log");
     site.task("", "before");
@@ -372,7 +379,7 @@ fn tunnel(mut client: TcpStream, relay: &str) -> io::Result<u64> {
 }
 
 #[apply(test_case!)]
-#[requires(RELAY_SERVER)]
+#[requires(RELAY_SERVER, PERSISTENT_TMP)]
 fn relay_is_reached_through_an_http_proxy() {
     let (_socket, listed) = black_hole();
     let lab = lab_with_ticket(&format!("a={listed}"));
@@ -397,6 +404,13 @@ fn relay_is_reached_through_an_http_proxy() {
     };
     let serve = format!("serve --voters a={listed} --bind 127.0.0.1:0 --secret-file secret");
     let _voter = spawn_logged(once(&serve), &lab, "a.log");
+
+    let mut init = once(&format!(
+        "init --answer-within 2m --voters a={listed} --secret-file secret"
+    ));
+    let init = ended(init.env_remove("ONCE_TICKET_FILE").spawn().unwrap());
+    assert!(init.expect(0).starts_with("started the cluster"));
+
     let task = once("--answer-within 2m run task -- echo ran").spawn();
     assert_eq!(ended(task.unwrap()).expect(0), "ran\n");
 }
@@ -414,6 +428,7 @@ async fn voter_stays_reachable_through_the_relay_after_a_rebind() {
         .name("a")
         .secret(SECRET)
         .in_memory()
+        .empty_disk(raft_once::EmptyDisk::Bootstrap)
         .bind("127.0.0.1:0".parse().unwrap())
         .relay(&url)
         .accepted_max(1);

@@ -115,6 +115,8 @@ class Once(Cluster):
         lab.run(CLIENT, self.once, "secret", "--out", secret)
         ticket.write_text(lab.run(CLIENT, self.once, "ticket", "--may", "admin", *self.cluster_options))
         lab.environment["ONCE_TICKET_FILE"] = ticket
+        # The cluster is disposable, and its bootstrap is timed without an operator's step, as etcd's is.
+        lab.environment["ONCE_EMPTY_DISK"] = "bootstrap"
         self.headers = {"Authorization": f"Bearer {ticket.read_text().strip()}"}
 
     def serve_command(self, voter):

@@ -134,6 +134,7 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
             let signals = StopSignals::catch()?;
             block_on(true, commands::serve::serve(args, common, signals))
         }
+        OnceCommand::Init(args) => block_on(false, commands::init::init(args, common)),
         OnceCommand::Ticket(args) => commands::tickets::ticket(args, common),
         OnceCommand::Secret(args) => commands::credentials::new_secret(args),
         OnceCommand::Page(args) => commands::api_port::page(args, common),
@@ -201,6 +202,7 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
         | OnceCommand::Apply(_)
         | OnceCommand::Jobs(_)
         | OnceCommand::Serve(_)
+        | OnceCommand::Init(_)
         | OnceCommand::Page(_)
         | OnceCommand::Kubeconfig(_)
         | OnceCommand::ApiService(_)

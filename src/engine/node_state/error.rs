@@ -35,7 +35,8 @@ pub enum OfflineCause {
     /// leases report this as [`OnceError::Overloaded`](crate::OnceError::Overloaded).
     #[error("this node is overloaded")]
     Overloaded,
-    /// A new cluster has not started yet. The text says what it is waiting for.
+    /// The voters have no data, because the cluster is new or has lost its disks. The text says
+    /// what they are waiting for, and names the next step.
     #[error("{0}")]
     Bootstrapping(Arc<str>),
 }

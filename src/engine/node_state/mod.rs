@@ -7,8 +7,8 @@
 //! # What a call does in each state
 //!
 //! A call makes one or more requests. A request without a response is retried until the write
-//! timeout, 5 s by default, and then fails with the cause that [`State::timeout_error`] gives. A
-//! command may still commit after that.
+//! timeout, 5 s by default, and then fails with the cause that [`StateCell::timeout_error`] gives.
+//! A command may still commit after that.
 //!
 //! A *single* call passes that error on: `write`, `claim`, a read, `get_or_init`, `Task::run`,
 //! `try_acquire` or `try_reserve`. A *waiting* call tries again: `wait`, `acquire`, `reserve`,
@@ -54,7 +54,7 @@ pub use error::{MaybeOffline, OfflineCause, RequestError};
 pub(crate) use error::{NETWORK_DOWN, impl_from_request_error};
 
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
-use crate::engine::peer::{Diagnosis, Links, permanent_refusal};
+use crate::engine::peer::{Diagnosis, Links, describe_wait, permanent_refusal};
 use crate::sync::lock;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,7 +143,7 @@ pub(crate) enum Event {
     },
     /// A link to a voter was added, lost or refused, or this voter has retired.
     LinksChanged,
-    /// This is what now keeps the voter from starting Raft.
+    /// This is what now keeps this voter, or the voters of this observer, from starting Raft.
     Startup(WaitReason),
     Drain(DrainStep),
     Stop(StopCause),
@@ -390,6 +390,22 @@ impl StateCell {
     pub(crate) async fn wait_for_refusal(&self) -> RequestError {
         let state = self.wait_until(|state| state.refusal().is_some()).await;
         RequestError::Refused(state.refusal().unwrap_or_default())
+    }
+
+    /// Returns the error of a request whose time runs out now. If the voters wait for an operator,
+    /// it names the next step, because a program may have no log.
+    pub(crate) fn timeout_error(&self, is_overloaded: bool) -> RequestError {
+        let state = self.get();
+        let error = state.timeout_error(is_overloaded);
+        if error != RequestError::NO_RESPONSE || state.has_quorum() {
+            return error;
+        }
+
+        let startup = lock(&self.observations).startup.clone();
+        match describe_wait(&self.links, &startup) {
+            reason if reason.is_empty() => error,
+            reason => RequestError::Offline(OfflineCause::Bootstrapping(reason.into())),
+        }
     }
 
     /// Describes which voters are missing at this moment, and why.

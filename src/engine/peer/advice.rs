@@ -12,9 +12,10 @@ pub(crate) const KEEP_DATA_ADVICE: &str =
 pub const RECOVERY_ADVICE: &str =
     "keep every data directory, and follow docs/recovery.md#disaster-recovery";
 
-/// The advice once it is known that no voter has data, and that a guard prevents a bootstrap. A
-/// restore refuses a directory in which an empty voter has started.
-pub const ALL_EMPTY_ADVICE: &str = "put the original disks back, or move the data directories \
-    aside and restore a backup (docs/recovery.md#recovery-procedure). If this really is a new \
-    cluster, restart every voter with `bootstrap` in RAFT_ONCE_EMPTY_DISK (for `once serve`, in \
-    ONCE_EMPTY_DISK or --empty-disk)";
+/// The advice once it is known that no voter has data. The restore comes first, because a reader
+/// who stops early must not start a second cluster.
+pub const ALL_EMPTY_ADVICE: &str = "if the cluster has had data, put the original disks back or \
+    restore a backup (docs/recovery.md#recovery-procedure); if it is new, run `once init`";
+
+/// Completes the error for a malformed value of `RAFT_ONCE_BOOTSTRAP`.
+pub const BOOTSTRAP_ID_FORM: &str = "the ID of 16 hexadecimal digits that the waiting voters log";

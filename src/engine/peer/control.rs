@@ -3,7 +3,9 @@
 //! started.
 //!
 //! Only voters may send these requests. Any linked node may send `Unreachable`, and may learn from
-//! `State` that a voter is guarded.
+//! `State` that a voter is guarded. `Init` needs the secret or an admin ticket.
+
+pub(super) mod permit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use crate::engine::peer::link::{Link, Peer, kind};
 use crate::engine::peer::voter_list::VOTERS_MAX;
 use crate::engine::peer::{MembershipPosition, Standing, Work};
 use crate::id::{NetworkId, NodeId};
+use permit::{permit_all, take_permit};
 
 const VERSION: u8 = 1;
 
@@ -55,6 +58,12 @@ pub(crate) enum ControlRequest {
     /// Requests whether a stopping voter can rely on this one. `committed` is the highest index that
     /// the sender knows to be committed.
     Standing { committed: u64 },
+    /// Asks a voter to send `Permit` to all voters, if its list has these names. Releases before
+    /// 0.2.0 reject it.
+    Init { voters: AtMost<String, VOTERS_MAX> },
+    /// Lifts a voter's guard for a moment, if its list has these names. Releases before 0.2.0
+    /// reject it.
+    Permit { voters: AtMost<String, VOTERS_MAX> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -78,6 +87,9 @@ pub(crate) enum ControlResponse {
         /// Whether it is connected to every voter of its list, and none of them has a cluster.
         are_all_empty: bool,
     },
+    /// The response to `Init` and `Permit` if no cluster can start, with the reason for the
+    /// operator.
+    Blocked(String),
 }
 
 /// The state that decides whether a voter can found a cluster.
@@ -189,36 +201,38 @@ pub(crate) async fn request_consent(links: &Links, voter: NodeId) -> Option<bool
     ))
 }
 
-/// Returns the names of the linked voters that refuse a bootstrap while all voters are empty, sorted.
+/// Returns whether a linked voter refuses a bootstrap while all voters are empty.
 ///
-/// Those voters judge that, because the list of an observer may lack the voters that have data.
-#[cfg(feature = "cli")]
-pub(crate) async fn guarded_empty_voters(links: &Links) -> Vec<String> {
+/// That voter judges it, because the list of an observer may lack the voters that have data.
+pub(super) async fn request_all_empty(links: &Links) -> bool {
     let peers = links.peers();
-    let voters: Vec<_> = peers.iter().filter(|peer| peer.is_voter()).collect();
-    if voters.iter().any(|voter| voter.network.is_some()) {
-        return Vec::new();
-    }
+    let responses = join_all(peers.iter().map(|peer| request_state(links, peer.id))).await;
 
-    let requests = voters.iter().map(async |voter| {
-        let response = request_state(links, voter.id).await?;
-        let is_guarded = matches!(
+    responses.into_iter().flatten().any(|response| {
+        matches!(
             response,
             ControlResponse::Guarded {
                 are_all_empty: true,
                 ..
             }
-        );
-        voter.name().filter(|_| is_guarded).map(str::to_owned)
-    });
-    let names: BTreeSet<_> = join_all(requests).await.into_iter().flatten().collect();
-    names.into_iter().collect()
+        )
+    })
 }
 
 async fn request_state(links: &Links, voter: NodeId) -> Option<ControlResponse> {
+    request(links, voter, ControlRequest::State, REACTION_TIMEOUT).await
+}
+
+/// Sends a request. Returns `None` if no valid response arrives within `limit`.
+pub(super) async fn request(
+    links: &Links,
+    voter: NodeId,
+    message: ControlRequest,
+    limit: Duration,
+) -> Option<ControlResponse> {
     let link = links.link(voter)?;
-    let request = link.request(kind::CONTROL, ControlRequest::State.encode());
-    let response = timeout(REACTION_TIMEOUT, request).await.ok()?.ok()?;
+    let sending = link.request(kind::CONTROL, message.encode());
+    let response = timeout(limit, sending).await.ok()?.ok()?;
     ControlResponse::decode(&response).ok()
 }
 
@@ -234,6 +248,9 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
                 are_all_empty: are_all_empty(links),
             }
         }
+        Ok(ControlRequest::Init { voters }) if links.local.is_voter() && may_init(peer) => {
+            permit_response(permit_all(links, &voters).await)
+        }
         Ok(ControlRequest::Work) if peer.is_voter() => {
             ControlResponse::Work(report_work(links).await)
         }
@@ -246,6 +263,18 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
         _ => ControlResponse::Rejected(ProposalRejection::Retry),
     };
     response.encode()
+}
+
+/// Returns whether the peer has the secret or an admin ticket.
+fn may_init(peer: &Peer) -> bool {
+    peer.scope.is_none() || peer.is_operator()
+}
+
+fn permit_response(result: Result<(), String>) -> ControlResponse {
+    match result {
+        Ok(()) => ControlResponse::Accepted,
+        Err(obstacle) => ControlResponse::Blocked(obstacle),
+    }
 }
 
 /// Handles a request from one voter to another.
@@ -262,8 +291,12 @@ async fn handle_voter_request(
     let result = match request {
         ControlRequest::State => return ControlResponse::State(local_state(links)),
         ControlRequest::RecordNumbers => return record_numbers(links),
+        ControlRequest::Permit { voters } => return permit_response(take_permit(links, &voters)),
         // `handle_request` serves these itself.
-        ControlRequest::Unreachable | ControlRequest::Work | ControlRequest::Standing { .. } => {
+        ControlRequest::Unreachable
+        | ControlRequest::Work
+        | ControlRequest::Standing { .. }
+        | ControlRequest::Init { .. } => {
             return ControlResponse::Rejected(ProposalRejection::Retry);
         }
         ControlRequest::Propose { proposal, previous } => {

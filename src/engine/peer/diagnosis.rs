@@ -46,7 +46,7 @@ pub(crate) enum Presence {
 }
 
 impl Diagnosis {
-    /// Diagnoses each voter. On a voter, `startup` is what keeps it from starting Raft.
+    /// Diagnoses each voter. `startup` is what keeps this voter, or all voters, from starting Raft.
     pub(crate) fn new(links: &Links, startup: &WaitReason) -> Self {
         // During a secret rotation, each voter is listed once per key.
         let mut contacts = links.voters();
@@ -147,7 +147,7 @@ impl Diagnosis {
 }
 
 /// Describes what this node is waiting for before it can take part, or returns an empty string.
-fn describe_wait(links: &Links, startup: &WaitReason) -> String {
+pub(crate) fn describe_wait(links: &Links, startup: &WaitReason) -> String {
     if let Some(reason) = links.local.describe_retirement() {
         return reason;
     }
@@ -155,7 +155,7 @@ fn describe_wait(links: &Links, startup: &WaitReason) -> String {
     let reason = if links.local.is_voter() {
         startup.clone()
     } else {
-        observer_wait_reason(links)
+        observer_wait_reason(links, startup)
     };
     match reason {
         WaitReason::Nothing if has_quorum_lost_data(links) => quorum_loss_message(),

@@ -1,7 +1,9 @@
 //! The guard against a second cluster: what a voter with an empty disk may do.
 //!
-//! If every voter has lost its disk, nothing on the machines remembers the cluster, so only the
-//! configuration can. A bootstrap is unanimous, and one voter that refuses it is therefore enough.
+//! If every voter has lost its disk, nothing on the machines remembers the cluster. An empty voter
+//! is therefore *guarded*: it refuses to bootstrap unless it has a
+//! [permit](super::control::permit). A bootstrap is unanimous, so one voter that refuses it is
+//! enough.
 //!
 //! A guarded voter still joins a cluster whose proposal it accepted earlier, because the proposer
 //! may have committed and would otherwise lack a quorum. It also accepts invitations.
@@ -10,30 +12,31 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::link::registry::Links;
+use crate::id::NodeId;
 
 /// What a voter does when it starts with an empty data directory. See
 /// [`NetworkBuilder::empty_disk`](crate::NetworkBuilder::empty_disk).
 ///
 /// | Value | All voters are empty | The others have a quorum |
 /// |---|---|---|
-/// | `Bootstrap` | A new cluster starts | It waits for an operator to replace it |
-/// | `Wait` | No cluster starts | It waits for an operator to replace it |
-/// | `Rejoin` | No cluster starts | It is replaced automatically |
+/// | `Wait` | It waits for a restore or a [first start](crate::NetworkBuilder::bootstrap) | It waits for an operator to replace it |
+/// | `Rejoin` | As with `Wait` | It is replaced automatically |
+/// | `Bootstrap` | A new cluster starts | As with `Wait` |
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EmptyDisk {
-    /// Bootstraps a new cluster if every listed voter is empty and has this value. The first start
-    /// needs it. Later, the loss of all disks would start a second cluster, in which cells get new
-    /// values and tasks run again.
-    #[default]
+    /// Bootstraps a new cluster if every listed voter is empty and has this value. That suits only
+    /// disposable clusters, because the loss of all disks starts a second cluster, in which cells
+    /// get new values and tasks run again.
     Bootstrap,
-    /// Never bootstraps a cluster, and waits for
+    /// Never bootstraps a cluster by itself, and waits for
     /// [`Network::replace_voter`](crate::Network::replace_voter). Use it with volumes that outlive
     /// their machines.
+    #[default]
     Wait,
-    /// Never bootstraps a cluster, and asks to replace the lost disk of the voter with its name and
-    /// address. The Raft leader does so once that disk has been unresponsive for a minute. Use it
-    /// with disks that are lost with their machines.
+    /// Never bootstraps a cluster by itself, and asks to replace the lost disk of the voter with
+    /// its name and address. The Raft leader does so once that disk has been unresponsive for a
+    /// minute. Use it with disks that are lost with their machines.
     ///
     /// A wrong path or a volume that mounts late looks like a lost disk, and the real disk is then
     /// refused permanently. A voter whose data is in memory, on tmpfs or in a container's writable
@@ -58,13 +61,31 @@ impl EmptyDisk {
     }
 }
 
-/// A voter's setting, with what it knows about its storage.
-#[derive(Debug, Clone, Copy, Default)]
+/// A voter's settings, with what it knows about its storage.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Guard {
     pub(crate) setting: EmptyDisk,
+    /// The ID of the empty data directory with which a cluster may start.
+    pub(crate) bootstrap_id: Option<NodeId>,
     /// Describes the voter's file system if its contents are lost with the process, the container
     /// or on reboot.
     pub(crate) temporary_storage: Option<&'static str>,
+}
+
+impl Guard {
+    /// The guard of a voter that bootstraps by itself.
+    #[cfg(test)]
+    pub(crate) const NONE: Self = Self {
+        setting: EmptyDisk::Bootstrap,
+        bootstrap_id: None,
+        temporary_storage: None,
+    };
+
+    /// Describes the temporary storage on which this voter takes no permit.
+    pub(super) fn obstacle(self) -> Option<&'static str> {
+        let is_disposable = self.setting == EmptyDisk::Bootstrap;
+        self.temporary_storage.filter(|_| !is_disposable)
+    }
 }
 
 /// Whether a voter wants to replace its old disk automatically.
@@ -100,23 +121,23 @@ impl fmt::Display for Consent {
     }
 }
 
-fn local_guard(links: &Links) -> Guard {
-    let voter = links.config.voter.as_ref();
-    voter.map(|voter| voter.guard).unwrap_or_default()
+/// Returns this voter's guard, or `None` on an observer.
+pub(super) fn local_guard(links: &Links) -> Option<Guard> {
+    links.config.voter.as_ref().map(|voter| voter.guard)
 }
 
 /// Returns whether this voter refuses to bootstrap a cluster.
 pub(super) fn is_guarded(links: &Links) -> bool {
-    local_guard(links).setting != EmptyDisk::Bootstrap
+    let needs_permit = |guard: Guard| guard.setting != EmptyDisk::Bootstrap;
+    local_guard(links).is_some_and(needs_permit) && !links.permit.is_valid()
 }
 
 /// Returns whether this voter wants to replace its old disk. The leader also asks a learner, whose
 /// setting must still decide whether it is promoted.
 pub(super) fn local_consent(links: &Links) -> Consent {
-    let guard = local_guard(links);
-    if guard.setting != EmptyDisk::Rejoin {
+    let Some(guard) = local_guard(links).filter(|guard| guard.setting == EmptyDisk::Rejoin) else {
         return Consent::NotConfigured;
-    }
+    };
     if let Some(kind) = guard.temporary_storage {
         return Consent::TemporaryStorage(kind);
     }

@@ -54,10 +54,8 @@ pub use voter_list::VoterListError;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
-#[cfg(feature = "cli")]
-pub(crate) use control::guarded_empty_voters;
 pub(crate) use control::{REACTION_TIMEOUT, request_consent, request_standing};
-pub(crate) use diagnosis::{Presence, permanent_refusal};
+pub(crate) use diagnosis::{Presence, describe_wait, permanent_refusal};
 pub(crate) use dial::{is_responsive, link_voter, wait_for_new_observers, wait_for_voter_link};
 pub(crate) use establish::check_presented_ticket;
 pub(crate) use guard::Guard;

@@ -1,7 +1,7 @@
 //! Validation of the voter list that a node is configured with.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV6};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 
 /// The longest voter or cluster name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
@@ -146,12 +146,22 @@ impl VoterList {
     }
 
     /// Replaces port 0, which cannot be dialed, with the address that voter `name` actually bound.
-    pub(crate) fn set_bound_addr(&mut self, name: &str, addr: std::net::SocketAddr) {
+    pub(crate) fn set_bound_addr(&mut self, name: &str, addr: SocketAddr) {
         if let Some(voter) = self.voters.iter_mut().find(|voter| voter.name == name)
             && voter.addr.ends_with(":0")
         {
             voter.addr = addr.to_string();
         }
+    }
+
+    /// Returns whether every voter is listed at `localhost` or a loopback address. Another name
+    /// does not count even if it resolves to one, as a Debian host's own name does.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        let is_loopback = |voter: &ListedVoter| match voter.addr.parse::<SocketAddr>() {
+            Ok(addr) => addr.ip().is_loopback(),
+            Err(_) => parse_addr(&voter.addr).is_ok_and(|(host, _)| host == "localhost"),
+        };
+        self.voters.iter().all(is_loopback)
     }
 
     pub(crate) fn by_name(&self, name: &str) -> Option<&ListedVoter> {

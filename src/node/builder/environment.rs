@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 
 use super::NetworkBuilder;
+use crate::engine::peer::advice::BOOTSTRAP_ID_FORM;
 use crate::engine::peer::{EmptyDisk, Ticket};
 #[cfg(unix)]
 use crate::engine::storage::permissions;
 use crate::engine::transport::RelayUrl;
+use crate::id::NodeId;
 use crate::node::{Network, NetworkError};
 
 const VOTERS: &str = "RAFT_ONCE_VOTERS";
@@ -19,6 +21,7 @@ const TICKET_FILE: &str = "RAFT_ONCE_TICKET_FILE";
 const ROUND_TRIP_MS: &str = "RAFT_ONCE_ROUND_TRIP_MS";
 const DATA_DIR: &str = "RAFT_ONCE_DATA_DIR";
 const EMPTY_DISK: &str = "RAFT_ONCE_EMPTY_DISK";
+const BOOTSTRAP: &str = "RAFT_ONCE_BOOTSTRAP";
 const BIND: &str = "RAFT_ONCE_BIND";
 const NETWORK: &str = "RAFT_ONCE_NETWORK";
 const RELAY: &str = "RAFT_ONCE_RELAY";
@@ -92,13 +95,16 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         parsed.transpose().map_err(parse_error)
     }
 
-    fn empty_disk(&self) -> Result<EmptyDisk, NetworkError> {
-        let Some(name) = self.get(EMPTY_DISK) else {
-            return Ok(EmptyDisk::default());
-        };
-
+    fn empty_disk(&self) -> Result<Option<EmptyDisk>, NetworkError> {
         let unknown = || invalid(EMPTY_DISK, format!("expected {}", EmptyDisk::NAMES));
-        EmptyDisk::from_name(name.trim()).ok_or_else(unknown)
+        let parse = |name: String| EmptyDisk::from_name(name.trim()).ok_or_else(unknown);
+        self.get(EMPTY_DISK).map(parse).transpose()
+    }
+
+    fn bootstrap_id(&self) -> Result<Option<NodeId>, NetworkError> {
+        let malformed = || invalid(BOOTSTRAP, format!("expected {BOOTSTRAP_ID_FORM}"));
+        let parse = |id: String| NodeId::from_hex(id.trim()).ok_or_else(malformed);
+        self.get(BOOTSTRAP).map(parse).transpose()
     }
 
     /// Returns the trimmed contents of the file that `variable` names.
@@ -193,7 +199,8 @@ fn configure(
         if let Some(ms) = variables.parse(ROUND_TRIP_MS, "milliseconds, such as 80")? {
             builder = builder.round_trip_ms(ms);
         }
-        builder = builder.empty_disk(variables.empty_disk()?);
+        builder.empty_disk = variables.empty_disk()?;
+        builder.bootstrap_id = variables.bootstrap_id()?;
     } else {
         tracing::info!(
             name,
@@ -299,7 +306,11 @@ mod tests {
 
     #[test]
     fn only_a_voter_reads_the_setting_for_an_empty_disk() {
-        for (value, parsed) in [("", "Bootstrap"), ("wait", "Wait"), (" rejoin\n", "Rejoin")] {
+        for (value, parsed) in [
+            ("", "None"),
+            ("wait", "Some(Wait)"),
+            (" rejoin\n", "Some(Rejoin)"),
+        ] {
             let node = configured(&[(EMPTY_DISK, value)], "a").unwrap();
             assert!(node.contains(&format!("empty_disk: {parsed}")), "{node}");
         }
@@ -310,6 +321,25 @@ mod tests {
             "RAFT_ONCE_EMPTY_DISK: expected bootstrap, wait or rejoin"
         );
         assert!(configured(&[(EMPTY_DISK, "join")], "web-7").is_ok());
+    }
+
+    #[test]
+    fn only_a_voter_reads_the_id_of_the_first_start() {
+        let node = configured(&[(BOOTSTRAP, "00000000000000ff\n")], "a").unwrap();
+        assert!(
+            node.contains("bootstrap_id: Some(00000000000000ff)"),
+            "{node}"
+        );
+
+        for value in ["true", "1", "0000000000000000"] {
+            let error = configured(&[(BOOTSTRAP, value)], "a").unwrap_err();
+            assert!(
+                error
+                    .to_string()
+                    .starts_with("RAFT_ONCE_BOOTSTRAP: expected")
+            );
+            assert!(configured(&[(BOOTSTRAP, value)], "web-7").is_ok());
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use super::occupants::{self, Occupants, Resource};
 use super::{NetworkBuilder, build_ticket};
 use crate::engine::peer::voter_list::{VoterList, check_network_name};
-use crate::engine::peer::{Access, Secret, Ticket, TicketScope};
+use crate::engine::peer::{Access, EmptyDisk, Secret, Ticket, TicketScope};
 use crate::engine::storage::shortage;
 use crate::engine::transport::{MultiTransport, Transport, public_key};
 use crate::id::NodeId;
@@ -48,7 +48,7 @@ async fn try_start(mut builder: NetworkBuilder) -> Result<Network, NetworkError>
 }
 
 /// Starts a node that is configured with a voter list rather than a ticket.
-async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> {
+async fn start_listed(mut builder: NetworkBuilder) -> Result<Network, NetworkError> {
     check_network_name(&builder.network)?;
     builder.limits.check()?;
     let mut voters = VoterList::new(builder.voters.clone())?;
@@ -85,6 +85,18 @@ async fn start_listed(builder: NetworkBuilder) -> Result<Network, NetworkError> 
         }
         (None, Some(addr)) => return Err(NetworkError::SecretMissing { addr: *addr }),
     };
+
+    // A cluster that no other machine can reach is created like a database file.
+    let is_local = voters.is_on_loopback() && exposed.is_none() && builder.relay.is_none();
+    let is_disposable = builder.empty_disk == Some(EmptyDisk::Bootstrap);
+    if is_local {
+        builder.empty_disk.get_or_insert(EmptyDisk::Bootstrap);
+    } else if is_disposable && voter.is_some() {
+        tracing::warn!(
+            "the setting for an empty disk is `bootstrap`, so the loss of all disks would start a \
+             second cluster: remove it unless this cluster is disposable"
+        );
+    }
 
     let key_seed = match &voter {
         Some((name, _)) => secret.voter_key_seed(&builder.network, name),
@@ -214,7 +226,8 @@ async fn spawn_node(
         let result = Node::start(NodeConfig {
             network: builder.network,
             voter,
-            empty_disk: builder.empty_disk,
+            empty_disk: builder.empty_disk.unwrap_or_default(),
+            bootstrap_id: builder.bootstrap_id,
             voters: ticket.voters.clone(),
             access,
             ticket,

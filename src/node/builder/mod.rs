@@ -19,6 +19,7 @@ use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::in_runtime;
+use crate::id::NodeId;
 use crate::limits::{JobRules, Limits};
 
 const DEFAULT_WRITE_TIMEOUT: Duration = Duration::from_millis(5_000);
@@ -61,7 +62,9 @@ pub struct NetworkBuilder {
     other_secret: Option<Result<Secret, SecretError>>,
 
     storage: Option<DataLocation>,
-    empty_disk: EmptyDisk,
+    /// `None` until it is chosen, because the default depends on the addresses.
+    empty_disk: Option<EmptyDisk>,
+    bootstrap_id: Option<NodeId>,
     bind: Option<SocketAddr>,
     pub(super) relay: Option<Result<RelayUrl, String>>,
 
@@ -90,7 +93,8 @@ impl NetworkBuilder {
             secret: None,
             other_secret: None,
             storage: None,
-            empty_disk: EmptyDisk::default(),
+            empty_disk: None,
+            bootstrap_id: None,
             bind: None,
             relay: None,
             write_timeout: DEFAULT_WRITE_TIMEOUT,
@@ -205,7 +209,8 @@ impl NetworkBuilder {
     }
 
     /// Keeps this voter's data in memory, so that a restart counts as a lost disk. This suits
-    /// tests, and clusters whose voters start and stop together.
+    /// tests, and clusters whose voters start and stop together. Unless they are all on loopback,
+    /// such voters start a cluster only with [`EmptyDisk::Bootstrap`].
     ///
     /// If it is the only voter, it has no thread of its own, like [`Network::new`]: it runs on the
     /// tokio runtime that starts it, and stops with that runtime.
@@ -215,16 +220,34 @@ impl NetworkBuilder {
     }
 
     /// Sets what this voter does if its data directory is empty, which it is until the voter has
-    /// joined a cluster. The default, [`Bootstrap`](EmptyDisk::Bootstrap), suits the first start.
+    /// joined a cluster. Restoring a backup and changing the voters work with every value.
     ///
-    /// **After the first start, choose [`Wait`](EmptyDisk::Wait) or
-    /// [`Rejoin`](EmptyDisk::Rejoin).** Otherwise voters that have all lost their disks start a new
-    /// cluster, in which cells get second values. One such voter in the list prevents that.
-    /// Restoring a backup and changing the voters work with every value.
+    /// The default is [`Wait`](EmptyDisk::Wait), so a new cluster needs a
+    /// [first start](Self::bootstrap). It is [`Bootstrap`](EmptyDisk::Bootstrap) only if all voters
+    /// are listed at `localhost` or a loopback address, this one binds no other address, and there
+    /// is no relay.
     ///
     /// An observer has no disk, so all replicas can be given the same value.
     pub fn empty_disk(mut self, empty_disk: EmptyDisk) -> Self {
-        self.empty_disk = empty_disk;
+        self.empty_disk = Some(empty_disk);
+        self
+    }
+
+    /// Lets empty voters start a new cluster, as `once init` does, if one of them has this ID. It
+    /// is enough to give it to one voter.
+    ///
+    /// Voters cannot tell a first start from the loss of all their disks, so they
+    /// [wait](Self::empty_disk), and name the ID in their log and their [state](Network::state). It
+    /// belongs to one data directory, and has no effect once that has joined a cluster or is lost.
+    /// The setting can therefore stay in the configuration.
+    ///
+    /// **Take the ID from an operator**, with [`NodeId::from_hex`]. A program that looks it up by
+    /// itself would start a second cluster after the loss of all disks.
+    ///
+    /// No cluster starts while a voter is out of reach, or has its data in memory, on tmpfs or in a
+    /// container's writable layer. An observer ignores the setting.
+    pub fn bootstrap(mut self, id: NodeId) -> Self {
+        self.bootstrap_id = Some(id);
         self
     }
 

@@ -45,7 +45,7 @@ async fn one_guarded_voter_prevents_a_cluster_until_it_is_told_to_bootstrap() {
         let Err(ReadinessError::NoQuorum { cause }) = readiness else {
             panic!("{readiness:?}");
         };
-        for part in [NO_DATA, "aside and restore a backup", "with `bootstrap`"] {
+        for part in [NO_DATA, "restore a backup", "`once init`"] {
             assert!(cause.contains(part), "{cause}");
         }
         let reason = cluster.node('b').status().waiting_for;
@@ -95,21 +95,6 @@ async fn partitioned_empty_voter_first_points_to_the_other_voters() {
     );
     assert!(before_restore.contains("a (") && before_restore.contains("b ("));
     assert!(!before_restore.contains("c ("), "{reason}");
-}
-
-/// `once status` advises a restore only if it gets a name.
-#[cfg(feature = "cli")]
-#[tokio::test(start_paused = true)]
-async fn guarded_voter_reports_that_all_are_empty_only_once_it_reaches_them_all() {
-    let mut cluster = SimCluster::new(1);
-    cluster.start_as('a', "abc", Wait).await;
-    let asker = cluster.start('b', "abc").await;
-    sleep(Duration::from_secs(5)).await;
-    assert_eq!(asker.guarded_empty_voters().await, [""; 0]);
-
-    cluster.start('c', "abc").await;
-    sleep(Duration::from_secs(15)).await;
-    assert_eq!(asker.guarded_empty_voters().await, ["a"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -47,7 +47,7 @@ fn check_reachability(wildcard: &str) {
         .iter()
         .map(|port| match wildcard {
             "" => String::new(),
-            wildcard => format!(" --bind {wildcard}:{port}"),
+            wildcard => format!(" --bind {wildcard}:{port} --empty-disk bootstrap"),
         })
         .collect();
     let voters = names.iter().zip(ports);

@@ -77,10 +77,10 @@ fn guarded_voters_that_lost_all_disks_accept_no_write_and_say_why() {
     }
     let status = until("the status says why", || {
         let status = cluster.lab.once("status").expect(69);
-        status.contains("new cluster on a, b, c").then_some(status)
+        status.contains("no voter has data\n").then_some(status)
     });
     let next = status.lines().last().unwrap();
-    for advice in ["next: ", "aside and restore a backup", "with `bootstrap`"] {
+    for advice in ["next: ", "restore a backup", "`once init`"] {
         assert!(next.contains(advice), "{status}");
     }
 

@@ -8,6 +8,7 @@ mod disasters;
 mod empty_disks;
 mod failed_disk;
 mod file_permissions;
+mod first_start;
 mod health;
 mod inspect;
 mod members;

@@ -7,8 +7,8 @@ use crate::support::once::{Cluster, NAMES};
 use crate::support::wait::until;
 
 #[apply(test_case!)]
-#[requires(LATEST_RELEASE)]
-fn one_guarded_voter_keeps_released_voters_from_bootstrapping() {
+#[requires(LATEST_RELEASE, PERSISTENT_TMP)]
+fn one_guarded_voter_keeps_released_voters_from_bootstrapping_until_init() {
     // The first voter by name proposes the cluster.
     for guarded in [0, 2] {
         let mut cluster = Cluster::prepare("");
@@ -29,12 +29,10 @@ fn one_guarded_voter_keeps_released_voters_from_bootstrapping() {
         let before = identities(&cluster);
 
         let status = cluster.lab.once("status").expect(69);
-        assert!(status.contains("forbids a new cluster"), "{status}");
+        assert!(status.contains("`once init`"), "{status}");
         assert_eq!(identities(&cluster), before);
 
-        cluster.stop(guarded);
-        cluster.more = "--empty-disk bootstrap";
-        cluster.serve(guarded);
+        cluster.lab.once("init").expect(0);
         cluster.all_up();
     }
 }

@@ -1,4 +1,5 @@
-//! A healthy cluster logs only leader changes. At `debug`, every proposal can be traced.
+//! A healthy cluster logs only its start and leader changes. At `debug`, every proposal can be
+//! traced.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,8 @@ fn assert_quiet(name: &str, log: &str) {
     // On a slow machine, the voters may need more than a second to connect, which they log.
     let bootstrap_wait = "not serving yet: every voter must be reachable to bootstrap";
     let stop = "this node is stopping reason=\"the node was shut down\"";
-    let expected = [bootstrap_wait, stop, "slow fsync", "new Raft leader"];
+    let start = "a new cluster has started";
+    let expected = [bootstrap_wait, start, stop, "slow fsync", "new Raft leader"];
     let is_expected = |line: &&str| expected.iter().any(|text| line.contains(text));
     let unexpected: Vec<_> = log.lines().filter(|line| !is_expected(line)).collect();
     // This includes the output of dependencies, because an operator reads one log.

@@ -110,10 +110,12 @@ async fn without_a_quorum_every_call_fails_in_time() {
         .get_or_init(async || unreachable!("not run offline"))
         .await;
     assert!(matches!(init, Err(OnceError::Offline(_))));
-    assert_eq!(
-        cell.read_linearizable().await,
-        Err(OnceError::Offline(OfflineCause::NoResponse))
-    );
+    match cell.read_linearizable().await {
+        Err(OnceError::Offline(OfflineCause::Bootstrapping(reason))) => {
+            assert!(reason.contains("missing: b"), "{reason}");
+        }
+        other => panic!("{other:?}"),
+    }
     assert_eq!(cell.when().offline().await, Observed::Reached);
     // Shutdown ends what still waits.
     let waiting = tokio::spawn(async move { cell.await_value().await });

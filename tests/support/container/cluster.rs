@@ -14,14 +14,25 @@ pub struct Cluster {
 impl Cluster {
     /// In a network of its own, where the names of containers are known.
     pub fn start(engine: Engine) -> Self {
+        Self::start_with(engine, "")
+    }
+
+    /// Works like [`start`](Self::start), with these options of `docker run` for every voter.
+    pub fn start_with(engine: Engine, more: &str) -> Self {
         engine.sh("docker network create $P-net").expect(0);
         let voters = NAMES.map(|name| format!("{name}={}:7400", engine.name(name)));
         let cluster = Self::prepare(engine, voters.join(","));
         for name in NAMES {
-            cluster.serve(name, "");
+            cluster.serve(name, more);
         }
+        cluster.init();
         cluster.until_healthy();
         cluster
+    }
+
+    /// Lets the voters start their cluster.
+    pub fn init(&self) {
+        self.client("once init --answer-within 2m").expect(0);
     }
 
     /// Makes the secret, a ticket and a client; starts no voter.

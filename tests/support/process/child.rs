@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use raft_once::{Claim, Error, Network, NetworkError, Once, OnceError, Secret};
+use raft_once::{Claim, EmptyDisk, Error, Network, NetworkError, Once, OnceError, Secret};
 
 use super::{CHILD, FIELD, MARK, RECORD, Spec};
 use crate::support::wait::HANG_TIMEOUT;
@@ -81,6 +81,8 @@ impl Spec {
         }
         if let Some(bind) = &self.bind {
             builder = builder.bind(bind.parse::<SocketAddr>().expect("an address"));
+            // These clusters are disposable, and some are on tmpfs, which a first start refuses.
+            builder = builder.empty_disk(EmptyDisk::Bootstrap);
         }
         if let Some(ms) = self.write_timeout_ms {
             builder = builder.write_timeout_ms(ms);

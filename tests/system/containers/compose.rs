@@ -203,6 +203,9 @@ fn three_hosts_run_the_archiver_once() {
     for host in &hosts {
         host.sh("docker compose up -d").expect(0);
     }
+    let init = page::block("/once init\n");
+    let started = hosts[0].sh(&init).expect(0);
+    assert!(started.starts_with("started the cluster"), "{started}");
     until("all voters are healthy", || {
         let healthy = "docker ps -q --filter health=healthy --filter name=$P-host";
         (engine.sh(healthy).out.lines().count() == 3).then_some(())

@@ -164,7 +164,7 @@ once secret --out secret
 export ONCE_SECRET_FILE=secret ONCE_VOTERS=a=voter:7400
 once serve --voter a --data-dir known 2>&1 | grep -o 'belongs to alice'
 
-once serve --voter a --data-dir unknown &
+once serve --voter a --data-dir unknown --empty-disk bootstrap &
 ONCE_TICKET=$(once ticket) once run greet -- echo connected
 "#;
 

@@ -20,6 +20,7 @@ fn voters_reconnect_after_their_containers_are_recreated() {
         cluster.serve_in(NAMES[at], &network);
     };
     (0..3).for_each(serve);
+    cluster.init();
     cluster.until_healthy();
     for (at, name) in NAMES.iter().enumerate() {
         // The others redial while the port is not published.

@@ -66,7 +66,8 @@ const SMALL_DISK: &str = "\
 fn voter_with_a_full_disk_stops_and_returns_when_space_is_freed() {
     let engine = Engine::with_image();
     engine.sh(SMALL_DISK).expect(0);
-    let cluster = Cluster::start(engine);
+    // `once init` refuses tmpfs.
+    let cluster = Cluster::start_with(engine, "-e ONCE_EMPTY_DISK=bootstrap");
     let writer = Writer::start(&cluster);
     // `dd` fails when the disk is full.
     let fill = "docker exec $P-disk dd if=/dev/zero of=/state/other bs=4k";
@@ -144,6 +145,7 @@ fn voters_connect_over_ipv6() {
     for (at, name) in NAMES.into_iter().enumerate() {
         cluster.serve(name, &format!("--ip6 {}", address(at)));
     }
+    cluster.init();
     cluster.until_status(0, &subnet);
     cluster.client("once run task -- true").expect(0);
 }

@@ -152,6 +152,7 @@ impl ControlPlane {
         let command = format!(
             "env -u ONCE_TICKET_FILE KUBERNETES_SERVICE_HOST={API_SERVER} KUBERNETES_SERVICE_PORT=6443 \
              once serve --voter once-{voter} --voters {VOTERS} --secret-file secret \
+             --empty-disk bootstrap \
              --data-dir once-{voter} --health {ip}:7401 --http {ip}:7402 --service-account account {flags}"
         );
         self.spawn(&format!("once-{voter}"), &command);

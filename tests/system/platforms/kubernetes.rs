@@ -15,7 +15,7 @@ fn until_not_ready(kubernetes: &Kubernetes, pod: &str) {
 
 #[apply(test_case!)]
 #[requires(DOCKER, PYTHON_YAML)]
-fn voters_become_ready_when_their_names_resolve() {
+fn voters_become_ready_when_their_names_resolve_and_after_init() {
     let kubernetes = Kubernetes::new();
     kubernetes.start_voters();
     let pods = kubernetes.voters();
@@ -26,6 +26,14 @@ fn voters_become_ready_when_their_names_resolve() {
         until_not_ready(&kubernetes, pod);
     }
     kubernetes.publish_names();
+    for pod in &pods {
+        until(&format!("{pod} names the next step"), || {
+            let response = kubernetes.probe(pod, "readinessProbe").unwrap_err();
+            response.contains("No other voter has data").then_some(())
+        });
+    }
+
+    kubernetes.init();
     for pod in &pods {
         kubernetes.until_ready(pod);
     }

@@ -25,6 +25,7 @@ const KUBECTL: &str = r#"kubectl() {
     case "$1" in
         create) mkdir -p "secrets/$4" && cp "${5#*=}" "secrets/$4/" ;;
         exec) pod=$2; shift 3; docker exec "$P-$pod" "$@" ;;
+        wait) ;;
         apply) [ "$3" = kubernetes.yaml ] ;;
         *) return 1 ;;
     esac
@@ -90,10 +91,16 @@ impl Kubernetes {
         }
     }
 
-    /// Starts all voters, publishes their names and waits until they are ready.
+    /// Does what the guide says about the first start.
+    pub fn init(&self) {
+        self.run_block("once-0 -- /once init");
+    }
+
+    /// Starts all voters and their cluster, and waits until they are ready.
     pub fn start_ready_voters(&self) {
         self.start_voters();
         self.publish_names();
+        self.init();
         for pod in self.voters() {
             self.until_ready(&pod);
         }

@@ -1,7 +1,6 @@
 //! The units of `examples/deploy`, under systemd.
 
 use std::collections::BTreeSet;
-use std::thread;
 
 use serde_json::{Value, json};
 
@@ -25,23 +24,23 @@ fn systemd_accepts_the_units() {
 
 #[apply(test_case!)]
 #[requires(DOCKER, SYSTEMD)]
-fn voter_becomes_active_only_after_bootstrap() {
+fn empty_voter_blocks_no_start_of_its_unit_and_shows_the_next_step() {
     let hosts = Hosts::boot(&NAMES);
-    thread::scope(|scope| {
-        for name in ["a", "b"] {
-            let hosts = &hosts;
-            scope.spawn(move || hosts.install_voter(name));
-        }
-        for name in ["a", "b"] {
-            until(&format!("{name} waits for c"), || {
-                let log = hosts.on(name, "journalctl -o cat -u once").out;
-                log.contains("to bootstrap; missing: c").then_some(())
-            });
-            assert_eq!(hosts.property(name, VOTER, "ActiveState"), "activating");
-        }
-        hosts.install_voter("c");
-    });
+    let until_status = |name: &str, text: &str| {
+        until(&format!("the status of {name} says {text:?}"), || {
+            let status = hosts.property(name, VOTER, "StatusText");
+            status.contains(text).then_some(())
+        });
+    };
+
     for name in NAMES {
+        hosts.install_voter(name);
+        until_status(name, "`once init`");
+    }
+
+    hosts.init();
+    for name in NAMES {
+        until_status(name, "serving");
         assert_eq!(hosts.property(name, VOTER, "ActiveState"), "active");
         let pid = hosts.property(name, VOTER, "MainPID");
         let user = hosts.on(name, &format!("stat -c %U /proc/{pid}"));

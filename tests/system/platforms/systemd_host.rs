@@ -123,7 +123,7 @@ impl Hosts {
              --stop-signal SIGRTMIN+3 \
              --tmpfs /run --tmpfs /tmp -v /usr:/usr:ro --tmpfs /usr/local:exec {} \
              -v '{}':/usr/local/bin/once:ro -v $PWD/docker:/usr/bin/docker:ro \
-             -v $PWD/files:/files:ro $P-image sh -c '{BOOT}'",
+             -v $P-lib-{name}:/var/lib -v $PWD/files:/files:ro $P-image sh -c '{BOOT}'",
             hidden.join(" "),
             env!("CARGO_BIN_EXE_once"),
         );
@@ -143,13 +143,21 @@ impl Hosts {
             .expect(0);
     }
 
-    /// Installs the voters on all hosts concurrently.
+    /// Does what the guide says about the first start.
+    pub fn init(&self) {
+        let code = page::block("once --ticket-file admin init");
+        let started = self.on("a", &format!("cd /files; {code}")).expect(0);
+        assert!(started.starts_with("started the cluster"), "{started}");
+    }
+
+    /// Installs the voters on all hosts concurrently, and starts their cluster.
     pub fn install_voters(&self) {
         std::thread::scope(|scope| {
             for name in NAMES {
                 scope.spawn(move || self.install_voter(name));
             }
         });
+        self.init();
     }
 
     /// Does what the guide says about a timer.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use raft_once::EmptyDisk;
-use raft_once::admin::Permission;
+use raft_once::admin::{NodeId, Permission};
+use raft_once::internal::BOOTSTRAP_ID_FORM;
 use raft_once::internal::duration::parse as duration;
 use url::Url;
 
@@ -48,6 +49,10 @@ fn parse_empty_disk(text: &str) -> Result<EmptyDisk, String> {
     EmptyDisk::from_name(text.trim()).ok_or_else(|| format!("expected {}", EmptyDisk::NAMES))
 }
 
+fn parse_bootstrap_id(text: &str) -> Result<NodeId, String> {
+    NodeId::from_hex(text.trim()).ok_or_else(|| format!("expected {BOOTSTRAP_ID_FORM}"))
+}
+
 /// Run a voter of a cluster. SIGTERM, SIGINT and SIGHUP stop it gracefully.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -56,7 +61,7 @@ Example, on one machine:
   (umask 077; once ticket > ticket)
   once --ticket-file ticket run db-init --fail-on-signal -- run-migrations
 
-Example, on each of three hosts with its own name:
+Example, on each of three hosts with its own name, followed by one `once init`:
   once serve --voter a --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400 \\
     --secret-file /etc/once/secret --data-dir /var/lib/once --health 127.0.0.1:7401")]
 pub(crate) struct ServeArgs {
@@ -69,15 +74,19 @@ pub(crate) struct ServeArgs {
     /// [default: `serve` in this user's state directory]
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// What this voter does if its data directory is empty: bootstrap, wait or rejoin. After the
-    /// first start, choose wait or rejoin.
+    /// What this voter does if its data directory is empty: wait, rejoin or bootstrap [default:
+    /// wait, or bootstrap if all voters are on loopback]
     ///
-    /// With `bootstrap`, voters that are all empty start a new cluster, even if they have only lost
-    /// their disks. `wait` never starts a cluster, and waits for `once members replace`. `rejoin`
-    /// never starts one either, and replaces this voter's old disk permanently once that has been
-    /// unresponsive for a minute.
-    #[arg(long, value_name = "ACTION", default_value = "bootstrap", value_parser = parse_empty_disk, env = "ONCE_EMPTY_DISK")]
-    pub(crate) empty_disk: EmptyDisk,
+    /// `wait` waits for `once init`, a restore or `once members replace`. `rejoin` also replaces
+    /// this voter's old disk permanently once that has been unresponsive for a minute. `bootstrap`
+    /// is for disposable clusters: voters that are all empty start a new one, even if they have
+    /// only lost their disks.
+    #[arg(long, value_name = "ACTION", value_parser = parse_empty_disk, env = "ONCE_EMPTY_DISK")]
+    pub(crate) empty_disk: Option<EmptyDisk>,
+    /// Start a new cluster, as `once init` does, if an empty voter has this ID. The waiting voters
+    /// log it. It has no effect afterward, so it can stay in the configuration.
+    #[arg(long, value_name = "ID", value_parser = parse_bootstrap_id, env = "ONCE_BOOTSTRAP")]
+    pub(crate) bootstrap: Option<NodeId>,
     /// The address to bind, if it differs from this voter's address in --voters.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_BIND")]
     pub(crate) bind: Option<SocketAddr>,
@@ -193,6 +202,24 @@ pub(crate) struct ServeArgs {
     /// (Prometheus).
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HEALTH")]
     pub(crate) health: Option<SocketAddr>,
+}
+
+/// Start a new cluster on voters that wait with empty data directories.
+///
+/// This needs an admin ticket, or else the secret and the voter list. It waits until all voters are
+/// up, for as long as --answer-within allows, and prints the cluster's ID. If any voter has data,
+/// it changes nothing and exits with 0.
+///
+/// Run it by hand, once. After the loss of all disks, an automatic run would start a second
+/// cluster, in which cells get new values and tasks run again.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once --ticket-file admin init
+  once init --secret-file secret --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400")]
+pub(crate) struct InitArgs {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
 }
 
 /// Print a URL that opens the web dashboard of a voter on this machine.
@@ -395,7 +422,8 @@ Example, after all voters of the old cluster have stopped permanently:
 pub(crate) struct RestoreArgs {
     /// The backup file.
     pub(crate) file: PathBuf,
-    /// The new data directory. It must be empty or missing.
+    /// The new data directory. It must be missing, empty, or that of a stopped voter that has never
+    /// joined a cluster.
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
     /// The name of the voter.

@@ -33,6 +33,14 @@ const OTHER_SECRET: Setting = Setting(
 );
 const COMMAND_USER: Setting = Setting("command_user", "--command-user", "ONCE_COMMAND_USER");
 
+/// The options that a ticket replaces.
+const CLUSTER_SETTINGS: [Setting; 4] = [
+    Setting("cluster", "--cluster", "ONCE_CLUSTER"),
+    VOTERS,
+    Setting("secret_file", "--secret-file", "ONCE_SECRET_FILE"),
+    OTHER_SECRET,
+];
+
 /// The options of `once serve` that only a worker uses.
 const WORKER_SETTINGS: [Setting; 4] = [
     COMMAND_USER,
@@ -129,7 +137,8 @@ impl<'a> OptionCheck<'a> {
                 self.check_shadowed_ticket();
                 self.warn_unused(&[WHO], TICKET_NAME);
             }
-            OnceCommand::Tickets(_)
+            OnceCommand::Init(_)
+            | OnceCommand::Tickets(_)
             | OnceCommand::Status
             | OnceCommand::Members(_)
             | OnceCommand::Upgrade(_)
@@ -183,6 +192,10 @@ impl<'a> OptionCheck<'a> {
                 self.warn_unused(&CONNECTION_SETTINGS, "--data-dir reads a stopped voter");
             }
             OnceCommand::Serve(args) => self.check_serve(args),
+            OnceCommand::Init(_) if self.has_ticket() => {
+                self.warn_unused(&CLUSTER_SETTINGS, "the ticket takes precedence");
+            }
+            OnceCommand::Init(args) => self.check_shadowed_secret(&args.cluster),
             OnceCommand::Page(_) => {
                 self.warn_unused(&[JSON], NOT_JSON);
                 self.warn_unused(&[NAMESPACE], "add ?namespace=NAME to the dashboard's URL");
@@ -209,10 +222,12 @@ impl<'a> OptionCheck<'a> {
     fn check_serve(&self, args: &ServeArgs) {
         self.check_shadowed_secret(&args.cluster);
 
-        // Nothing else would show this mistake before all disks are lost.
-        let has_own_setting = self.source("empty_disk") != Some(ValueSource::DefaultValue);
-        if is_set("RAFT_ONCE_EMPTY_DISK") && !has_own_setting {
+        // Nothing else would show this mistake before a disk is lost.
+        if is_set("RAFT_ONCE_EMPTY_DISK") && args.empty_disk.is_none() {
             self.note("RAFT_ONCE_EMPTY_DISK has no effect: `once serve` reads ONCE_EMPTY_DISK");
+        }
+        if is_set("RAFT_ONCE_BOOTSTRAP") && args.bootstrap.is_none() {
+            self.note("RAFT_ONCE_BOOTSTRAP has no effect: `once serve` reads ONCE_BOOTSTRAP");
         }
 
         match &args.jobs {

@@ -20,8 +20,8 @@ use raft_once::internal::duration::parse as duration;
 
 use cell::CellArgs;
 use cluster::{
-    ApiServiceArgs, BackupArgs, CellsArgs, KubeconfigArgs, MembersArgs, PageArgs, RestoreArgs,
-    SecretArgs, ServeArgs, TicketArgs, TicketsArgs, UpgradeArgs,
+    ApiServiceArgs, BackupArgs, CellsArgs, InitArgs, KubeconfigArgs, MembersArgs, PageArgs,
+    RestoreArgs, SecretArgs, ServeArgs, TicketArgs, TicketsArgs, UpgradeArgs,
 };
 use exempt::ExemptArgs;
 use inspect::InspectArgs;
@@ -135,6 +135,7 @@ pub(super) enum OnceCommand {
     Apply(ApplyArgs),
     Jobs(JobsArgs),
     Serve(Box<ServeArgs>),
+    Init(InitArgs),
     Page(PageArgs),
     Kubeconfig(KubeconfigArgs),
     #[command(name = "apiservice")]

@@ -7,6 +7,7 @@ pub(crate) mod cell;
 pub(crate) mod cells;
 pub(crate) mod credentials;
 pub(crate) mod exempt;
+pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod jobs;
 pub(crate) mod lock;

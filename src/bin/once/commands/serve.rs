@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::FusedFuture;
+use futures::{FutureExt, StreamExt};
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
 use raft_once::internal::drain_voter;
 use raft_once::job::Jobs;
-use raft_once::{JobRules, Limits, Network, NetworkBuilder, NetworkError};
+use raft_once::{JobRules, Limits, Network, NetworkBuilder, NetworkError, NodeState};
 use sd_notify::NotifyState;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -77,8 +77,7 @@ pub(crate) async fn serve(
     let budget = FileBudget::claim(args.http.is_some(), args.jobs.is_some());
     let builder = voter_builder(args, common, &budget)?
         .name(name)
-        .data_dir(&data_dir)
-        .empty_disk(args.empty_disk);
+        .data_dir(&data_dir);
 
     // Open the API before the voter starts, unless that would add files to a data directory that
     // the voter may still refuse. In that case, the second `open_api` below opens it.
@@ -151,15 +150,10 @@ async fn run_voter(
     let mut worker = pin!(worker.fuse());
 
     let namespace = args.jobs.as_deref().unwrap_or(common.namespace());
-    let notify_when_ready = async {
-        if network.ready().await {
-            notify_systemd_ready();
-        }
-    };
     let drain_ended = CancellationToken::new();
     let serving = async {
         let api = Api::new(network, namespace, identity);
-        let serving = async { tokio::join!(ports.serve_api(api), notify_when_ready) };
+        let serving = async { tokio::join!(ports.serve_api(api), report_to_systemd(network)) };
         drain_ended.run_until_cancelled(serving).await;
         std::future::pending::<()>().await;
     };
@@ -259,6 +253,12 @@ fn voter_builder(
     // `--drain` is the grace period after a signal. A voter that stops for another reason has none.
     builder = builder.shutdown_grace(Duration::ZERO);
 
+    if let Some(setting) = args.empty_disk {
+        builder = builder.empty_disk(setting);
+    }
+    if let Some(id) = args.bootstrap {
+        builder = builder.bootstrap(id);
+    }
     if let Some(addr) = args.bind {
         builder = builder.bind(addr);
     }
@@ -277,6 +277,28 @@ fn voter_builder(
         builder = builder.limits(limits.subscriptions_max(subscriptions));
     }
     Ok(builder)
+}
+
+/// Shows the voter's state in `systemctl status`, and ends the unit's start when the voter serves
+/// or has no data. The latter can last until an operator acts, whom `systemctl start` must not
+/// block.
+async fn report_to_systemd(network: &Network) {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return;
+    }
+
+    let mut states = network.watch_state();
+    let mut has_started = false;
+    while let Some(state) = states.next().await {
+        let status = console::escape(&state.to_string());
+        let _ = sd_notify::notify(&[NotifyState::Status(&status)]);
+
+        let is_settled = state == NodeState::Serving || network.diagnose().waiting_for().is_some();
+        if is_settled && !has_started {
+            has_started = true;
+            notify_systemd_ready();
+        }
+    }
 }
 
 /// Sends the readiness notification if systemd started this process.

@@ -51,7 +51,6 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     wait_for_connection_errors(cluster).await;
     moved_voters::dial(cluster, listed.as_deref().unwrap_or_default()).await;
     let (mut members, mut status) = with_health(cluster, listed).await;
-    let is_guarded = members.is_none() && mark_guarded(cluster, &mut status).await;
     let reports = cluster.network.broken_links().await;
     let diverged = mark_diverged(&reports, members.as_deref_mut(), &mut status);
     let broken = broken_pairs(&status, reports);
@@ -85,7 +84,8 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
     }
 
     let warnings = warnings(cluster, members.as_deref(), &status, &broken);
-    let next = if is_guarded {
+    let next = if let Some(cause) = summary.strip_suffix(ALL_EMPTY_ADVICE) {
+        summary = cause.trim_end_matches([':', ' ']).into();
         Some(ALL_EMPTY_ADVICE.into())
     } else {
         choose_next_step(members.as_deref(), &status)
@@ -140,21 +140,6 @@ fn warnings(
 
     let lines = broken.chain(skewed).chain(untested).chain(ticket);
     lines.map(|line| console::escape(&line) + "\n").collect()
-}
-
-/// Finds out whether all voters are empty and refuse to bootstrap a cluster. If so, sets that as what
-/// the cluster waits for, and returns `true`.
-async fn mark_guarded(cluster: &Cluster, status: &mut NetworkStatus) -> bool {
-    let guarded = cluster.network.guarded_empty_voters().await;
-    if guarded.is_empty() {
-        return false;
-    }
-
-    status.waiting_for = format!(
-        "no voter has data, and the setting for an empty disk forbids a new cluster on {}",
-        console::escape(&guarded.join(", "))
-    );
-    true
 }
 
 /// Returns what the operator should do next, if a voter needs attention.

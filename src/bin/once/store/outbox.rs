@@ -230,6 +230,9 @@ pub(super) async fn deliver_or_save(
             return Err(CliError::new(FAILED, message));
         }
         TaskError::Offline(_) | TaskError::Refused(_) => cluster.outage_cause(),
+        TaskError::NetworkDown if cluster.network.permanent_fault().is_some() => {
+            cluster.outage_cause()
+        }
         _ => error.to_string(),
     };
     let message = format!(

@@ -485,7 +485,7 @@ impl Admission {
     /// Returns the error of a request that runs out of time at this moment.
     pub(super) fn timeout_error(&self) -> RequestError {
         let is_overloaded = self.overload().is_some();
-        self.node_state.get().timeout_error(is_overloaded)
+        self.node_state.timeout_error(is_overloaded)
     }
 
     /// Describes the overload, if there is one.

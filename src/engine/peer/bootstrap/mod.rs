@@ -14,10 +14,14 @@
 //! Every step is durable before any peer learns of it. After a crash a voter resumes from its saved
 //! identity, and a new proposal replaces one that no voter has joined.
 //!
-//! A voter with a [`guard`] neither proposes nor accepts, so no cluster starts.
+//! A voter with a [`guard`] neither proposes nor accepts, so no cluster starts until it has a
+//! [`permit`].
 
+#[cfg(any(test, all(feature = "cli", unix)))]
+pub(crate) mod init;
 pub(crate) mod wait_reason;
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +29,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::control::{self, BootstrapState, ControlRequest, ControlResponse};
+use super::control::{self, BootstrapState, ControlRequest, ControlResponse, permit};
 use super::identity::{Identity, Member, NetworkProposal};
 use super::link::checked::Purpose;
 use super::link::registry::Links;
-use super::link::{CallError, Peer, kind};
+use super::link::{CallError, Peer};
 use super::{MembershipPosition, guard};
 use crate::id::{NetworkId, NodeId};
-use wait_reason::{MissingReason, WaitReason, not_linked_reason};
+use wait_reason::{FirstStart, MissingReason, WaitReason, not_linked_reason, unreached_voters};
 
 /// How long a response may take. Accepting a proposal costs two fsyncs, and each retry is a new
 /// proposal, so a timeout that is too short would prevent the bootstrap permanently.
@@ -40,6 +44,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay between attempts, before jitter.
 const RETRY_INTERVAL_MS: u64 = 250;
+
+/// How often an observer asks empty voters whether they have reached each other.
+const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait before logging what blocks the bootstrap.
 const WARN_DELAY: Duration = Duration::from_millis(1_000);
@@ -78,9 +85,34 @@ pub(crate) async fn run(
     links: &Arc<Links>,
     report: impl Fn(WaitReason),
 ) -> Result<BootstrapOutcome, BootstrapError> {
+    let had_joined = links.local.identity().borrow().network.is_some();
+    let started_at = Instant::now();
+    let outcome = tokio::select! {
+        biased;
+        outcome = wait_until_joined(links, report) => outcome?,
+        never = permit::permit_by_id(links) => match never {},
+    };
+
+    if !had_joined && outcome.initialize.is_some() {
+        // After a warning about the wait, a log that has only warnings must also show its end.
+        let cluster_id = outcome.network;
+        if started_at.elapsed() >= WARN_DELAY {
+            tracing::warn!(%cluster_id, "a new cluster has started");
+        } else {
+            tracing::info!(%cluster_id, "a new cluster has started");
+        }
+    }
+    Ok(outcome)
+}
+
+async fn wait_until_joined(
+    links: &Arc<Links>,
+    report: impl Fn(WaitReason),
+) -> Result<BootstrapOutcome, BootstrapError> {
     let mut changes = links.changes();
     let mut identity_rx = links.local.identity();
-    let started_at = Instant::now();
+    let mut started_at = Instant::now();
+    let mut was_guarded = guard::is_guarded(links);
     let mut last_logged = WaitReason::Nothing;
 
     loop {
@@ -110,6 +142,13 @@ pub(crate) async fn run(
             continue;
         }
 
+        // A permit starts the bootstrap anew, and its ordinary steps are no cause for a warning.
+        let is_guarded = matches!(reason, WaitReason::Guarded { .. });
+        if was_guarded && !is_guarded {
+            started_at = Instant::now();
+        }
+        was_guarded = is_guarded;
+
         if reason != last_logged && started_at.elapsed() >= WARN_DELAY {
             tracing::warn!(voter = identity.name, "not serving yet: {reason}");
             last_logged = reason.clone();
@@ -124,6 +163,28 @@ pub(crate) async fn run(
             }
         };
         let _ = timeout(retry_delay, changed).await;
+    }
+}
+
+/// Tells an observer's `report` whenever its voters begin or cease to wait for a first start. It
+/// sends requests only while no linked voter has a cluster.
+pub(crate) async fn observe(links: &Links, report: impl Fn(WaitReason)) -> Infallible {
+    let mut changes = links.changes();
+    loop {
+        changes.mark_unchanged();
+        let may_wait = wait_reason::reaches_only_empty_voters(links);
+        if may_wait && control::request_all_empty(links).await {
+            report(WaitReason::AllEmpty);
+        } else {
+            report(WaitReason::Nothing);
+        }
+
+        // Neither fails, because `links` owns the sender.
+        if may_wait {
+            let _ = timeout(OBSERVE_INTERVAL, changes.changed()).await;
+        } else {
+            let _ = changes.changed().await;
+        }
     }
 }
 
@@ -234,16 +295,22 @@ fn unjoined_reason(links: &Links, local: &Identity, members: Vec<String>) -> Wai
 
 /// Explains the wait of a guarded voter that reaches no voter with a cluster.
 fn guarded_reason(links: &Links, local: &Identity) -> WaitReason {
-    let configured = links.contacts.configured_names().into_iter();
-    let unreached = configured
-        .filter(|name| *name != local.name && links.peer_named(name).is_none())
-        .map(|name| {
-            let reason = not_linked_reason(links, &name);
-            (name, reason)
-        });
+    let first_id = match links.configured_names().first() {
+        Some(first) if *first != local.name => links.peer_named(first).map(|peer| peer.id),
+        _ => Some(local.id),
+    };
+
+    let guard = guard::local_guard(links);
+    let is_unknown = |id: &NodeId| !permit::is_empty_voter(links, *id);
+    let first_start = FirstStart {
+        first_id,
+        unknown_id: guard.and_then(|it| it.bootstrap_id).filter(is_unknown),
+        temporary_storage: guard.and_then(|it| it.obstacle()),
+    };
 
     WaitReason::Guarded {
-        unreached: unreached.collect(),
+        unreached: unreached_voters(links),
+        first_start,
     }
 }
 
@@ -329,10 +396,7 @@ pub(super) async fn send_request(
     voter: NodeId,
     request: ControlRequest,
 ) -> Option<ControlResponse> {
-    let link = links.link(voter)?;
-    let sending = link.request(kind::CONTROL, request.encode());
-    let response = timeout(RESPONSE_TIMEOUT, sending).await.ok()?.ok()?;
-    ControlResponse::decode(&response).ok()
+    control::request(links, voter, request, RESPONSE_TIMEOUT).await
 }
 
 /// Notifies an unjoined voter, or one that missed the bootstrap, that it is a member of this

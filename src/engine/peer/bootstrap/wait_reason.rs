@@ -5,6 +5,7 @@
 //! request.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, KEEP_DATA_ADVICE, RECOVERY_ADVICE};
 use crate::engine::peer::contacts::LinkError;
@@ -12,6 +13,7 @@ use crate::engine::peer::guard::Consent;
 use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::id::NodeId;
 
 /// What keeps a voter from joining or leading its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
@@ -28,12 +30,16 @@ pub(crate) enum WaitReason {
     /// This voter is empty and must not bootstrap. No voter that it reaches has a cluster, but one
     /// of the `unreached` may.
     #[error(
-        "this voter has no data, and its setting for an empty disk forbids a new cluster. {}",
+        "this voter has no data, and starts no cluster by itself. {}{first_start}",
         guarded_advice(unreached)
     )]
     Guarded {
         unreached: Vec<(String, MissingReason)>,
+        first_start: FirstStart,
     },
+    /// A guarded voter has told this observer that all voters are empty.
+    #[error("no voter has data: {ALL_EMPTY_ADVICE}")]
+    AllEmpty,
     /// This voter has an empty disk, but the voters in `members` already form a cluster.
     #[error(
         "the cluster was bootstrapped with {}, and this voter's data directory is empty; \
@@ -63,6 +69,43 @@ pub(crate) enum WaitReason {
     SplitBrain(Vec<String>),
 }
 
+/// What the operator of a guarded voter must know to start a new cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FirstStart {
+    /// The ID of the first voter by name, if it is in reach. All voters name the same one.
+    pub(super) first_id: Option<NodeId>,
+    /// The configured ID, if no empty voter in reach has it.
+    pub(super) unknown_id: Option<NodeId>,
+    pub(super) temporary_storage: Option<&'static str>,
+}
+
+/// Formats the end of a message that has just named `once init`.
+impl fmt::Display for FirstStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(kind) = self.temporary_storage {
+            return write!(
+                f,
+                ". First give this voter a persistent volume, because its data is on temporary \
+                 storage ({kind}): see docs/membership.md#empty-disks"
+            );
+        }
+
+        if let Some(id) = self.first_id {
+            write!(
+                f,
+                ", or set RAFT_ONCE_BOOTSTRAP={id} (for `once serve`, ONCE_BOOTSTRAP) on any voter"
+            )?;
+        }
+        if let Some(id) = self.unknown_id {
+            write!(
+                f,
+                ". The configured ID {id} belongs to no empty voter in reach"
+            )?;
+        }
+        Ok(())
+    }
+}
+
 fn format_missing(missing: &[(String, MissingReason)]) -> String {
     let voters = missing
         .iter()
@@ -78,8 +121,8 @@ fn guarded_advice(unreached: &[(String, MissingReason)]) -> String {
     }
 
     format!(
-        "These voters may still have the data, so start them or repair the network: {}. If they \
-         have none either: {ALL_EMPTY_ADVICE}",
+        "These voters may still have the data, so start them or repair the network: {}. Once they \
+         are known to be empty: {ALL_EMPTY_ADVICE}",
         format_missing(unreached)
     )
 }
@@ -97,7 +140,7 @@ pub(crate) enum MissingReason {
     ListMismatch(Vec<String>),
     #[error("has a log but no cluster ID; {KEEP_DATA_ADVICE}")]
     HasLog,
-    #[error("has no data, and its setting for an empty disk forbids a new cluster; see its log")]
+    #[error("has no data, and starts no cluster by itself; see its log")]
     Guarded,
     #[error("is about to bootstrap the cluster")]
     IsProposer,
@@ -138,29 +181,45 @@ pub(crate) fn unjoined_advice(name: &str) -> String {
     )
 }
 
-/// Infers from an observer's links which voters block the bootstrap.
-pub(crate) fn observer_wait_reason(links: &Links) -> WaitReason {
-    // The observer knows of a bootstrap only if it reaches voters, and none of them has a cluster.
+/// Returns whether this node reaches voters, and none of them has a cluster.
+pub(super) fn reaches_only_empty_voters(links: &Links) -> bool {
     let peers = links.peers();
     let voters: Vec<_> = peers.iter().filter(|peer| peer.is_voter()).collect();
-    if voters.is_empty() || voters.iter().any(|voter| voter.network.is_some()) {
+    !voters.is_empty() && voters.iter().all(|voter| voter.network.is_none())
+}
+
+/// Infers what blocks the bootstrap from an observer's links, and from what the voters have last
+/// `reported`.
+pub(crate) fn observer_wait_reason(links: &Links, reported: &WaitReason) -> WaitReason {
+    if !reaches_only_empty_voters(links) {
         return WaitReason::Nothing;
     }
 
-    let configured = links.contacts.configured_names().into_iter();
-    let missing: Vec<_> = configured
-        .filter(|name| links.peer_named(name).is_none())
-        .map(|name| {
-            let reason = not_linked_reason(links, &name);
-            (name, reason)
-        })
-        .collect();
+    // An observer that has used the cluster knows that it is not new.
+    if *reported == WaitReason::AllEmpty && !has_quorum_lost_data(links) {
+        return WaitReason::AllEmpty;
+    }
 
+    let missing = unreached_voters(links);
     if missing.is_empty() {
         WaitReason::Nothing
     } else {
         WaitReason::MissingVoters(missing)
     }
+}
+
+/// Returns the other configured voters that are not linked, each with the reason.
+pub(super) fn unreached_voters(links: &Links) -> Vec<(String, MissingReason)> {
+    let local_name = links.local.identity().borrow().name.clone();
+    let configured = links.configured_names().into_iter();
+
+    configured
+        .filter(|name| *name != local_name && links.peer_named(name).is_none())
+        .map(|name| {
+            let reason = not_linked_reason(links, &name);
+            (name, reason)
+        })
+        .collect()
 }
 
 pub(super) fn not_linked_reason(links: &Links, voter: &str) -> MissingReason {

@@ -8,6 +8,7 @@ pub(crate) mod checked;
 pub(crate) mod handshake;
 mod local;
 mod outages;
+mod permit;
 pub(crate) mod rebind;
 pub(crate) mod registry;
 mod split_brain_guard;

@@ -14,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 use super::checked::{CheckedLink, Purpose};
 use super::local::LocalNode;
 use super::outages::Outages;
+use super::permit::Permit;
 use super::split_brain_guard::{Evidence, SplitBrainGuard};
 use super::stream::FrameStream;
 use super::{CallError, Link, Peer, code};
@@ -47,6 +48,7 @@ pub(crate) struct Links {
     pub(in crate::engine::peer) contacts: Contacts,
     pub(crate) outages: Outages,
     pub(crate) split_brain: SplitBrainGuard,
+    pub(in crate::engine::peer) permit: Permit,
     /// Notified when every voter that is not linked should be dialed without delay.
     pub(in crate::engine::peer) redials: watch::Sender<()>,
 
@@ -79,6 +81,7 @@ impl Links {
             contacts: Contacts::new(std::mem::take(&mut config.voters)),
             outages: Outages::default(),
             split_brain: SplitBrainGuard::default(),
+            permit: Permit::default(),
             redials: watch::Sender::new(()),
             table: Mutex::default(),
             changes_tx: watch::Sender::new(0),

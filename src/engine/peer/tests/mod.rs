@@ -180,7 +180,7 @@ pub(super) fn voter_config(
         addr: addr.to_string(),
         store: Arc::new(disk.clone()),
         retirement: None,
-        guard: Default::default(),
+        guard: crate::engine::peer::Guard::NONE,
     });
     config
 }

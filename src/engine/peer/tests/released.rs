@@ -198,6 +198,21 @@ fn bootstrap_lines() -> Vec<Line> {
     ]
 }
 
+fn first_start_lines() -> Vec<Line> {
+    let request = |name, it| line(name, &it, ControlRequest::encode, ControlRequest::decode);
+    let response = |name, it| line(name, &it, ControlResponse::encode, ControlResponse::decode);
+    let voters = || crate::codec::AtMost::new(vec!["a".into()]);
+
+    vec![
+        request("question Init", ControlRequest::Init { voters: voters() }),
+        request(
+            "question Permit",
+            ControlRequest::Permit { voters: voters() },
+        ),
+        response("answer Blocked", ControlResponse::Blocked("b".into())),
+    ]
+}
+
 fn identity_lines() -> Vec<Line> {
     let identity_line =
         |name: &str, identity| line(name, &identity, Identity::encode, Identity::decode);
@@ -263,6 +278,7 @@ fn kinds_line() -> Line {
 fn peer_formats_match_released_bytes() {
     let mut lines = handshake_lines();
     lines.extend(bootstrap_lines());
+    lines.extend(first_start_lines());
     lines.extend(identity_lines());
     lines.extend(ticket_lines());
     lines.push(kinds_line());

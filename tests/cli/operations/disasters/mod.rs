@@ -140,7 +140,7 @@ fn two_lost_disks() {
     check(|rng, order| lose_disks(rng, &order[..2]));
 }
 
-/// The empty voters have started, and have written files that a restore would refuse.
+/// The empty voters have started, and have written their first files.
 #[apply(test_case!)]
 fn all_disks_lost_with_rejoin() {
     let mut hosts = Hosts::running();

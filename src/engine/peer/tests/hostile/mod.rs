@@ -180,7 +180,7 @@ async fn config(seed: [u8; 32], name: &str, id: u64, others: &[(&str, SocketAddr
             addr: transport.local_addr().to_string(),
             store: Arc::new(disk),
             retirement: None,
-            guard: Default::default(),
+            guard: crate::engine::peer::Guard::NONE,
         }),
         voters: voters.collect(),
         transport,

@@ -113,7 +113,7 @@ fn voter_links(net: &SimNet, name: char, listed: &str, level: u32) -> Arc<Links>
         addr: addr_of(name).to_string(),
         store: Arc::new(NoopStore),
         retirement: None,
-        guard: Default::default(),
+        guard: crate::engine::peer::Guard::NONE,
     };
     peer::start(peer::Config {
         voter: Some(voter),

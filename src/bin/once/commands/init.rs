@@ -1,0 +1,81 @@
+//! `once init`: lets voters with empty data directories start a new cluster.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use raft_once::Network;
+use raft_once::internal::{Initialized, init_cluster};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::credentials::cluster_builder;
+use crate::args::CommonArgs;
+use crate::args::cluster::InitArgs;
+use crate::error::{CliError, ExitResult, UNAVAILABLE};
+use crate::output::console;
+use crate::store::cluster::{join, leave};
+use crate::store::load_ticket;
+
+/// How often the command looks for a new obstacle to report. An ordinary start is over sooner.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) async fn init(args: &InitArgs, common: &CommonArgs) -> ExitResult {
+    let network = connect(args, common).await?;
+    let result = wait_for_cluster(&network, common).await;
+    leave(&network).await;
+
+    let Initialized { id, is_new } = result?;
+    let object = json!({ "clusterId": id.to_string(), "started": is_new });
+    console::print_result(common.json, &object, || {
+        if is_new {
+            format!("started the cluster {id}\n")
+        } else {
+            format!("the cluster {id} already exists, so nothing was changed\n")
+        }
+    })
+}
+
+/// Starts an observer with the ticket if there is one, and otherwise with the secret.
+async fn connect(args: &InitArgs, common: &CommonArgs) -> Result<Network, CliError> {
+    if let Some(ticket) = load_ticket(common)? {
+        return join(ticket, common).await;
+    }
+
+    let mut builder = cluster_builder(&args.cluster)?;
+    if let Some(relay) = &common.relay {
+        builder = builder.relay(relay.to_string());
+    }
+    Ok(builder.start().await?)
+}
+
+/// Keeps up the voters' permission until they have a cluster, or `--answer-within` has passed.
+async fn wait_for_cluster(network: &Network, common: &CommonArgs) -> Result<Initialized, CliError> {
+    let obstacle = RefCell::new(String::from("no voter responds"));
+    let started_at = Instant::now();
+
+    let give_up = async {
+        let mut reported = String::new();
+        loop {
+            let remaining = common.answer_within.saturating_sub(started_at.elapsed());
+            sleep(remaining.min(NOTICE_INTERVAL)).await;
+            if let Some(refusal) = network.permanent_fault() {
+                return refusal;
+            }
+
+            let current = obstacle.borrow().clone();
+            if remaining <= NOTICE_INTERVAL {
+                return format!("no cluster has started: {current}");
+            }
+            if current != reported {
+                console::note(common.json, &format!("waiting: {current}"));
+                reported = current;
+            }
+        }
+    };
+
+    tokio::select! {
+        biased;
+        result = init_cluster(network, |latest| drop(obstacle.replace(latest))) => Ok(result?),
+        reason = give_up => Err(CliError::new(UNAVAILABLE, reason)),
+    }
+}
