@@ -25,7 +25,7 @@ pub(super) async fn run_change_stream(
     loop {
         let mut changes = map.changes_since(since, ..).take(reopen_after);
         while let Some(change) = changes.next().await {
-            // The stream fails only when its node shuts down.
+            // The stream fails only when its node shuts down or is refused.
             let Ok(change) = change else { return };
             let mut shared = lock_state(&state);
             shared.history.observe(

@@ -48,7 +48,7 @@ async fn run_task(state: &SharedState, network: &Network, tasks: &Tasks, number:
             Ok(_) => return,
             Err(TaskError::InDoubt(_)) if claims_left > 1 => claims_left -= 1,
             Err(TaskError::InDoubt(_)) => return,
-            Err(TaskError::Offline(_) | TaskError::NetworkDown | TaskError::Busy) => return,
+            Err(error) if is_unconfirmed(&error) => return,
             Err(error) => panic!("a claim of a task: {error}"),
         }
     }
@@ -67,7 +67,7 @@ async fn run_task(state: &SharedState, network: &Network, tasks: &Tasks, number:
                 started.has_succeeded = true;
             }
         }
-        Err(TaskError::Offline(_) | TaskError::NetworkDown | TaskError::Busy) => {}
+        Err(error) if is_unconfirmed(&error) => {}
         Err(error) => panic!("finishing a task: {error}"),
     }
 }
@@ -90,4 +90,9 @@ pub(super) async fn check(state: &SharedState, network: &Network) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// Returns whether a fault of the simulation can make a call end with `error`.
+fn is_unconfirmed(error: &TaskError) -> bool {
+    error.is_retryable() || matches!(error, TaskError::Refused(_) | TaskError::NetworkDown)
 }
