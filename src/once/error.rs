@@ -17,8 +17,9 @@ pub enum Error<T> {
     ///
     /// The write **may still win**. It is safe to retry.
     #[error(
-        "no quorum confirmed the write in time; it may still win: write the same \
-         value again (Network::status shows an outage or an overload)"
+        "no quorum confirmed the write in time; it may still win: write the same value again \
+         (Network::state has the cause, such as an outage, or empty voters that wait for a restore \
+         or for `once init`)"
     )]
     Offline(T),
     /// The value could not be encoded, or is too large. Nothing was sent.
