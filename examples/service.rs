@@ -29,7 +29,7 @@ use axum::http::StatusCode;
 use axum::{Router, extract::State, routing::get};
 use raft_once::lease::{Change, Leases};
 use raft_once::task::{EnsureError, Tasks};
-use raft_once::{Network, NetworkBuilder, Version};
+use raft_once::{Network, NetworkBuilder, OnceError, Version};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing_appender::non_blocking::WorkerGuard;
@@ -120,7 +120,14 @@ async fn work(service: Arc<Service>) -> Result<(), BoxError> {
     service.is_migrated.store(true, Ordering::Release);
 
     let leases = Leases::new(&service.network, "orders");
-    let mut share = leases.share(0..SHARDS).await?;
+    let mut share = loop {
+        match leases.share(0..SHARDS).await {
+            // Stay up and unready, because a refusal of the secret ends when that is corrected.
+            Err(error @ OnceError::Refused(_)) => tracing::warn!("not ready: {error}"),
+            joined => break joined?,
+        }
+        sleep(Duration::from_secs(2)).await;
+    };
     while let Some(change) = share.next().await {
         match change {
             Change::Gained(shard, token) => service.shards().insert(shard, token),

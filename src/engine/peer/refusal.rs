@@ -13,8 +13,8 @@ use crate::id::NetworkId;
 pub(crate) enum Refusal {
     /// The proof does not match this cluster's secret.
     #[error(
-        "the secret or the network name differs; give all nodes the same ones, or give an \
-         observer a new ticket"
+        "the secret or the network name differs; give all nodes the same secret and name, or \
+         give an observer a new ticket"
     )]
     WrongSecret,
     /// The refused node uses an unknown handshake version, does not support the floor, or is a

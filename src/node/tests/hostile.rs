@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::machines::{SimCluster, addr_of, raft};
 use super::*;
-use crate::codec::{self, AtMost, VALUE_BYTES_CAP};
+use crate::codec::{AtMost, VALUE_BYTES_CAP};
 use crate::engine::protocol::{
     AsOf, FRAME_KEYS_MAX, Request, RequestBody, Response, StateQuery, WatchRequest,
 };
