@@ -98,8 +98,9 @@
 //! iroh opens a span per packet. A node drops those spans unless `iroh=debug` is enabled, provided
 //! that your subscriber is installed first. [`Network::new`] does not filter them.
 //!
-//! [`Network::status`] returns a node's state and its [`Metrics`]. The same metrics go to the
-//! [`metrics`](https://docs.rs/metrics) facade; install your recorder before the node starts.
+//! [`Network::status`] returns a node's state and its [`Metrics`](admin::Metrics). The same metrics
+//! go to the [`metrics`](https://docs.rs/metrics) facade; install your recorder before the node
+//! starts.
 
 // Tests may reuse a variable name from one step to the next.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]

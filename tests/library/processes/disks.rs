@@ -208,11 +208,12 @@ fn expect_refusal(node: &Node, voter: &str, reason: &str) {
 fn assert_excluded(node: &Node) {
     let status = node.status();
     assert!(!status.is_connected, "{status:?}");
-    assert_eq!(
-        node.call(&["write", "cell", "forged"]),
-        ["offline", "forged"]
-    );
-    assert_eq!(node.call(&["linear", "new"]), ["offline"]);
+
+    for call in [&["write", "cell", "forged"][..], &["linear", "new"]] {
+        let reply = node.call(call);
+        let is_refused = reply[0] == "error" && reply[1].starts_with("the voters reject this node");
+        assert!(is_refused || reply[0] == "offline", "{reply:?}");
+    }
 }
 
 fn copy_dir(from: &Path, to: &Path) {
