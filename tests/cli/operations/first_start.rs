@@ -103,11 +103,14 @@ fn init_takes_the_secret_but_no_application_ticket() {
     let ticket = cluster.lab.once(&format!("ticket {options}")).expect(0);
     cluster.lab.write_private("ticket", &ticket);
 
-    let denied = cluster.lab.once(&format!("init {options}"));
+    let denied = cluster.lab.once("init");
     assert_ne!(denied.code, Some(0));
-    for part in ["admin", "--secret-file has no effect"] {
-        assert!(denied.err.contains(part), "{denied:?}");
-    }
+    assert!(denied.err.contains("admin"), "{denied:?}");
+
+    // An exported ticket may belong to another cluster than the command line.
+    let ambiguous = cluster.lab.once(&format!("init {options}"));
+    assert_eq!(ambiguous.code, Some(64));
+    assert!(ambiguous.err.contains("two clusters"), "{ambiguous:?}");
 
     cluster.lab.ticket = None;
     cluster.lab.once(&format!("init {options}")).expect(0);

@@ -25,7 +25,7 @@ pub(crate) struct ClusterArgs {
     )]
     pub(crate) cluster: String,
     /// All voters (1, 3 or 5) with their addresses.
-    #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',', default_value = "a=127.0.0.1:7400", env = "ONCE_VOTERS", value_parser = parse_voter)]
+    #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',', default_value = DEFAULT_VOTERS, env = "ONCE_VOTERS", value_parser = parse_voter)]
     pub(crate) voters: Vec<(String, String)>,
     /// The file that contains the cluster secret; alternatively, put the secret in ONCE_SECRET. A
     /// single voter generates its own secret.
@@ -34,6 +34,17 @@ pub(crate) struct ClusterArgs {
     /// The file that contains a second secret, for secret rotation without downtime.
     #[arg(long, value_name = "FILE", env = "ONCE_OTHER_SECRET_FILE")]
     pub(crate) other_secret_file: Option<PathBuf>,
+}
+
+/// A sole voter on this machine.
+const DEFAULT_VOTERS: &str = "a=127.0.0.1:7400";
+
+impl ClusterArgs {
+    /// Returns whether the user has chosen the voters or the secret file.
+    pub(crate) fn names_a_cluster(&self) -> bool {
+        let default = Vec::from_iter(parse_voter(DEFAULT_VOTERS));
+        self.voters != default || self.secret_file.is_some()
+    }
 }
 
 fn parse_voter(text: &str) -> Result<(String, String), String> {
@@ -84,7 +95,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "ACTION", value_parser = parse_empty_disk, env = "ONCE_EMPTY_DISK")]
     pub(crate) empty_disk: Option<EmptyDisk>,
     /// Start a new cluster, as `once init` does, if an empty voter has this ID. The waiting voters
-    /// log it. It has no effect afterward, so it can stay in the configuration.
+    /// log it. It has no effect afterward, unless you restore a copy of that empty directory.
     #[arg(long, value_name = "ID", value_parser = parse_bootstrap_id, env = "ONCE_BOOTSTRAP")]
     pub(crate) bootstrap: Option<NodeId>,
     /// The address to bind, if it differs from this voter's address in --voters.
@@ -206,9 +217,9 @@ pub(crate) struct ServeArgs {
 
 /// Start a new cluster on voters that wait with empty data directories.
 ///
-/// This needs an admin ticket, or else the secret and the voter list. It waits until all voters are
-/// up, for as long as --answer-within allows, and prints the cluster's ID. If any voter has data,
-/// it changes nothing and exits with 0.
+/// This needs either an admin ticket, or the secret and the voter list. It waits until all voters
+/// are up, for as long as --answer-within allows, and prints the cluster's ID. If any voter has
+/// data, it changes nothing and exits with 0.
 ///
 /// Run it by hand, once. After the loss of all disks, an automatic run would start a second
 /// cluster, in which cells get new values and tasks run again.

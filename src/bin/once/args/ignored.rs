@@ -33,13 +33,7 @@ const OTHER_SECRET: Setting = Setting(
 );
 const COMMAND_USER: Setting = Setting("command_user", "--command-user", "ONCE_COMMAND_USER");
 
-/// The options that a ticket replaces.
-const CLUSTER_SETTINGS: [Setting; 4] = [
-    Setting("cluster", "--cluster", "ONCE_CLUSTER"),
-    VOTERS,
-    Setting("secret_file", "--secret-file", "ONCE_SECRET_FILE"),
-    OTHER_SECRET,
-];
+const CLUSTER: Setting = Setting("cluster", "--cluster", "ONCE_CLUSTER");
 
 /// The options of `once serve` that only a worker uses.
 const WORKER_SETTINGS: [Setting; 4] = [
@@ -193,7 +187,7 @@ impl<'a> OptionCheck<'a> {
             }
             OnceCommand::Serve(args) => self.check_serve(args),
             OnceCommand::Init(_) if self.has_ticket() => {
-                self.warn_unused(&CLUSTER_SETTINGS, "the ticket takes precedence");
+                self.warn_unused(&[CLUSTER, OTHER_SECRET], "the ticket takes precedence");
             }
             OnceCommand::Init(args) => self.check_shadowed_secret(&args.cluster),
             OnceCommand::Page(_) => {

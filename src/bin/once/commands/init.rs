@@ -35,9 +35,18 @@ pub(crate) async fn init(args: &InitArgs, common: &CommonArgs) -> ExitResult {
     })
 }
 
-/// Starts an observer with the ticket if there is one, and otherwise with the secret.
+/// Starts an observer with the ticket or with the secret. Refuses both together, because they may
+/// name two clusters, and a start of the wrong one cannot be undone.
 async fn connect(args: &InitArgs, common: &CommonArgs) -> Result<Network, CliError> {
     if let Some(ticket) = load_ticket(common)? {
+        if args.cluster.names_a_cluster() {
+            return Err(CliError::usage(
+                "a ticket is set as well as a voter list or a secret file, and they may name two \
+                 clusters. To use the list, omit --ticket-file and unset ONCE_TICKET_FILE and \
+                 ONCE_TICKET. To use the ticket, omit --voters and --secret-file, and unset \
+                 ONCE_VOTERS and ONCE_SECRET_FILE",
+            ));
+        }
         return join(ticket, common).await;
     }
 
