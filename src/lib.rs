@@ -93,7 +93,8 @@
 //! starts. `RUST_LOG=raft_once=debug` also shows connections, rejections, and the progress of each
 //! proposal by its ID: `proposed`, `asked to commit`, `applied`, `committed`. The calling node
 //! logs these inside the caller's span, with the store ID. Keys, values and secrets are never
-//! logged.
+//! logged. Without a subscriber, only an empty voter that waits for an operator says so, on
+//! standard error.
 //!
 //! iroh opens a span per packet. A node drops those spans unless `iroh=debug` is enabled, provided
 //! that your subscriber is installed first. [`Network::new`] does not filter them.

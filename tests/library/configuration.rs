@@ -1,18 +1,20 @@
 //! An invalid configuration is refused before anything is sent or stored, with an error that says
 //! what is wrong and how to fix it.
 
+use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
+use std::process::Stdio;
 
 use raft_once::admin::VoterListError;
 use raft_once::{
-    EncodeError, Error, Network, NetworkBuilder, NetworkError, Once, OnceConfig, Secret,
+    EmptyDisk, EncodeError, Error, Network, NetworkBuilder, NetworkError, Once, OnceConfig, Secret,
     SecretError, Ticket, TicketError,
 };
 
 use crate::support::output::Finished;
 use crate::support::ports::free_addr;
 use crate::support::process::{SECRET, current_test};
-use crate::support::wait::{finish, until_async};
+use crate::support::wait::{HANG_TIMEOUT, finish, until_async};
 
 const OTHER_SECRET: &str = "2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae";
 
@@ -496,4 +498,36 @@ async fn in_memory_cluster_does_not_start_where_the_environment_names_one() {
     assert!(error.starts_with(&format!("{variable}: ")), "{error}");
     assert!(error.contains("Network::from_env"), "{error}");
     assert!(error.contains(&format!("`env -u {variable}`")), "{error}");
+}
+
+#[tokio::test]
+async fn waiting_voter_names_the_next_step_without_a_subscriber() {
+    const DATA_DIR: &str = "WAITING_VOTER_DATA_DIR";
+
+    if let Some(dir) = std::env::var_os(DATA_DIR) {
+        let builder = Network::builder("test")
+            .voters([("a", free_addr())])
+            .name("a");
+        let builder = builder.data_dir(dir).empty_disk(EmptyDisk::Wait);
+        let network = builder.start().await.unwrap();
+        let cell = Once::<u8>::writer(&network, "cell");
+        let _ = tokio::time::timeout(HANG_TIMEOUT, cell.get_or_init_exclusive(async || 1)).await;
+        return;
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap())
+        .args([&current_test(), "--exact"])
+        .env(DATA_DIR, dir.path())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let line = BufReader::new(child.stderr.take().unwrap()).lines().next();
+    child.kill().unwrap();
+    child.wait().unwrap();
+
+    let line = line.expect("the voter prints why it waits").unwrap();
+    let restore = line.find("restore a backup").expect(&line);
+    assert!(restore < line.find("`once init`").expect(&line), "{line}");
 }

@@ -22,12 +22,13 @@ pub(crate) mod init;
 pub(crate) mod wait_reason;
 
 use std::convert::Infallible;
-use std::io;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
+use tracing::level_filters::LevelFilter;
 
 use super::control::{self, BootstrapState, ControlRequest, ControlResponse, permit};
 use super::identity::{Identity, Member, NetworkProposal};
@@ -151,6 +152,9 @@ async fn wait_until_joined(
 
         if reason != last_logged && started_at.elapsed() >= WARN_DELAY {
             tracing::warn!(voter = identity.name, "not serving yet: {reason}");
+            if is_guarded {
+                print_if_unlogged(&identity.name, &reason);
+            }
             last_logged = reason.clone();
         }
         report(reason);
@@ -163,6 +167,18 @@ async fn wait_until_joined(
             }
         };
         let _ = timeout(retry_delay, changed).await;
+    }
+}
+
+/// Prints why a guarded voter waits if the program has no `tracing` subscriber. Only an operator
+/// can end that wait, and a call that waits for a quorum would otherwise hang without a word.
+fn print_if_unlogged(voter: &str, reason: &WaitReason) {
+    // The unit tests have no subscriber either, and the harness would not capture this.
+    if LevelFilter::current() == LevelFilter::OFF && !cfg!(test) {
+        let _ = writeln!(
+            io::stderr(),
+            "raft-once: {voter} is not serving yet: {reason}"
+        );
     }
 }
 
