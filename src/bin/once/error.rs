@@ -85,7 +85,7 @@ impl CliError {
             None if self.got_no_response => network.diagnose().reason(),
             None => network.diagnose().missing(),
         };
-        if !reason.is_empty() && reason != self.message {
+        if !reason.is_empty() && !self.message.contains(&reason) {
             self.message = format!("{}. {reason}", self.message);
         }
         self
