@@ -1,4 +1,4 @@
-//! Joining a cluster with a ticket.
+//! Joining a cluster as a short-lived process.
 
 use std::time::Duration;
 
@@ -9,13 +9,6 @@ use crate::engine::transport::{LinkConfig, RelayUrl};
 /// The bounds of the write timeout of [`briefly`].
 const WRITE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
-
-/// Implements [`Network::join`].
-pub(super) async fn from_env(ticket: &Ticket) -> Result<Network, NetworkError> {
-    let mut builder = NetworkBuilder::from_ticket(ticket);
-    builder.relay = NetworkBuilder::relay_from_env()?.map(Ok);
-    builder.start().await
-}
 
 /// Joins as an observer that is tuned for the command `once`, hundreds of which may start
 /// concurrently: it waits longer for a busy voter before redialing. `total_timeout` is how long the

@@ -15,6 +15,7 @@ mod error;
 mod health;
 #[cfg(any(test, all(feature = "cli", unix)))]
 pub(crate) mod init;
+#[cfg(all(feature = "cli", unix))]
 pub(crate) mod join;
 #[cfg(all(feature = "cli", unix))]
 pub(crate) mod joint_stop;
@@ -254,7 +255,9 @@ impl Network {
     /// Dropping the future stops the node.
     pub async fn join(ticket: impl Borrow<Ticket>) -> Result<Self, NetworkError> {
         let ticket = ticket.borrow().clone();
-        join::from_env(&ticket).await
+        let mut builder = NetworkBuilder::from_ticket(&ticket);
+        builder.relay = NetworkBuilder::relay_from_env()?.map(Ok);
+        builder.start().await
     }
 
     /// Waits until a voter is connected or most voters reject this node permanently. Returns the
