@@ -110,6 +110,12 @@ fn is_unconfirmed(error: &TaskError) -> bool {
     matches!(error, TaskError::Offline(_) | TaskError::Refused(_))
 }
 
+/// Returns whether the task's action may have started under another claim than `claim`.
+fn has_other_attempt(observed: &ObservedTask, claim: ClaimId) -> bool {
+    let last = observed.task.attempt.as_ref();
+    last.is_some_and(|last| last.claim != claim)
+}
+
 /// The result of a claim, independent of the backend.
 pub enum TaskClaim<A = task::AttemptRow> {
     /// The claim succeeded.
@@ -134,9 +140,22 @@ impl TaskClient {
     pub(super) async fn claim_as(
         &self,
         claim: ClaimId,
-        before_send: impl FnMut(Version) -> Result<(), TaskError>,
+        mut before_send: impl FnMut(Version) -> Result<(), TaskError>,
     ) -> Result<Claimed, TaskError> {
-        Ok(match self.claim_with(claim, before_send).await? {
+        // A task keeps the policy of its creator, which may allow a retry that this caller does
+        // not. The claim is conditional on the version of this read, so the check cannot be
+        // overtaken.
+        let unless_repeated = |version, observed: Option<&ObservedTask>| {
+            if let Some(observed) = observed
+                && self.spec.policy == Policy::AtMostOnce
+                && has_other_attempt(observed, claim)
+            {
+                return Err(TaskError::AlreadyStarted(self.status_of(observed).into()));
+            }
+            before_send(version)
+        };
+
+        Ok(match self.claim_with(claim, unless_repeated).await? {
             TaskClaim::Here(attempt) => Claimed::Here(Attempt::new(
                 self.backend.clone(),
                 self.name.clone(),
@@ -229,15 +248,15 @@ impl<B: TaskService> TaskClient<B> {
 
     #[cfg(feature = "cli")]
     pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, B::Error> {
-        self.claim_with(claim, |_| Ok(())).await
+        self.claim_with(claim, |_, _| Ok(())).await
     }
 
     /// Claims the task. Before each proposal, `before_send` receives the version that the proposal
-    /// is conditional on, and can abort the call.
+    /// is conditional on and the task as of that version, and can abort the call.
     async fn claim_with(
         &self,
         claim: ClaimId,
-        mut before_send: impl FnMut(Version) -> Result<(), TaskError>,
+        mut before_send: impl FnMut(Version, Option<&ObservedTask>) -> Result<(), TaskError>,
     ) -> Result<TaskClaim, B::Error> {
         self.check()?;
 
@@ -259,7 +278,7 @@ impl<B: TaskService> TaskClient<B> {
                 return Ok(TaskClaim::Elsewhere(Box::new(self.status_of(observed))));
             }
 
-            before_send(version)?;
+            before_send(version, observed.as_deref())?;
             let response = self.send_claim(claim, version).await;
             if let Ok(Response::Tasks(TasksResponse::RetryAfter { wait_ms })) = response {
                 return Ok(TaskClaim::RetryAfter(Duration::from_millis(wait_ms)));
@@ -364,8 +383,8 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
-    /// Gives the task the TTL, labels and annotations of `desired`. Returns `None` if it has changed
-    /// since `current` was read.
+    /// Gives the task the TTL, labels and annotations of `desired`. Returns `None` if it has
+    /// changed since `current` was read.
     #[cfg(feature = "cli")]
     pub async fn update(
         &self,

@@ -147,7 +147,7 @@ where
             Err(TaskError::Offline(_) | TaskError::InDoubt(_)) => {}
             // The attempt failed here, and no quorum responded when the next one was due.
             Ok(Ran::Here(here))
-                if is_pending(here) && !has_timed_out() && !options.is_single_attempt => {}
+                if is_pending(here) && !has_timed_out() && options.may_retry(client) => {}
             _ => break result,
         }
 

@@ -38,6 +38,16 @@ pub enum TaskError {
     /// The task already exists.
     #[error("the task already exists: reset it to run it again, or delete it first")]
     Exists(Box<Status>),
+    /// This handle starts a task at most once, which is the default. But the task was created with
+    /// [`Policy::AtLeastOnce`](super::Policy::AtLeastOnce), and waits for another attempt. Nothing
+    /// was started here.
+    #[error(
+        "the task {:?} was created as at-least-once and has already been started, so this \
+         at-most-once call starts no second attempt: add .at_least_once() if the action may run \
+         again, or else check what it has done and delete the task",
+        .0.name
+    )]
+    AlreadyStarted(Box<Status>),
     /// The namespace has reached its task limit, and none of its tasks has expired.
     #[error(
         "the namespace is full: it holds 10,000 tasks; delete some, give tasks a TTL, or use \

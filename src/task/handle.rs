@@ -17,7 +17,8 @@ use crate::engine::state_machine::task::{TaskMetadata, TaskSpec};
 /// A handle to a named task.
 ///
 /// The policy and TTL apply only if this handle creates the task. An existing task keeps its own:
-/// see [`status`](Self::status).
+/// see [`status`](Self::status). Even then, a handle that is [at most once](Self::at_most_once)
+/// starts no second attempt, and gets [`TaskError::AlreadyStarted`] instead.
 ///
 /// # Errors
 ///

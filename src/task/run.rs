@@ -41,6 +41,13 @@ pub(super) struct RunOptions {
     pub(super) is_single_attempt: bool,
 }
 
+impl RunOptions {
+    /// Returns whether the call may run the action again after it has failed here.
+    pub(super) fn may_retry(&self, client: &TaskClient) -> bool {
+        !self.is_single_attempt && client.spec.policy != Policy::AtMostOnce
+    }
+}
+
 /// Whether a call resets the task before it claims it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) enum PendingReset {
@@ -129,7 +136,7 @@ where
                 // would neither release the claim nor start the action.
                 let work = guard.hand_over();
                 let (result, will_retry) = run_attempt(client, attempt, work, &mut action).await;
-                if !will_retry || options.is_single_attempt {
+                if !will_retry || !options.may_retry(client) {
                     return result;
                 }
 

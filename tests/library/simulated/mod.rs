@@ -48,6 +48,7 @@ mod reservations;
 mod shutdown_order;
 mod stopped_loops;
 mod task_lists;
+mod task_policies;
 mod tasks;
 mod test_kit;
 mod ticket_lists;

@@ -104,7 +104,7 @@ fn task(node: &Network, name: &str) -> Task {
 /// Ensures the task through `node`, and returns the number of the attempt that ran there, if any.
 async fn ensure_promptly(node: &Network, name: &str) -> Option<u32> {
     let mut number = None;
-    let task = task(node, name);
+    let task = task(node, name).at_least_once();
     let ensured = task.ensure(|attempt| {
         number = Some(attempt.number());
         async { Ok::<_, String>(()) }
