@@ -11,7 +11,7 @@ mod replicas;
 use std::error::Error;
 use std::time::Duration;
 
-use raft_once::{Encoding, Network, Once, OnceConfig};
+use raft_once::{Network, Once};
 use replicas::Replicas;
 use serde::{Deserialize, Serialize};
 
@@ -22,11 +22,7 @@ struct Storage {
 }
 
 async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
-    // With these two settings, a later release can move `Storage` and add fields to it.
-    let config = OnceConfig::new()
-        .type_name("shop.Storage")
-        .encoding(Encoding::SelfDescribing);
-    let cell = Once::<Storage>::writer_with_config(network, "storage", config);
+    let cell = Once::<Storage>::writer(network, "storage");
     let storage = cell.get_or_try_init_exclusive(|| create(name)).await?;
     println!(
         "{name} uses {} with {} shards",

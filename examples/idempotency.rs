@@ -18,9 +18,9 @@
 //! `GET /metrics` serves the node's metrics, for the rules in `examples/deploy/alerts.yaml`. It is
 //! unauthenticated, so do not route it to the public.
 //!
-//! In a rolling restart, stop the next replica when the previous one is ready. On Kubernetes, deploy
-//! it with `examples/deploy/service.yaml`. A copy of this file needs these dependencies besides
-//! `raft-once`:
+//! In a rolling restart, stop the next replica when the previous one is ready. On Kubernetes,
+//! deploy it with `examples/deploy/service.yaml`. A copy of this file needs these dependencies
+//! besides `raft-once`:
 //!
 //! ```toml
 //! axum = "0.8"
@@ -50,7 +50,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Router, extract::State};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use raft_once::{CommitError, Encoding, OnceConfig, OnceMap, Reservation, Reserve};
+use raft_once::{CommitError, OnceConfig, OnceMap, Reservation, Reserve};
 use raft_once::{Network, NetworkBuilder};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -93,7 +93,8 @@ pub fn main() -> Result<(), BoxError> {
 }
 
 /// Stands for the call to a payment provider, which needs a timeout of its own. Return a final
-/// result, such as a declined card, as `Ok`, because an error is not stored and a retry charges again.
+/// result, such as a declined card, as `Ok`, because an error is not stored and a retry charges
+/// again.
 async fn charge_card(key: String, order: String) -> Result<Response, BoxError> {
     tracing::info!("charging {order:?} for key {key}");
     let receipt = format!("receipt {:08x}\n", rand::random::<u32>());
@@ -114,10 +115,8 @@ where
     let builder = NetworkBuilder::from_env()?.shutdown_grace(DRAIN_TIMEOUT);
     let network = builder.start().await?;
 
-    // With these, the next release of the service still finds and reads the stored responses.
-    let config = OnceConfig::new()
-        .type_name("payments.Stored")
-        .encoding(Encoding::SelfDescribing);
+    // With a fixed name, a later release can move or rename the type.
+    let config = OnceConfig::new().type_name("payments.Stored");
     let responses = OnceMap::expiring_with_config(&network, "payments", ttl, config);
 
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
@@ -159,7 +158,8 @@ where
 }
 
 /// Reports ready only when this voter has caught up, so that a rollout keeps the quorum. Do not
-/// ignore `NoQuorum` here: a partitioned replica would keep its share of the payments, and fail them.
+/// ignore `NoQuorum` here: a partitioned replica would keep its share of the payments, and fail
+/// them.
 async fn ready(State(network): State<Network>) -> Response {
     match network.check_readiness().await {
         Ok(()) => (StatusCode::OK, "ok".into()),

@@ -11,14 +11,13 @@ mod replicas;
 use std::error::Error;
 use std::time::Duration;
 
-use raft_once::{Claim, Network, OnceConfig, OnceError, OnceMap, Version};
+use raft_once::{Claim, Network, OnceError, OnceMap, Version};
 use replicas::Replicas;
 
 const SLOTS: u64 = 6;
 
 async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
-    let config = OnceConfig::new().type_name("chain.Proposers");
-    let proposers = OnceMap::<u64, String>::writer_with_config(network, "proposers", config);
+    let proposers = OnceMap::<u64, String>::writer(network, "proposers");
     for slot in 0..SLOTS {
         if let Some(token) = elect(&proposers, slot, name).await? {
             println!("{name} owns slot {slot}, with fencing token {token}");

@@ -7,6 +7,7 @@ mod at_most;
 mod extended;
 #[cfg(test)]
 pub(crate) mod released;
+mod renamed_fields;
 mod round_trip;
 pub(crate) mod self_describing;
 mod wire;
@@ -64,16 +65,26 @@ const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Encoding {
-    /// Stores a value in bincode, which identifies fields and variants by position, so its type
-    /// must not change afterward. A value that bincode cannot carry, such as a `serde_json::Value`
-    /// or a type with `tag`, `untagged`, `flatten` or `skip_serializing_if`, is stored as with
-    /// `SelfDescribing`.
+    /// Uses `Bincode` for primitives, `String`, and any `Vec`, `Option`, tuple or array of them,
+    /// and `SelfDescribing` for all other types. A value that only bincode can hold, such as
+    /// `Some(None)`, is stored in that.
+    ///
+    /// Reading fails with a [`DecodeError`] if a field may have been renamed: the type ignores a
+    /// stored field, and has another one in the same struct that was not stored.
     #[default]
     Auto,
-    /// Stores every value in MessagePack with the names of its fields and variants. The type can
-    /// then evolve by serde's usual rules: add a field with `#[serde(default)]`, rename one with
-    /// `#[serde(alias)]`, and reorder freely. Each value has a header of 49 bytes.
+    /// Stores every value in MessagePack with the names of its fields and variants, behind a header
+    /// of 49 bytes. The type can then evolve by serde's usual rules: add a field with
+    /// `#[serde(default)]`, rename one with `#[serde(alias)]`, and reorder freely.
+    ///
+    /// Unlike with `Auto`, one field may be removed and another added together.
     SelfDescribing,
+    /// Stores a value in bincode, which is compact but identifies fields and variants by position.
+    /// **If they are reordered later, the value is misread.**
+    ///
+    /// A value that bincode cannot carry, such as a `serde_json::Value` or a type with `tag`,
+    /// `untagged`, `flatten` or `skip_serializing_if`, is stored as with `SelfDescribing`.
+    Bincode,
 }
 
 /// Why a value could not be encoded. Nothing was sent.
@@ -144,6 +155,16 @@ pub struct DecodeError {
 
 debug_is_display!(DecodeError);
 
+impl DecodeError {
+    fn of<T>(bytes: &[u8], reason: String) -> Self {
+        Self {
+            type_name: std::any::type_name::<T>(),
+            bytes: bytes.len(),
+            reason,
+        }
+    }
+}
+
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -156,8 +177,8 @@ impl fmt::Display for DecodeError {
         write!(
             f,
             "the committed value ({bytes} bytes) is not a {type_name}: {reason}; open the cell \
-             with the type that wrote it. A type can change only if it was stored with \
-             Encoding::SelfDescribing, and a new field needs #[serde(default)]"
+             with a type that can read it. A new field needs #[serde(default)], and a value in \
+             bincode needs the type that wrote it"
         )
     }
 }
@@ -240,21 +261,30 @@ pub fn encode_value<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8>
 }
 
 /// Encodes a value that is about to be stored permanently, and refuses it unless it reads back with
-/// the same meaning.
+/// the same meaning. The caller has already replaced `Auto` if the type is a standard one.
 pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
     value: &T,
     encoding: Encoding,
     bytes_max: usize,
 ) -> Result<Vec<u8>, EncodeError> {
-    if encoding == Encoding::Auto {
-        // Prefer bincode, because earlier releases must be able to read whatever they could have
-        // written themselves. Fall back only for a value that bincode cannot carry.
-        match encode_positional(value, bytes_max) {
-            Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => {}
-            encoded => return encoded.map(|(bytes, _)| bytes),
-        }
-    }
+    let named = || encode_named(value, bytes_max);
+    let positional = || match encode_positional(value, bytes_max) {
+        Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => None,
+        encoded => Some(encoded.map(|(bytes, _)| bytes)),
+    };
 
+    match encoding {
+        Encoding::Auto => named().or_else(|error| positional().unwrap_or(Err(error))),
+        Encoding::SelfDescribing => named(),
+        Encoding::Bincode => positional().unwrap_or_else(named),
+    }
+}
+
+/// Encodes a value in the self-describing format if it round-trips.
+fn encode_named<T: Serialize + DeserializeOwned>(
+    value: &T,
+    bytes_max: usize,
+) -> Result<Vec<u8>, EncodeError> {
     let bytes = self_describing::encode(value, bytes_max)?;
     let decoded = read_back(&bytes)?;
     run_check(|| {
@@ -313,11 +343,32 @@ pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
         Some(body) => self_describing::decode(body),
         None => decode_positional(bytes),
     });
-    decoded.map_err(|reason| DecodeError {
-        type_name: std::any::type_name::<T>(),
-        bytes: bytes.len(),
-        reason,
-    })
+    decoded.map_err(|reason| DecodeError::of::<T>(bytes, reason))
+}
+
+/// A function that decodes a user's value: see [`decoder`].
+pub(crate) type Decoder<T> = fn(&[u8]) -> Result<T, DecodeError>;
+
+/// Returns how a handle with this encoding reads values, whichever format they have.
+pub(crate) fn decoder<T: Serialize + DeserializeOwned>(encoding: Encoding) -> Decoder<T> {
+    match encoding {
+        Encoding::SelfDescribing => decode_value,
+        Encoding::Auto | Encoding::Bincode => decode_unless_renamed,
+    }
+}
+
+/// Works like [`decode_value`], but fails if the value has lost a field to a rename.
+fn decode_unless_renamed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let value = decode_value(bytes)?;
+    let Some(body) = self_describing::body(bytes) else {
+        return Ok(value);
+    };
+
+    // A type whose `Serialize` panics can still be read.
+    match catch_unwind(AssertUnwindSafe(|| renamed_fields::find(body, &value))) {
+        Ok(Some(renamed)) => Err(DecodeError::of::<T>(bytes, renamed.to_string())),
+        Ok(None) | Err(_) => Ok(value),
+    }
 }
 
 fn catch_panic<T>(decode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {

@@ -1,5 +1,7 @@
 //! `OnceError`, the error of every call of a cell, a map, a reservation or a lease.
 
+mod type_conflict;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -7,6 +9,9 @@ use std::sync::Arc;
 use crate::codec::{DecodeError, EncodeError};
 use crate::engine::node_state::{MaybeOffline, NETWORK_DOWN, OfflineCause, RequestError};
 use crate::engine::peer::Denied;
+
+pub(crate) use type_conflict::Difference;
+pub use type_conflict::TypeConflict;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -75,11 +80,15 @@ pub enum OnceError {
     /// The slot is decided, but its value cannot be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
+    /// The store ID already has a cell or map of another type, usually because a type was moved or
+    /// renamed. Nothing was stored.
+    #[error(transparent)]
+    TypeConflict(#[from] TypeConflict),
     /// The initializer failed with the error that is the [`source`](std::error::Error::source). No
     /// call returns this: it is what an [`InitError::Init`](crate::InitError::Init) converts into.
     #[error("the initializer failed")]
     Init(#[source] SharedError),
-    /// An exclusive initializer was dropped unfinished, because its lease could not be renewed in
+    /// An initializer was dropped unfinished, because its lease could not be renewed in
     /// time. That takes a pause or an outage of 7 to 12 seconds, depending on when the last renewal
     /// was. It may have had effects, and another caller may be running its own.
     #[error(

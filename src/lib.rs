@@ -33,13 +33,12 @@
 //!
 //! # Choosing a call
 //!
-//! Cells and maps have four ways to decide a value:
+//! Cells and maps have three ways to decide a value:
 //!
 //! | Call | Use it if | Who computes a value |
 //! |---|---|---|
-//! | [`get_or_init_exclusive`](Once::get_or_init_exclusive) | you want tokio's `get_or_init` across machines | one caller at a time, while the others wait |
+//! | [`get_or_init`](Once::get_or_init) | you want tokio's call of that name across machines. [`get_or_init_exclusive`](Once::get_or_init_exclusive) also waits out an outage | one caller at a time, while the others wait |
 //! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need a bounded wait, an "in progress" response or a fencing token | one caller at a time |
-//! | [`get_or_init`](Once::get_or_init) | the value is cheap and has no side effects | possibly one caller on every node |
 //! | [`claim`](Once::claim), [`claim_pending`](Once::claim_pending) | you have the value, and need to know whether it was first | every caller |
 //!
 //! # Example
@@ -69,9 +68,8 @@
 //! the mutable data elsewhere and store its address in the cell. An encoded value can have up to
 //! 1 MiB.
 //!
-//! A cell is identified by its ID *and* the name of its value type, so renaming or moving that type
-//! opens **another, empty cell**. For a type that you define, set [`OnceConfig::type_name`] in your
-//! first release, and also [`OnceConfig::encoding`] if its fields may change.
+//! A cell is identified by its ID and the name of its value type. If you move or rename that type,
+//! calls fail with a [`TypeConflict`] that says how to open the same cell.
 //!
 //! # Running a cluster
 //!
@@ -167,11 +165,12 @@ mod sync;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod type_name;
 
 pub use codec::{DecodeError, EncodeError, Encoding};
 pub use engine::node_state::OfflineCause;
 pub use engine::peer::{EmptyDisk, Secret, SecretError, Ticket, TicketError};
-pub use error::{OnceError, SharedError};
+pub use error::{OnceError, SharedError, TypeConflict};
 pub use id::{StoreId, Version};
 pub use map::{Change, Changes, Entries, MapKey, OnceMap, OnceMapReader, OnceMapWriter};
 pub use node::{Network, NetworkBuilder, NetworkError, NodeState, ReadinessError};

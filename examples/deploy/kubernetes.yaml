@@ -106,8 +106,9 @@ spec:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
       serviceAccountName: once
-      # Running jobs get time to finish. The shared process namespace reaps their orphans.
-      terminationGracePeriodSeconds: 60
+      # A stop takes at most 62 s: 5 for the hook, 30 for running jobs, and 27.
+      terminationGracePeriodSeconds: 65
+      # The shared process namespace reaps the jobs' orphans.
       shareProcessNamespace: true
       affinity:
         podAntiAffinity:

@@ -18,7 +18,7 @@ spec:
     # service.yaml gives the reasons for these settings. Keep the two files in step.
     spec:
       securityContext: {runAsUser: 65532, fsGroup: 65532, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 75
       containers:
       - name: orders
         image: orders:latest

@@ -98,8 +98,8 @@ spec:
         # Required by the `restricted` Pod Security Standard, like the container's context.
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
-      # A stop takes at most 52 s: 5 for the hook, twice the example's DRAIN_TIMEOUT, and 27.
-      terminationGracePeriodSeconds: 60
+      # A stop takes at most 72 s: 5 for the hook, 10 for requests, the grace period of 30, and 27.
+      terminationGracePeriodSeconds: 75
       # Two voters on one node would fail together.
       affinity:
         podAntiAffinity:

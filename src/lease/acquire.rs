@@ -100,7 +100,7 @@
 //!   took expires after its TTL.
 
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -468,6 +468,8 @@ impl Attempts {
             name: self.name.clone(),
             claim: self.next_claim(),
             state: ClaimState::Unconfirmed,
+            protected: Once::new(),
+            in_use: None,
         });
         let command = LeaseCommand {
             session: lease.session.state.id,

@@ -1,7 +1,10 @@
 //! `Lease`, the RAII guard of a held lease.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Once};
+
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::session::Session;
 use crate::engine::node_state::RequestError;
@@ -11,17 +14,22 @@ use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep};
 use crate::engine::state_machine::task::ClaimId;
 use crate::error::OnceError;
 use crate::id::Version;
+use crate::node::drain::Activity;
 
 /// A lease that this process holds. Returned by [`Leases::acquire`](super::Leases::acquire).
 ///
-/// The lease is released in the background when it is dropped, and by
-/// [`Network::shutdown`](crate::Network::shutdown).
+/// The lease is released in the background when it is dropped. Drop it before you
+/// [shut down](crate::Network::shutdown) its node, or the next holder must wait until it expires.
 #[must_use = "a lease is released when it is dropped"]
 pub struct Lease {
     pub(super) session: Arc<Session>,
     pub(super) name: String,
     pub(super) claim: ClaimId,
     pub(super) state: ClaimState,
+    /// Completed once [`protect`](Self::protect) has counted this lease in its session.
+    pub(super) protected: Once,
+    /// Makes a shutdown give the program a moment to drop the lease.
+    pub(super) in_use: Option<TaskTrackerToken>,
 }
 
 /// What this node knows about a claim, which decides whether dropping its guard releases it.
@@ -72,9 +80,8 @@ impl Lease {
     /// then, [`try_acquire`](super::Leases::try_acquire) can return `None` even on this node.
     ///
     /// This also resolves during a [`shutdown`](crate::Network::shutdown), once running
-    /// initializers, actions and reservations have finished or their grace period has ended. The
-    /// lease is then freed without a margin, so stop any other work that it protects before you
-    /// shut down.
+    /// initializers, actions and reservations have finished or their grace period has ended. If you
+    /// drop the lease within a second, it is released, and otherwise it expires.
     ///
     /// # Cancel safety
     ///
@@ -111,7 +118,35 @@ impl Lease {
         Ok(self.propose_release().await?)
     }
 
+    /// Keeps a shutdown from freeing the lease for as long as this guard is alive, because the
+    /// program may still be doing what it protects.
+    pub(crate) fn protect(&self) {
+        self.protected.call_once(|| {
+            self.session.state.protected.fetch_add(1, Ordering::Relaxed);
+        });
+    }
+
+    fn unprotect(&mut self) {
+        if std::mem::replace(&mut self.protected, Once::new()).is_completed() {
+            self.session.state.protected.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes a shutdown wait a moment for this guard to be dropped.
+    pub(super) fn mark_in_use(mut self) -> Self {
+        let drain = self.session.state.subscription.network().drain();
+        self.in_use = Some(drain.track(Activity::Lock));
+        self
+    }
+
+    /// Prepares a lock whose use only the program can end.
+    pub(super) fn into_guard(self) -> Self {
+        self.protect();
+        self.mark_in_use()
+    }
+
     pub(crate) async fn propose_release(mut self) -> Result<(), RequestError> {
+        self.unprotect();
         let command = LeaseCommand {
             session: self.session.state.id,
             step: self.release_step(),
@@ -144,6 +179,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        self.unprotect();
         let state = &self.session.state;
         state.forget(self.claim);
 

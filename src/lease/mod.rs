@@ -193,6 +193,16 @@ enum LeaseKind {
     Reservation { release_delay: Duration },
 }
 
+/// The lease of [`Leases::lead_once`]. The call ends its work itself, so a shutdown may free the
+/// lease. A clone that outlasts the call belongs to a thread or task that may still be running.
+struct Term(Arc<Lease>);
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        self.0.protect();
+    }
+}
+
 impl Leases {
     /// Opens a namespace. Returns immediately while the node connects in the background.
     ///
@@ -280,7 +290,10 @@ impl Leases {
     /// until you drop the future. With [`in_order`](Self::in_order), it also keeps its place in the
     /// queue, and so blocks the later waiters on every node.
     pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, OnceError> {
-        let name = name.into();
+        Ok(self.wait_for(name.into()).await?.into_guard())
+    }
+
+    async fn wait_for(&self, name: String) -> Result<Lease, OnceError> {
         check_lease_name(&name).map_err(OnceError::invalid)?;
         if self.shared.options.is_fifo {
             let identity = || self.shared.options.identity.clone();
@@ -328,10 +341,12 @@ impl Leases {
     pub async fn try_acquire(&self, name: impl Into<String>) -> Result<Option<Lease>, OnceError> {
         let name = name.into();
         check_lease_name(&name).map_err(OnceError::invalid)?;
-        if self.shared.options.is_fifo {
-            return LeaseQueue::new(self, &name).try_acquire().await;
-        }
-        Ok(acquire::try_acquire(self, &name).await?.break_value())
+        let lease = if self.shared.options.is_fifo {
+            LeaseQueue::new(self, &name).try_acquire().await?
+        } else {
+            acquire::try_acquire(self, &name).await?.break_value()
+        };
+        Ok(lease.map(Lease::into_guard))
     }
 
     /// Acquires the lease and runs `work`. If the lease is lost, stops the work, and restarts it
@@ -439,14 +454,14 @@ impl Leases {
         // Inside an initializer or an action, the lease protects work that has already begun, which
         // a shutdown lets finish. Any other caller is a standby, and must not win the election on a
         // node that is stopping.
-        let acquiring = self.acquire(name);
+        let acquiring = self.wait_for(name.into());
         let lease = match Origin::current() {
             Origin::Nested => acquiring.await?,
             Origin::TopLevel => acquire::unless_stopping(self, acquiring).await?,
         };
 
         // Keep a reference here too, because `work` may drop its clone.
-        let lease = Arc::new(lease);
+        let Term(lease) = &Term(Arc::new(lease.mark_in_use()));
         tokio::select! {
             biased;
             () = lease.lost() => Ok(None),

@@ -36,8 +36,9 @@
 //! Stopping --> end: unused
 //! Stopping --> Ended: deadline, or rejected by the leader
 //! Stopping --> Freeing: the shutdown frees leases
+//! Stopping --> end: the shutdown finds a guard alive, and leaves the leases to expire
 //! Ended --> Freeing: unused, or the shutdown frees leases
-//! Ended --> end: one TTL
+//! Ended --> end: one TTL, or the shutdown finds a guard alive
 //! Freeing --> end: End is committed, or given up
 //! ```
 //!
@@ -106,6 +107,8 @@ pub(super) struct SessionState {
     deadline: Mutex<Option<Instant>>,
     /// How many acquisitions the leader has confirmed.
     confirmed: AtomicUsize,
+    /// How many of its leases a shutdown must not free: see `Lease::protect`.
+    pub(super) protected: AtomicUsize,
 
     pub(super) finished: Mutex<FinishedLeases>,
     ended: CancellationToken,
@@ -147,6 +150,7 @@ impl Session {
                 held: Mutex::default(),
                 deadline: Mutex::default(),
                 confirmed: AtomicUsize::new(0),
+                protected: AtomicUsize::new(0),
                 finished: Mutex::new(FinishedLeases::Batched(Vec::new())),
                 ended: CancellationToken::new(),
             }),
@@ -450,10 +454,15 @@ async fn run_keepalive(state: Arc<SessionState>, unused: CancellationToken, sent
     state.report_loss();
 
     // The program may still be stopping the work that the leases protect, so free them only when
-    // it has dropped them, or when a shutdown frees all leases.
+    // it has dropped them, or when a shutdown finds none of them in use.
     tokio::select! {
+        biased;
         () = unused.cancelled() => {}
-        _ = freeing() => {}
+        _ = freeing() => {
+            if state.protected.load(Ordering::Relaxed) > 0 {
+                return;
+            }
+        }
         // The leader has expired the session by now.
         () = sleep(state.ttl) => return,
     }

@@ -8,16 +8,15 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures::stream::{BoxStream, StreamExt, try_unfold};
-use serde::de::DeserializeOwned;
 
-use super::decode;
 use super::key::{MapKey, decode_key};
+use crate::codec::Decoder;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{Response, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::error::OnceError;
 use crate::id::Version;
-use crate::once::Decision;
+use crate::once::{Decision, SlotMap};
 use crate::subscription::{KeyWatcher, Subscription, impl_stream};
 
 /// A decided slot, as yielded by [`Changes`].
@@ -44,7 +43,8 @@ pub struct Change<K, V> {
 /// # Errors
 ///
 /// Yields [`OnceError::Decode`] for a slot of other types, and continues. Ends after
-/// [`OnceError::Refused`], [`OnceError::Denied`] or [`OnceError::NetworkDown`].
+/// [`OnceError::TypeConflict`], [`OnceError::Refused`], [`OnceError::Denied`] or
+/// [`OnceError::NetworkDown`].
 pub struct Changes<K, V>(BoxStream<'static, Result<Change<K, V>, OnceError>>);
 
 impl_stream!(Changes<K, V>: Result<Change<K, V>, OnceError>);
@@ -60,35 +60,41 @@ struct ChangePages {
 impl<K, V> Changes<K, V>
 where
     K: MapKey + 'static,
-    V: DeserializeOwned + 'static,
+    V: 'static,
 {
-    pub(super) fn new(subscription: Arc<Subscription>, since: Version, range: Range) -> Self {
+    pub(super) fn new(map: &SlotMap, since: Version, range: Range, decode: Decoder<V>) -> Self {
         let pages = ChangePages {
-            subscription,
+            subscription: map.subscription.clone(),
             cursor: since,
             range,
             page: VecDeque::new(),
         };
 
-        let changes = try_unfold(pages, |mut pages| async move {
-            let next = pages.next().await?;
-            Ok::<_, OnceError>(Some((next, pages)))
-        });
+        let changes = try_unfold(
+            (pages, map.types.clone()),
+            |(mut pages, types)| async move {
+                let network = pages.subscription.network().clone();
+                let next = types.unless_conflict(&network, pages.next()).await?;
+                Ok::<_, OnceError>(Some((next, (pages, types))))
+            },
+        );
 
         // Decode outside the `try_unfold`, so that its future holds no `K` or `V` and a decode
         // error does not end the stream.
-        let decoded = changes.map(|next| next.and_then(|(slot, name)| decode_change(&slot, name)));
+        let decoded = changes
+            .map(move |next| next.and_then(|(slot, name)| decode_change(&slot, name, decode)));
         Self(decoded.boxed())
     }
 }
 
-fn decode_change<K: MapKey, V: DeserializeOwned>(
+fn decode_change<K: MapKey, V>(
     (slot, record): &Decided,
     winner_name: Option<String>,
+    decode: Decoder<V>,
 ) -> Result<Change<K, V>, OnceError> {
     Ok(Change {
         key: decode_key(slot)?,
-        value: decode(record)?,
+        value: decode(&record.proposal.value)?,
         version: record.version,
         decision: Decision::new(record, winner_name),
     })

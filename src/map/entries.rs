@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::stream::{BoxStream, StreamExt, unfold};
-use serde::de::DeserializeOwned;
 
-use super::decode;
 use super::key::{MapKey, decode_key};
+use crate::codec::Decoder;
 use crate::engine::client::SlotsResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::error::OnceError;
-use crate::subscription::{Subscription, impl_stream};
+use crate::once::{Intent, SlotMap};
+use crate::subscription::impl_stream;
 
 /// A stream of decided slots in key order. Returned by [`OnceMap::iter`](crate::OnceMap::iter).
 pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), OnceError>>);
@@ -20,7 +20,7 @@ pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), OnceError>>);
 impl_stream!(Entries<K, V>: Result<(K, V), OnceError>);
 
 struct EntryPages {
-    subscription: Arc<Subscription>,
+    map: Arc<SlotMap>,
     page: VecDeque<Decided>,
     /// The keys that have not been fetched, or `None` after the last page or an error.
     remaining: Option<Range>,
@@ -29,27 +29,28 @@ struct EntryPages {
 impl<K, V> Entries<K, V>
 where
     K: MapKey + Send + 'static,
-    V: DeserializeOwned + Send + 'static,
+    V: Send + 'static,
 {
-    pub(super) fn new(subscription: Arc<Subscription>, range: Range) -> Self {
+    pub(super) fn new(map: Arc<SlotMap>, range: Range, decode: Decoder<V>) -> Self {
         let pages = EntryPages {
-            subscription,
+            map,
             page: VecDeque::new(),
             remaining: Some(range),
         };
-        let entries = unfold(pages, |mut pages| async move {
+        let entries = unfold(pages, move |mut pages| async move {
             let next = pages.next().await?;
-            Some((next.and_then(|slot| decode_entry(&slot)), pages))
+            Some((next.and_then(|slot| decode_entry(&slot, decode)), pages))
         });
         Self(entries.boxed())
     }
 }
 
-fn decode_entry<K: MapKey, V: DeserializeOwned>(
+fn decode_entry<K: MapKey, V>(
     (slot, record): &Decided,
+    decode: Decoder<V>,
 ) -> Result<(K, V), OnceError> {
     let key = decode_key(slot)?;
-    Ok((key, decode(record)?))
+    Ok((key, decode(&record.proposal.value)?))
 }
 
 impl EntryPages {
@@ -60,17 +61,23 @@ impl EntryPages {
             }
 
             let range = self.remaining.take()?;
-            let group = self.subscription.group();
-            // Read every page linearizably, because each may be served by a different, lagging
-            // voter.
-            let query = StateQuery::Page { group, range };
-            match self.subscription.read(AsOf::Now, query).await {
+            match self.fetch_page(range).await {
                 Ok(SlotsResponse { slots, next }) => {
                     self.page = slots.into();
                     self.remaining = next;
                 }
-                Err(error) => return Some(Err(error.into())),
+                Err(error) => return Some(Err(error)),
             }
         }
+    }
+
+    async fn fetch_page(&self, range: Range) -> Result<SlotsResponse, OnceError> {
+        self.map.check_types(Intent::Read).await?;
+
+        // Read every page linearizably, because each may be served by a different, lagging voter.
+        let subscription = &self.map.subscription;
+        let group = subscription.group();
+        let query = StateQuery::Page { group, range };
+        Ok(subscription.read(AsOf::Now, query).await?)
     }
 }

@@ -11,24 +11,25 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::DecodeError;
-use crate::engine::client::{Call, CountResponse};
+use crate::codec::{DecodeError, Decoder};
+use crate::engine::client::CountResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey};
 use crate::error::OnceError;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
 use crate::node::drain::Activity;
+use crate::once::init::{self, InOutage};
 use crate::once::{
-    Claim, Error, InitError, OnceConfig, Pending, READER, Reserve, SlotMap, SlotWriter, WRITER,
-    When, exclusive, init, reserve,
+    Claim, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, SlotMap,
+    SlotWriter, WRITER, When, reserve,
 };
 use crate::subscription::Subscription;
 
+use super::OnceMapReader;
 use super::changes::Changes;
 use super::entries::Entries;
 use super::key::{MapKey, encode_key, encode_range};
-use super::{OnceMapReader, decode};
 
 /// A map of write-once slots that is shared by all nodes of a cluster.
 ///
@@ -38,9 +39,8 @@ use super::{OnceMapReader, decode};
 /// cache them. The entries of a map that is opened with [`expiring`](OnceMap::expiring) are not
 /// permanent but have a TTL.
 ///
-/// Reads are therefore `async`: a voter reads its disk, and an observer queries a voter. `Some` is
-/// final, whereas `None` may be stale unless it comes from
-/// [`get_linearizable`](Self::get_linearizable). A node always reads its own writes.
+/// Reads are therefore `async`: a voter reads its disk, and an observer queries a voter. A value
+/// is final, so one voter suffices to find it, whereas a quorum confirms that a slot is empty.
 ///
 /// ```
 /// use raft_once::{Claim, Network, OnceMap};
@@ -89,6 +89,11 @@ use super::{OnceMapReader, decode};
 /// # }
 /// ```
 ///
+/// # A second map under one store ID
+///
+/// A store ID belongs to the first map that is written under it. If a later build changes `K` or
+/// `V`, or adds or removes the TTL, its calls fail with a [`TypeConflict`](crate::TypeConflict).
+///
 /// # Slots that this node cannot decode
 ///
 /// A slot that was written with other types is still decided. [`get`](Self::get),
@@ -96,6 +101,7 @@ use super::{OnceMapReader, decode};
 /// for it. Streams yield the error instead of the slot, and continue.
 pub struct OnceMap<K, V, const IS_WRITER: bool = WRITER> {
     shared: Arc<SharedMap>,
+    decode: Decoder<V>,
     types: PhantomData<fn(K) -> (K, V)>,
 }
 
@@ -115,9 +121,8 @@ where
 {
     /// Opens a map for reading and writing.
     ///
-    /// The map is identified by `store_id` and the compiler's name for `(K, V)`. Two builds that
-    /// name a type differently **open two maps**, so set a [`type_name`](OnceConfig::type_name) for
-    /// any map that outlives one build of your program.
+    /// The map is identified by `store_id` and the compiler's name for `(K, V)`, unless you set a
+    /// [`type_name`](OnceConfig::type_name).
     pub fn writer(network: &Network, store_id: impl Into<StoreId>) -> Self {
         Self::writer_with_config(network, store_id, OnceConfig::new())
     }
@@ -142,8 +147,8 @@ where
     /// gone, and its key can be claimed again with a greater version.
     ///
     /// Use it for idempotency keys: concurrent duplicates of a request wait for the first one's
-    /// response, and later ones get that response until it expires. To reject a concurrent duplicate
-    /// instead, use [`try_reserve`](Self::try_reserve).
+    /// response, and later ones get that response until it expires. To reject a concurrent
+    /// duplicate instead, use [`try_reserve`](Self::try_reserve).
     ///
     /// ```
     /// use std::time::Duration;
@@ -156,8 +161,8 @@ where
     /// let receipts = OnceMap::<String, u64>::expiring(&network, "receipts", day);
     ///
     /// let key = "payment-7f3a".to_string();
-    /// let first = receipts.get_or_init_exclusive(key.clone(), || async { 1001 }).await?;
-    /// let repeated = receipts.get_or_init_exclusive(key, || async { 1002 }).await?;
+    /// let first = receipts.get_or_init(key.clone(), || async { 1001 }).await?;
+    /// let repeated = receipts.get_or_init(key, || async { 1002 }).await?;
     /// assert_eq!((first, repeated), (1001, 1001));
     /// # network.shutdown().await;
     /// # Ok(())
@@ -195,8 +200,6 @@ where
     ///   key in the meantime.
     ///
     /// Any `ttl` is valid, but with a zero TTL an entry is gone as soon as it is decided.
-    ///
-    /// The map is distinct from a permanent map with the same `store_id`.
     pub fn expiring(network: &Network, store_id: impl Into<StoreId>, ttl: Duration) -> Self {
         Self::expiring_with_config(network, store_id, ttl, OnceConfig::new())
     }
@@ -254,9 +257,13 @@ where
         config: OnceConfig,
         ttl: Option<Duration>,
     ) -> Self {
-        let map = SlotMap::open(network, store_id, config.type_name_of::<(K, V)>(), ttl);
+        let config = config.resolve_encoding::<(K, V), V>();
+        let types = MapTypes::new(store_id, config.type_name_of::<(K, V)>(), ttl.is_some());
+        let map = SlotMap::open(network, types.with_key::<K>(config.siblings()).into(), ttl);
+
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());
         Self {
+            decode: config.decoder(),
             shared: Arc::new(SharedMap { map, when, config }),
             types: PhantomData,
         }
@@ -286,6 +293,10 @@ impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER> {
     fn subscription(&self) -> &Arc<Subscription> {
         &self.shared.map.subscription
     }
+
+    fn decode(&self, record: &Record) -> Result<V, DecodeError> {
+        (self.decode)(&record.proposal.value)
+    }
 }
 
 /// Reading. All of these methods are cancel safe.
@@ -294,26 +305,44 @@ where
     K: MapKey + Send + 'static,
     V: DeserializeOwned + Send + 'static,
 {
-    /// Returns the value of a slot. `Some` is final, whereas `None` may be stale; use
-    /// [`get_linearizable`](Self::get_linearizable) to rule that out.
+    /// Returns the value of a slot. `None` means that no write to it was acknowledged on any node
+    /// before this call.
     ///
-    /// The key may be borrowed, such as a `&str` for `String` keys.
+    /// A voter finds a value on its own disk, and an observer needs only one voter. Only a miss is
+    /// confirmed with a quorum. The key may be borrowed, such as a `&str` for `String` keys.
     ///
     /// # Errors
     ///
-    /// Returns [`OnceError::Offline`] if no voter responds within the write timeout,
+    /// Returns [`OnceError::Offline`] if no quorum confirms a miss within the write timeout,
     /// [`OnceError::Decode`] if the value is not a `V`, and [`OnceError::Encoding`] if the key is
     /// too long. See [`OnceError`] for the failures that all calls share.
     pub async fn get<Q>(&self, key: &Q) -> Result<Option<V>, OnceError>
     where
         Q: ToOwned<Owned = K> + ?Sized,
     {
-        let record = self.read_record(key, self.shared.map.monotonic()).await?;
-        Ok(record.as_deref().map(decode).transpose()?)
+        let slot = encode_key(&key.to_owned())?;
+        let record = self.find(slot).await?;
+        Ok(record.map(|it| self.decode(&it)).transpose()?)
     }
 
-    /// Performs a linearizable read of a slot. `None` means that no claim was acknowledged on any
-    /// node before this call, which the leader confirms with a quorum.
+    /// Works like [`get`](Self::get), but does not confirm a miss, so it also works without a
+    /// quorum. `None` may be stale, unless this node made the write.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `get`, but with [`OnceError::Offline`] only if no voter responds.
+    pub async fn get_local<Q>(&self, key: &Q) -> Result<Option<V>, OnceError>
+    where
+        Q: ToOwned<Owned = K> + ?Sized,
+    {
+        let slot = encode_key(&key.to_owned())?;
+        let map = &self.shared.map;
+        let record = map.read(slot, map.monotonic()).await?;
+        Ok(record.map(|it| self.decode(&it)).transpose()?)
+    }
+
+    /// Works like [`get`](Self::get), but goes to the quorum straight away. That saves an observer
+    /// a round trip for a key that is probably missing.
     ///
     /// # Errors
     ///
@@ -322,50 +351,58 @@ where
     where
         Q: ToOwned<Owned = K> + ?Sized,
     {
-        let record = self.read_record(key, AsOf::Now).await?;
-        Ok(record.as_deref().map(decode).transpose()?)
+        let slot = encode_key(&key.to_owned())?;
+        let record = self.shared.map.read_confirmed(slot).await?;
+        Ok(record.map(|it| self.decode(&it)).transpose()?)
     }
 
-    /// Returns `true` if the slot is decided, even with a value that this node cannot decode.
+    /// Returns `true` if the slot is decided, even with a value that this node cannot decode. Like
+    /// [`get`](Self::get), this confirms a miss with a quorum.
     ///
     /// # Errors
     ///
-    /// Fails like [`get`](Self::get), but never with [`OnceError::Decode`].
+    /// Fails like `get`, but never with [`OnceError::Decode`].
     pub async fn contains_key<Q>(&self, key: &Q) -> Result<bool, OnceError>
     where
         Q: ToOwned<Owned = K> + ?Sized,
     {
-        let record = self.read_record(key, self.shared.map.monotonic()).await?;
-        Ok(record.is_some())
-    }
-
-    async fn read_record<Q>(&self, key: &Q, as_of: AsOf) -> Result<Option<Arc<Record>>, OnceError>
-    where
-        Q: ToOwned<Owned = K> + ?Sized,
-    {
         let slot = encode_key(&key.to_owned())?;
-        Ok(self.shared.map.read(slot, as_of).await?)
+        Ok(self.find(slot).await?.is_some())
     }
 
-    /// Returns the number of decided slots, which may be stale.
+    /// Reads a slot from one voter, and from the quorum if that has no value.
+    async fn find(&self, slot: SlotKey) -> Result<Option<Arc<Record>>, OnceError> {
+        let map = &self.shared.map;
+        match map.read(slot.clone(), map.monotonic()).await? {
+            Some(record) => Ok(Some(record)),
+            None => map.read_confirmed(slot).await,
+        }
+    }
+
+    /// Returns the number of decided slots, including every write that was acknowledged on any node
+    /// before this call.
     ///
     /// # Errors
     ///
-    /// Fails if no voter responds within the write timeout: see [`OnceError`].
+    /// Fails if no quorum responds within the write timeout: see [`OnceError`].
     pub async fn len(&self) -> Result<u64, OnceError> {
         let query = StateQuery::Count(self.group_id());
-        let CountResponse(count) = self.subscription().read_monotonic(query).await?;
-        self.shared.map.check_kind_if_unused();
+        let CountResponse(count) = self.subscription().read(AsOf::Now, query).await?;
+        if count == 0 {
+            self.shared.map.check_types(Intent::Read).await?;
+        }
         Ok(count)
     }
 
-    /// Returns `true` if no slot is decided. The result may be stale.
+    /// Returns `true` if no slot is decided. Only that result needs a quorum.
     ///
     /// # Errors
     ///
     /// See [`len`](Self::len).
     pub async fn is_empty(&self) -> Result<bool, OnceError> {
-        Ok(self.len().await? == 0)
+        let query = StateQuery::Count(self.group_id());
+        let CountResponse(count) = self.subscription().read_monotonic(query).await?;
+        Ok(count == 0 && self.len().await? == 0)
     }
 
     /// Waits until a slot is decided, and returns its value. There is no timeout, so the call keeps
@@ -380,21 +417,21 @@ where
         Q: ToOwned<Owned = K> + ?Sized,
     {
         let slot = encode_key(&key.to_owned())?;
-        let subscription = self.shared.map.subscribe(slot);
+        let map = &self.shared.map;
+        let subscription = map.subscribe(slot);
 
-        let record = match &self.shared.map.expiring {
-            Some(expiring) => expiring.wait(&subscription).await?,
-            None => subscription.wait_for_record().await?.clone(),
+        let decision = async {
+            match &map.expiring {
+                Some(expiring) => expiring.wait(&subscription).await,
+                None => subscription.wait_for_record().await.cloned(),
+            }
         };
+        let network = subscription.network();
+        let record = map.types.unless_conflict(network, decision).await?;
 
-        Ok(self.observe_and_decode(&record)?)
-    }
-
-    /// Decodes a record from a slot's own subscription, and advances the map's version so that
-    /// later reads include it.
-    fn observe_and_decode(&self, record: &Record) -> Result<V, DecodeError> {
+        // Advance the map's version, so that later reads include the record.
         self.subscription().observe_version(record.version, None);
-        decode(record)
+        Ok(self.decode(&record)?)
     }
 
     /// Returns a stream of all decided slots in key order, fetched page by page. It includes every
@@ -428,7 +465,7 @@ where
     /// # }
     /// ```
     pub fn range(&self, range: impl RangeBounds<K>) -> Entries<K, V> {
-        Entries::new(self.subscription().clone(), encode_range(range))
+        Entries::new(self.shared.map.clone(), encode_range(range), self.decode)
     }
 
     /// Returns a stream of the slots whose keys are in `range`, in commit order: first the existing
@@ -440,7 +477,7 @@ where
     /// Resumes [`changes`](Self::changes) after `version`. Pass the
     /// [`version`](crate::Change::version) of the last [`Change`](crate::Change) that you handled.
     pub fn changes_since(&self, version: Version, range: impl RangeBounds<K>) -> Changes<K, V> {
-        Changes::new(self.subscription().clone(), version, encode_range(range))
+        Changes::new(&self.shared.map, version, encode_range(range), self.decode)
     }
 }
 
@@ -453,14 +490,15 @@ where
 {
     /// Proposes a value for a slot and reports whether it won, like
     /// [`Once::claim`](crate::Once::claim). A claim needs a quorum even if the slot is decided, so
-    /// call [`get`](Self::get) first if a replica must find its slots again during an outage.
+    /// call [`get_local`](Self::get_local) first if a replica must find its slots again during an
+    /// outage.
     ///
     /// The version is a fencing token: within one map, later decisions have greater versions.
     pub async fn claim(&self, key: K, value: V) -> Result<Claim<V>, OnceError> {
-        let writer = self.slot_writer(self.subscription(), encode_key(&key)?);
+        let writer = self.slot_writer(encode_key(&key)?);
         let bound = writer.bind_new(&value)?;
         let outcome = writer.claim_or_continue(bound).await?;
-        Ok(outcome.into_claim(decode, || value)?)
+        Ok(outcome.into_claim(|it| self.decode(it), || value)?)
     }
 
     /// Works like [`claim`](Self::claim), but the caller keeps the proposal: see
@@ -474,83 +512,69 @@ where
     where
         V: Clone,
     {
-        let writer = self.slot_writer(self.subscription(), encode_key(&key)?);
+        let writer = self.slot_writer(encode_key(&key)?);
         let bound = writer.bind(pending)?;
         let outcome = writer.claim(&bound).await?;
-        Ok(outcome.into_claim(decode, || pending.value().clone())?)
+        Ok(outcome.into_claim(|it| self.decode(it), || pending.value().clone())?)
     }
 
     /// Proposes a value for a slot, like [`Once::write`](crate::Once::write).
     pub async fn write(&self, key: K, value: V) -> Result<Version, Error<V>> {
         match encode_key(&key) {
-            Ok(slot) => {
-                self.slot_writer(self.subscription(), slot)
-                    .write(value)
-                    .await
-            }
+            Ok(slot) => self.slot_writer(slot).write(value).await,
             Err(error) => Err(Error::Encoding(value, error)),
         }
     }
 
-    /// Returns the value of a slot, running `init` and proposing the result if the slot is empty:
-    /// see [`Once::get_or_init`](crate::Once::get_or_init).
+    /// Returns the value of a slot, running `init` if the slot is empty and no other caller in the
+    /// cluster is initializing it: see [`Once::get_or_init`](crate::Once::get_or_init).
+    ///
+    /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
+    /// [expiring](Self::expiring) map, both can need a quorum.
     pub async fn get_or_init<F, Fut>(&self, key: K, init: F) -> Result<V, OnceError>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = V>,
     {
+        let slot = encode_key(&key)?;
         let init = || async { Ok::<V, Infallible>(init().await) };
-        Ok(self.get_or_try_init(key, init).await?)
+        Ok(self.init(slot, InOutage::Fail, init).await?)
     }
 
-    /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
-    /// failure the slot stays empty, and another call may try.
+    /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail: see
+    /// [`Once::get_or_try_init`](crate::Once::get_or_try_init).
     pub async fn get_or_try_init<E, F, Fut>(&self, key: K, init: F) -> Result<V, InitError<E>>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
         let slot = encode_key(&key).map_err(OnceError::Encoding)?;
-        Call::waiting(self.init_slot(slot, init)).await
+
+        // `init` may fail because a claim was faster. Subscribe while it runs, so that this node
+        // receives that value. A read after the failure would require `E: Send`.
+        let watched = slot.clone();
+        let init = || async {
+            let subscription = self.shared.map.subscribe(watched);
+            subscription.view().mark_awaited();
+            init().await
+        };
+        self.init(slot, InOutage::Fail, init).await
     }
 
-    async fn init_slot<E, F, Fut>(&self, slot: SlotKey, init: F) -> Result<V, InitError<E>>
-    where
-        F: FnOnce() -> Fut,
-        Fut: Future<Output = Result<V, E>>,
-    {
-        // A decided slot needs neither the lock nor a quorum.
-        let map = &self.shared.map;
-        let stored = map.read(slot.clone(), map.monotonic()).await;
-        if let Some(record) = stored.map_err(OnceError::from)? {
-            return Ok(decode(&record).map_err(OnceError::Decode)?);
-        }
-
-        let subscription = map.subscribe(slot.clone());
-        let record = init::get_or_init(self.slot_writer(&subscription, slot), init).await?;
-
-        // The winner also returns the decoded value, because serde may skip fields.
-        let value = self.observe_and_decode(&record);
-        Ok(value.map_err(OnceError::Decode)?)
-    }
-
-    /// Returns the value of a slot, running `init` if the slot is empty and no other caller in the
-    /// cluster is initializing it: see
-    /// [`Once::get_or_init_exclusive`](crate::Once::get_or_init_exclusive).
-    ///
-    /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
-    /// [expiring](Self::expiring) map, both can need a quorum.
+    /// Works like [`get_or_init`](Self::get_or_init), but waits for a quorum for as long as that
+    /// takes.
     pub async fn get_or_init_exclusive<F, Fut>(&self, key: K, init: F) -> Result<V, OnceError>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = V>,
     {
+        let slot = encode_key(&key)?;
         let init = || async { Ok::<V, Infallible>(init().await) };
-        Ok(self.get_or_try_init_exclusive(key, init).await?)
+        Ok(self.init(slot, InOutage::Wait, init).await?)
     }
 
-    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that
-    /// can fail: see [`Once::get_or_try_init_exclusive`](crate::Once::get_or_try_init_exclusive).
+    /// Works like [`get_or_try_init`](Self::get_or_try_init), but waits for a quorum for as long as
+    /// that takes.
     pub async fn get_or_try_init_exclusive<E, F, Fut>(
         &self,
         key: K,
@@ -561,9 +585,37 @@ where
         Fut: Future<Output = Result<V, E>>,
     {
         let slot = encode_key(&key).map_err(OnceError::Encoding)?;
-        let writer = self.slot_writer(self.subscription(), slot);
-        let record = exclusive::get_or_init(writer, init).await?;
-        Ok(decode(&record).map_err(OnceError::Decode)?)
+        let cause = match self.init(slot.clone(), InOutage::Wait, init).await {
+            Err(InitError::Init(cause)) => cause,
+            result => return result,
+        };
+
+        // `init` may have failed because a claim was faster, and its caller had no subscription.
+        let map = &self.shared.map;
+        let has_quorum = map.subscription.network().state_cell().get().has_quorum();
+        if map.expiring.is_none()
+            && has_quorum
+            && let Ok(Some(record)) = map.read(slot, map.monotonic()).await
+        {
+            return Ok(self.decode(&record).map_err(OnceError::Decode)?);
+        }
+        Err(InitError::Init(cause))
+    }
+
+    async fn init<E, F, Fut>(
+        &self,
+        slot: SlotKey,
+        in_outage: InOutage,
+        init: F,
+    ) -> Result<V, InitError<E>>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<V, E>>,
+    {
+        let record = init::get_or_init(self.slot_writer(slot), in_outage, init).await?;
+
+        // The winner also returns the decoded value, because serde may skip fields.
+        Ok(self.decode(&record).map_err(OnceError::Decode)?)
     }
 
     /// Returns the value of a slot, or a [`Reservation`](crate::Reservation) with which this caller
@@ -574,12 +626,13 @@ where
     /// [expiring](Self::expiring) map, both can need a quorum.
     pub async fn reserve(&self, key: K) -> Result<Reserve<V>, OnceError> {
         let slot = encode_key(&key)?;
-        let writer = self.slot_writer(self.subscription(), slot);
-        Reserve::decode(reserve::reserve(writer, Activity::Reservation).await?)
+        let writer = self.slot_writer(slot);
+        let reserved = reserve::reserve(writer, Activity::Reservation).await?;
+        Reserve::new(reserved, self.decode)
     }
 
-    /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the key,
-    /// and [`OnceError::Offline`] if no quorum responds within the write timeout.
+    /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the
+    /// key, and [`OnceError::Offline`] if no quorum responds within the write timeout.
     ///
     /// ```
     /// use std::time::Duration;
@@ -603,20 +656,17 @@ where
     /// ```
     pub async fn try_reserve(&self, key: K) -> Result<Option<Reserve<V>>, OnceError> {
         let slot = encode_key(&key)?;
-        let reserved = reserve::try_reserve(self.slot_writer(self.subscription(), slot)).await?;
-        reserved.map(Reserve::decode).transpose()
+        let reserved = reserve::try_reserve(self.slot_writer(slot)).await?;
+        reserved.map(|it| Reserve::new(it, self.decode)).transpose()
     }
 
-    fn slot_writer<'a>(
-        &'a self,
-        subscription: &'a Arc<Subscription>,
-        slot: SlotKey,
-    ) -> SlotWriter<'a> {
+    fn slot_writer(&self, slot: SlotKey) -> SlotWriter<'_> {
         SlotWriter {
-            subscription,
+            subscription: self.subscription(),
             slot,
             config: &self.shared.config,
             map: Some(&self.shared.map),
+            cell_types: None,
         }
     }
 }
@@ -626,6 +676,7 @@ impl<K, V, const IS_WRITER: bool> Clone for OnceMap<K, V, IS_WRITER> {
     fn clone(&self) -> Self {
         Self {
             shared: self.shared.clone(),
+            decode: self.decode,
             types: PhantomData,
         }
     }

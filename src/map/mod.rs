@@ -10,10 +10,6 @@ mod entries;
 mod handle;
 mod key;
 
-use serde::de::DeserializeOwned;
-
-use crate::codec::{DecodeError, decode_value};
-use crate::engine::state_machine::Record;
 use crate::once::{READER, WRITER};
 
 pub use changes::{Change, Changes};
@@ -28,7 +24,3 @@ pub type OnceMapWriter<K, V> = OnceMap<K, V, WRITER>;
 
 /// A read-only handle to a map.
 pub type OnceMapReader<K, V> = OnceMap<K, V, READER>;
-
-fn decode<V: DeserializeOwned>(record: &Record) -> Result<V, DecodeError> {
-    decode_value(&record.proposal.value)
-}

@@ -15,7 +15,8 @@
 //! no sequence: its background commits keep it running until they end.
 //!
 //! Invariant: step 5 never overtakes a value or an initializer or action that is still running, so
-//! it is skipped if one remains. The leases then expire, like those of a node that has crashed.
+//! it is skipped if one remains. The leases then expire, like those of a node that has crashed. So
+//! does a lock or a reservation whose guard is alive: see `Lease::protect`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +37,10 @@ use crate::engine::node_state::{DrainStep, Event, StateCell};
 use crate::engine::peer::{Links, REACTION_TIMEOUT, Work, WorkSource};
 use crate::engine::server::Server;
 
-pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(1);
+const DEFAULT_GRACE: Duration = Duration::from_secs(30);
+
+/// How long a shutdown that had work tolerates the lack of a quorum before a stall begins to count.
+const ELECTION_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// Bounds steps 3 to 6.
 pub(super) const FINISH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -67,6 +71,9 @@ pub(crate) enum Activity {
     /// The work of a worker that is stopping although its node is not, as after the `stop` of
     /// `work_until`.
     LastExecution,
+    /// A lock that the program holds. The grace period does not wait for it, because it may be held
+    /// for as long as the node runs, but it gets a moment to react to its loss.
+    Lock,
     /// Requests that finish or undo work.
     Cleanup,
     /// A session that holds leases, or another task that may last as long as the node runs. It is
@@ -75,7 +82,7 @@ pub(crate) enum Activity {
 }
 
 /// The number of variants of [`Activity`].
-const ACTIVITIES: usize = 7;
+const ACTIVITIES: usize = 8;
 
 /// The activities that the grace period waits for.
 const WORK: [Activity; 5] = [
@@ -97,11 +104,14 @@ pub(super) struct DrainLimits {
 }
 
 impl DrainLimits {
-    pub(super) fn of_service(grace: Duration) -> Self {
+    /// `chosen` is the grace period that the program has set. Only that lengthens the stay for
+    /// nodes that are not stopping, which may never become idle.
+    pub(super) fn of_service(chosen: Option<Duration>) -> Self {
+        let grace = chosen.unwrap_or(DEFAULT_GRACE);
         Self {
             grace,
             stay: StayLimits {
-                running: grace.max(STAY_TIMEOUT),
+                running: chosen.unwrap_or_default().max(STAY_TIMEOUT),
                 stopping_observers: grace + FINISH_TIMEOUT,
             },
             hurry: CancellationToken::new(),
@@ -288,11 +298,10 @@ impl Drain {
             tracker.close();
         }
 
-        // Work that ends just as an election begins must not be given up for lack of a quorum, so
-        // stalls count only from the end of the default grace period.
+        // Work that ends just as an election begins must not be given up for lack of a quorum.
         let mut stalls_from = Instant::now();
         if WORK.iter().any(|activity| self.has(*activity)) {
-            stalls_from += limits.grace.min(DEFAULT_GRACE);
+            stalls_from += limits.grace.min(ELECTION_ALLOWANCE);
         }
         let grace = timeout(limits.grace, self.wait_for(&WORK));
         limits.hurry.run_until_cancelled(grace).await;
@@ -308,6 +317,15 @@ impl Drain {
                 running,
                 reservations,
                 "the shutdown has cut work short: finish it first, or raise `shutdown_grace`"
+            );
+        }
+
+        let locks = self.count(Activity::Lock);
+        if locks > 0 {
+            tracing::warn!(
+                locks,
+                "locks are still in use after the shutdown, so other processes must wait until they \
+                 expire: drop them first"
             );
         }
     }
@@ -326,7 +344,11 @@ impl Drain {
 
     /// Waits for steps 3 and 4, and then runs step 5 unless the module's invariant forbids it.
     async fn commit_and_free(&self) {
-        let _ = timeout(REACTION_TIMEOUT, self.wait_for(&WORK)).await;
+        let reactions = async {
+            self.wait_for(&WORK).await;
+            self.wait_for(&[Activity::Lock]).await;
+        };
+        let _ = timeout(REACTION_TIMEOUT, reactions).await;
         self.wait_for(&[Activity::Cleanup]).await;
 
         if !self.has(Activity::Closure) {

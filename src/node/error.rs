@@ -64,7 +64,7 @@ pub enum NetworkError {
         "this node joined with a ticket, so it cannot make tickets: use a node that has the secret"
     )]
     NoSecret,
-    /// The node has no secret, but other machines could connect to it or it should create a ticket.
+    /// The node has no secret, which only a sole voter on loopback can do without.
     #[error("{}", secret_missing(addr))]
     SecretMissing {
         /// The address to be bound, or `127.0.0.1:0` for a ticket.
@@ -204,16 +204,18 @@ fn unwritable_remedy(source: &io::Error) -> &'static str {
 }
 
 fn secret_missing(addr: &SocketAddr) -> String {
-    let advice = "give all nodes the same secret (Secret::generate() makes one)";
-    // A node that binds loopback needs no secret, so that address stands for a ticket.
-    if addr.ip().is_loopback() {
-        format!("tickets are derived from the cluster's secret, and none is set: {advice}")
+    let cause = if addr.ip().is_loopback() {
+        "tickets and clusters of more than one node need a secret".into()
     } else {
         format!(
-            "other machines can reach {addr}, so this node needs a secret: {advice}, or bind a \
-             loopback address"
+            "other machines can reach {addr}, which is not on loopback, so this node needs a secret"
         )
-    }
+    };
+    format!(
+        "{cause}: create one with `(umask 077; openssl rand -hex 32 > secret)` or \
+         Secret::generate(), and give it to all nodes in RAFT_ONCE_SECRET_FILE or with \
+         NetworkBuilder::secret"
+    )
 }
 
 impl NetworkError {

@@ -10,6 +10,7 @@
 mod addresses;
 mod admin_error;
 mod builder;
+pub(crate) mod checked_maps;
 pub(crate) mod drain;
 mod error;
 mod health;
@@ -195,7 +196,7 @@ impl Network {
     /// |---|---|
     /// | `RAFT_ONCE_VOTERS` | 1, 3 or 5 voters: `a=a.internal:7400,b=b.internal:7400,c=c.internal:7400` |
     /// | `RAFT_ONCE_NAME` | the name of this replica; by default its host name |
-    /// | `RAFT_ONCE_SECRET_FILE` | the file with the secret; needed if voters are on several machines |
+    /// | `RAFT_ONCE_SECRET_FILE` | the file with the secret; only a sole voter on loopback needs none |
     /// | `RAFT_ONCE_OTHER_SECRET_FILE` | the file with a [second secret](NetworkBuilder::other_secret), during a rotation |
     /// | `RAFT_ONCE_TICKET_FILE`, `RAFT_ONCE_TICKET` | the [`Ticket`] with which an observer joins instead of the secret |
     /// | `RAFT_ONCE_ROUND_TRIP_MS` | a [hint](NetworkBuilder::round_trip_ms) for a voter's timers; rarely needed |
@@ -585,31 +586,34 @@ impl Network {
     ///    new locks, reservations, initializers and actions fail with `NetworkDown`. A job worker
     ///    starts nothing new, and a Raft leader hands over.
     /// 2. Running initializers, actions, jobs and [`Reservation`](crate::Reservation)s get the
-    ///    [grace period](NetworkBuilder::shutdown_grace), one second by default, to finish. They
+    ///    [grace period](NetworkBuilder::shutdown_grace), 30 seconds by default, to finish. They
     ///    keep their locks, and their own calls are not new work. That applies to the calls inside
     ///    an initializer or an action and, while a reservation is held, to all others except
     ///    `lead`. A task that an initializer or an action spawns is not inside it. A reservation
     ///    that is granted meanwhile does not admit further reservations, and `share` always fails.
     ///    Reads, writes and claims still run, and so does every call that finds its cell decided or
     ///    its task done.
-    /// 3. Every lease and reservation reports that it is lost, exclusive initializers are dropped,
-    ///    and jobs are interrupted. Work that remains gets one more second, and a job's command ten.
+    /// 3. Every lease and reservation reports that it is lost, initializers are dropped, and jobs
+    ///    are interrupted. Work and guards that remain get one more second, and a job's command
+    ///    ten.
     /// 4. Computed values, outcomes and releases are committed while the cluster makes progress,
     ///    for up to 20 seconds. Without a quorum, steps 3 and 4 take one second after the jobs'
     ///    commands have ended.
-    /// 5. Leases and reservations that the program still holds are freed. If an initializer or an
-    ///    action is still running and may rely on them, they expire after their TTL instead.
+    /// 5. The shards of a [`Share`](crate::lease::Share) and the lease of `lead` are freed. A lock
+    ///    or a reservation whose guard is still alive may be in use, so it expires after its TTL
+    ///    instead. So do all leases if an initializer or an action is still running.
     /// 6. A voter leaves as soon as the voters that are ready form a quorum without it. Otherwise
     ///    it stays while other nodes have such work, so that all replicas can stop together. It
-    ///    waits for up to 8 seconds, or for its grace period if that is longer. For a node that is
-    ///    stopping too, it waits until that has committed its results.
+    ///    waits for up to 8 seconds, or for a longer grace period that you have set. For a node
+    ///    that is stopping too, it waits until that has committed its results.
     /// 7. The node closes its connections and files.
     ///
     /// This takes at most 27 seconds longer than the grace period. When it returns, none of the
     /// node's tasks, sockets or files remain. Handles can still read the values they have, and all
     /// their other operations fail with `NetworkDown`.
     ///
-    /// Drop any call that you no longer poll first, because it may hold a lock or a reservation.
+    /// Drop your locks and reservations first, and any call that you no longer poll, because it may
+    /// hold one.
     ///
     /// # Cancel safety
     ///
@@ -718,7 +722,7 @@ impl Network {
         }
     }
 
-    /// Returns the leases that this node's exclusive initializers share, calling `open` if no
+    /// Returns the leases that this node's initializers share, calling `open` if no
     /// initializer is using them. The node holds them only weakly, because they keep it alive.
     pub(crate) fn reservation_leases<T: Any + Send + Sync>(
         &self,

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, Timeout, timeout, timeout_at};
 
+use super::checked_maps::CheckedMaps;
 use super::drain::{Drain, DrainLimits, FINISH_TIMEOUT};
 use super::health::HealthMonitor;
 use super::retries::Retries;
@@ -32,7 +33,6 @@ use crate::engine::peer::{
 };
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
-use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::Transport;
 use crate::id::NodeId;
@@ -66,9 +66,11 @@ pub(super) struct NodeConfig {
     pub(super) access: Access,
     pub(super) ticket: Ticket,
     pub(super) transport: Arc<dyn Transport>,
+    /// The highest feature level that the node advertises.
+    pub(super) level: u32,
 
     pub(super) write_timeout: Duration,
-    pub(super) shutdown_grace: Duration,
+    pub(super) shutdown_grace: Option<Duration>,
     pub(super) timing: Timing,
     pub(super) log_config: LogConfig,
     pub(super) state_config: StateConfig,
@@ -103,9 +105,10 @@ pub(crate) struct Node {
     pub(super) boot_id: [u8; 16],
 
     pub(super) drain: Arc<Drain>,
-    shutdown_grace: Duration,
+    shutdown_grace: Option<Duration>,
     /// The leases of the reservations, whose type belongs to a higher layer.
     pub(super) reservation_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
+    pub(super) checked_maps: CheckedMaps,
     pub(super) retries: Retries,
 
     ticket: Ticket,
@@ -139,7 +142,7 @@ impl Node {
             voter,
             voters: config.voters,
             transport: config.transport.clone(),
-            level: LEVEL,
+            level: config.level,
             witness_timeout: config.timing.lease(),
             limits: config.limits,
             metrics: metrics.clone(),
@@ -192,6 +195,7 @@ impl Node {
             job_rules: config.job_rules,
             drain,
             shutdown_grace: config.shutdown_grace,
+            checked_maps: CheckedMaps::default(),
             retries: Retries::new(links.context.clone(), node_state.clone()),
             state: node_state,
             reservation_leases: Mutex::default(),
@@ -343,12 +347,15 @@ impl Node {
     }
 
     async fn drain_and_stop(self: &Arc<Self>) {
-        let deadline = Instant::now() + self.shutdown_grace + SHUTDOWN_TIMEOUT;
+        let limits = DrainLimits::of_service(self.shutdown_grace);
+        let deadline = Instant::now() + limits.grace + SHUTDOWN_TIMEOUT;
         self.drain.begin();
 
         let node = self.clone();
         let stop = async move {
-            node.stop_once.get_or_init(|| node.stop(deadline)).await;
+            node.stop_once
+                .get_or_init(|| node.stop(limits, deadline))
+                .await;
         };
         self.thread.run_to_end(stop.boxed()).await;
 
@@ -358,8 +365,7 @@ impl Node {
 
     /// Stops the components in order: the program's work and the leadership (see `drain`), Raft,
     /// connections, socket, disk.
-    async fn stop(&self, deadline: Instant) {
-        let limits = DrainLimits::of_service(self.shutdown_grace);
+    async fn stop(&self, limits: DrainLimits, deadline: Instant) {
         self.drain.run(&limits).boxed().await;
 
         self.state.report(Event::Drain(DrainStep::Closing));
@@ -565,7 +571,8 @@ async fn run_raft(
     }
 }
 
-/// Passes a membership to the peer layer and the metrics, unless this voter has not learned one yet.
+/// Passes a membership to the peer layer and the metrics, unless this voter has not learned one
+/// yet.
 fn publish_members(links: &Links, members: &Members) {
     if members.voters.is_empty() {
         return;

@@ -2,19 +2,22 @@
 
 use std::sync::{Arc, OnceLock};
 
+use futures::FutureExt;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{DecodeError, decode_value};
+use crate::codec::{DecodeError, Decoder};
 use crate::engine::client::View;
-use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::error::OnceError;
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
 
+use super::cell_types::CellTypes;
 use super::config::OnceConfig;
-use super::slot::{SlotWriter, catch_up};
+use super::map_types::Intent;
+use super::slot::SlotWriter;
 use super::when::When;
 use crate::subscription::Subscription;
 
@@ -26,17 +29,19 @@ pub(super) struct Cell<T> {
     /// Separate from `decoded`, so that reading a decoded value takes a single check.
     value: OnceLock<T>,
     decoded: OnceLock<Result<(), DecodeError>>,
-    decode: fn(&[u8]) -> Result<T, DecodeError>,
+    pub(super) decode: Decoder<T>,
     subscription: Arc<Subscription>,
     pub(super) when: When,
     config: OnceConfig,
+    types: Option<Arc<CellTypes>>,
 }
 
 impl<T> Cell<T> {
     pub(super) fn open(network: &Network, store_id: &StoreId, config: OnceConfig) -> Self
     where
-        T: DeserializeOwned,
+        T: Serialize + DeserializeOwned,
     {
+        let config = config.resolve_encoding::<T, T>();
         let type_name = config.type_name_of::<T>();
         let group = GroupId::of_once(store_id, type_name);
         let name = CellName::new(store_id.clone(), type_name);
@@ -45,11 +50,15 @@ impl<T> Cell<T> {
             WatchKey::for_group(group),
             name,
         ));
+        if !config.siblings().is_empty() {
+            subscription.view().expect_other_types();
+        }
 
         Self {
+            types: CellTypes::of(store_id, type_name, &config),
             value: OnceLock::new(),
             decoded: OnceLock::new(),
-            decode: decode_value::<T>,
+            decode: config.decoder(),
             when: When::new(subscription.view().clone(), subscription.clone()),
             subscription,
             config,
@@ -63,6 +72,7 @@ impl<T> Cell<T> {
             slot: SlotKey::new(),
             config: &self.config,
             map: None,
+            cell_types: self.types.as_ref(),
         }
     }
 
@@ -142,12 +152,23 @@ impl<T> Cell<T> {
 
     /// Waits until this node has the decision, and decodes it.
     pub(super) async fn wait_for_value(&self) -> Result<&T, OnceError> {
-        let record = self.subscription.wait_for_record().await?;
+        let conflict = async {
+            match &self.types {
+                Some(types) => types.wait_for_conflict(&self.subscription).boxed().await,
+                None => std::future::pending().await,
+            }
+        };
+        let record = tokio::select! {
+            biased;
+            record = self.subscription.wait_for_record() => record?,
+            conflict = conflict => return Err(conflict.into()),
+        };
         Ok(self.decode_once(record).map_err(Clone::clone)?)
     }
 
     /// Waits until the view has the decision, or everything that was committed before the call.
-    pub(super) async fn catch_up(&self) -> Result<(), RequestError> {
-        catch_up(&self.subscription, AsOf::Now).await
+    pub(super) async fn catch_up(&self) -> Result<(), OnceError> {
+        let writer = self.writer();
+        writer.read_checked(AsOf::Now, Intent::Read).await.map(drop)
     }
 }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::engine::state_machine::{CellName, Op, Proposal, Record, WatchKey};
+use crate::engine::state_machine::{Proposal, Record, WatchKey};
 use crate::id::{ProposalId, Version};
 
 /// The result of a [`claim`](crate::Once::claim).
@@ -115,15 +115,6 @@ impl BoundProposal {
         let nonce = u128::from_le_bytes(self.id().random);
         (nonce ^ hash_of(&self.key) ^ hash_of(key)).to_le_bytes()
     }
-
-    /// Builds the write operation. `name` labels the cell for operators.
-    pub(crate) fn op(&self, name: Option<Box<CellName>>) -> Op {
-        Op::Set {
-            slot: self.key.slot.clone(),
-            proposal: self.proposal.clone(),
-            name,
-        }
-    }
 }
 
 fn hash_of(key: &WatchKey) -> u128 {
@@ -220,7 +211,6 @@ mod tests {
             .bind_to(&watch_key(1, &[]), proposal_with_id(2))
             .unwrap();
         assert_eq!(first.proposal, retry.proposal);
-        assert_eq!(retry.op(None), first.op(None));
     }
 
     #[test]

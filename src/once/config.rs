@@ -3,7 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
+use crate::codec::{self, Decoder, EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
+use crate::type_name::is_standard;
 
 /// Configuration of a cell, for [`Once::writer_with_config`] and [`Once::reader_with_config`].
 ///
@@ -27,6 +28,7 @@ use crate::codec::{EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OnceConfig {
     type_name: Option<String>,
+    beside: Vec<String>,
     encoding: Encoding,
     value_bytes_max: usize,
 }
@@ -35,6 +37,7 @@ impl Default for OnceConfig {
     fn default() -> Self {
         Self {
             type_name: None,
+            beside: Vec::new(),
             encoding: Encoding::Auto,
             value_bytes_max: VALUE_BYTES_CAP,
         }
@@ -47,67 +50,75 @@ impl OnceConfig {
         Self::default()
     }
 
-    /// Sets a stable name for the value type, such as `"orders.Seed.v1"`.
+    /// Sets the name of the value type, such as `"orders.Seed"`.
     ///
-    /// A cell is identified by its store ID **and** the name of its value type. The default is
-    /// [`std::any::type_name`], which contains the module path and can change with the compiler.
+    /// A cell is identified by its store ID and this name. The default is
+    /// [`std::any::type_name`], which contains the module path. After you move or rename the type,
+    /// its calls therefore fail with a [`TypeConflict`](crate::TypeConflict) that quotes the old
+    /// name. Pass that name here to open the same cell again:
     ///
-    /// # The hazard of the default
+    /// ```
+    /// use raft_once::{Network, Once, OnceConfig, OnceError};
+    /// # mod old { #[derive(serde::Serialize, serde::Deserialize)] pub struct Owner(pub u32); }
+    /// # mod new { #[derive(Clone, serde::Serialize, serde::Deserialize)] pub struct Owner(pub u32); }
     ///
-    /// <div class="warning">
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// Once::<old::Owner>::writer(&network, "owner").write(old::Owner(1)).await?;
     ///
-    /// If you rename the type, move it, or change the compiler, the new build may open **another,
-    /// empty cell**. In a rolling upgrade, old and new processes then decide two cells: **two
-    /// values, two winners, and no error.**
+    /// let moved = Once::<new::Owner>::writer(&network, "owner");
+    /// let Err(OnceError::TypeConflict(conflict)) = moved.claim(new::Owner(2)).await else {
+    ///     unreachable!("the store ID has a cell of another type");
+    /// };
     ///
-    /// Set a name for every cell that outlives one build of your program. Do so in the first
-    /// release, because adding a name later also opens a new cell, unless it equals the default.
+    /// let config = OnceConfig::new().type_name(conflict.existing());
+    /// let owner = Once::<new::Owner>::reader_with_config(&network, "owner", config);
+    /// assert_eq!(owner.wait().await?.0, 1);
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
-    /// </div>
-    ///
-    /// To change the type under a fixed name, also set the [`encoding`](Self::encoding).
-    ///
-    /// # Pinning the name later, or after a rename
-    ///
-    /// A node logs a warning when it decides or waits on a store ID that also exists under another
-    /// type name. It checks at most 100 decisions a second, so it can miss a conflict.
-    ///
-    /// 1. Run `once cells` with an admin ticket. It lists each decided cell with its store ID and
-    ///    type name. It omits maps, but the warning gives a map's old name as `decided_as`.
-    /// 2. Pass exactly the old name to this method, and deploy that build.
-    ///
-    /// If the store ID is listed under both names, the new cell is already decided too, and the two
-    /// cannot be merged or deleted. Compare their values with `once cells get`, and pin the name of
-    /// the one that you keep. Replicas may have acted on the other value, so check what they have
-    /// done.
+    /// A name that you set from the first release on survives every refactoring. A map's default
+    /// name is that of `(K, V)`.
     #[must_use]
     pub fn type_name(mut self, name: impl Into<String>) -> Self {
         self.type_name = Some(name.into());
         self
     }
 
-    /// Sets how this handle encodes the values that it writes. Readers need no setting.
+    /// Declares that this cell or map is meant to share its store ID with one of the type `name`,
+    /// so that the two cause no [`TypeConflict`](crate::TypeConflict). Call it once for each such
+    /// type, and on both handles unless you know which is written first.
     ///
-    /// Values are permanent, so choose [`Encoding::SelfDescribing`] and a
-    /// [`type_name`](Self::type_name) for every struct or enum that may change. Do so in your first
-    /// release: a value that is already stored keeps its encoding.
+    /// For a map, `name` may also be that of a map of the other kind, or another key type.
+    #[must_use]
+    pub fn beside(mut self, name: impl Into<String>) -> Self {
+        self.beside.push(name.into());
+        self
+    }
+
+    /// Sets how this handle encodes the values that it writes. A value that is already stored keeps
+    /// its encoding, and every handle can read every encoding.
+    ///
+    /// With the default, [`Encoding::Auto`], your own types are stored with the names of their
+    /// fields and variants, so they can change:
     ///
     /// ```
-    /// use raft_once::{Encoding, Network, Once, OnceConfig};
+    /// use raft_once::{Network, Once, OnceConfig};
     /// use serde::{Deserialize, Serialize};
     ///
     /// #[derive(Serialize, Deserialize)]
     /// struct Old { shards: u32 }
     ///
     /// #[derive(Serialize, Deserialize)]
-    /// struct New { #[serde(default)] region: Option<String>, shards: u32 }
+    /// struct New { region: Option<String>, shards: u32 }
     ///
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let network = Network::new("demo").await?;
-    /// let config = OnceConfig::new()
-    ///     .type_name("orders.Genesis")
-    ///     .encoding(Encoding::SelfDescribing);
+    /// let config = OnceConfig::new().type_name("orders.Genesis");
     /// let old = Once::<Old>::writer_with_config(&network, "genesis", config.clone());
     /// old.write(Old { shards: 16 }).await?;
     ///
@@ -134,6 +145,28 @@ impl OnceConfig {
     pub fn value_bytes_max(mut self, bytes: usize) -> Self {
         self.value_bytes_max = bytes.min(VALUE_BYTES_CAP);
         self
+    }
+
+    /// Settles what `Auto` means for values of type `V` in a cell or map that is named after `T`.
+    ///
+    /// The names decide, and not what serde sees of a value: the HTTP API shares the cells that are
+    /// named like a `String`, and a transparent newtype looks like its contents.
+    pub(crate) fn resolve_encoding<T, V>(mut self) -> Self {
+        if self.encoding == Encoding::Auto
+            && (is_standard(self.type_name_of::<T>()) || is_standard(std::any::type_name::<V>()))
+        {
+            self.encoding = Encoding::Bincode;
+        }
+        self
+    }
+
+    pub(crate) fn decoder<T: Serialize + DeserializeOwned>(&self) -> Decoder<T> {
+        codec::decoder(self.encoding)
+    }
+
+    /// Returns the type names that [`beside`](Self::beside) has declared.
+    pub(crate) fn siblings(&self) -> &[String] {
+        &self.beside
     }
 
     /// Encodes a value and checks that it can be decoded again.

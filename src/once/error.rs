@@ -4,7 +4,7 @@
 use std::fmt;
 
 use crate::codec::EncodeError;
-use crate::engine::node_state::{NETWORK_DOWN, OfflineCause, RequestError};
+use crate::engine::node_state::{NETWORK_DOWN, OfflineCause};
 use crate::engine::peer::Denied;
 use crate::error::{BoxError, OnceError, SharedError};
 
@@ -28,8 +28,8 @@ pub enum Error<T> {
     /// This node's ticket does not permit the write. Nothing was sent.
     #[error("{1}")]
     Denied(T, Denied),
-    /// The cluster refuses the write for this reason, such as a revoked ticket. An earlier attempt
-    /// of the write may have won.
+    /// The cluster refuses the write for this reason, such as a revoked ticket or a
+    /// [`TypeConflict`](crate::TypeConflict). An earlier attempt of the write may have won.
     #[error("{1}")]
     Refused(T, OnceError),
     /// The node was shut down. A write that was in flight may still win.
@@ -46,13 +46,13 @@ impl<T> Error<T> {
         matches!(self, Self::Offline(_))
     }
 
-    /// Returns the value of a write whose request has failed.
-    pub(super) fn of_request(value: T, error: RequestError) -> Self {
+    /// Returns the value of a write that has failed with `error`.
+    pub(super) fn with_value(value: T, error: OnceError) -> Self {
         match error {
-            RequestError::Offline(_) | RequestError::QueueFull => Self::Offline(value),
-            RequestError::Refused(_) => Self::Refused(value, error.into()),
-            RequestError::Denied(denied) => Self::Denied(value, denied),
-            RequestError::NetworkDown => Self::NetworkDown,
+            _ if error.is_retryable() => Self::Offline(value),
+            OnceError::Denied(denied) => Self::Denied(value, denied),
+            OnceError::NetworkDown => Self::NetworkDown,
+            _ => Self::Refused(value, error),
         }
     }
 }
@@ -125,6 +125,7 @@ impl<E: Into<BoxError>> From<InitError<E>> for OnceError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::node_state::RequestError;
 
     /// Implements no traits, not even `Debug`.
     struct Opaque;

@@ -44,13 +44,13 @@ impl ExpiringSlots {
         self.map.view().cached_version()
     }
 
-    /// Commits a claim within the write timeout. The reply always has the slot's record.
+    /// Commits a claim before `deadline`. The reply always has the slot's record.
     pub(super) async fn claim(
         &self,
         slot: SlotKey,
-        proposal: Proposal,
+        proposal: &Proposal,
+        deadline: Instant,
     ) -> Result<Reply, RequestError> {
-        let deadline = self.map.deadline();
         self.map.view().load().await;
         loop {
             let step = ExpiringStep::Claim(ExpiringClaim {

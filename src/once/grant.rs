@@ -11,8 +11,8 @@ use tracing::Instrument;
 use super::slot::{OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
 use crate::engine::client::Call;
-use crate::engine::node_state::RequestError;
-use crate::engine::state_machine::{Op, Proposal, Record};
+use crate::engine::state_machine::{Proposal, Record};
+use crate::error::OnceError;
 use crate::lease::Lease;
 use crate::lease::pool::{LeasePool, RELEASE_DELAY};
 
@@ -37,7 +37,7 @@ impl Grant {
     pub(super) fn commit(
         mut self,
         proposal: Proposal,
-    ) -> impl Future<Output = Result<Arc<Record>, RequestError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Arc<Record>, OnceError>> + Send + use<> {
         let (tx, rx) = oneshot::channel();
         let subscription = self.slot.subscription.clone();
         let network = subscription.network();
@@ -47,7 +47,7 @@ impl Grant {
         network.spawn_cleanup(self.commit_and_release(proposal, tx).in_current_span());
 
         async move {
-            let committed = rx.await.unwrap_or(Err(RequestError::NetworkDown));
+            let committed = rx.await.unwrap_or(Err(OnceError::NetworkDown));
             // The decision may have reached the view although the commit failed.
             committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
         }
@@ -56,7 +56,7 @@ impl Grant {
     async fn commit_and_release(
         self,
         proposal: Proposal,
-        tx: oneshot::Sender<Result<Arc<Record>, RequestError>>,
+        tx: oneshot::Sender<Result<Arc<Record>, OnceError>>,
     ) {
         let writer = self.slot.writer();
         let committed = Call::begun(commit(&writer, proposal)).await;
@@ -84,30 +84,23 @@ impl Grant {
     }
 }
 
-/// Proposes until the slot is decided. This continues after the lease has expired, because the value
-/// may still win.
-async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, RequestError> {
+/// Proposes until the slot is decided. This continues after the lease has expired, because the
+/// value may still win.
+async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, OnceError> {
     let subscription = writer.subscription;
     let network = subscription.network();
-    let op = Op::Set {
-        slot: writer.slot.clone(),
-        proposal,
-        name: writer.cell_name(),
-    };
 
     let retry = async {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            let result = writer.commit(op.clone()).await;
+            let result = writer.commit(&proposal).await;
 
             // The decision may have reached the view although the request failed.
             let cached = subscription.view().record().cloned();
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
-                (None, Ok(None) | Err(RequestError::Offline(_) | RequestError::QueueFull)) => {
-                    network.back_off(&mut backoff).await;
-                }
-                (None, Err(error)) => return Err(error),
+                (None, Err(error)) if !error.is_retryable() => return Err(error),
+                (None, _) => network.back_off(&mut backoff).await,
             }
         }
     };
@@ -115,6 +108,6 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
     tokio::select! {
         biased;
         result = retry => result,
-        refusal = network.state_cell().wait_for_refusal() => Err(refusal),
+        refusal = network.state_cell().wait_for_refusal() => Err(refusal.into()),
     }
 }

@@ -9,7 +9,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::DecodeError;
-use crate::engine::client::Call;
 use crate::engine::state_machine::Record;
 use crate::error::OnceError;
 use crate::id::{GroupId, StoreId, Version};
@@ -21,9 +20,10 @@ use super::claim::{Claim, Pending};
 use super::config::OnceConfig;
 use super::decision::Decision;
 use super::error::{Error, InitError};
+use super::init::{self, InOutage};
 use super::reservation::Reserve;
 use super::when::When;
-use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
+use super::{OnceReader, READER, WRITER, reserve};
 
 /// A write-once cell that is shared by all nodes of a cluster.
 ///
@@ -81,6 +81,12 @@ use super::{OnceReader, READER, WRITER, exclusive, init, reserve};
 /// idle seconds. If it crashes before that, it cannot read the last value until it reaches a voter
 /// that has applied it, or a quorum has confirmed it again.
 ///
+/// # A second type under one store ID
+///
+/// If the cell is empty and its store ID has a cell of another type, every asynchronous call fails
+/// with a [`TypeConflict`](crate::TypeConflict), unless `T` is a standard type such as `u64` or
+/// `String`.
+///
 /// # Values that this node cannot decode
 ///
 /// The cell may have been written with another type, either under the same
@@ -102,10 +108,9 @@ where
 {
     /// Opens a cell for reading and writing.
     ///
-    /// The cell is identified by `store_id` and the compiler's name for `T`. Two builds that name
-    /// the type differently **open two cells**, so set a [`type_name`](OnceConfig::type_name) for
-    /// any cell that outlives one build of your program. Two types under one `store_id` also open
-    /// separate cells, and a node that notices this logs a warning.
+    /// The cell is identified by `store_id` and the compiler's name for `T`. If a later build moves
+    /// or renames `T`, its calls fail with a [`TypeConflict`](crate::TypeConflict) that says how to
+    /// open the same cell.
     pub fn writer(network: &Network, store_id: impl Into<StoreId>) -> Self {
         Self::writer_with_config(network, store_id, OnceConfig::new())
     }
@@ -116,7 +121,7 @@ where
     /// commit first:
     ///
     /// ```
-    /// use raft_once::{Encoding, Network, Once, OnceConfig};
+    /// use raft_once::{Network, Once, OnceConfig};
     /// use serde::{Deserialize, Serialize};
     ///
     /// #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -128,10 +133,8 @@ where
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let network = Network::new("demo").await?;
-    /// // With these two settings, a later release can move the type and add fields to it.
-    /// let config = OnceConfig::new()
-    ///     .type_name("orders.Genesis")
-    ///     .encoding(Encoding::SelfDescribing);
+    /// // With a fixed name, a later release can move or rename the type.
+    /// let config = OnceConfig::new().type_name("orders.Genesis");
     /// let cell = Once::<Genesis>::writer_with_config(&network, "genesis", config);
     ///
     /// let mine = Genesis { chain: "main".into(), shards: 16 };
@@ -198,7 +201,8 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     ///
     /// `Some` is final: no node ever reads a different value. `None` may be stale, because another
     /// node may have decided the cell; use [`read_linearizable`](Self::read_linearizable) to rule
-    /// that out. The value arrives in the background, even [without a quorum](Self#without-a-quorum).
+    /// that out. The value arrives in the background, even
+    /// [without a quorum](Self#without-a-quorum).
     ///
     /// On a voter, the first read [can block](Self#blocking) the thread for up to a second.
     pub fn read(&self) -> Option<T>
@@ -377,7 +381,7 @@ where
     /// Returns [`Error::Offline`] if no quorum confirms the write within the write timeout; the
     /// write may still win. Returns [`Error::Encoding`] if the value cannot be encoded or is too
     /// large, [`Error::Denied`] if this node's ticket does not permit the write, and
-    /// [`Error::Refused`] if the voters reject this node. All four contain the value.
+    /// [`Error::Refused`] if the voters reject this node or its type. All four contain the value.
     /// Returns [`Error::NetworkDown`] after shutdown.
     ///
     /// # Cancel safety
@@ -464,7 +468,7 @@ where
     ///
     /// After [`OnceError::Offline`] and [`OnceError::Overloaded`], the claim may still win, so call
     /// again. The others are not [retryable](OnceError::is_retryable): `Refused`, `Denied`,
-    /// `Encoding`, `NetworkDown`, and `Decode` if the winning value is not a `T`.
+    /// `Encoding`, `TypeConflict`, `NetworkDown`, and `Decode` if the winning value is not a `T`.
     ///
     /// # Cancel safety
     ///
@@ -539,12 +543,16 @@ where
         self.cell.decode_once(record).cloned().map_err(Clone::clone)
     }
 
-    /// Returns the cell's value, running `init` and proposing the result if the cell is empty.
+    /// Returns the cell's value, running `init` if the cell is empty and no other caller in the
+    /// cluster is running its own. These are the semantics of tokio's `OnceCell`, across machines.
     ///
-    /// A quorum confirms that the cell is empty before `init` runs, and a node runs one initializer
-    /// at a time, however many handles it has. Unlike with tokio's `OnceCell`, **several nodes may
-    /// run theirs concurrently**; all receive the winning value. If the initializer has side
-    /// effects, or the call should wait out an outage, use
+    /// The first initializer to finish decides the cell, and all callers return its value. If it
+    /// panics, is canceled or its node dies, a waiting caller runs its own: immediately, or after
+    /// 15 seconds in the case of a dead node.
+    ///
+    /// If this node knows the value, the call returns without a message, and any other decided
+    /// value [needs only one voter](Self#without-a-quorum). An empty cell needs a quorum. To wait
+    /// for one instead of failing, as at startup, use
     /// [`get_or_init_exclusive`](Self::get_or_init_exclusive).
     ///
     /// ```
@@ -556,80 +564,6 @@ where
     ///
     /// assert_eq!(seed.get_or_init(async || 42).await?, &42);
     /// assert_eq!(seed.get_or_init(async || unreachable!()).await?, &42);
-    /// # network.shutdown().await;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`read_linearizable`](Self::read_linearizable) before `init` runs, and like
-    /// [`claim`](Self::claim) afterward. After [`OnceError::Offline`], the value may still win, and
-    /// another call runs `init` again only if it has not.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future drops the initializer, and a waiting caller runs its own. A value that
-    /// was already proposed may still win.
-    ///
-    /// An initializer that initializes the same cell deadlocks, as with tokio.
-    pub async fn get_or_init<F, Fut>(&self, init: F) -> Result<&T, OnceError>
-    where
-        F: FnOnce() -> Fut,
-        Fut: Future<Output = T>,
-    {
-        let init = || async { Ok::<T, Infallible>(init().await) };
-        Ok(self.get_or_try_init(init).await?)
-    }
-
-    /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. After a
-    /// failure, this returns the value that another node has decided meanwhile, if it is known
-    /// here. Otherwise the cell stays empty, and another call may try.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`InitError::Init`] with the initializer's error, or [`InitError::Once`] with an
-    /// error of [`get_or_init`](Self::get_or_init).
-    ///
-    /// # Cancel safety
-    ///
-    /// See [`get_or_init`](Self::get_or_init).
-    pub async fn get_or_try_init<E, F, Fut>(&self, init: F) -> Result<&T, InitError<E>>
-    where
-        F: FnOnce() -> Fut,
-        Fut: Future<Output = Result<T, E>>,
-    {
-        if let Some(value) = self.cell.cached() {
-            return Ok(value);
-        }
-
-        let record = Call::waiting(init::get_or_init(self.cell.writer(), init)).await?;
-        let value = self.cell.decode_once(&record);
-        value.map_err(|error| OnceError::Decode(error.clone()).into())
-    }
-
-    /// Returns the cell's value, running `init` if the cell is empty and no other caller in the
-    /// cluster is running its own. These are the semantics of tokio's `OnceCell`, across machines.
-    ///
-    /// The first initializer to finish decides the cell, and all callers return its value. If it
-    /// panics, is canceled or its node dies, a waiting caller runs its own: immediately, or after
-    /// 15 seconds in the case of a dead node.
-    ///
-    /// If this node knows the value, the call returns without a message, and any other decided
-    /// value [needs only one voter](Self#without-a-quorum). For an empty cell, it waits for a quorum
-    /// for as long as that takes, so replicas may start in any order.
-    ///
-    /// ```
-    /// # use raft_once::{Network, Once};
-    /// # async fn create_bucket() -> String { "bucket-17".into() }
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let network = Network::new("demo").await?;
-    /// let bucket = Once::<String>::writer(&network, "orders/bucket");
-    ///
-    /// // One replica creates the bucket, and every replica gets its name.
-    /// let name = bucket.get_or_init_exclusive(create_bucket).await?;
-    /// # assert_eq!(name, "bucket-17");
     /// # network.shutdown().await;
     /// # Ok(())
     /// # }
@@ -650,15 +584,18 @@ where
     ///   value.
     /// * Tasks and requests that an initializer has started are not stopped with it.
     ///
-    /// The cell takes one value in every case. [`write`](Self::write), [`claim`](Self::claim) and
-    /// [`get_or_init`](Self::get_or_init) do not wait for the lease. For an action that must never
-    /// start twice, use a [`task`](crate::task).
+    /// The cell takes one value in every case. [`write`](Self::write) and [`claim`](Self::claim) do
+    /// not wait for the lease. For an action that must never start twice, use a
+    /// [`task`](crate::task).
     ///
     /// # Errors
     ///
-    /// Fails like [`reserve`](Self::reserve) before `init` runs, so an outage is no error. Returns
-    /// [`OnceError::Interrupted`] if `init` is dropped because its lease is lost, unless a refusal
-    /// or a shutdown is the cause, and [`OnceError::Encoding`] if its value cannot be stored.
+    /// Returns [`OnceError::Offline`] if there is no quorum for the write timeout. If `init` has
+    /// already run, its value is still committed in the background, and another call waits for it.
+    ///
+    /// Returns [`OnceError::Interrupted`] if `init` is dropped because its lease is lost, unless a
+    /// refusal or a shutdown is the cause, and [`OnceError::Encoding`] if its value cannot be
+    /// stored. Otherwise fails like [`reserve`](Self::reserve).
     ///
     /// # Cancel safety
     ///
@@ -666,6 +603,76 @@ where
     /// has returned, its value is committed in the background regardless.
     ///
     /// An initializer that initializes the same cell deadlocks, as with tokio.
+    pub async fn get_or_init<F, Fut>(&self, init: F) -> Result<&T, OnceError>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = T>,
+    {
+        let init = || async { Ok::<T, Infallible>(init().await) };
+        Ok(self.get_or_try_init(init).await?)
+    }
+
+    /// Works like [`get_or_init`](Self::get_or_init) with an initializer that can fail. Only its
+    /// own caller gets the error; the cell stays empty, and a waiting caller takes over. If a
+    /// `write` or a `claim` has decided the cell meanwhile and this node knows it, the call returns
+    /// that value instead.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`InitError::Init`] with the initializer's error, or [`InitError::Once`] with an
+    /// error of [`get_or_init`](Self::get_or_init).
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`get_or_init`](Self::get_or_init).
+    pub async fn get_or_try_init<E, F, Fut>(&self, init: F) -> Result<&T, InitError<E>>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        self.init(InOutage::Fail, init).await
+    }
+
+    async fn init<E, F, Fut>(&self, in_outage: InOutage, init: F) -> Result<&T, InitError<E>>
+    where
+        F: FnOnce() -> Fut,
+        Fut: Future<Output = Result<T, E>>,
+    {
+        if let Some(value) = self.cell.cached() {
+            return Ok(value);
+        }
+
+        let record = init::get_or_init(self.cell.writer(), in_outage, init).await?;
+        let value = self.cell.decode_once(&record);
+        value.map_err(|error| OnceError::Decode(error.clone()).into())
+    }
+
+    /// Works like [`get_or_init`](Self::get_or_init), but waits for a quorum for as long as that
+    /// takes, so replicas may start in any order.
+    ///
+    /// ```
+    /// # use raft_once::{Network, Once};
+    /// # async fn create_bucket() -> String { "bucket-17".into() }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let bucket = Once::<String>::writer(&network, "orders/bucket");
+    ///
+    /// // One replica creates the bucket, and every replica gets its name.
+    /// let name = bucket.get_or_init_exclusive(create_bucket).await?;
+    /// # assert_eq!(name, "bucket-17");
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`get_or_init`](Self::get_or_init), but an outage is no error.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`get_or_init`](Self::get_or_init).
     pub async fn get_or_init_exclusive<F, Fut>(&self, init: F) -> Result<&T, OnceError>
     where
         F: FnOnce() -> Fut,
@@ -675,9 +682,8 @@ where
         Ok(self.get_or_try_init_exclusive(init).await?)
     }
 
-    /// Works like [`get_or_init_exclusive`](Self::get_or_init_exclusive) with an initializer that
-    /// can fail. Only its own caller gets the error; the cell stays empty, and a waiting caller
-    /// takes over.
+    /// Works like [`get_or_try_init`](Self::get_or_try_init), but waits for a quorum for as long as
+    /// that takes.
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -697,21 +703,15 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
-        if let Some(value) = self.cell.cached() {
-            return Ok(value);
-        }
-
-        let record = exclusive::get_or_init(self.cell.writer(), init).await?;
-        let value = self.cell.decode_once(&record);
-        value.map_err(|error| OnceError::Decode(error.clone()).into())
+        self.init(InOutage::Wait, init).await
     }
 
     /// Returns the cell's value, or a [`Reservation`](crate::Reservation) with which this caller
     /// alone computes it. Waits while another caller in the cluster holds the cell, and while an
     /// empty cell has no quorum.
     ///
-    /// [`get_or_init_exclusive`](Self::get_or_init_exclusive) does this around a closure, and the
-    /// two exclude each other. Use `reserve` to bound the wait without canceling the work, or to
+    /// [`get_or_init`](Self::get_or_init) does this around a closure, and the two exclude each
+    /// other. Use `reserve` to bound the wait without canceling the work, or to
     /// get a fencing token.
     ///
     /// ```
@@ -740,9 +740,9 @@ where
     ///
     /// # The limit on reservations
     ///
-    /// Each reservation or exclusive initializer is a lease, which `once -n raft-once.init locks`
+    /// Each reservation or initializer is a lease, which `once -n raft-once.init locks`
     /// shows until shortly after its commit. A cluster holds 20,000 of them, and divides them so
-    /// that one busy map cannot stop the others. Without room, `reserve` and exclusive initializers
+    /// that one busy map cannot stop the others. Without room, `reserve` and initializers
     /// wait, and `try_reserve` returns [`OnceError::Full`].
     ///
     /// | Reservations in the cluster | Who gets another |
@@ -754,8 +754,8 @@ where
     /// # Errors
     ///
     /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::QueueFull`],
-    /// [`OnceError::NetworkDown`], and [`OnceError::Decode`] if the value is not a `T`. The caller
-    /// then holds nothing.
+    /// [`OnceError::TypeConflict`], [`OnceError::NetworkDown`], and [`OnceError::Decode`] if the
+    /// value is not a `T`. The caller then holds nothing.
     ///
     /// # Cancel safety
     ///
@@ -764,7 +764,8 @@ where
     /// A future that you keep but no longer poll may still acquire the cell's lease, which then
     /// stays held until you drop the future.
     pub async fn reserve(&self) -> Result<Reserve<T>, OnceError> {
-        Reserve::decode(reserve::reserve(self.cell.writer(), Activity::Reservation).await?)
+        let reserved = reserve::reserve(self.cell.writer(), Activity::Reservation).await?;
+        Reserve::new(reserved, self.cell.decode)
     }
 
     /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the
@@ -780,7 +781,9 @@ where
     /// This method is cancel safe.
     pub async fn try_reserve(&self) -> Result<Option<Reserve<T>>, OnceError> {
         let reserved = reserve::try_reserve(self.cell.writer()).await?;
-        reserved.map(Reserve::decode).transpose()
+        reserved
+            .map(|it| Reserve::new(it, self.cell.decode))
+            .transpose()
     }
 }
 

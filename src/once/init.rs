@@ -1,26 +1,40 @@
-//! `get_or_init` for a cell or one slot of a map: one initializer at a time on each node.
+//! `get_or_init` for a cell or one slot of a map: an initializer that runs under a reservation, and
+//! is dropped when that is lost.
 //!
-//! The lock lives in the slot's view, which all handles of a node share.
+//! No future here holds the initializer's error across an await, because a caller could then not be
+//! spawned unless that error is `Send`.
 
+use std::future::pending;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::error::InitError;
+use super::grant::Grant;
+use super::reserve::reserve;
 use super::slot::SlotWriter;
 use crate::engine::client::Call;
-use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::Record;
 use crate::error::OnceError;
-use crate::node::drain::{Activity, Origin};
+use crate::executor::{sleep_until, timeout};
+use crate::node::Network;
+use crate::node::drain::Activity;
 
-/// Returns the slot's decision, running `init` and proposing its result if there is none.
-///
-/// `writer` must subscribe to the slot itself rather than to its map. Run this as a
-/// [waiting call](Call::waiting).
+/// What a call does while there is no quorum. Nothing else distinguishes the `_exclusive` calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InOutage {
+    /// Fails with `Offline` after the write timeout.
+    Fail,
+    Wait,
+}
+
+/// Returns the slot's decision, running `init` and committing its result if there is none.
 pub(crate) async fn get_or_init<T, E, F, Fut>(
     writer: SlotWriter<'_>,
+    in_outage: InOutage,
     init: F,
 ) -> Result<Arc<Record>, InitError<E>>
 where
@@ -28,64 +42,81 @@ where
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
-    let subscription = writer.subscription;
-    let view = subscription.view();
-    let read = || writer.read_decision(AsOf::Now);
+    let network = writer.subscription.network();
+    let outage = || wait_for_outage(network, in_outage);
 
-    // Try the lock before the first await, so that the first caller initializes first, as with
-    // tokio.
-    let uncontended = view.initializing.try_lock();
-    view.load().await;
+    let grant = tokio::select! {
+        biased;
+        reserved = reserve(writer, Activity::Closure) => match reserved? {
+            Break(record) => return Ok(record),
+            Continue(grant) => grant,
+        },
+        error = outage() => return Err(error.into()),
+    };
 
-    // Read before waiting for the lock, so that during an outage callers time out concurrently
-    // instead of one after another.
-    if let Some(record) = read().await.map_err(OnceError::from)? {
-        return Ok(record);
+    let proposal = match run_while_held(&grant, init).await {
+        Ok(value) => {
+            let encoded = grant.slot.writer().new_proposal(&value);
+            encoded.map_err(OnceError::Encoding)?
+        }
+        // `init` may have failed because a call that needs no reservation was faster.
+        Err(error) => return grant.slot.cached_decision().ok_or(error),
+    };
+
+    // After an error, the commit continues under the lease, so no other initializer starts.
+    tokio::select! {
+        biased;
+        committed = grant.commit(proposal) => Ok(committed?),
+        error = outage() => Err(error.into()),
+    }
+}
+
+/// Runs the initializer for as long as the lease is held.
+async fn run_while_held<T, E, Fut>(
+    grant: &Grant,
+    init: impl FnOnce() -> Fut,
+) -> Result<T, InitError<E>>
+where
+    Fut: Future<Output = Result<T, E>>,
+{
+    tokio::select! {
+        biased;
+        () = grant.locks.lease.lost() => {
+            let state = grant.slot.subscription.network().state_cell().get();
+            Err(InitError::Once(match state.refusal() {
+                _ if state.has_grace_ended() => OnceError::NetworkDown,
+                Some(reason) => OnceError::Refused(reason.to_string()),
+                None => OnceError::Interrupted,
+            }))
+        }
+        result = Call::user_code(async { init().await }) => result.map_err(InitError::Init),
+    }
+}
+
+/// Waits until a step that starts now has had no quorum for the write timeout, if that fails it.
+async fn wait_for_outage(network: &Network, in_outage: InOutage) -> OnceError {
+    if in_outage == InOutage::Wait {
+        return pending().await;
     }
 
-    let _guard = match uncontended {
-        Ok(guard) => guard,
-        Err(_) => {
-            let guard = tokio::select! {
-                biased;
-                record = writer.wait_for_decision() => return Ok(record),
-                guard = subscription.unless_down(view.initializing.lock()) => {
-                    guard.map_err(OnceError::from)?
-                }
-            };
+    let state = network.state_cell();
+    let client = network.client();
+    let started_at = Instant::now();
 
-            // The previous holder of the lock may have decided the slot.
-            if let Some(record) = read().await.map_err(OnceError::from)? {
-                return Ok(record);
-            }
-            guard
+    // A node notices an outage a moment after it has begun, so one that is under way by the end of
+    // the first timeout counts from the start of the step, unless a command has been served since.
+    sleep_until(started_at + network.write_timeout()).await;
+    let was_served = client.last_commit_at().is_some_and(|at| at > started_at);
+    if !was_served && !state.get().has_quorum() {
+        return client.timeout_error().into();
+    }
+
+    // The step waits for another initializer or for admission, for as long as the quorum lasts.
+    loop {
+        state.wait_until(|current| !current.has_quorum()).await;
+        let recovery = state.wait_until(|current| current.has_quorum());
+        if timeout(network.write_timeout(), recovery).await.is_err() {
+            return client.timeout_error().into();
         }
-    };
-
-    let network = subscription.network();
-    let is_allowed = network.client().authorize_write(subscription.group());
-    is_allowed.map_err(OnceError::Denied)?;
-
-    // A graceful shutdown waits for the value, so that no other node has to compute it.
-    let Some(running) = network.drain().accept(Activity::Closure, Origin::current()) else {
-        return Err(OnceError::NetworkDown.into());
-    };
-
-    // `init` may fail because another node was faster, for example with "already exists". Subscribe
-    // now, so that the view receives that decision. Querying after the failure would hold `E`
-    // across an await, which would require `E: Send`.
-    view.mark_awaited();
-    let value = match Call::user_code(async { init().await }).await {
-        Ok(value) => value,
-        Err(error) => return view.record().cloned().ok_or(InitError::Init(error)),
-    };
-
-    // The commit is tracked before the initializer's guard is dropped, so a shutdown sees one of
-    // the two.
-    let _committing = network.drain().track(Activity::Cleanup);
-    drop(running);
-
-    let bound = writer.bind_new(&value).map_err(OnceError::Encoding)?;
-    let outcome = Call::begun(writer.submit(&bound)).await;
-    Ok(outcome.map_err(OnceError::from)?.record)
+    }
 }

@@ -6,22 +6,24 @@
 //! ```
 //!
 //! Start reading at [`Once`]. Maps share [`SlotWriter`], initialization and reservations. A
-//! reservation is obtained in `reserve` and ends in `grant`; `exclusive` is built on it.
+//! reservation is obtained in `reserve` and ends in `grant`; `init` is built on it.
+//! `cell_types` and `map_types` keep a store ID to one type.
 //!
 //! The rule that the first write wins is `write` in `engine/state_machine/slots.rs`.
 
 mod cell;
+mod cell_types;
 mod claim;
 mod commit;
 mod config;
 mod decided;
 mod decision;
 mod error;
-pub(crate) mod exclusive;
 pub(crate) mod expiring;
 mod grant;
 mod handle;
 pub(crate) mod init;
+mod map_types;
 #[cfg(any(test, all(feature = "cli", unix)))]
 #[cfg_attr(not(feature = "cli"), allow(dead_code))]
 #[allow(missing_docs)]
@@ -48,6 +50,9 @@ pub use handle::Once;
 pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
+#[cfg(all(feature = "cli", unix))]
+pub(crate) use map_types::KEY_TYPE_SUFFIX;
+pub(crate) use map_types::{Intent, MapTypes};
 pub(crate) use slot::SlotWriter;
 pub(crate) use slot_map::SlotMap;
 

@@ -11,11 +11,12 @@ use tokio::time::Instant;
 
 use super::claim::BoundProposal;
 use super::expiring::ExpiringSlots;
-use super::{OnceConfig, SlotMap, SlotWriter};
+use super::{Intent, MapTypes, OnceConfig, SlotMap, SlotWriter};
 use crate::engine::client::FromResponse;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
+use crate::error::OnceError;
 use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::node::Network;
 use crate::subscription::Subscription;
@@ -28,8 +29,9 @@ pub struct RawSlot {
 }
 
 enum Kind {
-    /// Contains the name under which operators see a cell, or `None` for a key of a map.
-    Permanent(Option<CellName>),
+    /// Contains the name under which operators see the cell, unless that cannot be recorded.
+    Cell(Option<CellName>),
+    Map(Arc<MapTypes>),
     Expiring(Arc<SlotMap>),
 }
 
@@ -63,16 +65,18 @@ impl RawSlot {
         Self {
             network: network.clone(),
             key: WatchKey::for_group(GroupId::of_once(&store_id, type_name)),
-            kind: Kind::Permanent(CellName::new(store_id, type_name)),
+            kind: Kind::Cell(CellName::new(store_id, type_name)),
         }
     }
 
     /// Opens the slot of a map at the encoded `key`.
     pub fn map_key(network: &Network, store_id: StoreId, type_name: &str, key: SlotKey) -> Self {
+        let is_expiring = false;
+        let types = MapTypes::new(store_id, type_name, is_expiring);
         Self {
             network: network.clone(),
-            key: WatchKey::new(GroupId::of_map(store_id, type_name), key),
-            kind: Kind::Permanent(None),
+            key: WatchKey::new(types.group, key),
+            kind: Kind::Map(types.into()),
         }
     }
 
@@ -84,7 +88,9 @@ impl RawSlot {
         type_name: &str,
         key: SlotKey,
     ) -> Self {
-        let map = SlotMap::open(network, store_id, type_name, Some(Duration::ZERO));
+        let is_expiring = true;
+        let types = MapTypes::new(store_id, type_name, is_expiring).unrefused();
+        let map = SlotMap::open(network, types.into(), Some(Duration::ZERO));
         Self {
             network: network.clone(),
             key: WatchKey::new(map.subscription.group(), key),
@@ -96,12 +102,7 @@ impl RawSlot {
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         if let Kind::Expiring(map) = &mut self.kind {
-            *map = SlotMap::open(
-                &self.network,
-                map.store_id.clone(),
-                &map.type_name,
-                Some(ttl),
-            );
+            *map = SlotMap::open(&self.network, map.types.clone(), Some(ttl));
         }
         self
     }
@@ -159,13 +160,25 @@ impl RawSlot {
         &self,
         encoded: &[u8],
         client_id: Option<&str>,
-    ) -> Result<RawValue, RequestError> {
+    ) -> Result<RawValue, OnceError> {
+        // A client cannot declare a sibling, so its map is never refused. Its type is recorded in
+        // the background, which protects it from the handles of Rust programs.
+        let types = match &self.kind {
+            Kind::Cell(_) => None,
+            Kind::Map(types) => Some(types),
+            Kind::Expiring(map) => Some(&map.types),
+        };
+        if let Some(types) = types {
+            drop(types.start(&self.network, Intent::Write, self.deadline()));
+        }
+
         let (subscription, map) = match &self.kind {
-            Kind::Permanent(name) => {
-                let slot = Subscription::local(&self.network, self.key.clone(), name.clone());
+            Kind::Expiring(map) => (map.subscription.clone(), Some(map)),
+            Kind::Cell(_) | Kind::Map(_) => {
+                let name = self.name().cloned();
+                let slot = Subscription::local(&self.network, self.key.clone(), name);
                 (Arc::new(slot), None)
             }
-            Kind::Expiring(map) => (map.subscription.clone(), Some(map)),
         };
 
         let mut proposal = subscription.proposal(encoded.into());
@@ -178,6 +191,7 @@ impl RawSlot {
             slot: self.key.slot.clone(),
             config: &OnceConfig::new(),
             map,
+            cell_types: None,
         };
         let bound = BoundProposal::new(self.key.clone(), proposal);
         Ok(RawValue(writer.claim(&bound).await?.record))
@@ -185,14 +199,14 @@ impl RawSlot {
 
     fn name(&self) -> Option<&CellName> {
         match &self.kind {
-            Kind::Permanent(name) => name.as_ref(),
-            Kind::Expiring(_) => None,
+            Kind::Cell(name) => name.as_ref(),
+            Kind::Map(_) | Kind::Expiring(_) => None,
         }
     }
 
     fn expiring(&self) -> Option<&ExpiringSlots> {
         match &self.kind {
-            Kind::Permanent(_) => None,
+            Kind::Cell(_) | Kind::Map(_) => None,
             Kind::Expiring(map) => map.expiring.as_ref(),
         }
     }

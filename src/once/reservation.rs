@@ -10,7 +10,7 @@ use tracing::Instrument;
 
 use super::grant::Grant;
 use super::reserve::DecidedOr;
-use crate::codec::{EncodeError, decode_value};
+use crate::codec::{Decoder, EncodeError};
 use crate::error::OnceError;
 use crate::id::Version;
 
@@ -27,12 +27,16 @@ pub enum Reserve<T> {
     Granted(Reservation<T>),
 }
 
-impl<T: DeserializeOwned> Reserve<T> {
-    pub(crate) fn decode(reserved: DecidedOr<Box<Grant>>) -> Result<Self, OnceError> {
+impl<T> Reserve<T> {
+    pub(crate) fn new(
+        reserved: DecidedOr<Box<Grant>>,
+        decode: Decoder<T>,
+    ) -> Result<Self, OnceError> {
         Ok(match reserved {
-            Break(record) => Self::Decided(decode_value(&record.proposal.value)?),
+            Break(record) => Self::Decided(decode(&record.proposal.value)?),
             Continue(grant) => Self::Granted(Reservation {
                 grant,
+                decode,
                 value: PhantomData,
             }),
         })
@@ -62,17 +66,18 @@ impl<T: DeserializeOwned> Reserve<T> {
 /// [`token`](Self::token) to the system that performs it; for an action that must never start
 /// twice, use a [`task`](crate::task).
 ///
-/// `write`, `claim` and other nodes' `get_or_init` do not wait for a reservation. If one of them
-/// commits first, `commit` returns its value.
+/// `write` and `claim` do not wait for a reservation. If one of them commits first, `commit`
+/// returns its value.
 #[must_use = "a reservation is released when it is dropped"]
 pub struct Reservation<T> {
     grant: Box<Grant>,
+    decode: Decoder<T>,
     value: PhantomData<fn(T) -> T>,
 }
 
 impl<T> Reservation<T> {
-    /// Returns the fencing token, which is greater than that of every earlier holder of this cell or
-    /// key.
+    /// Returns the fencing token, which is greater than that of every earlier holder of this cell
+    /// or key.
     pub fn token(&self) -> Version {
         self.grant.locks.lease.token()
     }
@@ -108,8 +113,8 @@ impl<T> Reservation<T> {
 
     /// Waits until this caller may no longer rely on the reservation: its node has had no quorum
     /// for 7 to 12 seconds, or the grace period of a [`shutdown`](crate::Network::shutdown) has
-    /// ended. Another node's caller can be granted the key three seconds later after an outage, and
-    /// one second later after a shutdown.
+    /// ended. Another node's caller can be granted the key when the reservation is dropped, or when
+    /// its lease expires, which is at least three seconds later.
     ///
     /// Nothing stops the work for you. Either stop it and drop the reservation, or finish and
     /// [`commit`](Self::commit), because the value may still win. Other callers on this node wait
@@ -158,6 +163,7 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
     /// A timeout therefore bounds only the caller's wait.
     pub fn commit(self, value: T) -> impl Future<Output = Result<T, CommitError<T>>> {
         // This runs outside the future, so that the commit starts even if that is never polled.
+        let decode = self.decode;
         let proposal = self.grant.slot.writer().new_proposal(&value);
         let started = match proposal {
             Ok(encoded) => Ok(self.grant.commit(encoded)),
@@ -165,10 +171,10 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
         };
 
         async move {
-            let record = started?.await.map_err(OnceError::from)?;
+            let record = started?.await?;
 
             // The winner also returns the decoded value, because serde may skip fields.
-            Ok(decode_value(&record.proposal.value).map_err(OnceError::Decode)?)
+            Ok(decode(&record.proposal.value).map_err(OnceError::Decode)?)
         }
     }
 }
@@ -189,12 +195,12 @@ impl<T> fmt::Debug for Reservation<T> {
 /// Exhaustive, so that a `match` handles every case.
 #[derive(thiserror::Error)]
 pub enum CommitError<T> {
-    /// The value could not be encoded, or is too large. Nothing was sent, and the key stays reserved
-    /// until this error or its reservation is dropped.
+    /// The value could not be encoded, or is too large. Nothing was sent, and the key stays
+    /// reserved until this error or its reservation is dropped.
     #[error("{2}")]
     Encoding(Reservation<T>, T, EncodeError),
     /// The voters reject this node, or it was shut down, and the value may still win. Or another
-    /// value has won, and cannot be decoded as a `T`.
+    /// value has won, and has another type or cannot be decoded as a `T`.
     #[error(transparent)]
     Once(#[from] OnceError),
 }

@@ -5,12 +5,13 @@
 //! needs no lease. It then takes two locks, always in this order:
 //!
 //! 1. A lease that is named after the slot, which excludes the other nodes.
-//! 2. The view's `initializing` mutex, which excludes every other initializer on this node.
+//! 2. The view's `initializing` mutex, which excludes this node's other callers even after the
+//!    lease is lost.
 //!
-//! With both, it reads the slot again (`read_under`), because the previous holder may have committed a
-//! value and released the lease since the first read. Only if the slot is still empty does it get a
-//! [`Grant`]. A waiting caller also subscribes to the slot, and returns as soon as that is decided.
-//! A holder does not, so a reservation costs the voters nothing but its lease.
+//! With both, it reads the slot again (`read_under`), because the previous holder may have
+//! committed a value and released the lease since the first read. Only if the slot is still empty
+//! does it get a [`Grant`]. A waiting caller also subscribes to the slot, and returns as soon as
+//! that is decided. A holder does not, so a reservation costs the voters nothing but its lease.
 //!
 //! The slot's guarantees do not depend on the lease: if it expires early, a second caller is
 //! granted the slot, but still only one value wins. Every lock is a guard, so a call that is
@@ -25,9 +26,10 @@ use tracing::Instrument;
 
 use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
+use super::map_types::Intent;
 use super::slot::{OwnedSlot, SlotWriter};
 use crate::engine::client::{Call, LineFor};
-use crate::engine::node_state::RequestError;
+use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, WatchKey};
 use crate::error::OnceError;
@@ -87,7 +89,7 @@ pub(crate) async fn reserve(
             never = network.client().count_wait(view) => match never {},
         };
 
-        let locked = read_if_shutting_down(&slot, locked).await;
+        let locked = read_if_turned_away(&slot, locked).await;
         grant(slot, pool, locked, activity)
     };
     Call::waiting(call.instrument(span)).await
@@ -121,7 +123,7 @@ pub(crate) async fn try_reserve(
             return Ok(None);
         };
 
-        let locked = read_if_shutting_down(&slot, locked).await;
+        let locked = read_if_turned_away(&slot, locked).await;
         grant(slot, pool, locked, Activity::Reservation).map(Some)
     };
 
@@ -150,19 +152,22 @@ async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
     }
 }
 
-/// Reads the slot if a shutdown has refused its lease. A decided slot needs no lease, but this node
-/// may not have its value yet, for example if it is an observer that has just opened the cell.
-async fn read_if_shutting_down(
+/// Reads the slot if a shutdown or a read-only ticket has refused its lease. A decided slot needs
+/// no lease, but this node may not have its value yet.
+async fn read_if_turned_away(
     slot: &OwnedSlot,
     locked: Result<DecidedOr<Locks>, OnceError>,
 ) -> Result<DecidedOr<Locks>, OnceError> {
-    if !matches!(locked, Err(OnceError::NetworkDown)) {
+    if !matches!(locked, Err(OnceError::NetworkDown | OnceError::Denied(_))) {
         return locked;
     }
 
     // Boxed, because every reservation's future would otherwise have room for this rare read.
-    match slot.writer().read_decision(AsOf::Now).boxed().await {
+    let writer = slot.writer();
+    match writer.read_checked(AsOf::Now, Intent::Read).boxed().await {
         Ok(Some(record)) => Ok(Break(record)),
+        // A ticket is denied only if the slot is known to be empty.
+        Err(error) if matches!(locked, Err(OnceError::Denied(_))) => Err(error),
         Ok(None) | Err(_) => locked,
     }
 }
@@ -180,6 +185,9 @@ fn grant(
         Ok(Continue(locks)) => {
             let drain = slot.subscription.network().drain();
             if let Some(work) = drain.accept(activity, Origin::current()) {
+                if activity == Activity::Reservation {
+                    locks.lease.protect();
+                }
                 return Ok(Continue(Box::new(Grant {
                     locks,
                     work: Some(work),
@@ -258,8 +266,6 @@ async fn lock_as_first(
         network.state_cell().wait_for_quorum().await?;
         let lease = pool.acquire(target, on_wait).await?;
 
-        // Lock the mutex after the lease, so that a plain `get_or_init` never waits for another
-        // node's lease.
         let initializing = view.initializing.clone().lock_owned().await;
 
         let read = read_under(&lease, slot).await;
@@ -277,14 +283,15 @@ async fn lock_as_first(
                     initializing,
                 }));
             }
-            Err(RequestError::Offline(_)) => Call::restart(),
-            Err(error) => return Err(error.into()),
+            Err(error) if error.is_offline() => Call::restart(),
+            Err(error) => return Err(error),
         }
     }
 }
 
-/// Makes a stale read if the slot is a cell and this node an observer, which does not have the value
-/// of a cell that it has just opened. That needs no lease, and in an outage is faster than a lookup.
+/// Makes a stale read if the slot is a cell and this node an observer, which does not have the
+/// value of a cell that it has just opened. That needs no lease, and in an outage is faster than a
+/// lookup.
 async fn read_cell_on_observer(slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
     let view = slot.subscription.view();
     if !view.key.group.is_cell() || slot.subscription.network().client().is_voter() {
@@ -367,22 +374,22 @@ async fn try_lock_as_first(
     }))
 }
 
-/// Reads the slot for the new holder of its lease. Fails with `Offline` if the slot is empty and the
-/// lease has expired meanwhile.
+/// Reads the slot for the new holder of its lease. Fails with `Offline` if the slot is empty and
+/// the lease has expired meanwhile.
 ///
 /// This needs no quorum, because the fencing token is the log position of the acquisition. Every
 /// value that the call must find precedes it: one that was committed before the call began, and the
 /// previous holder's, who commits before releasing. Any voter that has applied the token will do.
 ///
-/// A `get_or_init` on this node may have committed after the token, while this caller waited for
-/// `initializing`. An ordinary slot has that value in its view. An expiring map caches no values,
-/// so the read must also reflect the latest version of the map that this node has seen.
-async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
+/// A holder on this node whose lease was lost may have committed after the token, while this caller
+/// waited for `initializing`. An ordinary slot has that value in its view. An expiring map caches
+/// no values, so the read must also reflect the latest version of the map that this node has seen.
+async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record>>, OnceError> {
     let writer = slot.writer();
     let version = writer.expiring().map(ExpiringSlots::version);
     let as_of = AsOf::AtLeast(lease.token().max(version.unwrap_or_default()));
-    match writer.read_decision(as_of).await? {
-        None if !lease.is_held() => Err(RequestError::NO_RESPONSE),
+    match writer.read_checked(as_of, Intent::Write).await? {
+        None if !lease.is_held() => Err(RequestError::NO_RESPONSE.into()),
         record => Ok(record),
     }
 }

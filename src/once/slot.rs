@@ -5,22 +5,27 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::{AbandonedClaims, TypeCheck};
+use crate::engine::client::AbandonedClaims;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
-use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, SlotKey, WatchKey};
+use crate::engine::state_machine::{Op, Proposal, Record, Reply, SlotKey, WatchKey};
+use crate::error::OnceError;
 use crate::id::Version;
 
+use super::cell_types::CellTypes;
 use super::claim::{BoundProposal, Claim, Pending};
 use super::commit::commit_slot;
 use super::config::OnceConfig;
 use super::error::Error;
 use super::expiring::ExpiringSlots;
+use super::map_types::Intent;
 use super::slot_map::SlotMap;
 use crate::subscription::{Subscription, fail_cooperatively};
 
@@ -31,6 +36,8 @@ pub(crate) struct SlotWriter<'a> {
     pub(crate) config: &'a OnceConfig,
     /// The map that the slot belongs to, or `None` for a cell, whose name is in its view.
     pub(crate) map: Option<&'a Arc<SlotMap>>,
+    /// Set for a cell whose type name is not standard.
+    pub(crate) cell_types: Option<&'a Arc<CellTypes>>,
 }
 
 /// What a [`SlotWriter`] borrows, for work that outlives the call on a handle.
@@ -39,6 +46,7 @@ pub(super) struct OwnedSlot {
     pub(super) subscription: Arc<Subscription>,
     config: OnceConfig,
     map: Option<Arc<SlotMap>>,
+    cell_types: Option<Arc<CellTypes>>,
 }
 
 impl OwnedSlot {
@@ -50,6 +58,7 @@ impl OwnedSlot {
             subscription: Arc::new(Subscription::local(network, key, view.name.clone())),
             config: writer.config.clone(),
             map: writer.map.cloned(),
+            cell_types: writer.cell_types.cloned(),
         }
     }
 
@@ -59,6 +68,7 @@ impl OwnedSlot {
             slot: self.subscription.view().key.slot.clone(),
             config: &self.config,
             map: self.map.as_ref(),
+            cell_types: self.cell_types.as_ref(),
         }
     }
 
@@ -139,24 +149,23 @@ impl SlotWriter<'_> {
             Err(error) => return Err(Error::Encoding(value, error)),
         };
         let id = proposal.id;
-        let slot = self.slot.clone();
 
         self.load_view().await;
-        let op = match self.cached_record() {
+        let committed = if self.cached_record().is_some() {
             // Only the version can still change, so keep the value out of the log.
-            Some(_) => Op::Touch { slot, id },
-            None => Op::Set {
-                slot,
-                proposal,
-                name: self.cell_name(),
-            },
+            let slot = self.slot.clone();
+            let op = Op::Touch { slot, id };
+            let touching = commit_slot(self.subscription, op, self.subscription.deadline());
+            touching.instrument(self.span()).await.map_err(Into::into)
+        } else {
+            self.commit(&proposal).await
         };
 
-        match (self.commit(op).await, self.cached_record()) {
+        match (committed, self.cached_record()) {
             (Ok(reply), _) => Ok(reply.version),
             // The response was lost, but the record shows that this write won.
             (Err(_), Some(record)) if record.proposal.id == id => Ok(record.version),
-            (Err(error), _) => Err(Error::of_request(value, error)),
+            (Err(error), _) => Err(Error::with_value(value, error)),
         }
     }
 
@@ -184,7 +193,7 @@ impl SlotWriter<'_> {
     pub(crate) async fn claim_or_continue(
         &self,
         mut bound: BoundProposal,
-    ) -> Result<ProposalOutcome, RequestError> {
+    ) -> Result<ProposalOutcome, OnceError> {
         let abandoned = &self.subscription.network().client().abandoned_claims;
         if let Some(nonce) = abandoned.take_any(&bound.key, &bound.proposal) {
             bound.proposal.id.random = nonce;
@@ -207,23 +216,20 @@ impl SlotWriter<'_> {
     }
 
     /// Claims the slot for a caller that can retry `bound`.
-    pub(crate) async fn claim(
-        &self,
-        bound: &BoundProposal,
-    ) -> Result<ProposalOutcome, RequestError> {
+    pub(crate) async fn claim(&self, bound: &BoundProposal) -> Result<ProposalOutcome, OnceError> {
         self.count_claim(self.submit_unless_refused(bound).await)
     }
 
     /// Counts the result of a claim, from Rust or over HTTP.
     fn count_claim(
         &self,
-        outcome: Result<ProposalOutcome, RequestError>,
-    ) -> Result<ProposalOutcome, RequestError> {
+        outcome: Result<ProposalOutcome, OnceError>,
+    ) -> Result<ProposalOutcome, OnceError> {
         let metrics = &self.subscription.network().client().metrics;
         match &outcome {
             Ok(outcome) if outcome.is_won => metrics.claims_won.increment(),
             Ok(_) => metrics.claims_lost.increment(),
-            Err(RequestError::Offline(_) | RequestError::QueueFull) => {
+            Err(OnceError::Offline(_) | OnceError::Overloaded | OnceError::QueueFull) => {
                 metrics.claims_offline.increment();
             }
             Err(_) => {}
@@ -237,12 +243,12 @@ impl SlotWriter<'_> {
     async fn submit_unless_refused(
         &self,
         bound: &BoundProposal,
-    ) -> Result<ProposalOutcome, RequestError> {
+    ) -> Result<ProposalOutcome, OnceError> {
         let refusal = self.subscription.network().state_cell().get().refusal();
         if let Some(reason) = refusal {
             self.load_view().await;
             if self.cached_record().is_none() {
-                return fail_cooperatively(RequestError::Refused(reason)).await;
+                return fail_cooperatively(RequestError::Refused(reason).into()).await;
             }
         }
 
@@ -252,21 +258,15 @@ impl SlotWriter<'_> {
     /// Submits a proposal and returns the slot's decision. The proposal has won exactly if the
     /// record carries its ID, so the outcome is the same for a retry and for a record that arrived
     /// through the subscription.
-    pub(super) async fn submit(
-        &self,
-        bound: &BoundProposal,
-    ) -> Result<ProposalOutcome, RequestError> {
+    pub(super) async fn submit(&self, bound: &BoundProposal) -> Result<ProposalOutcome, OnceError> {
         if self.subscription.is_down() {
-            return fail_cooperatively(RequestError::NetworkDown).await;
+            return fail_cooperatively(OnceError::NetworkDown).await;
         }
 
         self.load_view().await;
         let result = match self.cached_record() {
             Some(record) => Ok(Some(record.clone())),
-            None => {
-                let op = bound.op(self.cell_name());
-                self.commit(op).await.map(|reply| reply.record)
-            }
+            None => self.commit(&bound.proposal).await.map(|reply| reply.record),
         };
 
         // The decision may have reached the view although the request failed.
@@ -277,7 +277,7 @@ impl SlotWriter<'_> {
             }
             // The state machine always replies with a record, so treat its absence as an unknown
             // outcome.
-            (None, Ok(None)) => Err(RequestError::NO_RESPONSE),
+            (None, Ok(None)) => Err(RequestError::NO_RESPONSE.into()),
             (None, Err(error)) => Err(error),
         }
     }
@@ -289,7 +289,7 @@ impl SlotWriter<'_> {
     /// Returns the store ID of the cell or map, for the log.
     pub(super) fn store_id(&self) -> String {
         match (self.map, &self.subscription.view().name) {
-            (Some(map), _) => map.store_id.to_string(),
+            (Some(map), _) => map.types.store_id.to_string(),
             (None, Some(name)) => name.store().into(),
             (None, None) => self.subscription.group().to_string(),
         }
@@ -308,53 +308,94 @@ impl SlotWriter<'_> {
         Ok(self.subscription.proposal(self.config.encode(value)?))
     }
 
-    /// Commits an operation. Later reads on this node observe its effect.
-    pub(super) async fn commit(&self, op: Op) -> Result<Reply, RequestError> {
+    /// Commits a proposal within the write timeout, unless its type has a conflict. Later reads on
+    /// this node observe its effect.
+    pub(super) async fn commit(&self, proposal: &Proposal) -> Result<Reply, OnceError> {
         let subscription = self.subscription;
-        let reply = match (self.expiring(), op) {
-            (Some(expiring), Op::Set { slot, proposal, .. }) => {
-                expiring
-                    .claim(slot, proposal)
-                    .instrument(self.span())
-                    .await?
+        let deadline = subscription.deadline();
+
+        let committing = async {
+            if let Some(map) = self.map {
+                map.check_types(Intent::Write).await?;
             }
-            (_, op) => {
-                let committing = commit_slot(subscription, op, subscription.deadline());
-                committing.instrument(self.span()).await?
+            if let Some(expiring) = self.expiring() {
+                let claiming = expiring.claim(self.slot.clone(), proposal, deadline);
+                return Ok(claiming.await?);
             }
+
+            let op = self.write_op(proposal, deadline).await?;
+            let reply = commit_slot(subscription, op, deadline).await?;
+            match &reply.record {
+                Some(record) if record.version == reply.version => self.after_decision(record),
+                Some(_) => {}
+                // `apply` has found another type, whose name this looks up.
+                None => {
+                    let as_of = AsOf::AtLeast(reply.version);
+                    self.check_types(as_of, Intent::Write).await?;
+                    return Err(RequestError::NO_RESPONSE.into());
+                }
+            }
+            Ok(reply)
         };
-
-        self.after_decision(reply.record.as_deref(), reply.version);
-        Ok(reply)
+        committing.instrument(self.span()).await
     }
 
-    /// Checks in the background that the store ID has no other type, if the command at `version`
-    /// was the one that decided the slot.
-    fn after_decision(&self, record: Option<&Record>, version: Version) {
-        let has_decided_slot = record.is_some_and(|record| record.version == version);
-        if !has_decided_slot {
-            return;
-        }
+    /// Returns the operation that writes `proposal` to a permanent slot.
+    async fn write_op(&self, proposal: &Proposal, deadline: Instant) -> Result<Op, OnceError> {
+        let cell = self.subscription;
+        if let Some(types) = self.cell_types {
+            if let Some(op) = types.checked_write(cell, proposal) {
+                return Ok(op);
+            }
 
-        match (self.map, &self.subscription.view().name) {
-            (None, None) => {}
-            (None, Some(name)) => self.check_type(|| TypeCheck::Cell(name.clone(), version)),
-            (Some(map), _) => {
-                let kind = self.subscription.group().kind();
-                let proposal = || self.subscription.proposal(map.type_name.clone().into());
-                self.check_type(|| TypeCheck::Map(map.store_id.clone(), kind, proposal()));
-                self.subscription.check_map_kind(&map.store_id);
+            // Boxed, because every write's future would otherwise have room for these requests.
+            types.check_write(cell, deadline).boxed().await?;
+            if let Some(op) = types.checked_write(cell, proposal) {
+                return Ok(op);
             }
         }
+
+        Ok(Op::Set {
+            slot: self.slot.clone(),
+            proposal: proposal.clone(),
+            name: cell.view().name.clone().map(Box::new),
+        })
     }
 
-    fn check_type(&self, check: impl FnOnce() -> TypeCheck) {
-        let is_write = true;
-        self.subscription.push_type_check(is_write, check);
+    /// Follows a decision by this node. A standard type is never refused, so it gets a warning if
+    /// its store ID has another.
+    fn after_decision(&self, record: &Record) {
+        if let Some(name) = &self.subscription.view().name
+            && self.cell_types.is_none()
+            && self.config.siblings().is_empty()
+        {
+            self.subscription.warn_of_other_types(name, record.version);
+        }
     }
 
-    pub(super) fn cell_name(&self) -> Option<Box<CellName>> {
-        self.subscription.view().name.clone().map(Box::new)
+    /// Fails if this slot is empty because its store ID belongs to another type as of `as_of`.
+    async fn check_types(&self, as_of: AsOf, intent: Intent) -> Result<(), OnceError> {
+        let cell = self.subscription;
+        match (self.map, self.cell_types) {
+            (Some(map), _) => map.check_types(intent).await,
+            (None, Some(types)) => types.check(cell, as_of, cell.deadline()).boxed().await,
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Works like [`read_decision`](Self::read_decision) for a caller that acts on an empty slot,
+    /// and therefore checks its types.
+    pub(super) async fn read_checked(
+        &self,
+        as_of: AsOf,
+        intent: Intent,
+    ) -> Result<Option<Arc<Record>>, OnceError> {
+        if let Some(record) = self.read_decision(as_of).await? {
+            return Ok(Some(record));
+        }
+
+        self.check_types(as_of, intent).await?;
+        Ok(self.cached_record().cloned())
     }
 
     pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
@@ -374,7 +415,10 @@ impl SlotWriter<'_> {
         let view = self.subscription.view();
         let caught_up = match view.record() {
             Some(_) => Ok(()),
-            None => catch_up(self.subscription, as_of).await,
+            None => {
+                let reading = self.subscription.read_key(&view.key, as_of);
+                reading.await.map(|state| view.observe(&state))
+            }
         };
 
         // The decision may have arrived although the request failed.
@@ -416,11 +460,4 @@ impl SlotWriter<'_> {
     fn is_subscribed_to_slot(&self) -> bool {
         self.subscription.view().key.slot == self.slot
     }
-}
-
-/// Brings the view of a single slot up to date as of `as_of`, or at least gives it its record.
-pub(super) async fn catch_up(subscription: &Subscription, as_of: AsOf) -> Result<(), RequestError> {
-    let view = subscription.view();
-    view.observe(&subscription.read_key(&view.key, as_of).await?);
-    Ok(())
 }

@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::expiring::ExpiringSlots;
+use super::map_types::{Intent, MapTypes};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
-use crate::id::{GroupId, StoreId, Version};
+use crate::error::OnceError;
 use crate::node::Network;
 use crate::subscription::Subscription;
 
 pub(crate) struct SlotMap {
     /// The subscription to the whole map.
     pub(crate) subscription: Arc<Subscription>,
-    pub(super) store_id: StoreId,
-    pub(super) type_name: String,
+    pub(crate) types: Arc<MapTypes>,
     /// Set if the entries expire.
     pub(crate) expiring: Option<ExpiringSlots>,
 }
@@ -24,22 +24,20 @@ impl SlotMap {
     /// Opens a permanent map, or an expiring one if there is a `ttl`.
     pub(crate) fn open(
         network: &Network,
-        store_id: StoreId,
-        type_name: &str,
+        types: Arc<MapTypes>,
         ttl: Option<Duration>,
     ) -> Arc<Self> {
-        let group = match ttl {
-            None => GroupId::of_map(&store_id, type_name),
-            Some(_) => GroupId::of_expiring_map(&store_id, type_name),
-        };
-
-        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
+        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(types.group)));
         Arc::new(Self {
             expiring: ttl.map(|ttl| ExpiringSlots::new(subscription.clone(), ttl)),
             subscription,
-            store_id,
-            type_name: type_name.into(),
+            types,
         })
+    }
+
+    /// Fails if the store ID belongs to another map.
+    pub(crate) async fn check_types(&self, intent: Intent) -> Result<(), OnceError> {
+        self.types.check(self.subscription.network(), intent).await
     }
 
     /// Subscribes to one slot.
@@ -58,24 +56,25 @@ impl SlotMap {
         slot: SlotKey,
         as_of: AsOf,
     ) -> Result<Option<Arc<Record>>, RequestError> {
-        let record = match &self.expiring {
-            Some(expiring) => expiring.read(slot, as_of).await?,
-            None => {
-                let key = WatchKey::new(self.subscription.group(), slot);
-                let state = self.subscription.read_key(&key, as_of).await?;
-                self.subscription.observe_version(state.version, None);
-                state.record
-            }
-        };
+        if let Some(expiring) = &self.expiring {
+            return expiring.read(slot, as_of).await;
+        }
 
-        self.check_kind_if_unused();
-        Ok(record)
+        let key = WatchKey::new(self.subscription.group(), slot);
+        let state = self.subscription.read_key(&key, as_of).await?;
+        self.subscription.observe_version(state.version, None);
+        Ok(state.record)
     }
 
-    /// Warns if this map has never been written because its ID belongs to the other kind of map.
-    pub(crate) fn check_kind_if_unused(&self) {
-        if self.subscription.view().version() == Version::ZERO {
-            self.subscription.check_map_kind(&self.store_id);
+    /// Reads a slot linearizably, and checks the map's types before it confirms a miss.
+    pub(crate) async fn read_confirmed(
+        &self,
+        slot: SlotKey,
+    ) -> Result<Option<Arc<Record>>, OnceError> {
+        let record = self.read(slot, AsOf::Now).await?;
+        if record.is_none() {
+            self.check_types(Intent::Read).await?;
         }
+        Ok(record)
     }
 }

@@ -20,12 +20,7 @@ async fn claim_without_reply(once: &Once<u64>, value: u64) -> (Pending<u64>, Ver
         .writer()
         .bind(&mut pending)
         .expect("a u64 encodes");
-    let reply = once
-        .cell
-        .writer()
-        .subscription
-        .propose(bound.op(None))
-        .await;
+    let reply = once.cell.writer().commit(&bound.proposal).await;
     (pending, reply.expect("one voter is a quorum").version)
 }
 

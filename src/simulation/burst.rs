@@ -45,8 +45,8 @@ impl CallKind {
         match self {
             Self::Claim | Self::Status => 1,
             Self::Lock => 2,
-            Self::Init | Self::Run => 3,
-            Self::ExclusiveCell | Self::ExclusiveEntry | Self::Ensure => 4,
+            Self::Run => 3,
+            Self::Init | Self::ExclusiveCell | Self::ExclusiveEntry | Self::Ensure => 4,
             Self::Nested => 11,
         }
     }

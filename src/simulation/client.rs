@@ -224,6 +224,7 @@ async fn execute(network: &Network, handle: &Handle, call: Call, claims: u32) ->
         Call::GetOrInit(value) => match checked(network, handle.get_or_init(value).await) {
             Ok(value) => handle.observation(Some(value)),
             Err(error) if is_unconfirmed(&error) => Outcome::Unclear,
+            Err(OnceError::Interrupted) => Outcome::Unclear,
             Err(error) => panic!("get_or_init: {error}"),
         },
         Call::Read => read_outcome(network, handle, handle.read().await),

@@ -74,7 +74,8 @@ async fn wait_until_empty(voters: &[Network], map: GroupId) -> Result<(), String
     Ok(())
 }
 
-/// Counts the rows of a map in all tables of a voter's state.
+/// Counts the rows of a map in all tables of a voter's state, apart from the record of its key
+/// type.
 async fn count_rows(voter: &Network, map: GroupId) -> Option<usize> {
     let id: &[u8] = map.as_bytes();
     let mut backup = voter.client().local_backup().await?.ok()?;
@@ -83,7 +84,8 @@ async fn count_rows(voter: &Network, map: GroupId) -> Option<usize> {
         if let BackupPiece::Page(page) = piece {
             for row in page.rows() {
                 let (key, _) = row.ok()?;
-                rows += usize::from(key.windows(id.len()).any(|part| part == id));
+                let names = |group: &[u8]| key.windows(group.len()).any(|part| part == group);
+                rows += usize::from(names(id) && !names(GroupId::map_types().as_bytes()));
             }
         }
     }

@@ -54,7 +54,7 @@ impl Handle {
     pub(super) async fn read(&self) -> Result<Option<u64>, OnceError> {
         match self {
             Self::Cell(cell) => Ok(cell.read()),
-            Self::Slot(map, slot) => map.get(slot).await,
+            Self::Slot(map, slot) => map.get_local(slot).await,
         }
     }
 

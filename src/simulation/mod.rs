@@ -5,12 +5,14 @@
 //! - `plan`: the parameters that a seed selects
 //! - `world`: the nodes, and how they start and crash
 //! - `first_start`: the operator who lets the empty voters start their cluster
-//! - `faults`, `clocks`, `disks`, `copies`, `rollbacks`, `polls`, `slow`, `overload`: fault injection
+//! - `faults`, `clocks`, `disks`, `copies`, `rollbacks`, `polls`, `slow`, `overload`: fault
+//!   injection
 //! - `client`, `subscriber`, `tasks`, `leases`, `jobs`, `expiring`, `reservations`, `members`,
 //!   `burst`: workloads
 //! - `mixed`, `mixed_run`: a workload that combines calls with load, cancellation and shutdown
 //! - `liveness`: faults that never end, beside a quorum that must make progress
 //! - `lost_disks`: disks that are lost together or in turn, under each setting for an empty disk
+//! - `twins`: two builds that name a type differently, through an upgrade of the voters
 //! - `states`: checks each node's state against its errors and health checks
 //! - `run`: runs one seed and checks the result
 //!
@@ -63,4 +65,5 @@ mod states;
 mod subscriber;
 mod tasks;
 mod tests;
+mod twins;
 mod world;

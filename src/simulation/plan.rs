@@ -51,6 +51,8 @@ pub(super) struct Plan {
     pub(super) empty_disk: [Option<EmptyDisk>; MACHINES],
     /// Whether episodes of lost disks replace the other faults.
     pub(super) loses_disks: bool,
+    /// Whether the voters start at the previous feature level, and two builds race for store IDs.
+    pub(super) renames_types: bool,
     /// Whether the lease workload runs.
     pub(super) has_leases: bool,
     /// Whether the job workload runs. No seed sets it, so that a seed means the same under all
@@ -118,6 +120,7 @@ impl Plan {
             // Without membership changes, an empty disk must never join.
             empty_disk: draw_empty_disk(seed, changes_members),
             loses_disks: false,
+            renames_types: false,
             has_leases,
             #[cfg(feature = "jobs")]
             has_jobs: false,
@@ -233,6 +236,18 @@ impl Plan {
             // The episodes take minutes, so heartbeats are rare.
             round_trip_ms: 100,
             segment_bytes: self.segment_bytes,
+            has_overload: false,
+            has_rollbacks: false,
+            ..self.with_overload()
+        }
+    }
+
+    /// Adds two builds that name a type differently, and an upgrade of the voters.
+    pub(super) fn with_renamed_types(self) -> Self {
+        Self {
+            renames_types: true,
+            round_trip_ms: 100,
+            observers: 2,
             has_overload: false,
             has_rollbacks: false,
             ..self.with_overload()

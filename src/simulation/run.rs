@@ -13,7 +13,7 @@ use super::overload::{self, Overload};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
 use super::{
-    expiring_check, lease_check, liveness, lost_disks, mixed_run, polls, slow, states, tasks,
+    expiring_check, lease_check, liveness, lost_disks, mixed_run, polls, slow, states, tasks, twins,
 };
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
@@ -223,6 +223,9 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
     }
     if world.plan.loses_disks {
         lost_disks::check(world).await?;
+    }
+    if world.plan.renames_types {
+        twins::check(world).await?;
     }
     if let Some(mix) = world.plan.mix.clone() {
         mixed_run::play_episodes(world, &mix).await?;

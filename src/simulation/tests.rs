@@ -123,6 +123,13 @@ const MIN_LOST_DISK_COVERAGE: [(&str, u64); 6] = [
     ("old disk returned", 1),
 ];
 
+/// The minimum counts per 16 seeds with a renamed type.
+const MIN_TWIN_COVERAGE: [(&str, u64); 3] = [
+    ("twins refused before the finalization", 100),
+    ("twins before the finalization", 16),
+    ("twins refused after the finalization", 100),
+];
+
 fn from_env(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().expect("a number"))
@@ -292,6 +299,12 @@ fn no_mix_of_faults_grants_a_key_twice() {
 fn no_loss_of_disks_starts_a_second_cluster_or_needs_an_operator() {
     let with_lost_disks = |seed| Plan::from_seed(seed).with_lost_disks();
     run_seeds(with_lost_disks, 2, &MIN_LOST_DISK_COVERAGE);
+}
+
+#[test]
+fn no_renamed_type_decides_a_second_cell() {
+    let with_renamed_types = |seed| Plan::from_seed(seed).with_renamed_types();
+    run_seeds(with_renamed_types, 4, &MIN_TWIN_COVERAGE);
 }
 
 #[test]

@@ -13,12 +13,12 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::engine::client::{
-    CommitResponse, FromResponse, Interest, Permit, TypeCheck, TypeChecks, View, ViewGuard,
+    CommitResponse, FromResponse, Interest, Permit, TypeChecks, View, ViewGuard,
 };
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
-use crate::id::{GroupId, StoreId, Version};
+use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::node::drain::Activity;
 
@@ -78,23 +78,16 @@ impl Subscription {
         self.network.state_cell().get().has_stopped()
     }
 
-    /// Queues a background check for a second type name, unless this map has had that check.
-    pub(crate) fn push_type_check(&self, is_write: bool, check: impl FnOnce() -> TypeCheck) {
-        let client = self.network.client();
-        if let Some(worker) = TypeChecks::push(client, self.group(), is_write, check) {
+    /// Warns in the background if the cell that this node has decided at `version` shares its store
+    /// ID with another.
+    pub(crate) fn warn_of_other_types(&self, name: &CellName, version: Version) {
+        if let Some(worker) = TypeChecks::push(self.network.client(), name, version) {
             let guard = self.network.drain().track(Activity::Session);
             self.network.spawn(async move {
                 worker.await;
                 drop(guard);
             });
         }
-    }
-
-    /// Checks in the background that `store_id` does not belong to the other kind of map.
-    pub(crate) fn check_map_kind(&self, store_id: &StoreId) {
-        let check = || TypeCheck::MapKind(store_id.clone(), self.group().kind());
-        let is_write = false;
-        self.push_type_check(is_write, check);
     }
 
     /// Creates a proposal of `value` with a fresh ID.

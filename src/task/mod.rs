@@ -62,7 +62,7 @@
 //! | has returned | its outcome is recorded | its outcome is recorded |
 //!
 //! [`Network::shutdown`] gives running actions its
-//! [grace period](crate::NetworkBuilder::shutdown_grace), one second by default, and then commits
+//! [grace period](crate::NetworkBuilder::shutdown_grace), 30 seconds by default, and then commits
 //! their outcomes. If an action takes much longer, other replicas treat the process as dead, and
 //! `ensure` returns [`TaskError::NetworkDown`] even if the action succeeds.
 //!

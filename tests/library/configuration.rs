@@ -191,7 +191,11 @@ async fn own_address_that_does_not_resolve_is_refused() {
 async fn unresolvable_peer_address_is_reported_in_the_status() {
     let mut voters = three_voters();
     voters[1].1 = "no-such-host.invalid:7400".into();
-    let builder = Network::builder("bad").voters(voters).name("a").in_memory();
+    let builder = Network::builder("bad")
+        .voters(voters)
+        .name("a")
+        .secret(SECRET)
+        .in_memory();
     // The node binds its own address, which is on loopback although not all voters are.
     let network = finish("the start", builder.start()).await.unwrap();
     expect_voter_error(&network, "b", &["no-such-host.invalid:7400"]).await;
@@ -230,6 +234,35 @@ async fn without_a_secret_nothing_but_loopback_is_bound_and_nothing_is_sent() {
         let received = peer.recv_from(&mut [0; 2048]);
         assert!(received.is_err(), "something was sent: {received:?}");
     }
+}
+
+#[tokio::test]
+async fn without_a_secret_only_a_sole_voter_starts_and_it_admits_no_other_node() {
+    let phrases = ["need a secret", "openssl rand", "RAFT_ONCE_SECRET_FILE"];
+    let one_of_three = Network::builder("shop").voters(three_voters()).name("a");
+    refused(one_of_three.in_memory(), &phrases).await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Network::builder("shop").voters([("a", free_addr())]);
+    let sole = cluster.clone().name("a").data_dir(dir.path());
+    let first = sole.clone().start().await.unwrap();
+    Once::<u8>::writer(&first, "cell").write(7).await.unwrap();
+    refused(cluster.clone(), &phrases).await;
+
+    // Releases before 0.2.0 used this secret instead of none.
+    let guess = cluster.secret("raft-once: loopback, no secret");
+    let ticket = first.ticket();
+    first.shutdown().await;
+
+    let second = sole.start().await.unwrap();
+    assert_eq!(Once::<u8>::reader(&second, "cell").wait().await, Ok(&7));
+    for builder in [guess, NetworkBuilder::from_ticket(ticket)] {
+        let other = builder.write_timeout_ms(1_000).start().await.unwrap();
+        let read = Once::<u8>::reader(&other, "cell").read_linearizable().await;
+        assert!(read.is_err(), "{read:?}");
+        other.shutdown().await;
+    }
+    second.shutdown().await;
 }
 
 #[tokio::test]

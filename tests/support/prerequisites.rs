@@ -106,7 +106,7 @@ prerequisites! {
     GIT_HISTORY: "a clone with the commits of the releases",
         "git -c safe.directory=\"$PWD\" cat-file -e $(sed -n '1s/.* //p' tests/released/commits.txt)";
     LATEST_RELEASE: "the programs of the latest release: run `.ci/old-once`",
-        "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/initializer\" ]";
+        "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/own_type\" ]";
     RELEASED_NODES: "the latest release's nodes for fault tests: run `.ci/old-once --system`",
         "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/system\" ]";
     RELAY_SERVER: "the relay server: run .ci/install/relay-server", "\"$TARGET/relay/iroh-relay\" --version";

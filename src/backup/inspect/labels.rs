@@ -14,6 +14,7 @@ use super::window::Window;
 use crate::engine::state_machine::CellName;
 use crate::engine::state_machine::entries::{self, EntryKey, EntryRow};
 use crate::id::{GroupId, UniqueId};
+use crate::once::KEY_TYPE_SUFFIX;
 
 /// The memory for the names of cells: about 230,000 short ones.
 const CELL_NAMES_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -139,9 +140,12 @@ fn recorded_map_types(
     let Some(key) = EntryKey::parse(&row.key) else {
         return Ok(types);
     };
-    let Some(store_id) = key.suffix.first_chunk() else {
+    let Some((store_id, suffix)) = key.suffix.split_first_chunk() else {
         return Ok(types);
     };
+    if suffix == KEY_TYPE_SUFFIX {
+        return Ok(types);
+    }
 
     for (source, value) in sources.iter().zip(&row.values) {
         if let Some(value) = value

@@ -8,8 +8,8 @@
 //! 1. If the decoded value serializes to the same tokens as the original, it has survived. This
 //!    decides almost every write, and allocates nothing.
 //! 2. Otherwise the difference may be harmless: hash containers iterate in another order, and some
-//!    types normalize their input. The original's tokens are then replayed into `Deserialize`. If it
-//!    reads every token under the name and type that it was written with, any difference is the
+//!    types normalize their input. The original's tokens are then replayed into `Deserialize`. If
+//!    it reads every token under the name and type that it was written with, any difference is the
 //!    type's own doing.
 //! 3. If the two sides use different names or types, the replay proves nothing. The value is
 //!    accepted only if it serializes to the same tokens in some order.
@@ -20,6 +20,7 @@
 //! [`SerdeToken`]: tokens::SerdeToken
 
 mod digest;
+mod names;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use digest::OrderedDigest;
+pub(super) use names::Names;
 use tokens::{Mismatch, Trace, tokenize, tokenize_named};
 
 /// Checks that `decoded`, which was read from the encoding of `value`, has the same meaning.

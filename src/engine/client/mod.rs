@@ -18,6 +18,7 @@ mod admission;
 mod awaited_download;
 mod contention;
 mod hedge;
+mod known_level;
 mod lookup;
 mod lookup_queues;
 mod outage;
@@ -28,7 +29,7 @@ mod reload;
 mod response;
 mod subscriber;
 mod trial_read;
-mod type_conflicts;
+mod type_warnings;
 mod view;
 mod views;
 mod write;
@@ -48,13 +49,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub(crate) use abandoned_claims::AbandonedClaims;
 pub(crate) use admission::{Call, Permit};
 pub(crate) use contention::{Contention, LineFor, PendingRelease};
+pub(crate) use known_level::KnownLevel;
 #[cfg(feature = "jobs")]
 pub(crate) use response::JobStepResponse;
 pub(crate) use response::{
     AcquireResponse, CellsResponse, CommitResponse, CountResponse, FromResponse, LeasePageResponse,
-    MembersResponse, ReadIndexResponse, RenewResponse, SlotsResponse,
+    MembersResponse, OtherTypesResponse, ReadIndexResponse, RenewResponse, SlotsResponse,
 };
-pub(crate) use type_conflicts::{TypeCheck, TypeChecks};
+pub(crate) use type_warnings::TypeChecks;
 pub(crate) use view::View;
 pub(crate) use views::{Interest, ViewGuard};
 
@@ -116,6 +118,7 @@ pub struct Client {
     leader: Mutex<Option<NodeId>>,
     /// Why a voter last refused a request of this node.
     last_refusal: Mutex<Option<String>>,
+    known_level: KnownLevel,
 
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) abandoned_claims: AbandonedClaims,
@@ -155,6 +158,7 @@ impl Client {
             server,
             leader: Mutex::default(),
             last_refusal: Mutex::default(),
+            known_level: Default::default(),
             metrics,
             abandoned_claims: AbandonedClaims::default(),
             type_checks: TypeChecks::default(),
@@ -307,7 +311,8 @@ impl Client {
     }
 
     /// Waits until the quorum is lost or has stalled, and the record of `key` has arrived anyway.
-    /// Race it against a request that a single voter may be unable to serve. `name` is set for cells.
+    /// Race it against a request that a single voter may be unable to serve. `name` is set for
+    /// cells.
     ///
     /// This never returns for an empty slot, or for a key that is not a permanent slot. It is
     /// cancel safe.

@@ -48,6 +48,9 @@ pub(crate) struct SlotsResponse {
 /// The number of decided slots in a map.
 pub(crate) struct CountResponse(pub(crate) u64);
 
+/// The other types with which cells of a store ID were decided.
+pub(crate) struct OtherTypesResponse(pub(crate) Vec<String>);
+
 /// One page of the decided cells.
 pub(crate) struct CellsResponse {
     pub(crate) cells: Vec<NamedCell>,
@@ -108,6 +111,7 @@ impl_from_response! {
     EntryState { Response::Entry(state) => state }
     SlotsResponse { Response::Page { slots, next } => Self { slots, next } }
     CountResponse { Response::Count(count) => Self(count) }
+    OtherTypesResponse { Response::OtherTypes(types) => Self(types) }
     CellsResponse { Response::Cells { cells, next } => Self { cells, next } }
     Levels { Response::Levels(levels) => levels }
     MembersResponse {

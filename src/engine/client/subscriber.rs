@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Client, type_conflicts};
+use super::{Client, type_warnings};
 use crate::codec::AtMost;
 use crate::engine::node_state::{Event, Reach};
 use crate::engine::peer::{FrameStream, Purpose, confirm_members, wait_for_voter_link};
@@ -133,7 +133,7 @@ impl Subscriber {
     /// Subscribes to one source until it ends or stays without a leader for too long.
     async fn subscribe(&mut self, mut source: Source) {
         let keys = self.client.views.reset_subscriptions();
-        type_conflicts::check_empty_cells(&self.client, &keys);
+        type_warnings::check_empty_cells(&self.client, &keys);
         let key_count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
 
         if source
@@ -224,7 +224,7 @@ impl Subscriber {
                 }
                 () = self.client.views.wait_for_changes(next_change_at) => {
                     let (added, removed) = self.client.views.take_changes();
-                    type_conflicts::check_empty_cells(&self.client, &added);
+                    type_warnings::check_empty_cells(&self.client, &added);
                     source.update_subscriptions(added, removed).await?;
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }

@@ -297,6 +297,12 @@ impl View {
         self.other_types.get().map_or(&[], Vec::as_slice)
     }
 
+    /// Records that the program knows of other types under this cell's store ID, so that they cause
+    /// no warning.
+    pub(crate) fn expect_other_types(&self) {
+        let _ = self.other_types.set(Vec::new());
+    }
+
     /// Returns the token that is canceled when the node shuts down.
     pub(crate) fn shutdown_token(&self) -> &CancellationToken {
         &self.context.shutdown

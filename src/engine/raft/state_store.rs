@@ -255,6 +255,7 @@ fn applied_change(
         group: command.group,
         decided: match command.op {
             Op::Set { slot, .. } if has_won => Some(slot),
+            Op::SetChecked { .. } if has_won => Some(Vec::new()),
             Op::Expiring(ExpiringCommand {
                 step: ExpiringStep::Claim(claim),
                 ..

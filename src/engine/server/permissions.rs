@@ -138,9 +138,8 @@ fn required_permission(op: &Op) -> Permission {
     match op {
         Op::Task(task::TaskCommand { step, .. }) if step.needs_admin() => Permission::Admin,
         Op::JobStep(_) | Op::Level(_) => Permission::Admin,
-        Op::Set { .. } | Op::Touch { .. } | Op::Expiring(_) | Op::Task(_) | Op::Lease(_) => {
-            Permission::Run
-        }
+        Op::Set { .. } | Op::SetChecked { .. } | Op::Touch { .. } => Permission::Run,
+        Op::Expiring(_) | Op::Task(_) | Op::Lease(_) => Permission::Run,
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
     }
 }

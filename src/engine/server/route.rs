@@ -271,7 +271,9 @@ async fn commit(
             leader.raise_to_floor().await?;
             write(leader, &command, &bytes).await
         }
-        Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => write(leader, &command, &bytes).await,
+        Op::Set { .. } | Op::SetChecked { .. } | Op::Touch { .. } | Op::Level(_) => {
+            write(leader, &command, &bytes).await
+        }
         Op::Unused3(never) | Op::Unused4(never) => match never {},
     }
 }
@@ -279,7 +281,9 @@ async fn commit(
 /// Returns whether this is a slot write that the feature level is already known to permit.
 fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
     match command.op {
-        Op::Expiring(_) => leader.links.required_level() >= level::required_for(command),
+        Op::Expiring(_) | Op::SetChecked { .. } => {
+            leader.links.required_level() >= level::required_for(command)
+        }
         _ => command.op.is_slot_write(),
     }
 }

@@ -11,7 +11,11 @@ use crate::id::GroupId;
 
 /// The highest feature level that this build supports. Increment it in a release that logs, stores
 /// or sends anything that older builds cannot read. Level 3 is released and frozen.
-pub(crate) const LEVEL: u32 = 3;
+pub(crate) const LEVEL: u32 = 4;
+
+/// The level from which `apply` refuses a second type under a cell's store ID: see
+/// [`Op::SetChecked`].
+pub(crate) const CHECKED_TYPES: u32 = 4;
 
 /// The lowest feature level that this build works at. It refuses peers that do not support it, and
 /// as the leader it raises its cluster to it.
@@ -81,6 +85,7 @@ pub(crate) fn required_for(command: &Command) -> u32 {
         // Safe at any level: an older voter stops when it reads a level that it does not support.
         Op::Level(_) => INITIAL,
         Op::Expiring(_) => FLOOR,
+        Op::SetChecked { .. } => CHECKED_TYPES,
         Op::Unused3(never) | Op::Unused4(never) => match *never {},
         Op::Task(command) => match &command.step {
             task::TaskStep::Create(_)

@@ -84,6 +84,13 @@ pub enum Op {
     Level(level::Raise),
     /// A claim or a removal in an expiring map.
     Expiring(expiring::ExpiringCommand),
+    /// Works like `Set` on a cell, but leaves it empty if its store ID has a cell of another type
+    /// that is not among `siblings`.
+    SetChecked {
+        proposal: Proposal,
+        name: Box<CellName>,
+        siblings: Vec<GroupId>,
+    },
 }
 
 impl Op {
@@ -95,7 +102,7 @@ impl Op {
     /// Returns the value that this operation proposes for a slot.
     pub(crate) fn proposal(&self) -> Option<&Proposal> {
         match self {
-            Self::Set { proposal, .. } => Some(proposal),
+            Self::Set { proposal, .. } | Self::SetChecked { proposal, .. } => Some(proposal),
             Self::Expiring(command) => Some(&command.as_claim()?.proposal),
             _ => None,
         }
@@ -106,7 +113,7 @@ impl Op {
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.op {
-            Op::Set { proposal, .. } => {
+            Op::Set { proposal, .. } | Op::SetChecked { proposal, .. } => {
                 write!(f, "set {:?}, {} bytes", proposal.id, proposal.value.len())
             }
             Op::Touch { id, .. } => write!(f, "touch {id:?}"),
@@ -172,6 +179,15 @@ pub fn apply<R: RowsMut>(
             let candidate = Some((proposal, name.as_deref()));
             reply.record = slots::write(rows, group, version, slot, candidate)?;
         }
+        Op::SetChecked {
+            proposal,
+            name,
+            siblings,
+        } => {
+            let has_conflict = names::has_conflict(rows, name, siblings)?;
+            let candidate = (!has_conflict).then_some((proposal, Some(&**name)));
+            reply.record = slots::write(rows, group, version, &SlotKey::new(), candidate)?;
+        }
         Op::Touch { slot, .. } => {
             reply.record = slots::write(rows, group, version, slot, None)?;
         }
@@ -209,6 +225,7 @@ impl Command {
             (Op::Set { slot, .. } | Op::Touch { slot, .. }, GroupKind::Map) => {
                 (1..=SLOT_BYTES_MAX).contains(&slot.len())
             }
+            (Op::SetChecked { .. }, GroupKind::Cell) => true,
             (Op::Expiring(command), GroupKind::ExpiringMap) => command.has_valid_slot(),
             (Op::Task(_), GroupKind::Tasks) => true,
             (Op::JobStep(_), GroupKind::Jobs) => true,
@@ -238,8 +255,17 @@ impl Command {
         match &self.op {
             Op::Set {
                 name: Some(name), ..
-            } if !name.is_valid_for(self.group) => Err("the name does not match the cell"),
-            Op::Set { .. } | Op::Touch { .. } | Op::Level(_) | Op::Expiring(_) => Ok(()),
+            }
+            | Op::SetChecked { name, .. }
+                if !name.is_valid_for(self.group) =>
+            {
+                Err("the name does not match the cell")
+            }
+            Op::SetChecked { siblings, .. } if siblings.len() > names::SIBLINGS_MAX => {
+                Err("the cell has too many siblings")
+            }
+            Op::Set { .. } | Op::SetChecked { .. } | Op::Touch { .. } => Ok(()),
+            Op::Level(_) | Op::Expiring(_) => Ok(()),
             Op::Task(command) => command.check(),
             Op::JobStep(command) => command.check(),
             Op::Lease(command) => command.check(),

@@ -1,5 +1,5 @@
-//! An index of the names of decided cells. It lets operators list cells, and lets a node detect
-//! that it opened a store ID with a different type than other nodes did.
+//! An index of the names of decided cells. It lets operators list cells, and keeps a moved or
+//! renamed type from deciding a second cell under its store ID.
 
 use super::rows::{self, NAME, Rows, RowsMut};
 use crate::codec::{Decode, Encode, MalformedError};
@@ -8,6 +8,10 @@ use crate::id::{GroupId, StoreId, UniqueId};
 /// The longest store ID and type name that are recorded, in bytes.
 const STORE_BYTES_MAX: usize = 256;
 const TYPE_BYTES_MAX: usize = 1_024;
+
+/// The most cells that one write may name as its siblings. They fit into a log entry beside the
+/// largest value.
+pub(crate) const SIBLINGS_MAX: usize = 1_024;
 
 /// The inputs from which a cell's group ID is derived.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -23,10 +27,15 @@ impl CellName {
         if !is_printable(type_name, TYPE_BYTES_MAX) {
             return None;
         }
-        Some(Self {
-            store: Self::recorded_id(&store_id.into()),
+        Some(Self::for_query(&store_id.into(), type_name))
+    }
+
+    /// Creates a name for [`other_types`], even if it could not be recorded.
+    pub(crate) fn for_query(store_id: &StoreId, type_name: &str) -> Self {
+        Self {
+            store: Self::recorded_id(store_id),
             type_name: type_name.into(),
-        })
+        }
     }
 
     /// Returns the store ID's text, or its hexadecimal form if the text is too long or has control
@@ -81,20 +90,40 @@ fn is_printable(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.chars().any(char::is_control)
 }
 
-/// Returns the other types with which cells of the same store ID were decided, up to one page of
+/// Returns the other types with which cells of the same store ID were decided, up to two pages of
 /// them.
 pub(crate) fn other_types<R: Rows>(rows: &R, name: &CellName) -> Result<Vec<String>, R::Error> {
-    let prefix = [&[NAME], name.store.as_bytes(), &[0]].concat();
-    let (entries, _) = rows::page(rows, &(prefix.clone()..rows::prefix_end(prefix)))?;
+    // A handle that was opened with the 32 bytes of a store ID has recorded their digits.
+    let id = UniqueId::from(name.store.as_str());
+    let digits = blake3::Hash::from_bytes(*id.as_bytes()).to_hex();
 
     let mut types = Vec::new();
-    for (key, _) in entries {
-        let cell = CellName::from_key(&key)?;
-        if cell.type_name != name.type_name {
-            types.push(cell.type_name);
+    for store in [name.store.as_str(), digits.as_str()] {
+        let prefix = [&[NAME], store.as_bytes(), &[0]].concat();
+        if !rows.may_contain(&prefix) {
+            continue;
+        }
+
+        let (entries, _) = rows::page(rows, &(prefix.clone()..rows::prefix_end(prefix)))?;
+        for (key, _) in entries {
+            let cell = CellName::from_key(&key)?;
+            if cell.type_name != name.type_name && !types.contains(&cell.type_name) {
+                types.push(cell.type_name);
+            }
         }
     }
     Ok(types)
+}
+
+/// Returns whether the store ID has a cell of another type that is not among `siblings`.
+pub(super) fn has_conflict<R: Rows>(
+    rows: &R,
+    name: &CellName,
+    siblings: &[GroupId],
+) -> Result<bool, R::Error> {
+    let group_of = |type_name| GroupId::of_once(UniqueId::from(name.store.as_str()), type_name);
+    let types = other_types(rows, name)?;
+    Ok(types.iter().any(|it| !siblings.contains(&group_of(it))))
 }
 
 /// Records the name of a newly decided cell, unless the name does not match `group`.

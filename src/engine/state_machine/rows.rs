@@ -81,12 +81,14 @@ tables! {
 
 /// Returns the bytes that represent a row in the filter of existing keys, or `None` for the large
 /// tables that are only scanned. A record and its lifetime share those bytes, so an expiring entry
-/// takes one key of the filter instead of four.
+/// takes one key of the filter instead of four. All names of one store ID share them too, so the
+/// filter shows whether that has any cell.
 pub(crate) fn filter_key(key: &[u8]) -> Option<&[u8]> {
     match key {
         // Matches every row of both tables, because neither has a key that is only the tag.
         [CHANGE | DEADLINE, _, ..] => None,
         [RECORD | LIFETIME, group_and_slot @ ..] => Some(group_and_slot),
+        [NAME, ..] => key.split(|byte| *byte == 0).next(),
         _ => Some(key),
     }
 }
@@ -114,6 +116,12 @@ pub trait Rows {
     type Error: From<MalformedError>;
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Self::Error>;
+
+    /// Returns `false` only if no row has a key that starts with `prefix`, which saves a scan. All
+    /// such keys must have the same `filter_key`.
+    fn may_contain(&self, _prefix: &[u8]) -> bool {
+        true
+    }
 
     /// Visits the rows of a range in key order, until `visit` returns `false`.
     fn scan(

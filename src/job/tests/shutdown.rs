@@ -44,7 +44,7 @@ async fn job_that_outlasts_the_grace_period_is_recorded_and_reported_as_failed()
 
     let began = Instant::now();
     cluster.node('a').shutdown().await;
-    assert!((SECOND..2 * SECOND).contains(&began.elapsed()));
+    assert!((30 * SECOND..31 * SECOND).contains(&began.elapsed()));
 
     assert_interrupted(&operator, id).await;
     assert!(workers.notifications("FAILED").is_empty());
@@ -124,11 +124,11 @@ async fn last_retry_keeps_its_delay_after_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn worker_that_is_no_longer_polled_does_not_delay_the_shutdown() {
+async fn worker_that_is_no_longer_polled_delays_the_shutdown_only_for_the_grace_period() {
     let cluster = start_cluster(2).await;
     let (node, operator) = (cluster.node('a'), jobs(cluster.node('b')));
     let id = apply(&operator, every("1m", "AT_MOST_ONCE")).await;
-    let _lock = Leases::new(node, "tests").acquire("lock").await.unwrap();
+    let _share = Leases::new(node, "tests").share(0..1).await.unwrap();
 
     let own = jobs(node);
     let worker = run_worker(
@@ -139,7 +139,7 @@ async fn worker_that_is_no_longer_polled_does_not_delay_the_shutdown() {
     );
     let mut worker = pin!(worker);
     assert!(timeout(65 * SECOND, &mut worker).await.is_err());
-    timeout(2 * SECOND, node.shutdown()).await.unwrap();
+    timeout(31 * SECOND, node.shutdown()).await.unwrap();
 
     assert_interrupted(&operator, id).await;
     let holders = Leases::new(cluster.node('b'), "tests").holders().await;

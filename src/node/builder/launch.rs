@@ -19,10 +19,6 @@ use crate::node::thread::NodeThread;
 use crate::node::voter_store::DataLocation;
 use crate::node::{Network, NetworkError, addresses};
 
-/// The well-known secret of a cluster that has none. It authenticates nothing, so it is allowed
-/// only on loopback.
-const LOOPBACK_SECRET: &[u8] = b"raft-once: loopback, no secret";
-
 /// Starts the node. If another node of this process occupies its port or data directory, waits for
 /// that node and retries once.
 ///
@@ -76,14 +72,12 @@ async fn start_listed(mut builder: NetworkBuilder) -> Result<Network, NetworkErr
         (Some(secret), _) => secret,
         // Through a relay, other machines reach even a loopback address.
         (None, _) if builder.relay.is_some() => return Err(NetworkError::relay_needs_secret()),
-        (None, None) => {
-            tracing::warn!(
-                "this cluster has no secret, so every user of this machine can read, write and \
-                 vote: give all its nodes a secret"
-            );
-            Secret::try_from(LOOPBACK_SECRET)?
+        // No other node needs the secret of a sole voter, whose data does not depend on it.
+        (None, None) if voter.is_some() && builder.voters.len() == 1 => Secret::generate(),
+        (None, _) => {
+            let addr = *exposed.unwrap_or(&addrs[0]);
+            return Err(NetworkError::SecretMissing { addr });
         }
-        (None, Some(addr)) => return Err(NetworkError::SecretMissing { addr: *addr }),
     };
 
     // A cluster that no other machine can reach is created like a database file.
@@ -232,6 +226,7 @@ async fn spawn_node(
             access,
             ticket,
             transport: transport.clone(),
+            level: builder.level,
             write_timeout: builder.write_timeout,
             shutdown_grace: builder.shutdown_grace,
             timing: builder.timing,

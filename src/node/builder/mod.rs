@@ -9,13 +9,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::drain::DEFAULT_GRACE;
 use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{Contact, EmptyDisk, Secret, SecretError, Ticket, TicketScope};
 use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
+use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::in_runtime;
@@ -69,7 +69,7 @@ pub struct NetworkBuilder {
     pub(super) relay: Option<Result<RelayUrl, String>>,
 
     write_timeout: Duration,
-    shutdown_grace: Duration,
+    shutdown_grace: Option<Duration>,
     timing: Timing,
     log_config: LogConfig,
     state_config: StateConfig,
@@ -78,6 +78,8 @@ pub struct NetworkBuilder {
     job_rules: JobRules,
 
     clock: Clock,
+    /// The simulator lowers this to act as an older release.
+    pub(crate) level: u32,
     pub(super) link_config: LinkConfig,
     #[cfg(any(test, feature = "testing"))]
     sim: Option<crate::engine::transport::sim::SimNet>,
@@ -98,13 +100,14 @@ impl NetworkBuilder {
             bind: None,
             relay: None,
             write_timeout: DEFAULT_WRITE_TIMEOUT,
-            shutdown_grace: DEFAULT_GRACE,
+            shutdown_grace: None,
             timing: Timing::default(),
             log_config: LogConfig::default(),
             state_config: StateConfig::default(),
             limits: Limits::default(),
             job_rules: JobRules::default(),
             clock: Clock::default(),
+            level: LEVEL,
             link_config: LinkConfig::default(),
             #[cfg(any(test, feature = "testing"))]
             sim: None,
@@ -171,8 +174,9 @@ impl NetworkBuilder {
         self
     }
 
-    /// Sets the secret that all nodes of the cluster share. Without one, the node binds only
-    /// loopback addresses, and any local process can join.
+    /// Sets the secret that all nodes of the cluster share. Only a sole voter on loopback can
+    /// do without one. It then draws a secret at each start, and admits no other process unless you
+    /// hand out its [`ticket`](Network::ticket).
     ///
     /// [`start`](Self::start) rejects a secret that is too weak.
     pub fn secret<S>(mut self, secret: S) -> Self
@@ -280,14 +284,16 @@ impl NetworkBuilder {
     }
 
     /// Sets how long [`Network::shutdown`] waits for running initializers, actions, jobs and
-    /// reservations. The default is one second, and the wait ends as soon as they have finished.
-    /// A voter that the quorum needs also waits for those of other nodes, for 8 seconds or its
-    /// grace period, whichever is longer. If the grace period is zero, it waits for no other node.
+    /// reservations. The default is 30 seconds, and the wait ends as soon as they have finished.
+    ///
+    /// A voter that the quorum needs also waits for the work of nodes that are not stopping: for 8
+    /// seconds, or for a longer grace period that you set here. If the grace period is zero, it
+    /// waits for no other node.
     ///
     /// The rest of a shutdown takes at most 27 seconds, and usually well under one. Allow for both
     /// in your container's termination grace period.
     pub fn shutdown_grace(mut self, grace: Duration) -> Self {
-        self.shutdown_grace = grace.min(SHUTDOWN_GRACE_MAX);
+        self.shutdown_grace = Some(grace.min(SHUTDOWN_GRACE_MAX));
         self
     }
 
@@ -367,7 +373,6 @@ impl NetworkBuilder {
 
         let voters = VoterList::new(self.voters.clone())?;
         let secret = self.secret.clone().transpose()?;
-        // In `SecretMissing`, a loopback address stands for a ticket.
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let secret = secret.ok_or(NetworkError::SecretMissing { addr })?;
         let other_secret = self.other_secret.clone().transpose()?;

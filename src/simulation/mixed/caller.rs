@@ -25,7 +25,7 @@ use crate::{Claim, InitError, Network, OnceError, OnceMap, Reserve};
 
 /// For how long after a shutdown has begun running work must be undisturbed: the default grace
 /// period, less a margin for the time between a call's result and its check.
-const GRACE: Duration = Duration::from_millis(900);
+const GRACE: Duration = Duration::from_millis(29_900);
 
 /// The TTL of what HTTP clients hold. They do not renew it, nor release it if they are canceled.
 const HTTP_TTL: Duration = Duration::from_secs(3);
@@ -156,8 +156,7 @@ impl Caller {
     async fn execute(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
         match call.kind {
             Kind::Claim => self.claim(call).await,
-            Kind::Init => self.init(call, site).await,
-            Kind::Exclusive => self.init_exclusively(call, site).await,
+            Kind::Init | Kind::Exclusive => self.init(call, site).await,
             Kind::Reserve | Kind::TryReserve => self.reserve_and_commit(call, site).await,
             Kind::Lock | Kind::TryLock => self.lock(call, site).await,
             Kind::Task => self.run_task(call, site).await,
@@ -270,42 +269,18 @@ impl Caller {
 
     async fn init(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
         let init = || async {
-            let value = self.work(call, site).await?;
-            // Its caller commits this value, and only a burst's calls are never canceled there.
-            if call.work == Work::UntilSignal {
-                self.record_computed(call);
-            }
-            Ok::<_, &str>(value)
-        };
-        let result = match self.map(call) {
-            Some(map) => map.get_or_try_init(call.key.clone(), init).await,
-            None => (open_cell(&self.network, &call.key)
-                .get_or_try_init(init)
-                .await)
-                .copied(),
-        };
-        match result {
-            Ok(value) => self.observe(call, value),
-            Err(InitError::Init(_)) => {}
-            Err(error) => return Err(self.failure(error)),
-        }
-        Ok(())
-    }
-
-    async fn init_exclusively(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
-        let init = || async {
             let this = self.clone();
             let validity = Arc::new(move || this.is_undisturbed());
             let value = self.work_exclusively(call, site, validity).await?;
             self.record_computed(call);
             Ok::<_, &str>(value)
         };
-        let result = match self.map(call) {
-            Some(map) => map.get_or_try_init_exclusive(call.key.clone(), init).await,
-            None => {
-                let cell = open_cell(&self.network, &call.key);
-                cell.get_or_try_init_exclusive(init).await.copied()
-            }
+        let cell = || open_cell(&self.network, &call.key);
+        let result = match (self.map(call), call.kind) {
+            (Some(map), Kind::Init) => map.get_or_try_init(call.key.clone(), init).await,
+            (Some(map), _) => map.get_or_try_init_exclusive(call.key.clone(), init).await,
+            (None, Kind::Init) => cell().get_or_try_init(init).await.copied(),
+            (None, _) => cell().get_or_try_init_exclusive(init).await.copied(),
         };
         match result {
             Ok(value) => self.observe(call, value),
@@ -368,7 +343,9 @@ impl Caller {
         };
         let weak = Arc::downgrade(&lease);
         let is_held = move || weak.upgrade().as_deref().is_some_and(Lease::is_held);
+        let in_use = LockInUse(self);
         let result = self.work_exclusively(call, site, Arc::new(is_held)).await;
+        drop(in_use);
         match Arc::into_inner(lease).filter(|_| result.is_ok()) {
             Some(lease) => lease.release().await.map_err(|error| self.failure(error)),
             None => Ok(()),
@@ -449,6 +426,18 @@ impl Caller {
                 .map_err(|error| self.failure(error))?;
         }
         Ok(())
+    }
+}
+
+/// Notes a lock that is still in use when a shutdown frees leases, and is therefore left to expire.
+struct LockInUse<'a>(&'a Caller);
+
+impl Drop for LockInUse<'_> {
+    fn drop(&mut self) {
+        let state = self.0.network.state_cell().get();
+        if state.is_freeing_leases() || state.has_drained() {
+            self.0.ledger.records().may_need_timeouts = true;
+        }
     }
 }
 

@@ -241,8 +241,10 @@ async fn gather(burst: &Burst, nodes: &[Network]) {
         }
         sleep(Duration::from_millis(100)).await;
     }
-    // The handle of a cell has its own subscription, which an initializer's caller keeps.
-    let has_handles = call.store == Store::Cell && call.kind == Kind::Exclusive;
+    // The handle of a cell has its own subscription, which an initializer's caller keeps, and so
+    // does a map's `get_or_try_init`.
+    let has_handles =
+        call.kind == Kind::Init || (call.store, call.kind) == (Store::Cell, Kind::Exclusive);
     if call.kind.is_reservation() && !has_handles && call.work == Work::UntilSignal {
         sleep(Duration::from_secs(1)).await;
         let subscriptions = subscriptions(nodes);

@@ -48,15 +48,16 @@ pub(super) struct Records {
     pub(super) entries_max: u64,
     pub(super) last_value: u64,
     pub(super) is_stopped: bool,
-    /// Whether work has outlasted the grace period of a shutdown.
+    /// Whether work has outlasted the grace period of a shutdown, or a lock the moment after it.
     pub(super) may_need_timeouts: bool,
     counts: BTreeMap<&'static str, u64>,
     /// The first example of each kind of violation.
     violations: BTreeMap<&'static str, String>,
 }
 
+/// The permanent and the expiring map share their store ID.
 pub(super) fn config() -> OnceConfig {
-    OnceConfig::new().type_name("u64")
+    OnceConfig::new().type_name("u64").beside("u64")
 }
 
 pub(super) fn open_cell(network: &Network, key: &str) -> Once<u64> {

@@ -52,13 +52,16 @@ impl Kind {
     }
 
     pub(super) fn is_reservation(self) -> bool {
-        matches!(self, Self::Exclusive | Self::Reserve | Self::TryReserve)
+        matches!(
+            self,
+            Self::Init | Self::Exclusive | Self::Reserve | Self::TryReserve
+        )
     }
 
     /// Returns how many log entries such calls may cost on average, also if they are canceled.
     pub(super) fn entries_max(self) -> u64 {
         match self {
-            Self::Claim | Self::Init | Self::HttpClaim => 1,
+            Self::Claim | Self::HttpClaim => 1,
             Self::Lock => 6,
             _ => 4,
         }

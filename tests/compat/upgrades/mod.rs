@@ -3,6 +3,7 @@
 mod client;
 mod empty_disks;
 mod exclusive;
+mod finalization;
 mod jobs;
 mod load;
 mod locks;

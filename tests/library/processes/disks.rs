@@ -176,7 +176,7 @@ async fn voter_list_at_a_restart_does_not_change_the_membership() {
         ("b", free_addr()),
         ("c", free_addr()),
     ]);
-    let network = longer.start().await.unwrap();
+    let network = longer.secret(SECRET).start().await.unwrap();
     // The voter is still a quorum by itself.
     let other = Once::<u64>::writer(&network, "other");
     finish("a write", other.write(1)).await.unwrap();

@@ -3,7 +3,7 @@ use raft_once::{CommitError, OnceMap, Reserve, Version};
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Handles a request. `charge` runs once for each key, and duplicates get its receipt.
-/// Open `receipts` with `OnceMap::expiring_with_config`, a TTL and a fixed type name.
+/// Open `receipts` with `OnceMap::expiring`.
 async fn pay<F: Future<Output = Result<String, Error>> + Send>(
     receipts: OnceMap<String, String>,
     key: String,

@@ -252,13 +252,6 @@ async fn type_name_makes_one_cell_of_two_type_paths() {
         Claim::Lost { winner, .. } => assert_eq!(winner, after::Genesis(1)),
         won => panic!("two winners: {won:?}"),
     }
-
-    // Without the name these are two cells, as documented.
-    let before = Once::<before::Seed>::writer(old, "seed");
-    let after = Once::<after::Genesis>::writer(new, "seed");
-    assert_ne!(before.group_id(), after.group_id());
-    assert!(before.claim(before::Seed(1)).await.unwrap().is_won());
-    assert!(after.claim(after::Genesis(2)).await.unwrap().is_won());
 }
 
 #[tokio::test(start_paused = true)]

@@ -53,10 +53,11 @@ async fn entry_is_write_once_until_its_ttl_and_then_gets_a_greater_version() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expiring_map_is_distinct_from_the_permanent_one() {
+async fn expiring_map_is_distinct_from_a_permanent_sibling() {
     let cluster = Cluster::start(1).await.unwrap();
     let permanent = OnceMap::<u32, u32>::writer(cluster.voter(0), "keys");
-    let expiring = open(cluster.voter(0));
+    let config = raft_once::OnceConfig::new().beside("(u32, u32)");
+    let expiring = OnceMap::<u32, u32>::expiring_with_config(cluster.voter(0), "keys", TTL, config);
     assert!(permanent.claim(7, 1).await.unwrap().is_won());
     assert!(expiring.claim(7, 2).await.unwrap().is_won());
     let reader = OnceMap::<u32, u32>::expiring_reader(cluster.voter(0), "keys");

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::simulated::*;
 use futures::future::join_all;
-use raft_once::{InitError, Once, OnceError, OnceMap, Version, testing};
+use raft_once::{InitError, Network, Once, OnceError, OnceMap, TicketScope, Version, testing};
 
 #[tokio::test(start_paused = true)]
 async fn closure_is_not_run_when_the_cell_is_set_anywhere() {
@@ -35,21 +35,19 @@ async fn closure_is_not_run_when_the_cell_is_set_anywhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_callers_on_all_nodes_return_the_winner() {
+async fn one_of_the_callers_on_all_nodes_runs_its_closure() {
     let cluster = Cluster::start(1, 3).await;
     cluster.net.set_delay(ms(1), ms(20));
     let nodes = cluster.with_observer().await;
     for round in 0..10_u32 {
         let cells = writers(&nodes, &format!("round {round}"));
-        let running = [const { AtomicU32::new(0) }; 4];
+        let runs = &AtomicU32::new(0);
         let calls = (0..16_u32).map(|n| {
-            let (node, cell) = (n as usize % 4, &cells[n as usize % 4]);
-            let running = &running[node];
+            let cell = &cells[n as usize % 4];
             async move {
                 let init = async || {
-                    assert_eq!(running.fetch_add(1, Ordering::SeqCst), 0, "one per handle");
+                    assert_eq!(runs.fetch_add(1, Ordering::SeqCst), 0, "one in the cluster");
                     tokio::time::sleep(ms(10)).await;
-                    running.fetch_sub(1, Ordering::SeqCst);
                     n
                 };
                 *cell.get_or_init(init).await.unwrap()
@@ -294,4 +292,55 @@ async fn error_of_an_initializer_need_not_be_send() {
         has_cell_failed && map.get_or_try_init(1, fail).await.is_err()
     });
     assert!(spawned.await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_waits_for_a_slow_initializer_but_not_through_an_outage() {
+    let cluster = testing::Cluster::start(3).await.unwrap();
+    let [holder, waiter] = [0, 1].map(|n| Once::<u32>::writer(cluster.voter(n), "cell"));
+    tokio::spawn(async move { holder.get_or_init(std::future::pending).await.is_ok() });
+    tokio::time::sleep(ms(500)).await;
+
+    let mut call = std::pin::pin!(waiter.get_or_init(async || unreachable!()));
+    assert!(tokio::time::timeout(ms(60_000), &mut call).await.is_err());
+    cluster.partition(&[1]);
+    let result = within("the waiter", WRITE_TIMEOUT + 2 * IDLE_TIMEOUT, call).await;
+    assert!(matches!(result, Err(OnceError::Offline(_))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_is_still_committed_after_its_call_has_failed_with_offline() {
+    let cluster = testing::Cluster::start(3).await.unwrap();
+    let [cell, other] = [0, 1].map(|n| Once::<u32>::writer(cluster.voter(n), "cell"));
+    let init = async || {
+        cluster.partition(&[0]);
+        1
+    };
+    let result = within("the call", WRITE_TIMEOUT + ms(500), cell.get_or_init(init)).await;
+    assert!(matches!(result, Err(OnceError::Offline(_))), "{result:?}");
+
+    cluster.heal();
+    assert_eq!(other.get_or_init(async || unreachable!()).await, Ok(&1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_only_ticket_is_denied_only_after_a_confirmed_miss() {
+    let cluster = testing::Cluster::start(3).await.unwrap();
+    let ticket = cluster.voter(0).ticket_for(TicketScope::read()).unwrap();
+    let node = Network::join_simulated(ticket, cluster.net())
+        .await
+        .unwrap();
+    let reader = OnceMap::<u8, u8>::writer(&node, "map");
+    let missing = reader.get_or_init(100, async || unreachable!()).await;
+    assert!(matches!(missing, Err(OnceError::Denied(_))), "{missing:?}");
+
+    // A follower applies each write only a moment after it was acknowledged.
+    for key in 0..30 {
+        let writer = OnceMap::<u8, u8>::writer(cluster.voter(usize::from(key % 3)), "map");
+        writer.write(key, key).await.unwrap();
+        assert_eq!(
+            reader.get_or_init(key, async || unreachable!()).await,
+            Ok(key)
+        );
+    }
 }

@@ -53,8 +53,8 @@ impl Race {
 }
 
 #[tokio::test(start_paused = true)]
-async fn initializer_that_ends_within_a_second_is_stored() {
-    for work in [ms(50), ms(990)] {
+async fn initializer_that_ends_within_the_grace_period_is_stored() {
+    for work in [ms(50), ms(29_990)] {
         let race = Race::start(work, 7).await;
         race.cluster.net().set_delay(ms(30), ms(30));
         race.first.shutdown().await;
@@ -75,7 +75,7 @@ async fn lease_outlasts_a_value_that_is_slow_to_arrive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn longer_initializer_is_dropped_after_a_second_and_its_lease_released() {
+async fn longer_initializer_is_dropped_after_the_grace_period_and_its_lease_released() {
     let race = Race::start(ms(60_000), 7).await;
     let began = Instant::now();
     race.first.shutdown().await;
@@ -83,7 +83,7 @@ async fn longer_initializer_is_dropped_after_a_second_and_its_lease_released() {
     assert!(matches!(result, Err(OnceError::NetworkDown)));
     assert_eq!(race.waiting.await.unwrap().unwrap(), 1);
     let elapsed = began.elapsed();
-    assert!((ms(1_000)..ms(1_500)).contains(&elapsed), "{elapsed:?}");
+    assert!((ms(30_000)..ms(30_500)).contains(&elapsed), "{elapsed:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,7 +99,7 @@ async fn shutdown_without_a_quorum_ends_after_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plain_initializer_also_gets_its_second() {
+async fn plain_initializer_also_gets_the_grace_period() {
     let cluster = Cluster::start(3).await.unwrap();
     let node = cluster.observer().await.unwrap();
     let cell = Once::<u32>::writer(&node, "cell");

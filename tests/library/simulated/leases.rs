@@ -114,7 +114,7 @@ async fn leases_outlive_a_leader_and_a_dead_holder_is_replaced_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_releases_leases_immediately() {
+async fn shutdown_releases_leases_whose_holders_react() {
     let cluster = Cluster::start(4, 3).await;
     for node in [cluster.observer(0).await, cluster.voters[2].clone()] {
         let leases: Vec<Lease> = futures::future::join_all((0..100).map(|n| {
@@ -122,8 +122,11 @@ async fn shutdown_releases_leases_immediately() {
             async move { leases.acquire(format!("lease {n}")).await.unwrap() }
         }))
         .await;
-        node.shutdown().await;
-        assert!(leases.iter().all(|lease| !lease.is_held()));
+        let holder = async move {
+            leases[0].lost().await;
+            assert!(leases.iter().all(|lease| !lease.is_held()));
+        };
+        tokio::join!(node.shutdown(), holder);
         let next = acquire(&cluster.voters[0], "lease 42");
         drop(within("it is free", MARGIN, next).await);
         let error = open(&node).acquire("a").await.unwrap_err();

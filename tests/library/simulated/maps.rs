@@ -331,7 +331,11 @@ async fn bad_keys_and_values_and_other_types_are_errors() {
     let named = || raft_once::OnceConfig::new().type_name("v1");
     let texts = OnceMap::<String, String>::writer_with_config(node, "named", named());
     texts.write("a".into(), "text".into()).await.unwrap();
-    let numbers = OnceMap::<u64, u64>::reader_with_config(node, "named", named());
+    let numbers = OnceMap::<u64, u64>::reader_with_config(
+        node,
+        "named",
+        named().beside("alloc::string::String"),
+    );
     let read: Vec<_> = numbers.iter().collect().await;
     assert!(matches!(&read[..], [Err(OnceError::Decode(_))]), "{read:?}");
     let claims = OnceMap::<String, u64>::writer_with_config(node, "named", named());

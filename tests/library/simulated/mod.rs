@@ -31,6 +31,7 @@ mod leases;
 mod lock_contention;
 mod lock_order;
 mod losses;
+mod map_misses;
 mod maps;
 mod moved_types;
 mod node_state;

@@ -1,67 +1,304 @@
-//! A second type name on one store ID is reported.
+//! A moved or renamed type gets an error, and never a second cell or map.
 
+use std::any::type_name;
+use std::fmt::Debug;
 use std::time::Duration;
 
+use futures::future::join_all;
 use raft_once::testing::Cluster;
-use raft_once::{Encoding, Once, OnceConfig, OnceMap};
+use raft_once::{
+    CommitError, Encoding, Error, Network, NetworkBuilder, Once, OnceConfig, OnceError, OnceMap,
+    Reserve, TicketScope, UniqueId,
+};
+use tokio::time::sleep;
 
 use crate::support::logs::CapturedLogs;
+use crate::support::simulated::{STEP_TIMEOUT, ms, within};
 
-#[tokio::test(start_paused = true)]
-async fn node_that_decides_an_id_with_a_second_type_warns_even_if_it_exits_immediately() {
-    let logs = CapturedLogs::start("raft_once=warn");
-    let cluster = Cluster::start(3).await.unwrap();
-    for key in 0..2 {
-        let old = cluster.observer().await.unwrap();
-        Once::<u32>::writer(&old, "seed").write(1).await.unwrap();
-        let owners = OnceMap::<u8, u32>::writer(&old, "owners");
-        owners.write(key, 1).await.unwrap();
-        old.shutdown().await;
-    }
-    assert_eq!(logs.lines_with("another type name"), [""; 0]);
-
-    let new = cluster.observer().await.unwrap();
-    let seed = Once::<u64>::writer(&new, "seed");
-    seed.get_or_init(async || 2).await.unwrap();
-    let owners = OnceMap::<u8, u64>::writer(&new, "owners");
-    for key in 0..3 {
-        assert!(owners.claim(key, 2).await.unwrap().is_won());
-    }
-    new.shutdown().await;
-    let [cell, map] = &logs.lines_with("another type name")[..] else {
-        panic!("{:#?}", logs.lines_with(""));
+macro_rules! owner_in {
+    ($module:ident) => {
+        mod $module {
+            #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
+            pub struct Owner(pub u32);
+        }
     };
+}
+owner_in!(old);
+owner_in!(new);
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Returns a cluster that has reached its feature level, a voter and an observer.
+async fn start() -> (Cluster, [Network; 2]) {
+    let cluster = Cluster::start(3).await.unwrap();
+    let nodes = [cluster.voter(1).clone(), cluster.observer().await.unwrap()];
+    sleep(ms(2_000)).await;
+    cluster.net().set_delay(ms(2), ms(2));
+    (cluster, nodes)
+}
+
+/// Asserts that a call has failed because of the type `existing`, and returns the message.
+#[track_caller]
+fn conflict<T: Debug>(result: Result<T, OnceError>, existing: &str) -> String {
+    let Err(OnceError::TypeConflict(conflict)) = &result else {
+        panic!("{result:?}");
+    };
+    assert_eq!(conflict.existing(), existing);
+    let message = conflict.to_string();
     assert!(
-        cell.contains("seed") && cell.contains("[\"u32\"]"),
-        "{cell}"
+        message.contains(&format!(".beside({existing:?})")),
+        "{message}"
     );
-    assert!(map.contains("owners") && map.contains("(u8, u32)"), "{map}");
+    assert!(!result.unwrap_err().is_retryable());
+    message
 }
 
 #[tokio::test(start_paused = true)]
-async fn permanent_map_with_the_id_of_an_expiring_one_warns() {
-    let logs = CapturedLogs::start("raft_once=warn");
-    let cluster = Cluster::start(3).await.unwrap();
-    let ttl = Duration::from_secs(3_600);
-    let expiring = |node| OnceMap::<u8, u8>::expiring(node, "seen", ttl);
-    let warnings = async || {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        logs.lines_with("first written as").len()
-    };
-    expiring(cluster.voter(0)).write(1, 1).await.unwrap();
-    assert_eq!(warnings().await, 0);
+async fn every_call_of_a_moved_type_fails_and_its_advice_opens_the_first_cell() {
+    let (cluster, nodes) = start().await;
+    let first = Once::writer(cluster.voter(0), "owner");
+    first.write(old::Owner(1)).await.unwrap();
+    let name = type_name::<old::Owner>();
 
-    let reader = OnceMap::<u8, u8>::reader(cluster.voter(1), "seen");
-    for _ in 0..2 {
-        assert_eq!(reader.get(&1).await, Ok(None));
-        assert_eq!(warnings().await, 1);
+    for node in &nodes {
+        let cell = Once::<new::Owner>::writer(node, "owner");
+        let message = conflict(cell.claim(new::Owner(2)).await, name);
+        assert!(
+            message.contains(&format!(".type_name({name:?})")),
+            "{message}"
+        );
+        let Err(Error::Refused(new::Owner(2), cause)) = cell.write(new::Owner(2)).await else {
+            panic!("the value is returned");
+        };
+        conflict(Err::<(), _>(cause), name);
+        conflict(cell.get_or_init(async || unreachable!()).await, name);
+        conflict(
+            cell.get_or_init_exclusive(async || unreachable!()).await,
+            name,
+        );
+        conflict(cell.reserve().await, name);
+        conflict(cell.try_reserve().await, name);
+        conflict(cell.read_linearizable().await, name);
+        conflict(within("wait", ms(500), cell.wait()).await, name);
+        assert_eq!(cell.read(), None);
+
+        let pinned = OnceConfig::new().type_name("orders.Owner");
+        let cell = Once::writer_with_config(node, "owner", pinned);
+        conflict(cell.claim(old::Owner(2)).await, name);
+
+        let advised = OnceConfig::new().type_name(name);
+        let cell = Once::<new::Owner>::writer_with_config(node, "owner", advised);
+        assert_eq!(cell.wait().await, Ok(&new::Owner(1)));
     }
-    let writer = OnceMap::<u8, u8>::writer(cluster.voter(2), "seen");
-    writer.write(1, 2).await.unwrap();
-    assert_eq!(warnings().await, 2);
-    expiring(cluster.voter(1)).write(2, 1).await.unwrap();
-    assert_eq!(warnings().await, 2, "the first kind is the intended one");
-    assert!(logs.lines_with("first written as")[0].contains("expiring_reader"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_two_types_wins_a_race_even_from_new_observers() {
+    let (cluster, _) = start().await;
+    for round in 0..5 {
+        let (a, b) = tokio::join!(cluster.observer(), cluster.observer());
+        let id = format!("slot/{round}");
+        let first = Once::writer(&a.unwrap(), &id);
+        let second = Once::writer(&b.unwrap(), &id);
+        match tokio::join!(first.claim(old::Owner(1)), second.claim(new::Owner(2))) {
+            (Ok(won), lost) if won.is_won() => conflict(lost, type_name::<old::Owner>()),
+            (lost, Ok(won)) if won.is_won() => conflict(lost, type_name::<new::Owner>()),
+            neither => panic!("{neither:?}"),
+        };
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_call_and_held_reservation_notice_a_type_that_is_written_later() {
+    let (cluster, [_, observer]) = start().await;
+    let cell = Once::<new::Owner>::writer(&observer, "owner");
+    let Ok(Reserve::Granted(reservation)) = cell.reserve().await else {
+        panic!("the store ID is new");
+    };
+
+    let write = async {
+        sleep(ms(5_000)).await;
+        let first = Once::writer(cluster.voter(0), "owner");
+        first.write(old::Owner(1)).await.unwrap();
+    };
+    let waits = within(
+        "the waits",
+        STEP_TIMEOUT,
+        join_all([cell.wait(), cell.wait()]),
+    );
+    for result in tokio::join!(waits, write).0 {
+        conflict(result, type_name::<old::Owner>());
+    }
+
+    let Err(CommitError::Once(error)) = reservation.commit(new::Owner(2)).await else {
+        panic!("a second value was stored");
+    };
+    conflict(Err::<(), _>(error), type_name::<old::Owner>());
+}
+
+#[tokio::test(start_paused = true)]
+async fn declared_sibling_is_stored_and_then_opens_without_the_declaration() {
+    let logs = CapturedLogs::start("raft_once=warn");
+    let (mut cluster, [voter, _]) = start().await;
+    Once::writer(&voter, "owner")
+        .write(old::Owner(1))
+        .await
+        .unwrap();
+
+    let config = OnceConfig::new().beside(type_name::<old::Owner>());
+    let sibling = Once::writer_with_config(&voter, "owner", config);
+    sleep(ms(2_000)).await;
+    assert!(sibling.claim(new::Owner(2)).await.unwrap().is_won());
+    sleep(ms(2_000)).await;
+    assert_eq!(logs.lines_with("another type name"), [""; 0]);
+
+    let late = cluster.observer().await.unwrap();
+    let lost = Once::writer(&late, "owner").claim(new::Owner(3)).await;
+    assert!(!lost.unwrap().is_won());
+
+    cluster.kill(0);
+    cluster.kill(2);
+    let twin = Once::<old::Owner>::writer(&late, "owner");
+    assert_eq!(twin.wait().await, Ok(&old::Owner(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_cell_is_found_on_disk_and_under_the_digits_of_its_store_id() {
+    let mut cluster = Cluster::start(1).await.unwrap();
+    let long = "x".repeat(300);
+    let by_bytes = Once::writer(cluster.voter(0), UniqueId::from("owner"));
+    by_bytes.write(old::Owner(1)).await.unwrap();
+    Once::writer(cluster.voter(0), &long)
+        .write(old::Owner(1))
+        .await
+        .unwrap();
+
+    cluster.voter(0).shutdown().await;
+    cluster.restart(0).await.unwrap();
+    sleep(ms(5_000)).await;
+    for id in ["owner", &long] {
+        let cell = Once::writer(cluster.voter(0), id);
+        conflict(cell.claim(new::Owner(2)).await, type_name::<old::Owner>());
+
+        let unrecordable = OnceConfig::new().type_name("y".repeat(2_000));
+        let cell = Once::writer_with_config(cluster.voter(0), id, unrecordable);
+        conflict(cell.claim(2).await, type_name::<old::Owner>());
+    }
+    let neighbor = Once::writer(cluster.voter(0), "owners");
+    assert!(neighbor.claim(new::Owner(2)).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_standard_types_are_two_cells_and_cause_a_warning() {
+    let logs = CapturedLogs::start("raft_once=warn");
+    let (_cluster, [voter, observer]) = start().await;
+    Once::<u32>::writer(&voter, "seed").write(1).await.unwrap();
+
+    let seed = Once::<u64>::writer(&observer, "seed");
+    assert_eq!(seed.get_or_init(async || 2).await, Ok(&2));
+    observer.shutdown().await;
+    let [warning] = &logs.lines_with("another type name")[..] else {
+        panic!("{:#?}", logs.lines_with(""));
+    };
+    assert!(
+        warning.contains("seed") && warning.contains("[\"u32\"]"),
+        "{warning}"
+    );
+}
+
+/// Asserts that every call of `map` that could mislead fails because of the type `existing`.
+async fn assert_refused(map: OnceMap<u64, u32>, existing: &str) -> String {
+    conflict(map.get(&1).await, existing);
+    conflict(map.get_linearizable(&1).await, existing);
+    conflict(map.contains_key(&1).await, existing);
+    conflict(map.iter().next().await.unwrap(), existing);
+    conflict(within("wait", ms(500), map.wait(&1)).await, existing);
+    conflict(map.get_or_init(1, async || unreachable!()).await, existing);
+    conflict(map.try_reserve(1).await, existing);
+    conflict(map.write(1, 2).await.map_err(Into::into), existing);
+    conflict(map.claim(1, 2).await, existing)
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_map_refuses_another_type() {
+    let (cluster, nodes) = start().await;
+    let first = OnceMap::<u32, u32>::writer(cluster.voter(0), "owners");
+    first.write(1, 1).await.unwrap();
+
+    for node in &nodes {
+        let widened = OnceMap::<u64, u32>::writer(node, "owners");
+        conflict(widened.len().await, "(u32, u32)");
+        conflict(widened.is_empty().await, "(u32, u32)");
+        conflict(widened.changes(..).next().await.unwrap(), "(u32, u32)");
+        let message = assert_refused(widened, "(u32, u32)").await;
+        assert!(message.contains(".type_name(\"(u32, u32)\")"), "{message}");
+
+        // The old name alone does not make the new keys find the old ones.
+        let pinned = OnceConfig::new().type_name("(u32, u32)");
+        assert_refused(OnceMap::writer_with_config(node, "owners", pinned), "u32").await;
+    }
+
+    let config = OnceConfig::new().beside("(u32, u32)");
+    let sibling = OnceMap::<u64, u32>::writer_with_config(&nodes[0], "owners", config);
+    assert!(sibling.claim(1, 2).await.unwrap().is_won());
+    let written = OnceMap::<u64, u32>::writer(&nodes[1], "owners");
+    assert_eq!(written.get(&2).await, Ok(None));
+    assert!(written.claim(2, 2).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn map_with_a_pinned_name_refuses_another_key_type() {
+    let (_cluster, [voter, observer]) = start().await;
+    let config = OnceConfig::new().type_name("orders.Owners");
+    let first = OnceMap::<u32, u32>::writer_with_config(&voter, "owners", config.clone());
+    first.write(1, 1).await.unwrap();
+
+    for node in [&voter, &observer] {
+        let widened = OnceMap::writer_with_config(node, "owners", config.clone());
+        assert_refused(widened, "u32").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_map_refuses_the_other_kind_but_not_another_ttl() {
+    let (_cluster, [voter, observer]) = start().await;
+    OnceMap::<u64, u32>::writer(&voter, "kept")
+        .write(1, 1)
+        .await
+        .unwrap();
+    OnceMap::<u64, u32>::expiring(&voter, "seen", HOUR)
+        .write(1, 1)
+        .await
+        .unwrap();
+
+    let with_ttl = OnceMap::expiring(&observer, "kept", HOUR);
+    let message = assert_refused(with_ttl, "(u64, u32)").await;
+    assert!(message.contains("OnceMap::writer"), "{message}");
+    let message = assert_refused(OnceMap::writer(&observer, "seen"), "(u64, u32)").await;
+    assert!(message.contains("OnceMap::expiring"), "{message}");
+
+    let longer = OnceMap::<u64, u32>::expiring(&observer, "seen", 2 * HOUR);
+    assert!(!longer.claim(1, 2).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_only_node_records_no_type_and_notices_the_first_writers() {
+    let (cluster, [voter, _]) = start().await;
+    let ticket = voter.ticket_for(TicketScope::read()).unwrap();
+    let builder = NetworkBuilder::from_ticket(ticket).simulated(cluster.net());
+    let node = builder.start().await.unwrap();
+    let map = OnceMap::<u64, u32>::writer(&node, "owners");
+    assert_eq!(map.get(&1).await, Ok(None));
+    assert!(matches!(map.claim(1, 1).await, Err(OnceError::Denied(_))));
+
+    let write = async {
+        sleep(ms(5_000)).await;
+        let first = OnceMap::<u32, u32>::writer(&voter, "owners");
+        first.write(1, 1).await.unwrap();
+    };
+    let (waited, ()) = tokio::join!(within("wait", STEP_TIMEOUT, map.wait(&1)), write);
+    conflict(waited, "(u32, u32)");
+    conflict(map.get(&1).await, "(u32, u32)");
 }
 
 #[tokio::test(start_paused = true)]

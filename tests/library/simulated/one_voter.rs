@@ -159,7 +159,8 @@ fn kill_all_but(cluster: &mut Cluster, survivors: &[usize]) {
     }
 }
 
-/// Each voter survives once, so the Raft leader and the voter of the observer's subscription do too.
+/// Each voter survives once, so the Raft leader and the voter of the observer's subscription do
+/// too.
 #[tokio::test(start_paused = true)]
 async fn every_node_gets_decided_values_from_the_last_voter() {
     for (survivor, outage_age) in (0..3).flat_map(|n| [(n, Duration::ZERO), (n, SETTLE_TIME)]) {
@@ -322,8 +323,8 @@ async fn slow_lookup_finishes_while_downloads_keep_failing() {
     }
 }
 
-/// Writes get through in the flapper's short runs, so a new handle has to wait long. An observer that
-/// has subscribed to the dead voter takes its other handle offline in the middle of that wait.
+/// Writes get through in the flapper's short runs, so a new handle has to wait long. An observer
+/// that has subscribed to the dead voter takes its other handle offline in the middle of that wait.
 #[tokio::test(start_paused = true)]
 async fn handle_that_goes_offline_does_not_restart_the_wait_of_another() {
     for (dead, flapper) in [(1, 2), (2, 1)] {
@@ -444,10 +445,7 @@ async fn voter_that_has_missed_the_decision_does_not_hide_one_that_has_it() {
     let observer = cluster.observer().await.unwrap();
 
     for node in [cluster.voter(lagging), &observer] {
-        // A map's `get` accepts the first response, which may be stale.
-        let mut missing = without_value(node).await;
-        missing.retain(|outcome| *outcome != (Call::MapGet, Outcome::Empty));
-        assert_eq!(missing, []);
+        assert_eq!(without_value(node).await, []);
     }
 }
 
@@ -524,7 +522,8 @@ async fn listed_cell_has_its_value_without_a_quorum() {
     assert_eq!(value, Ok(vec![7]));
 }
 
-/// The slots are decided on the other side of a partition, so reporting one as empty would be wrong.
+/// The slots are decided on the other side of a partition, so reporting one as empty would be
+/// wrong.
 #[tokio::test(start_paused = true)]
 async fn slot_that_the_last_voter_lacks_is_never_taken_for_empty() {
     for survivor in 0..3 {
@@ -538,9 +537,8 @@ async fn slot_that_the_last_voter_lacks_is_never_taken_for_empty() {
         let new = cluster.observer().await.unwrap();
 
         for node in [cluster.voter(survivor), &running, &new] {
-            // Only a map's `get` may return a stale `None`.
             let ended = other_than(Outcome::Unavailable, node, 2 * WRITE_TIMEOUT).await;
-            assert_eq!(ended, [(Call::MapGet, Outcome::Empty)]);
+            assert_eq!(ended, []);
         }
     }
 }

@@ -20,6 +20,13 @@ async fn distant_observer() -> (Cluster, Network) {
     (cluster, node)
 }
 
+/// Opens a map that has had its first write from this node, which takes further requests.
+async fn open_map(node: &Network) -> OnceMap<u8, u8> {
+    let map = OnceMap::writer(node, "map");
+    map.write(u8::MAX, 0).await.unwrap();
+    map
+}
+
 /// Cancels a call after its request has left, and waits until that has committed.
 async fn abandon(call: impl Future) {
     assert!(timeout(ms(30), call).await.is_err());
@@ -50,7 +57,7 @@ async fn claim_that_has_timed_out_is_continued_after_the_outage() {
 #[tokio::test(start_paused = true)]
 async fn only_the_same_value_slot_and_node_take_over_an_abandoned_win() {
     let (cluster, node) = distant_observer().await;
-    let map = OnceMap::<u8, u8>::writer(&node, "map");
+    let map = open_map(&node).await;
     let on_voter = OnceMap::<u8, u8>::writer(cluster.voter(0), "map");
     on_voter.write(8, 1).await.unwrap();
 
@@ -64,7 +71,7 @@ async fn only_the_same_value_slot_and_node_take_over_an_abandoned_win() {
 #[tokio::test(start_paused = true)]
 async fn one_of_many_concurrent_claims_takes_over() {
     let (_cluster, node) = distant_observer().await;
-    let map = OnceMap::<u8, u8>::writer(&node, "map");
+    let map = open_map(&node).await;
     let claim_ten_times = || join_all((0..10).map(|_| map.claim(7, 1)));
 
     abandon(claim_ten_times()).await;
@@ -76,7 +83,7 @@ async fn one_of_many_concurrent_claims_takes_over() {
 #[tokio::test(start_paused = true)]
 async fn single_retry_finds_the_winner_among_several_abandoned_claims() {
     let (_cluster, node) = distant_observer().await;
-    let map = OnceMap::<u8, u8>::writer(&node, "map");
+    let map = open_map(&node).await;
 
     for key in 0..5 {
         abandon(join_all((0..10).map(|_| map.claim(key, 1)))).await;
@@ -88,7 +95,7 @@ async fn single_retry_finds_the_winner_among_several_abandoned_claims() {
 #[tokio::test(start_paused = true)]
 async fn claim_takes_over_no_pending_write_or_initializer() {
     let (_cluster, node) = distant_observer().await;
-    let map = OnceMap::<u8, u8>::writer(&node, "map");
+    let map = open_map(&node).await;
 
     let mut pending = Pending::from(1);
     abandon(map.claim_pending(1, &mut pending)).await;

@@ -293,7 +293,7 @@ async fn reservation_and_exclusive_initializer_exclude_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_gives_a_holder_one_second_and_then_passes_the_key_on() {
+async fn shutdown_gives_a_holder_the_grace_period_and_then_passes_the_key_on() {
     let cluster = Cluster::start(3).await.unwrap();
     let node = cluster.observer().await.unwrap();
     let reservation = granted(Kind::Map.reserve(&node, 0).await);
@@ -302,7 +302,7 @@ async fn shutdown_gives_a_holder_one_second_and_then_passes_the_key_on() {
     let began = Instant::now();
     let work = async move {
         reservation.lost().await;
-        assert_eq!(began.elapsed(), ms(1_000));
+        assert_eq!(began.elapsed(), ms(30_000));
     };
     tokio::join!(node.shutdown(), work);
     drop(granted(timeout(ms(1_000), waiter).await.unwrap().unwrap()));
@@ -341,7 +341,7 @@ async fn only_a_ticket_that_may_write_reserves_and_only_a_valid_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiter_that_is_no_longer_polled_does_not_block_a_plain_initializer() {
+async fn waiter_that_is_no_longer_polled_is_overtaken_by_an_initializer() {
     let cluster = Cluster::start(3).await.unwrap();
     let cell = cell(cluster.voter(0), 0);
     let holder = cell.reserve().await.unwrap();
@@ -351,5 +351,5 @@ async fn waiter_that_is_no_longer_polled_does_not_block_a_plain_initializer() {
     drop(holder);
 
     let init = cell.get_or_init(async || "plain".into());
-    assert_eq!(timeout(ms(1_000), init).await.unwrap().unwrap(), "plain");
+    assert_eq!(timeout(ms(2_500), init).await.unwrap().unwrap(), "plain");
 }

@@ -209,21 +209,94 @@ async fn stopping_observer_gets_every_result_that_exists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reservation_and_lock_that_are_never_dropped_are_freed() {
+async fn reservation_and_lock_that_are_still_in_use_expire() {
     let (cluster, node) = start().await;
-    let _held = (
-        map(&node).reserve(0).await,
-        locks(&node).acquire("stock").await,
-    );
+    let reservation = reserve(&node, 0).await;
+    let lock = locks(&node).acquire("stock").await.unwrap();
+    node.shutdown().await;
+    assert!(!lock.is_held() && !reservation.is_held());
+
+    let other = cluster.voter(0);
+    sleep(ms(5_000)).await;
+    assert!(map(other).try_reserve(0).await.unwrap().is_none());
+    assert!(locks(other).try_acquire("stock").await.unwrap().is_none());
+    sleep(ms(11_000)).await;
+    assert!(map(other).try_reserve(0).await.unwrap().is_some());
+    assert!(locks(other).try_acquire("stock").await.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_is_released_when_its_holder_has_reacted_to_the_loss() {
+    let (cluster, node) = start().await;
+    let other = locks(cluster.voter(0));
+    let lock = locks(&node).try_acquire("stock").await.unwrap().unwrap();
+    let holder = async {
+        lock.lost().await;
+        sleep(ms(500)).await;
+        assert!(other.try_acquire("stock").await.unwrap().is_none());
+        drop(lock);
+    };
+    tokio::join!(node.shutdown(), holder);
+    assert_eq!(other.holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_and_share_hand_over_at_once() {
+    let (cluster, node) = start().await;
+    let _share = locks(&node).share(0..4).await.unwrap();
+    let leases = locks(&node);
+    tokio::spawn(async move { leases.lead("leader", |_| pending::<()>()).await });
+    sleep(ms(500)).await;
+
+    let other = locks(cluster.voter(0));
+    assert_eq!(other.holders().await.unwrap().len(), 5);
+    timeout(ms(200), node.shutdown()).await.unwrap();
+    assert_eq!(other.holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaders_lease_expires_if_its_work_has_given_a_clone_away() {
+    let (cluster, node) = start().await;
+    let (worker, mut clones) = tokio::sync::mpsc::unbounded_channel();
+    let leases = locks(&node);
+    let work = move |lease| {
+        worker.send(lease).unwrap();
+        pending::<()>()
+    };
+    tokio::spawn(async move { leases.lead("leader", work).await });
+
+    let _in_use = clones.recv().await.unwrap();
     node.shutdown().await;
     assert!(
-        map(cluster.voter(0))
-            .try_reserve(0)
+        locks(cluster.voter(0))
+            .holder("leader")
             .await
             .unwrap()
             .is_some()
     );
-    assert_eq!(locks(cluster.voter(0)).holders().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn initializer_and_action_of_twenty_seconds_finish_by_default() {
+    let (cluster, node) = start().await;
+    let (map, task) = (map(&node), Tasks::new(&node, "tests").task("migration"));
+    let init = map.get_or_init(0, async || {
+        sleep(ms(20_000)).await;
+        7
+    });
+    let migrate = task.ensure(async |_| {
+        sleep(ms(20_000)).await;
+        Ok::<_, Infallible>(())
+    });
+    let shutdown = async {
+        sleep(ms(500)).await;
+        timeout(ms(20_000), node.shutdown()).await.unwrap();
+    };
+
+    let (value, migrated, ()) = tokio::join!(init, migrate, shutdown);
+    assert_eq!(value, Ok(7));
+    migrated.unwrap();
+    assert_eq!(self::map(cluster.voter(0)).get(&0).await, Ok(Some(7)));
 }
 
 #[tokio::test(start_paused = true)]

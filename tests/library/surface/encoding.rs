@@ -23,9 +23,13 @@ fn self_describing() -> OnceConfig {
     OnceConfig::new().encoding(Encoding::SelfDescribing)
 }
 
-/// Writes `value` in both encodings, and reads it through handles without a setting.
+/// Writes `value` in each encoding, and reads it through handles without a setting.
 async fn assert_stored<T: Value>(network: &Network, value: T) {
-    for config in [OnceConfig::new(), self_describing()] {
+    for config in [
+        OnceConfig::new(),
+        self_describing(),
+        OnceConfig::new().encoding(Encoding::Bincode),
+    ] {
         let id = format!("{value:?} {config:?}");
         let cell = Once::<T>::writer_with_config(network, &*id, config.clone());
         cell.write(value.clone()).await.expect(&id);
@@ -226,9 +230,8 @@ async fn ambiguous_deep_and_large_values_are_refused() {
     network.shutdown().await;
 }
 
-/// Replicas of earlier releases must be able to read it during a rollout.
 #[tokio::test]
-async fn value_that_bincode_carries_keeps_its_bytes() {
+async fn value_of_a_standard_type_keeps_its_bytes() {
     let network = network().await;
     let cell = Once::writer(&network, "cell");
     cell.write((300_u32, Some(None::<u8>), "é".to_string()))

@@ -3,6 +3,7 @@
 mod bad_input;
 mod builders;
 mod claims;
+mod edited_types;
 mod encoding;
 mod error_causes;
 mod executors;
@@ -33,6 +34,7 @@ async fn alone(write_timeout_ms: u64) -> Network {
             ("c", "127.0.0.1:2"),
         ])
         .name("a")
+        .secret("a secret of the tests")
         .in_memory()
         .write_timeout_ms(write_timeout_ms)
         .start()

@@ -17,7 +17,7 @@ use crate::engine::protocol::{
 };
 use crate::engine::raft::{ChangeError, MembersRefused, WriteError};
 use crate::engine::server::{QUORUM_TIMEOUT, Server};
-use crate::engine::state_machine::level::{self, FLOOR, LEVEL, Raise};
+use crate::engine::state_machine::level::{self, FLOOR, Raise};
 use crate::engine::state_machine::{Command, Op};
 use crate::id::{GroupId, NodeId};
 
@@ -75,7 +75,7 @@ async fn levels(leader: &Leader) -> Result<Levels, LeaderError> {
     let members = leader.raft.status().borrow().members.clone();
     let members = members.nodes.values().map(|member| {
         let level = if member.id == leader.local_id {
-            Some(LEVEL)
+            Some(leader.links.config.level)
         } else {
             leader.links.peer(member.id).map(|peer| peer.level)
         };

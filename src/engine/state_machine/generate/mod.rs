@@ -144,7 +144,12 @@ fn expiring_command(rng: &mut StdRng) -> ExpiringCommand {
 /// Generates any decodable command, valid or not.
 pub(crate) fn any_command(rng: &mut StdRng) -> Command {
     let slot = bytes(rng, 3);
-    let op = match rng.random_range(0..7) {
+    let op = match rng.random_range(0..8) {
+        7 => Op::SetChecked {
+            proposal: proposal(rng),
+            name: cell_name(rng).into(),
+            siblings: list(rng, |rng| cell_name(rng).group()),
+        },
         6 => Op::Expiring(expiring_command(rng)),
         5 => Op::Level(Raise(rng.random_range(0..=LEVEL))),
         0 => Op::Task(task::command(rng)),

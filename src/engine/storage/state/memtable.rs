@@ -101,6 +101,12 @@ impl Memtable {
         self.runs.iter().rev().find_map(|run| run.get(key, hash))
     }
 
+    /// Returns whether a changed row's key starts with `prefix`: see `Rows::may_contain`.
+    pub(super) fn may_contain(&self, prefix: &[u8]) -> bool {
+        let hash = run::hash(prefix);
+        self.runs.iter().any(|run| run.has_prefix(prefix, hash))
+    }
+
     /// Visits the rows in `range` in key order, overlaying the memtable on those that `stored`
     /// visits.
     pub(super) fn scan(

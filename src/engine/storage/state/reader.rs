@@ -160,6 +160,10 @@ impl Rows for RowsInMemory<'_> {
         }
     }
 
+    fn may_contain(&self, prefix: &[u8]) -> bool {
+        self.0.may_contain(prefix)
+    }
+
     fn scan(
         &self,
         _: &KeyRange,
@@ -182,6 +186,10 @@ impl Rows for StateReader {
             }
             Ok(self.stored.get(key)?.map(|(_, value)| value))
         })
+    }
+
+    fn may_contain(&self, prefix: &[u8]) -> bool {
+        self.memtable.may_contain(prefix) || !self.stored.is_absent(prefix)
     }
 
     fn scan(

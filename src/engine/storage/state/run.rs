@@ -5,6 +5,8 @@
 
 use std::cmp::Ordering;
 
+use crate::engine::state_machine::filter_key;
+
 /// A row's latest change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ChangedRow<'a> {
@@ -123,13 +125,23 @@ impl Run {
 
     /// Looks up `key`, whose [`hash`] the caller computes once for all runs.
     pub(super) fn get(&self, key: &[u8], hash: u32) -> Option<ChangedRow<'_>> {
-        let (word, mask) = self.filter_bits(hash);
-        if self.filter[word] & mask != mask {
+        if !self.passes_filter(hash) {
             return None;
         }
 
         let position = self.rows.binary_search_by(|row| self.key(row).cmp(key));
         Some(self.row(position.ok()?))
+    }
+
+    /// Returns whether a key starts with `prefix`. All such keys must have this [`hash`].
+    pub(super) fn has_prefix(&self, prefix: &[u8], hash: u32) -> bool {
+        let first = || self.rows_from(prefix).next();
+        self.passes_filter(hash) && first().is_some_and(|row| row.key.starts_with(prefix))
+    }
+
+    fn passes_filter(&self, hash: u32) -> bool {
+        let (word, mask) = self.filter_bits(hash);
+        self.filter[word] & mask == mask
     }
 
     /// Returns the rows from `start` on, in key order.
@@ -169,5 +181,5 @@ impl Run {
 /// Hashes a key for the filter. A checksum suffices, because a collision costs only a binary
 /// search.
 pub(super) fn hash(key: &[u8]) -> u32 {
-    crc32fast::hash(key)
+    crc32fast::hash(filter_key(key).unwrap_or(key))
 }

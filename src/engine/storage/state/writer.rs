@@ -1,5 +1,7 @@
 //! A write buffer for one batch of log entries, with read-your-writes semantics.
 
+use std::ops::Bound;
+
 use super::memtable::{RowChanges, RowVisitor, scan_over};
 use super::reader::StateReader;
 use crate::engine::state_machine::{KeyRange, Rows, RowsMut};
@@ -43,6 +45,12 @@ impl Rows for StateWriter {
             Some(value) => Ok(value.clone()),
             None => self.base.get(key),
         }
+    }
+
+    fn may_contain(&self, prefix: &[u8]) -> bool {
+        let from = (Bound::Included(prefix), Bound::Unbounded);
+        let next = self.changes.range::<[u8], _>(from).next();
+        next.is_some_and(|(key, _)| key.starts_with(prefix)) || self.base.may_contain(prefix)
     }
 
     fn scan(

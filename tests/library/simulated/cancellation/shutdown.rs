@@ -65,7 +65,7 @@ async fn ensure_fails_if_its_action_outlives_the_node() {
             fixture.node.shutdown().await;
         };
         let both = async { tokio::join!(ensuring, stopping) };
-        let (ensured, ()) = within("the shutdown ends", PROMPTLY, both).await;
+        let (ensured, ()) = within("the shutdown ends", ms(30_000) + PROMPTLY, both).await;
         assert!(
             matches!(ensured, Err(EnsureError::Task(TaskError::NetworkDown))),
             "{caller:?}: {ensured:?}"

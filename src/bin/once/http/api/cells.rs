@@ -11,10 +11,10 @@ use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode, Uri};
-use raft_once::OfflineCause;
 use raft_once::admin::Permission;
 use raft_once::internal::{RawSlot, RawValue, RemoteReservation, RequestError};
 use raft_once::{MapKey, StoreId};
+use raft_once::{OfflineCause, OnceError};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::parameters::{Parameters, check_key, check_name};
@@ -136,7 +136,7 @@ pub(super) async fn claim(
         permit.requeue(Class::Write).await?;
     }
 
-    let winner = slot.claim(&encoded, id).await?;
+    let winner = slot.claim(&encoded, id).await.map_err(slot_error)?;
     if let Some(reservation) = reservation {
         reservation.finish(winner.version());
     }
@@ -173,20 +173,22 @@ async fn read_encoded_value(body: Body) -> Result<Vec<u8>, ApiError> {
 
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
-        let cause = match error {
-            RequestError::Denied(denied) => return denied.into(),
-            RequestError::NetworkDown => return Self::stopping(),
-            RequestError::Offline(OfflineCause::NoResponse) => "no quorum responded".into(),
-            RequestError::Offline(OfflineCause::Overloaded) | RequestError::QueueFull => {
-                "this voter is overloaded".into()
-            }
-            RequestError::Offline(cause) => cause.to_string(),
-            RequestError::Refused(reason) => reason.to_string(),
-        };
-        Self::offline(format!(
-            "{cause}: retry, or try another voter; a value that you sent may still win"
-        ))
+        slot_error(error.into())
     }
+}
+
+/// Describes a failed request for a cell or a key.
+fn slot_error(error: OnceError) -> ApiError {
+    let cause = match error {
+        OnceError::Offline(OfflineCause::NoResponse) => "no quorum responded".into(),
+        OnceError::Overloaded | OnceError::QueueFull => "this voter is overloaded".into(),
+        OnceError::Offline(cause) => cause.to_string(),
+        OnceError::Refused(reason) => reason,
+        other => return other.into(),
+    };
+    ApiError::offline(format!(
+        "{cause}: retry, or try another voter; a value that you sent may still win"
+    ))
 }
 
 /// Builds a response whose body is the raw value.

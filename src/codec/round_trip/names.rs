@@ -1,0 +1,76 @@
+//! Collects the names in a value that its self-describing encoding does not show: which keys are
+//! variants, and which fields `skip_serializing_if` has left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::tokens::{Mismatch, SerdeToken, TokenSink, tokenize_named};
+
+#[derive(Default)]
+pub(in crate::codec) struct Names {
+    variants: BTreeSet<&'static str>,
+    /// The fields that structs have left out, by the fields that they have written.
+    omitted: BTreeMap<BTreeSet<&'static str>, BTreeSet<&'static str>>,
+    /// The containers that have not ended, the innermost last.
+    open: Vec<Fields>,
+    /// Whether the last token was a field, so that a further name is that of its type.
+    is_after_field: bool,
+}
+
+#[derive(Default)]
+struct Fields {
+    written: BTreeSet<&'static str>,
+    omitted: BTreeSet<&'static str>,
+}
+
+impl Names {
+    pub(in crate::codec) fn of(value: &impl Serialize) -> Option<Self> {
+        tokenize_named(value).ok()
+    }
+
+    pub(in crate::codec) fn is_variant(&self, name: &str) -> bool {
+        self.variants.contains(name)
+    }
+
+    /// Returns the fields that were left out by a struct that has written exactly these.
+    pub(in crate::codec) fn omitted_beside<'a>(
+        &'a self,
+        written: &'a BTreeSet<&str>,
+    ) -> impl Iterator<Item = &'a str> {
+        let structs = self.omitted.iter();
+        let matching = structs.filter(move |(fields, _)| fields.iter().eq(written));
+        matching.flat_map(|(_, omitted)| omitted.iter().copied())
+    }
+}
+
+impl TokenSink for Names {
+    fn token(&mut self, token: SerdeToken) -> Result<(), Mismatch> {
+        let is_type_name = self.is_after_field;
+        self.is_after_field = matches!(
+            token,
+            SerdeToken::Field(_) | SerdeToken::Some | SerdeToken::Variant(..)
+        );
+
+        match (token, self.open.last_mut()) {
+            (SerdeToken::Variant(_, name), _) => drop(self.variants.insert(name)),
+            (SerdeToken::Field(name), Some(fields)) if !is_type_name => {
+                fields.written.insert(name);
+            }
+            (SerdeToken::Omitted(name), Some(fields)) => drop(fields.omitted.insert(name)),
+            (SerdeToken::Seq(_) | SerdeToken::Map(_) | SerdeToken::Tuple, _) => {
+                self.open.push(Fields::default());
+            }
+            (SerdeToken::End, _) => {
+                if let Some(fields) = self.open.pop().filter(|it| !it.omitted.is_empty()) {
+                    let omitted = self.omitted.entry(fields.written).or_default();
+                    omitted.extend(fields.omitted);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn bytes(&mut self, _: &[u8]) {}
+}

@@ -1,0 +1,334 @@
+//! Keeps a changed type or TTL from opening a second map under its store ID: see [`TypeConflict`].
+//!
+//! Voters record no names for maps, so a map's first writer claims slots of an internal map:
+//!
+//! | Slot | Value |
+//! |---|---|
+//! | The store ID, followed by `/expiring` for an expiring map | The type name |
+//! | The group ID, followed by `/key` | A standard key type that the type name does not show |
+//!
+//! The slots are write-once, so of two builds that race, one finds the other's name. If both kinds
+//! of map have a slot, the older one counts. A node checks each map once, before its first write
+//! and before it confirms a miss.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::try_join3;
+use futures::{FutureExt, TryFutureExt};
+use tokio::time::Instant;
+
+use super::cell_types::WATCH_BACKOFF;
+use crate::engine::client::{Client, CommitResponse, FromResponse};
+use crate::engine::node_state::{MaybeOffline, RequestError};
+use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
+use crate::engine::state_machine::{Command, Op, Proposal, Record, SlotKey, WatchKey};
+use crate::error::{Difference, OnceError, TypeConflict};
+use crate::executor::{sleep, timeout};
+use crate::id::{GroupId, StoreId, UniqueId, Version};
+use crate::node::Network;
+use crate::node::checked_maps::{CheckedMaps, MapCheck};
+use crate::subscription::fail_cooperatively;
+use crate::type_name::{is_standard, key_type};
+
+/// Ends the slot of a key type.
+pub(crate) const KEY_TYPE_SUFFIX: &[u8] = b"/key";
+
+/// What a call is about to do with a map.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intent {
+    Read,
+    /// Records the map's types if it is the first under its store ID.
+    Write,
+}
+
+/// What identifies a map, and whether it has passed the check.
+pub(crate) struct MapTypes {
+    pub(super) store_id: StoreId,
+    pub(super) type_name: String,
+    pub(super) group: GroupId,
+    /// The name of the key type, unless the handle has none.
+    key_type: Option<&'static str>,
+    siblings: Vec<String>,
+    /// Whether the check has passed for good, by [`Intent`].
+    has_passed: [AtomicBool; 2],
+}
+
+impl MapTypes {
+    pub(crate) fn new(store_id: StoreId, type_name: &str, is_expiring: bool) -> Self {
+        let group = if is_expiring {
+            GroupId::of_expiring_map(&store_id, type_name)
+        } else {
+            GroupId::of_map(&store_id, type_name)
+        };
+        Self {
+            store_id,
+            type_name: type_name.into(),
+            group,
+            key_type: None,
+            siblings: Vec::new(),
+            has_passed: Default::default(),
+        }
+    }
+
+    /// Makes every [`check`](Self::check) pass.
+    #[cfg(any(test, all(feature = "cli", unix)))]
+    pub(super) fn unrefused(self) -> Self {
+        self.has_passed[Intent::Write as usize].store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// Adds what only a typed handle has.
+    pub(crate) fn with_key<K>(mut self, siblings: &[String]) -> Self {
+        self.key_type = Some(std::any::type_name::<K>());
+        self.siblings = siblings.to_vec();
+        self
+    }
+
+    /// Fails if this would be a second map under its store ID, or has other keys than the first.
+    pub(crate) async fn check(
+        self: &Arc<Self>,
+        network: &Network,
+        intent: Intent,
+    ) -> Result<(), OnceError> {
+        if self.has_passed(intent) {
+            return Ok(());
+        }
+        self.check_on_node(network, intent).boxed().await
+    }
+
+    fn has_passed(&self, intent: Intent) -> bool {
+        let has_passed = |it: Intent| self.has_passed[it as usize].load(Ordering::Relaxed);
+        has_passed(Intent::Write) || has_passed(intent)
+    }
+
+    async fn check_on_node(
+        self: &Arc<Self>,
+        network: &Network,
+        intent: Intent,
+    ) -> Result<(), OnceError> {
+        if intent == Intent::Write
+            && let Err(denied) = network.client().authorize_write(self.group)
+        {
+            return fail_cooperatively(denied.into()).await;
+        }
+
+        let deadline = Instant::now() + network.write_timeout();
+        let checking = async {
+            loop {
+                match self.start(network, intent, deadline).await {
+                    // The check belonged to an earlier call, whose time has run out.
+                    Ok(Err(error)) if error.is_offline() && Instant::now() < deadline => {}
+                    Ok(passed) => return passed,
+                    Err(_) => return fail_cooperatively(OnceError::NetworkDown).await,
+                }
+            }
+        };
+
+        let passed = timeout(network.write_timeout(), checking).await;
+        if passed.map_err(|_| network.client().timeout_error())?? {
+            self.has_passed[intent as usize].store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Starts the check on the node, or joins the one that is running or has passed.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        network: &Network,
+        intent: Intent,
+        deadline: Instant,
+    ) -> MapCheck {
+        let id = UniqueId::from_bytes(*self.group.as_bytes()).derive([intent as u8]);
+        let id = id.derive(self.key_type.unwrap_or_default());
+        let id = self.siblings.iter().fold(id, |it, name| it.derive(name));
+
+        CheckedMaps::join(network, id, || {
+            let propose = |name: &str| Proposal {
+                id: network.proposal_id(name.as_bytes()),
+                value: name.as_bytes().into(),
+                proposed_at_ms: network.clock().now_ms(),
+            };
+            let check = Check {
+                client: network.client().clone(),
+                map: self.clone(),
+                intent,
+                deadline,
+                type_name: propose(&self.type_name),
+                key_type: propose(self.key_type.unwrap_or_default()),
+            };
+            check.run()
+        })
+    }
+
+    /// Runs a wait for the map's entries, unless the map turns out to have a conflict.
+    pub(crate) async fn unless_conflict<T>(
+        self: &Arc<Self>,
+        network: &Network,
+        wait: impl Future<Output = Result<T, RequestError>>,
+    ) -> Result<T, OnceError> {
+        let conflict = async {
+            let mut backoff = WATCH_BACKOFF;
+            loop {
+                match self.check(network, Intent::Read).await {
+                    Err(conflict @ OnceError::TypeConflict(_)) => return conflict,
+                    _ if self.has_passed(Intent::Read) => pending::<()>().await,
+                    // The wait itself reports any other failure that lasts.
+                    _ => sleep(backoff.next_delay()).await,
+                }
+            }
+        };
+
+        tokio::select! {
+            biased;
+            result = wait => Ok(result?),
+            conflict = conflict => Err(conflict),
+        }
+    }
+
+    /// Returns the slot with the first type name of the permanent or the expiring map.
+    fn name_slot(&self, is_expiring: bool) -> SlotKey {
+        let suffix: &[u8] = if is_expiring { b"/expiring" } else { b"" };
+        [self.store_id.as_ref(), suffix].concat()
+    }
+
+    /// Returns the conflict with the type `existing`, unless that is a declared sibling.
+    fn conflict(&self, difference: Difference, existing: &[u8]) -> Option<TypeConflict> {
+        let existing = String::from_utf8_lossy(existing);
+        let opened = match difference {
+            Difference::KeyType => self.key_type?,
+            _ => &self.type_name,
+        };
+
+        let is_kind = matches!(difference, Difference::MapKind { .. });
+        let is_sibling = self.siblings.iter().any(|sibling| *sibling == existing);
+        let is_conflict = (is_kind || opened != existing) && !is_sibling;
+        is_conflict.then(|| TypeConflict::new(difference, &self.store_id, opened, &existing))
+    }
+}
+
+/// One run of the check. It holds no handle, so it does not keep the node running.
+struct Check {
+    client: Arc<Client>,
+    map: Arc<MapTypes>,
+    intent: Intent,
+    deadline: Instant,
+    /// The proposals for the slots, in case they are empty.
+    type_name: Proposal,
+    key_type: Proposal,
+}
+
+impl Check {
+    /// Returns whether the map has passed for good. One that has no writer yet has not, because its
+    /// first writer may still record another name.
+    async fn run(self) -> Result<bool, OnceError> {
+        let slot = self.map.name_slot(self.map.group.is_expiring_map());
+        let (mut first, is_written, ()) = try_join3(
+            self.read(&slot, self.as_of()).err_into(),
+            self.is_written(self.as_of()).err_into(),
+            self.check_key_type(),
+        )
+        .await?;
+
+        // A map that has been written always opens, but a writer still records a missing name.
+        let may_record = self.intent == Intent::Write && first.is_none();
+        if is_written && !may_record {
+            return Ok(true);
+        }
+
+        let mut conflict = self.find_conflict(first.as_deref()).await?;
+        if may_record && conflict.is_none() {
+            first = self.claim(slot, &self.type_name).await?;
+            conflict = self.find_conflict(first.as_deref()).await?;
+        }
+
+        match conflict {
+            None => Ok(first.is_some()),
+            Some(_) if is_written || self.is_written(AsOf::Now).await? => Ok(true),
+            Some(conflict) => Err(conflict.into()),
+        }
+    }
+
+    async fn is_written(&self, as_of: AsOf) -> Result<bool, RequestError> {
+        let map = WatchKey::for_group(self.map.group);
+        Ok(self.read_key(map, as_of).await?.version > Version::ZERO)
+    }
+
+    async fn check_key_type(&self) -> Result<(), OnceError> {
+        if !self.map.key_type.is_some_and(is_standard) {
+            return Ok(());
+        }
+
+        let conflict = match key_type(&self.map.type_name).filter(|named| is_standard(named)) {
+            Some(named) => self.map.conflict(Difference::KeyType, named.as_bytes()),
+            None => {
+                let slot = [&self.map.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat();
+                let mut first = self.read(&slot, self.as_of()).await?;
+                if self.intent == Intent::Write && first.is_none() {
+                    first = self.claim(slot, &self.key_type).await?;
+                }
+                first.and_then(|it| self.map.conflict(Difference::KeyType, &it.proposal.value))
+            }
+        };
+        conflict.map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Compares this map with the first one of its kind, if any, and of the other kind.
+    async fn find_conflict(
+        &self,
+        first: Option<&Record>,
+    ) -> Result<Option<TypeConflict>, RequestError> {
+        let same_kind =
+            first.and_then(|it| self.map.conflict(Difference::MapType, &it.proposal.value));
+        if same_kind.is_some() {
+            return Ok(same_kind);
+        }
+
+        let is_expiring = !self.map.group.is_expiring_map();
+        let as_of = first.map_or(self.as_of(), |it| AsOf::AtLeast(it.version));
+        let other = self.read(&self.map.name_slot(is_expiring), as_of).await?;
+
+        let older = other.filter(|it| first.is_none_or(|first| it.version < first.version));
+        let difference = Difference::MapKind { is_expiring };
+        Ok(older.and_then(|it| self.map.conflict(difference, &it.proposal.value)))
+    }
+
+    /// A writer may read stale slots, because it then claims them.
+    fn as_of(&self) -> AsOf {
+        match self.intent {
+            Intent::Read => AsOf::Now,
+            Intent::Write => AsOf::AtLeast(Version::ZERO),
+        }
+    }
+
+    async fn read(&self, slot: &[u8], as_of: AsOf) -> Result<Option<Arc<Record>>, RequestError> {
+        let key = WatchKey::new(GroupId::map_types(), slot.to_vec());
+        Ok(self.read_key(key, as_of).await?.record)
+    }
+
+    async fn read_key(&self, key: WatchKey, as_of: AsOf) -> Result<KeyState, RequestError> {
+        let query = StateQuery::Key(key);
+        KeyState::from_response(self.client.read(as_of, query, self.deadline).await?)
+    }
+
+    /// Claims a slot, and returns its record.
+    async fn claim(
+        &self,
+        slot: SlotKey,
+        proposal: &Proposal,
+    ) -> Result<Option<Arc<Record>>, RequestError> {
+        let group = GroupId::map_types();
+        let op = Op::Set {
+            slot,
+            proposal: proposal.clone(),
+            name: None,
+        };
+
+        // Bypass `Client::propose`, so that the metrics do not count this as a proposal of the
+        // application.
+        let commit = RequestBody::Commit(Command { group, op }.encode());
+        let response = self.client.request(commit, self.deadline).await?;
+        Ok(CommitResponse::from_response(response)?.reply.record)
+    }
+}

@@ -1,0 +1,100 @@
+//! What the name of a type says about it.
+//!
+//! A name is *standard* if it consists only of primitives, `String`, `Vec`, `Option`, tuples and
+//! arrays. No refactoring changes such a name, and such a type has no fields that could be edited.
+
+const STANDARD_PARTS: [&str; 19] = [
+    "bool",
+    "char",
+    "u8",
+    "u16",
+    "u32",
+    "u64",
+    "u128",
+    "usize",
+    "i8",
+    "i16",
+    "i32",
+    "i64",
+    "i128",
+    "isize",
+    "f32",
+    "f64",
+    "alloc::string::String",
+    "alloc::vec::Vec",
+    "core::option::Option",
+];
+
+pub(crate) fn is_standard(name: &str) -> bool {
+    let is_array_length =
+        |part: &str| name.contains(';') && part.bytes().all(|byte| byte.is_ascii_digit());
+
+    let parts = name.split(['<', '>', '(', ')', '[', ']', ',', ';', ' ']);
+    let mut parts = parts.filter(|part| !part.is_empty());
+    !name.is_empty() && parts.all(|part| STANDARD_PARTS.contains(&part) || is_array_length(part))
+}
+
+/// Returns `K` if `name` has the form `(K, V)`, which is a map's default.
+pub(crate) fn key_type(name: &str) -> Option<&str> {
+    let pair = name.strip_prefix('(')?;
+
+    let mut depth = 0_usize;
+    for (at, byte) in pair.bytes().enumerate() {
+        match byte {
+            b',' if depth == 0 => return Some(&pair[..at]),
+            b'<' | b'(' | b'[' => depth += 1,
+            b'>' | b')' | b']' => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::any::type_name;
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// This also fails if a compiler renames one of these types, which would move users' cells.
+    #[test]
+    fn standard_names_are_pinned() {
+        for name in [
+            type_name::<()>(),
+            type_name::<(bool, char, f32, f64)>(),
+            type_name::<(u8, u16, u32, u64, u128, usize)>(),
+            type_name::<(i8, i16, i32, i64, i128, isize)>(),
+            type_name::<Option<Vec<(String, [u8; 32])>>>(),
+            type_name::<(u8,)>(),
+        ] {
+            assert!(is_standard(name), "{name}");
+        }
+
+        struct Owner;
+        for name in [
+            type_name::<Owner>(),
+            type_name::<Vec<Owner>>(),
+            type_name::<BTreeMap<u8, u8>>(),
+            type_name::<Box<u8>>(),
+            "String",
+            "orders.Seed",
+            "7",
+            "",
+        ] {
+            assert!(!is_standard(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn key_type_is_the_first_of_a_pair() {
+        assert_eq!(key_type(type_name::<(u32, String)>()), Some("u32"));
+        assert_eq!(
+            key_type(type_name::<((u8, [u8; 4]), (u8, u8))>()),
+            Some("(u8, [u8; 4])")
+        );
+        for name in ["orders.Owners", "()", "(u8)) , x", "u8, u8"] {
+            assert_eq!(key_type(name), None, "{name}");
+        }
+    }
+}
