@@ -4,13 +4,13 @@
 #![allow(dead_code, reason = "each example uses its own part")]
 
 use std::error::Error;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::UdpSocket;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use raft_once::Network;
+use raft_once::{Network, Secret};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -30,6 +30,7 @@ pub async fn start() -> Result<Option<(String, Network)>, Box<dyn Error>> {
 
 /// The replica processes, which are killed when this is dropped.
 pub struct Replicas {
+    secret: tempfile::NamedTempFile,
     data_dir: tempfile::TempDir,
     voters: String,
     running: Vec<(String, Child)>,
@@ -46,7 +47,13 @@ impl Replicas {
             let socket = socket.as_ref().map_err(ToString::to_string)?;
             voters.push(format!("{name}={}", socket.local_addr()?));
         }
+
+        // Only this user may read the secret.
+        let mut secret = tempfile::NamedTempFile::new()?;
+        write!(secret, "{}", Secret::generate().to_hex())?;
+
         Ok(Self {
+            secret,
             data_dir: tempfile::tempdir()?,
             voters: voters.join(","),
             running: Vec::new(),
@@ -60,6 +67,7 @@ impl Replicas {
         let mut child = Command::new(std::env::current_exe()?)
             .env(NAME, name)
             .env("RAFT_ONCE_DATA_DIR", self.data_dir.path().join(name))
+            .env("RAFT_ONCE_SECRET_FILE", self.secret.path())
             .env("RAFT_ONCE_VOTERS", &self.voters)
             .stdout(Stdio::piped())
             .spawn()?;
