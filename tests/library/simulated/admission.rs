@@ -47,8 +47,6 @@ async fn burst_with_high_latency_succeeds_within_a_few_round_trips() {
 async fn burst_of_large_values_on_a_slow_link_loses_none_and_admits_small_ones() {
     let cluster = Cluster::start(3).await.unwrap();
     let follower = cluster.voter((cluster.leader().await + 1) % 3);
-    // The first write to a map also records its type.
-    map(follower).write(0, 0).await.unwrap();
     cluster.net().set_bytes_per_ms(1_000);
     let large = (0..40).map(async |number| {
         let cell = Once::<String>::writer(follower, format!("large {number}"));

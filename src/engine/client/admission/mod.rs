@@ -213,7 +213,7 @@ impl Admission {
         let admitted_weight = {
             let scheduler = &mut lock(&self.state).scheduler;
             if scheduler.try_admit(lane, priority, now) {
-                Some(scheduler.weigh(lane, demand.value_bytes, now))
+                Some(scheduler.weigh(lane, priority, demand.value_bytes, now))
             } else {
                 None
             }
@@ -377,7 +377,9 @@ impl Admission {
             let request = next.entry;
             let timer_start = state.timer_start(next.lane, next.priority, next.queued_at);
             let deadline = timer_start + request.timeout;
-            let weight = state.scheduler.weigh(next.lane, request.value_bytes, now);
+            let weight = state
+                .scheduler
+                .weigh(next.lane, next.priority, request.value_bytes, now);
 
             state.is_dispatching = true;
             drop(state);

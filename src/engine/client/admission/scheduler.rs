@@ -201,11 +201,24 @@ impl<T> Scheduler<T> {
 
     /// Charges a request that has just been admitted for the `bytes` of its value. Returns its
     /// weight.
-    pub(super) fn weigh(&mut self, lane: Lane, bytes: usize, now: Instant) -> usize {
+    pub(super) fn weigh(
+        &mut self,
+        lane: Lane,
+        priority: Priority,
+        bytes: usize,
+        now: Instant,
+    ) -> usize {
         // Admission has already counted the request as one.
         let weight = self.window.weight(bytes);
         if weight > 1 {
             self.add_in_flight(lane, weight - 1, now);
+
+            // A call with a timeout could not outwait as many large values as small ones.
+            let state = &mut self.lanes[lane as usize];
+            if priority == Priority::Begun && state.has_queued(Priority::Bounded) {
+                let count = &mut state.passed_over[Priority::Bounded as usize];
+                *count = count.saturating_add(weight as u32 - 1);
+            }
         }
         weight
     }
