@@ -80,6 +80,7 @@ pub use crate::node::joint_stop::{CommandGuard, drain_voter};
 pub use crate::backoff::Backoff;
 pub use crate::job::json::without_rust_types;
 pub use crate::sync::lock;
+pub use crate::text::decode as decode_text;
 
 pub mod crypto {
     pub use crate::job::action::crypto::provider;
@@ -94,7 +95,7 @@ pub mod file_system {
 }
 
 pub mod permissions {
-    pub use crate::engine::storage::permissions::{create_dir, is_open_to_others, open};
+    pub use crate::engine::storage::permissions::{create_dir, is_open_to_others};
 }
 
 /// For the command's unit tests, which cannot construct values of `#[non_exhaustive]` types.

@@ -165,6 +165,7 @@ mod sync;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod text;
 mod type_name;
 
 pub use codec::{DecodeError, EncodeError, Encoding};

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use super::new_job::HeaderValue;
+use crate::text;
 
 /// Suffix of a stored header name whose value is a file name. A colon is invalid in a header name,
 /// so a release without this feature fails the call instead of sending it.
@@ -77,12 +78,13 @@ pub(super) fn read_secret(label: &str, file: &str, dir: Option<&Path>) -> Result
     }
 
     // Read one byte more than the limit, to detect a file that exceeds it.
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let opened = std::fs::File::open(dir.join(file));
-    let read = opened.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_string(&mut text));
+    let read = opened.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes));
     let length =
         read.map_err(|error| error_message(&format!("the worker cannot read it: {error}")))?;
 
+    let text = text::decode(&bytes).ok_or_else(|| error_message("it is not valid UTF-8"))?;
     let text = text.trim_end_matches(['\r', '\n']);
     if is_valid_value(text) && length as u64 <= VALUE_BYTES_MAX {
         Ok(text.into())
@@ -118,7 +120,7 @@ mod tests {
     #[test]
     fn file_value_is_sent_but_never_displayed() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("token"), "Bearer x\n").unwrap();
+        std::fs::write(dir.path().join("token"), "\u{feff}Bearer x\r\n").unwrap();
         let header = to_stored("Authorization", file("token")).unwrap();
         let resolved = resolve(&header, Some(dir.path()));
         assert_eq!(resolved, Ok(("Authorization".into(), "Bearer x".into())));

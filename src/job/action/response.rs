@@ -4,8 +4,6 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use jiff::fmt::{rfc2822, strtime};
-use jiff::tz::TimeZone;
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -129,25 +127,12 @@ fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
             // A date in the past is ignored like an invalid one, so the usual backoff applies.
-            let retry_at = parse_http_date(retry_after)?;
+            let retry_at = httpdate::parse_http_date(retry_after).ok()?;
+            let retry_at = Timestamp::try_from(retry_at).ok()?;
             u64::try_from(retry_at.as_millisecond() - now.as_millisecond()).ok()?
         }
     };
     Some(delay_ms.min(RETRY_AFTER_MS_MAX))
-}
-
-/// Parses an HTTP date in any of the three formats of RFC 9110, section 5.6.7.
-fn parse_http_date(text: &str) -> Option<Timestamp> {
-    if let Ok(at) = rfc2822::parse(text) {
-        return Some(at.timestamp());
-    }
-
-    let obsolete_formats = ["%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
-    let parsed = obsolete_formats
-        .iter()
-        .find_map(|format| strtime::parse(format, text).ok())?;
-    let at = parsed.to_datetime().ok()?;
-    TimeZone::UTC.to_timestamp(at).ok()
 }
 
 /// Replaces every byte of each tag with a space.

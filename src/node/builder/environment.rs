@@ -11,6 +11,7 @@ use crate::engine::storage::permissions;
 use crate::engine::transport::RelayUrl;
 use crate::id::NodeId;
 use crate::node::{Network, NetworkError};
+use crate::text;
 
 const VOTERS: &str = "RAFT_ONCE_VOTERS";
 const NAME: &str = "RAFT_ONCE_NAME";
@@ -113,10 +114,22 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
             return Ok(None);
         };
 
-        let contents = std::fs::read_to_string(&file)
-            .map_err(|error| invalid(variable, format!("{file}: {error}")))?;
+        let bytes =
+            std::fs::read(&file).map_err(|error| invalid(variable, format!("{file}: {error}")))?;
         warn_if_readable_by_others(&file);
-        Ok(Some(contents.trim().into()))
+
+        // A secret keeps its byte-order mark, which its parser refuses.
+        let contents = match variable {
+            TICKET_FILE => text::decode(&bytes),
+            _ => String::from_utf8(bytes).ok(),
+        };
+        let malformed = || {
+            invalid(
+                variable,
+                format!("{file}: not valid UTF-8; save it as UTF-8"),
+            )
+        };
+        Ok(Some(contents.ok_or_else(malformed)?.trim().into()))
     }
 
     fn ticket(&self) -> Result<Option<Ticket>, NetworkError> {
@@ -235,10 +248,18 @@ fn warn_if_readable_by_others(file: &str) {
 #[cfg(not(unix))]
 fn warn_if_readable_by_others(_: &str) {}
 
+#[cfg(unix)]
 fn host_name() -> Option<String> {
-    let from_kernel = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let name = from_kernel.or_else(|| std::env::var("HOSTNAME").ok())?;
-    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+    let system = rustix::system::uname();
+    let name = system.nodename().to_str().ok()?;
+    Some(name.to_owned()).filter(|name| !name.is_empty())
+}
+
+#[cfg(not(unix))]
+fn host_name() -> Option<String> {
+    std::env::var("HOSTNAME")
+        .ok()
+        .filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use data_encoding::BASE64;
 use serde_json::json;
 
 use super::dashboard::Browser;
@@ -32,7 +32,7 @@ fn dashboard_shows_the_scene_of_the_manual() {
     let size = json!({"width": 1100, "height": 760, "deviceScaleFactor": 1, "mobile": false});
     browser.chromium("Emulation.setDeviceMetricsOverride", size);
     let taken = browser.chromium("Page.captureScreenshot", json!({}));
-    let png = BASE64_STANDARD.decode(taken["data"].as_str().unwrap());
+    let png = BASE64.decode(taken["data"].as_str().unwrap().as_bytes());
 
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page.png");
     fs::write(path, png.unwrap()).unwrap();

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use data_encoding::BASE64;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -25,7 +25,7 @@ impl Kubernetes {
         let env = server.pod(pod.path());
         let cluster = Cluster::start_in(env, "--http 127.0.0.1:0");
         let printed = cluster.lab.json("apiservice --secret-file secret");
-        let bundle = BASE64_STANDARD.decode(printed["spec"]["caBundle"].as_str().unwrap());
+        let bundle = BASE64.decode(printed["spec"]["caBundle"].as_str().unwrap().as_bytes());
         server.voters_authority = String::from_utf8(bundle.unwrap()).unwrap();
         let kubernetes = Self {
             server,

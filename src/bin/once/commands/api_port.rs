@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use data_encoding::BASE64;
 use serde_json::json;
 use url::Url;
 
@@ -253,7 +253,7 @@ pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResu
             "name": "once",
             "cluster": {
                 "server": format!("https://{}", args.server.as_deref().unwrap_or(addr)),
-                "certificate-authority-data": BASE64_STANDARD.encode(certificate),
+                "certificate-authority-data": BASE64.encode(certificate.as_bytes()),
                 "tls-server-name": http::CERTIFIED_NAME,
             },
         }],

@@ -3,7 +3,7 @@
 //!
 //! Its CA is derived from the cluster secret, so it matches the one that every voter derives.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use data_encoding::BASE64;
 use serde_json::json;
 
 use super::credentials::load_secret;
@@ -35,7 +35,7 @@ pub(crate) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitRes
             "groupPriorityMinimum": 1_000,
             "versionPriority": 15,
             "service": { "namespace": common.namespace(), "name": args.service, "port": 443 },
-            "caBundle": BASE64_STANDARD.encode(authority.pem()),
+            "caBundle": BASE64.encode(authority.pem().as_bytes()),
         },
     });
     console::print(&format!("{object}\n"))

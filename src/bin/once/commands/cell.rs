@@ -5,8 +5,7 @@ use std::io::{IsTerminal, Read, stdin, stdout};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use data_encoding::BASE64;
 use raft_once::{Once, OnceConfig, OnceError};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -162,7 +161,7 @@ fn print_value(common: &CommonArgs, name: &str, value: &[u8]) -> ExitResult {
     if common.json {
         let (key, value): (_, Value) = match text {
             Ok(text) => ("value", text.into()),
-            Err(_) => ("base64", BASE64_STANDARD.encode(value).into()),
+            Err(_) => ("base64", BASE64.encode(value).into()),
         };
         return console::print_json(&json!({ "name": name, key: value }));
     }

@@ -5,11 +5,11 @@
 //! configuration.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_once::admin::Permission;
-use raft_once::{Network, NetworkBuilder, Secret, Ticket, TicketScope};
+use raft_once::{Network, NetworkBuilder, Secret, SecretError, Ticket, TicketScope};
 
 use super::api_port::wait_for_file_blocking;
 use crate::args::cluster::{ClusterArgs, SecretArgs};
@@ -46,17 +46,25 @@ pub(super) fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
         },
     };
 
-    text.parse().map_err(|_| {
-        let reason =
-            "the secret is empty or easy to guess: generate a strong one with `once secret --out \
-             FILE`";
-        CliError::usage(reason)
+    text.parse()
+        .map_err(|error: SecretError| CliError::usage(error.to_string()))
+}
+
+/// Reads a secret. Its byte-order mark is kept, because dropping it would change the keys of a
+/// running cluster instead of refusing the file.
+fn read_secret(path: &Path) -> Result<String, CliError> {
+    let bytes = secret_file::read_bytes(path, SECRET_BYTES_MAX)?;
+    String::from_utf8(bytes).map_err(|_| {
+        CliError::usage(format!(
+            "{}: not valid UTF-8; save the secret as UTF-8 without a byte-order mark",
+            path.display()
+        ))
     })
 }
 
 fn configured_secret(cluster: &ClusterArgs) -> Result<Option<String>, CliError> {
     if let Some(path) = &cluster.secret_file {
-        return Ok(Some(secret_file::read(path, SECRET_BYTES_MAX)?));
+        return Ok(Some(read_secret(path)?));
     }
 
     let from_env = std::env::var(SECRET_ENV).ok();
@@ -94,7 +102,7 @@ pub(super) fn read_local_ticket() -> Result<Option<Ticket>, CliError> {
     }
 
     let text = secret_file::read_generated(&path, TICKET_BYTES_MAX)?;
-    Ok(Some(text.trim().parse()?))
+    Ok(Some(text.parse()?))
 }
 
 /// Reads the local voter's ticket, first waiting for it if `once serve &` has only just started.
@@ -122,7 +130,7 @@ pub(crate) fn cluster_builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, C
         .voters(cluster.voters.clone())
         .secret(load_secret(cluster)?);
     if let Some(other) = &cluster.other_secret_file {
-        builder = builder.other_secret(secret_file::read(other, SECRET_BYTES_MAX)?);
+        builder = builder.other_secret(read_secret(other)?);
     }
     Ok(builder)
 }

@@ -9,6 +9,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 use raft_once::internal::permissions;
 
+use super::{atomic, text};
 use crate::error::{CliError, FAILED};
 
 /// The permission bits of other users and of the group.
@@ -17,17 +18,13 @@ const GROUP: u32 = 0o070;
 
 /// Reads a small credential file that the operator specified. Fails if other users can read it.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String, CliError> {
-    to_text(&read_bytes(path, bytes_max)?, path)
+    text::decode(&read_bytes(path, bytes_max)?, path)
 }
 
 /// Works like [`read`], for a file that need not be UTF-8.
 pub(crate) fn read_bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliError> {
     let file = File::open(path).map_err(|error| CliError::unreadable(path, &error))?;
     read_from(&file, path, bytes_max)
-}
-
-fn to_text(bytes: &[u8], path: &Path) -> Result<String, CliError> {
-    io::read_to_string(bytes).map_err(|error| CliError::unreadable(path, &error))
 }
 
 /// Reads a small credential file that `once` created.
@@ -60,7 +57,7 @@ pub(crate) fn read_generated(path: &Path, bytes_max: u64) -> Result<String, CliE
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }
 
-    to_text(&read_from(&file, path, bytes_max)?, path)
+    text::decode(&read_from(&file, path, bytes_max)?, path)
 }
 
 /// Checks the owner and the permissions of an open credential file, and reads it.
@@ -102,14 +99,8 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliErr
 
 /// Atomically replaces a file with one line that only this user can read.
 pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
-    // Use a random temporary name, because several voters of one user may start concurrently.
-    let temp_path = path.with_extension(format!("{:016x}", rand::random::<u64>()));
-    write_new(&temp_path, line)?;
-
-    fs::rename(&temp_path, path).map_err(|error| {
-        let _ = fs::remove_file(&temp_path);
-        CliError::io("cannot write", path, &error)
-    })
+    atomic::replace(path, format!("{line}\n").as_bytes())
+        .map_err(|error| CliError::io("cannot write", path, &error))
 }
 
 /// Writes one line to a new file that only this user can read.

@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{Read, stdin};
 use std::path::{Path, PathBuf};
 
+use raft_once::internal::decode_text;
+
 use crate::error::CliError;
 
 /// The size limit for a job document.
@@ -62,52 +64,13 @@ pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, 
         return Ok(None);
     }
 
-    let text = decode(&bytes).ok_or_else(|| {
-        CliError::usage(format!(
-            "{}: not valid UTF-8; save the file as UTF-8",
-            path.display()
-        ))
-    })?;
-    Ok(Some(text))
+    decode(&bytes, path).map(Some)
 }
 
-/// Decodes UTF-8 with an optional byte-order mark, or UTF-16 with a byte-order mark.
-pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
-    let utf_16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, remainder) = bytes[2..].as_chunks();
-        if !remainder.is_empty() {
-            return None;
-        }
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok()
-    };
-
-    match bytes {
-        [0xff, 0xfe, ..] => utf_16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf_16(u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => String::from_utf8(text.into()).ok(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn utf_8_and_utf_16_with_byte_order_mark_are_decoded() {
-        let utf_16: Vec<u16> = "\u{feff}{\"é\"}".encode_utf16().collect();
-        let little = utf_16.iter().flat_map(|unit| unit.to_le_bytes());
-        let big = utf_16.iter().flat_map(|unit| unit.to_be_bytes());
-        for bytes in [
-            "{\"é\"}".as_bytes().to_vec(),
-            "\u{feff}{\"é\"}".as_bytes().to_vec(),
-            little.collect(),
-            big.collect(),
-        ] {
-            assert_eq!(decode(&bytes).unwrap(), "{\"é\"}", "{bytes:?}");
-        }
-        for bytes in [&b"\xff\xfe{"[..], b"\xe9", b"\xff\xfe\x00\xd8"] {
-            assert_eq!(decode(bytes), None, "{bytes:?}");
-        }
-    }
+/// Decodes the contents of the file at `path`.
+pub(super) fn decode(bytes: &[u8], path: &Path) -> Result<String, CliError> {
+    decode_text(bytes).ok_or_else(|| {
+        let path = path.display();
+        CliError::usage(format!("{path}: not valid UTF-8; save the file as UTF-8"))
+    })
 }

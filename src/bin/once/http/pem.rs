@@ -4,10 +4,9 @@
 //! that `cat` has joined to the previous line, and the chain fails only at a client. Here every
 //! block is either decoded or reported.
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use data_encoding::BASE64;
+use encoding_rs::UTF_8;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-
-use crate::files::text;
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
@@ -19,7 +18,7 @@ struct Block {
 
 impl Block {
     fn decode(&self) -> Result<Vec<u8>, String> {
-        let der = BASE64_STANDARD.decode(&self.base64);
+        let der = BASE64.decode(self.base64.as_bytes());
         der.map_err(|_| format!("a block labeled {:?} is not valid base64", self.label))
     }
 }
@@ -67,7 +66,7 @@ pub(super) fn private_key(file: &[u8]) -> Result<Option<PrivateKeyDer<'static>>,
 
 /// Splits a file into its blocks. Text outside of them is ignored, in whatever encoding.
 fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
-    let decoded = text::decode(file).unwrap_or_else(|| String::from_utf8_lossy(file).into());
+    let (decoded, ..) = UTF_8.decode(file);
     let lines = decoded
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));

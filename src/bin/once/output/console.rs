@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use raft_once::internal::permissions;
 use raft_once::task::State;
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr;
 
 use super::stderr;
 use crate::error::{CliError, ExitResult};
@@ -261,20 +262,13 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Counts the characters of `text`, except those of color codes, which run from ESC to `m`.
+/// Returns how many columns `text` takes in a terminal. Color codes, which run from ESC to `m`,
+/// take none.
 fn visible_width(text: &str) -> usize {
-    let mut width = 0;
-    let mut is_in_color_code = false;
-    for c in text.chars() {
-        if c == '\x1b' {
-            is_in_color_code = true;
-        } else if is_in_color_code {
-            is_in_color_code = c != 'm';
-        } else {
-            width += 1;
-        }
-    }
-    width
+    let mut parts = text.split('\x1b');
+    let uncolored = parts.next().unwrap_or_default();
+    let after_codes = parts.filter_map(|part| Some(part.split_once('m')?.1));
+    uncolored.width() + after_codes.map(str::width).sum::<usize>()
 }
 
 /// Formats a table of untrusted text, escaping each cell.
@@ -300,6 +294,12 @@ mod tests {
             table(&["A", "B"], &rows),
             "A     B\n\x1b[32mab\x1b[0m    x\nabc   y\n"
         );
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let rows = [vec!["日本".to_string(), "x".into()]];
+        assert_eq!(table(&["A", "B"], &rows), "A      B\n日本   x\n");
     }
 
     #[test]

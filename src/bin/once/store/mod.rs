@@ -93,9 +93,8 @@ impl TaskService for &TaskStore {
 /// Returns the name that is recorded for this process: `--as`, or the host name.
 pub(super) fn identity(common: &CommonArgs) -> String {
     common.who.clone().unwrap_or_else(|| {
-        let name = nix::unistd::gethostname().ok();
-        name.and_then(|name| name.into_string().ok())
-            .unwrap_or_else(|| "unknown".into())
+        let system = rustix::system::uname();
+        system.nodename().to_string_lossy().into_owned()
     })
 }
 

@@ -5,7 +5,7 @@
 //! recorded one first. Delivery is idempotent.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::cluster::{Cluster, RETRY_BACKOFF};
 use crate::error::{CliError, FAILED, IN_DOUBT, describe_outcome, outcome_exit_code};
+use crate::files::atomic;
 use crate::local::{create_private_dir, state_dir};
 use crate::output::console;
 
@@ -109,16 +110,7 @@ impl SavedOutcome {
             ));
         }
 
-        // Write a temporary file and rename it, so that a crash leaves no partial outcome.
-        let temp_path = path.with_extension("new");
-        let mut options = File::options();
-        let mut file =
-            permissions::open(options.write(true).create(true).truncate(true), &temp_path)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-
-        fs::rename(&temp_path, path)?;
-        File::open(dir)?.sync_all()
+        atomic::replace(path, &serde_json::to_vec(self)?)
     }
 
     /// Sends the outcome to the cluster. `Ok` means that its file is no longer needed, which is

@@ -38,6 +38,12 @@ pub enum SecretError {
         /// The length of the pattern, in bytes.
         bytes: usize,
     },
+    /// The text begins with a byte-order mark. Keeping it and dropping it give different keys.
+    #[error(
+        "the secret begins with a byte-order mark, which an editor has added: save it as UTF-8 \
+         without one. If a cluster already runs with this file, first rotate its secret on 0.1.8"
+    )]
+    ByteOrderMark,
 }
 
 debug_is_display!(SecretError);
@@ -49,7 +55,7 @@ debug_is_display!(SecretError);
 /// derived from it, so a node needs only the voter list and the secret.
 ///
 /// A string of 32 or more hexadecimal digits (an even number) is decoded to bytes. Any other string
-/// is used as is, after trimming surrounding whitespace.
+/// is used as is, after trimming surrounding whitespace, unless it begins with a byte-order mark.
 ///
 /// ```
 /// use raft_once::Secret;
@@ -171,6 +177,9 @@ impl TryFrom<&str> for Secret {
     /// Returns [`SecretError`] if it has fewer than 128 bits or repeats a shorter pattern.
     fn try_from(text: &str) -> Result<Self, SecretError> {
         let text = text.trim();
+        if text.starts_with('\u{feff}') {
+            return Err(SecretError::ByteOrderMark);
+        }
         if !text.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Self::try_from(text.as_bytes());
         }

@@ -5,8 +5,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use data_encoding::BASE64;
 use raft_once::MapKey;
 use raft_once::internal::inspect::{
     Content, Entry, EntryKind, JobSummary, KnownNames, Source, for_each_entry,
@@ -109,7 +108,7 @@ fn key_field(entry: &Entry<'_>) -> (&'static str, Value) {
     let mut rest = entry.key;
     match String::decode(&mut rest) {
         Some(text) if may_be_text && rest.is_empty() => ("key", text.into()),
-        _ => ("encodedKey", BASE64_STANDARD.encode(entry.key).into()),
+        _ => ("encodedKey", BASE64.encode(entry.key).into()),
     }
 }
 
@@ -150,11 +149,11 @@ fn value_fields(entry: &Entry<'_>, encoded: &[u8]) -> Object {
     if may_be_string && let Some(bytes) = string_bytes(encoded) {
         return fields([match str::from_utf8(&bytes) {
             Ok(text) => ("value", text.into()),
-            Err(_) => ("base64", BASE64_STANDARD.encode(&bytes).into()),
+            Err(_) => ("base64", BASE64.encode(&bytes).into()),
         }]);
     }
     fields([
-        ("encoded", BASE64_STANDARD.encode(encoded).into()),
+        ("encoded", BASE64.encode(encoded).into()),
         ("json", value_json::to_json(encoded).into()),
     ])
 }

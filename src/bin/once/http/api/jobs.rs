@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Uri};
 use raft_once::Version;
 use raft_once::admin::Permission;
-use raft_once::internal::{ExecutionView, JobView, NewJob, UPCOMING_RUNS_SHOWN};
+use raft_once::internal::{ExecutionView, JobView, NewJob, UPCOMING_RUNS_SHOWN, decode_text};
 use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopError, explain};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
@@ -18,7 +18,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 use super::permissions::Permissions;
 use super::query::{NamespaceParam, Query};
 use super::{Api, ApiResult, ok};
-use crate::files::text::{DOCUMENT_BYTES_MAX, decode};
+use crate::files::text::DOCUMENT_BYTES_MAX;
 use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 use crate::http::shedding::body;
 use crate::http::shedding::classes::{Class, Routes};
@@ -208,7 +208,7 @@ async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiErr
     let too_large = || ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the job exceeds 64 KiB");
     let bytes = body::read(body, DOCUMENT_BYTES_MAX).await;
     let bytes = bytes.ok_or_else(too_large)?;
-    decode(&bytes).ok_or_else(|| ApiError::bad_request("", "the job is not valid UTF-8"))
+    decode_text(&bytes).ok_or_else(|| ApiError::bad_request("", "the job is not valid UTF-8"))
 }
 
 /// Extractor for the job that the request path identifies.
