@@ -1,22 +1,48 @@
-//! `once` warns when it uses local state although the user probably means a cluster.
+//! `once` refuses local state if a cluster is named, and warns if one is probably meant.
 
 use crate::support::once::{Lab, kill};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
 #[apply(test_case!)]
-fn empty_ticket_setting_is_named_and_the_command_still_runs() {
+fn empty_ticket_setting_is_refused_until_it_is_removed() {
     let lab = Lab::new();
-    for (setting, script) in [
+    for (setting, once) in [
         ("ONCE_TICKET", "ONCE_TICKET= once"),
         ("ONCE_TICKET_FILE", "ONCE_TICKET_FILE= once"),
         ("--ticket-file", "once --ticket-file ''"),
     ] {
-        let ran = lab.script(&format!("{script} lock a --quiet -- echo ran"));
-        assert!(ran.err.contains(&format!("{setting} is empty")), "{ran:?}");
-        assert_eq!(ran.expect(0), "ran\n");
+        for line in [
+            "run a --quiet -- echo ran",
+            "lock a -- echo ran",
+            "cell seed 7",
+            "check a",
+            "jobs list",
+        ] {
+            let refused = lab.script(&format!("{once} {line}"));
+            let cause = format!("{setting} is empty");
+            assert!(refused.err.contains(&cause), "{line}: {refused:?}");
+            assert_eq!(refused.expect(64), "");
+        }
     }
-    assert_eq!(lab.once("cell seed 7").err, "");
+
+    assert_eq!(lab.once("run a -- echo ran").expect(0), "ran\n");
+}
+
+#[apply(test_case!)]
+fn other_variable_that_names_a_cluster_is_refused_without_a_ticket() {
+    let lab = Lab::new();
+    let voters = "a=127.0.0.1:1,b=127.0.0.1:2,c=127.0.0.1:3";
+    for (variable, value) in [
+        ("ONCE_VOTERS", voters),
+        ("RAFT_ONCE_VOTERS", voters),
+        ("RAFT_ONCE_TICKET_FILE", "ticket"),
+    ] {
+        let refused = lab.script(&format!("{variable}={value} once run a -- echo ran"));
+        let remedy = format!("unset {variable} ");
+        assert!(refused.err.contains(&remedy), "{refused:?}");
+        assert_eq!(refused.expect(64), "");
+    }
 }
 
 #[apply(test_case!)]

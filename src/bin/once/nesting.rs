@@ -1,12 +1,12 @@
 //! Detects a `once` that is nested in the command of another one.
 //!
 //! A nested `once` must not wait for a task or lock that an outer `once` holds, which would
-//! deadlock. It also must not silently fall back from the outer cluster to local state.
+//! deadlock. It also must not fall back from the outer cluster to local state.
 
 use raft_once::internal::OUTER_CLUSTER;
 use raft_once::internal::supervisor::{CURRENT_OUTER, INSIDE_ENV};
 
-use crate::output::console;
+use crate::error::CliError;
 
 /// Only this many of the innermost IDs are passed on.
 const NESTING_MAX: usize = 32;
@@ -39,14 +39,14 @@ fn outer_ids() -> String {
     std::env::var(INSIDE_ENV).unwrap_or_default()
 }
 
-/// Warns if the outer `once` or job uses a cluster. Called when this process has no ticket.
-pub(super) fn warn_if_outer_uses_cluster(json: bool) {
-    if std::env::var_os(OUTER_CLUSTER).is_some_and(|value| !value.is_empty()) {
-        let text = format!(
-            "this nested `once` has no ticket, so it uses only this machine and not the outer \
-             cluster: add --pass-ticket to the outer `once` or, in a job, set --ticket-file. If \
-             this is intended, unset {OUTER_CLUSTER}"
-        );
-        console::note(json, &text);
+/// Fails if the outer `once` or job uses a cluster. Called when this process has no ticket.
+pub(super) fn refuse_if_outer_uses_cluster() -> Result<(), CliError> {
+    if std::env::var_os(OUTER_CLUSTER).is_none_or(|value| value.is_empty()) {
+        return Ok(());
     }
+
+    Err(CliError::usage(format!(
+        "this nested `once` has no ticket for the outer cluster: add --pass-ticket to the outer \
+         `once` or, in a job, set --ticket-file. To use only this machine, unset {OUTER_CLUSTER}"
+    )))
 }

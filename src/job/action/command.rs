@@ -30,7 +30,7 @@ use crate::supervisor::{
 const VOTER_ENV_PREFIX: &str = "ONCE_";
 
 /// The environment variable that marks a command as running on behalf of a cluster, so that a
-/// nested `once` warns if it has no ticket.
+/// nested `once` without a ticket does not use local state.
 pub const OUTER_CLUSTER: &str = "ONCE_OUTER_CLUSTER";
 
 /// Called with each command before it starts. `once serve` uses it to undo its changes to the

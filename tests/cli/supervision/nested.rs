@@ -53,11 +53,11 @@ fn nested_self_deadlock_is_refused_in_a_cluster() {
 }
 
 #[apply(test_case!)]
-fn nested_once_warns_if_it_leaves_the_cluster() {
+fn nested_once_is_refused_if_it_would_leave_the_cluster() {
     let voter = Voter::start(":", "");
     let mut local = voter.lab.clone();
     local.ticket = None;
-    for (lab, line, warns) in [
+    for (lab, line, is_refused) in [
         (&voter.lab, "lock a -- once run a --quiet -- true", true),
         (&voter.lab, "run b -- once cell seed 1", true),
         (
@@ -85,25 +85,25 @@ fn nested_once_warns_if_it_leaves_the_cluster() {
         let output = lab.script(&format!("once {line}"));
         assert_eq!(
             output.err.contains("--pass-ticket"),
-            warns,
+            is_refused,
             "{line}: {output:?}"
         );
-        output.expect(0);
+        output.expect(if is_refused { 64 } else { 0 });
     }
 }
 
 #[apply(test_case!)]
-fn once_in_the_command_of_a_job_warns_without_a_ticket() {
+fn once_in_the_command_of_a_job_is_refused_without_a_ticket() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let script = format!(
         "ONCE_STATE_DIR=inner {} list 2> out",
         env!("CARGO_BIN_EXE_once")
     );
-    let job =
-        json!({"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
+    let job = json!({"schedule": "* * * * * *", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
     std::fs::write(voter.lab.path("job.json"), job.to_string()).unwrap();
     voter.lab.once("jobs apply -f job.json").expect(0);
-    until("it warns", || {
+    until("it is refused", || {
         voter.lab.lines("out").concat().contains("has no ticket")
     });
 }

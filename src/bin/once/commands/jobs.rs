@@ -14,7 +14,7 @@ use crate::error::{CliError, ExitResult, FAILED, USAGE};
 use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, read_input};
 use crate::output::{confirm, console};
 use crate::store::cluster::{join, leave, retry_while_offline};
-use crate::store::{identity, load_ticket};
+use crate::store::{identity, load_ticket, refuse_empty_ticket};
 
 /// A job document. `name` comes from the document or from its file name.
 struct Document {
@@ -36,7 +36,10 @@ pub(crate) async fn jobs(common: &CommonArgs, command: &JobsCommand) -> ExitResu
 
     let ticket = match load_ticket(common)? {
         Some(ticket) => Some(ticket),
-        None => credentials::wait_for_local_ticket_blocking(common.answer_within)?,
+        None => {
+            refuse_empty_ticket(common)?;
+            credentials::wait_for_local_ticket_blocking(common.answer_within)?
+        }
     };
     let Some(ticket) = ticket else {
         return Err(CliError::usage(

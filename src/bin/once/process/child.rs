@@ -322,7 +322,7 @@ fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static 
             None => cluster.network.ticket().to_string(),
         };
 
-        // Set both variables to override inherited values. An empty variable counts as unset.
+        // Set both variables to override inherited values. The empty one yields to the other.
         variables.push(("ONCE_TICKET_FILE", file.unwrap_or_default()));
         variables.push(("ONCE_TICKET", ticket));
         if let Some(relay) = &common.relay {

@@ -100,41 +100,68 @@ pub(super) fn identity(common: &CommonArgs) -> String {
 
 /// Loads the ticket from `--ticket-file` or `ONCE_TICKET`, if either is set.
 pub(super) fn load_ticket(common: &CommonArgs) -> Result<Option<Ticket>, CliError> {
-    // Empty counts as unset, because Compose files cannot easily unset a variable.
+    // An empty setting yields to the other one: `--pass-ticket` exports both.
     let file = common.ticket_file.as_ref();
     let text = match file.filter(|path| !path.as_os_str().is_empty()) {
         Some(path) => Some(secret_file::read(path, TICKET_BYTES_MAX)?),
-        None => std::env::var(TICKET_ENV)
-            .ok()
-            .filter(|text| !text.is_empty()),
+        None => std::env::var_os(TICKET_ENV)
+            .filter(|text| !text.is_empty())
+            .map(|text| text.to_string_lossy().into_owned()),
     };
-
-    if text.is_none() {
-        nesting::warn_if_outer_uses_cluster(common.json);
-        warn_if_ticket_is_empty(common);
-    }
 
     Ok(text.map(|text| text.parse()).transpose()?)
 }
 
-/// Warns of a ticket setting that is present but empty, which is how a missing CI secret arrives.
-fn warn_if_ticket_is_empty(common: &CommonArgs) {
-    // There is no ticket, so any setting that is present must be empty.
-    let setting = if common.ticket_file.is_some() {
-        Some("--ticket-file")
-    } else {
-        ["ONCE_TICKET_FILE", TICKET_ENV]
-            .into_iter()
-            .find(|name| std::env::var_os(name).is_some())
+/// Fails if a ticket setting is present but empty, which is how a missing CI secret arrives. Call
+/// it when [`load_ticket`] has found no ticket.
+pub(super) fn refuse_empty_ticket(common: &CommonArgs) -> Result<(), CliError> {
+    let variable = ["ONCE_TICKET_FILE", TICKET_ENV]
+        .into_iter()
+        .find(|name| std::env::var_os(name).is_some());
+    let (setting, removal) = match (&common.ticket_file, variable) {
+        (Some(_), _) => ("--ticket-file", "omit"),
+        (None, Some(variable)) => (variable, "unset"),
+        (None, None) => return Ok(()),
     };
 
-    if let Some(setting) = setting {
-        let text = format!(
-            "{setting} is empty, so `once` uses only this machine and not a cluster: give it a \
-             ticket or, if this is intended, remove it"
-        );
-        console::note(common.json, &text);
+    Err(CliError::usage(format!(
+        "{setting} is empty, so the cluster is unknown: give it a ticket, or {removal} it to use \
+         only this machine"
+    )))
+}
+
+/// Fails if a cluster was meant although there is no ticket. With local state, every host would run
+/// the command.
+fn refuse_if_cluster_is_meant(common: &CommonArgs) -> Result<(), CliError> {
+    refuse_empty_ticket(common)?;
+    nesting::refuse_if_outer_uses_cluster()?;
+
+    if let Some(variable) = variable_naming_a_cluster() {
+        return Err(CliError::usage(format!(
+            "{variable} names a cluster, but `once` has no ticket for it: set ONCE_TICKET_FILE or \
+             --ticket-file, or unset {variable} to use only this machine"
+        )));
     }
+
+    if common.relay.is_some() {
+        return Err(CliError::usage(
+            "a relay is set but no ticket: use --ticket-file (or --pass-ticket on an outer \
+             `once`), or unset --relay and ONCE_RELAY to use local state",
+        ));
+    }
+    Ok(())
+}
+
+/// Finds a variable with a ticket for the library, or with a list of several voters.
+fn variable_naming_a_cluster() -> Option<&'static str> {
+    let value = |name| std::env::var(name).unwrap_or_default();
+    let ticket = ["RAFT_ONCE_TICKET_FILE", "RAFT_ONCE_TICKET"]
+        .into_iter()
+        .find(|name| !value(*name).is_empty());
+    let voters = ["ONCE_VOTERS", "RAFT_ONCE_VOTERS"]
+        .into_iter()
+        .find(|name| value(*name).contains(','));
+    ticket.or(voters)
 }
 
 /// Warns if the user's own voter is running, because its tasks and cells are separate from the
@@ -164,15 +191,7 @@ impl TaskStore {
     ) -> Result<Self, CliError> {
         let executor = identity(common);
         let Some(ticket) = ticket else {
-            // A relay shows that a cluster was intended. With local state, every host would run the
-            // command.
-            if common.relay.is_some() {
-                return Err(CliError::usage(
-                    "a relay is set but no ticket: use --ticket-file (or --pass-ticket on an outer \
-                     `once`), or unset --relay and ONCE_RELAY to use local state",
-                ));
-            }
-
+            refuse_if_cluster_is_meant(common)?;
             warn_if_own_voter_is_running(common.json);
             let tasks = LocalTasks::open(&state_dir()?, common.namespace(), &executor)?;
             return Ok(Self::Local(tasks));
