@@ -91,7 +91,9 @@ pub mod duration {
 }
 
 pub mod file_system {
-    pub use crate::engine::storage::file_system::{ephemeral_storage, network_type};
+    pub use crate::engine::storage::file_system::{
+        ephemeral_storage, is_container_layer, network_type,
+    };
 }
 
 pub mod permissions {

@@ -25,6 +25,9 @@ COPY --from=build /out/licences.tar.gz /licences.tar.gz
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 # A new volume inherits the owner of its mount point.
 COPY --from=build --chown=65532:65532 /out/state /state
-ENV ONCE_STATE_DIR=/state
+# This makes /state the default directory, which `once` refuses without a volume. It would accept
+# one that ONCE_STATE_DIR names.
+RUN mkdir -p /var/state && ln -s /state /var/state/once
+ENV XDG_STATE_HOME=/var/state
 USER 65532:65532
 ENTRYPOINT ["/once"]

@@ -13,6 +13,8 @@ mod support;
 mod bursts;
 mod cells;
 mod cluster;
+#[cfg(target_os = "linux")]
+mod container_layer;
 mod dial_turns;
 mod exit_codes;
 mod hanging_dns;

@@ -66,6 +66,8 @@ prerequisites! {
         "f=$(mktemp); chattr +i $f && chattr -i $f; set -- $? $(stat -f -c %t $f); rm $f; [ \"$*\" = '0 ef53' ]";
     XFS_IO: "xfs_io (Debian: xfsprogs)", "xfs_io -V";
     MOUNT_NAMESPACES: "unprivileged mount namespaces", "unshare --map-root-user --mount true";
+    OVERLAY: "overlayfs in an unprivileged mount namespace (Linux 5.11)",
+        "unshare --map-root-user --mount mount -t overlay -o lowerdir=/etc:/usr none /tmp";
     PID_NAMESPACES: "root, to create PID namespaces", "unshare -pf --mount-proc true";
     IPV6: "IPv6 on loopback", "[ $(uname) != Linux ] || grep -q ' lo$' /proc/net/if_inet6";
     SHARED_MEMORY_DIR: "a writable /dev/shm", "[ -w /dev/shm ]";

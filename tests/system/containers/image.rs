@@ -29,6 +29,18 @@ fn image_runs_a_command_once_without_root() {
 
 #[apply(test_case!)]
 #[requires(DOCKER)]
+fn image_refuses_to_keep_state_without_a_volume() {
+    let engine = Engine::with_image();
+    let once = Images::new(&engine).once;
+    for line in ["run hello -- echo hello", "serve"] {
+        let refused = engine.sh(&format!("docker run --rm {once} {line}"));
+        assert!(refused.err.contains(" /state is lost"), "{refused:#?}");
+        assert_eq!(refused.expect(64), "");
+    }
+}
+
+#[apply(test_case!)]
+#[requires(DOCKER)]
 fn commands_of_the_deployment_guide_run_once() {
     let engine = Engine::with_image();
     let images = Images::new(&engine);

@@ -28,7 +28,7 @@ pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
     let proposed = args.value.as_deref().map(read_value_arg).transpose()?;
     let value = match (proposed, args.wait) {
         (Some(value), _) => {
-            store.warn_if_ephemeral(common.json);
+            store.check_durability(common.json)?;
             match store {
                 TaskStore::Cluster(cluster) => write(cluster, name, value).await?,
                 TaskStore::Local(local) => LocalCells(local).write(name, &value)?,

@@ -15,7 +15,7 @@ use super::api_port::wait_for_file_blocking;
 use crate::args::cluster::{ClusterArgs, SecretArgs};
 use crate::error::{CliError, ExitResult};
 use crate::files::secret_file;
-use crate::local::{create_state_dir, own_voter, state_dir};
+use crate::local::{create_state_dir, own_voter, refuse_container_layer, state_dir};
 use crate::output::console;
 
 /// Holds the cluster secret, as an alternative to a file.
@@ -83,8 +83,11 @@ pub(super) fn ensure_generated_secret(cluster: &ClusterArgs) -> Result<bool, Cli
     }
 
     let dir = state_dir()?;
-    create_state_dir(&dir)?;
     let path = dir.join(GENERATED_SECRET_FILE);
+    // Without this secret, the voter cannot open its data, even if that is on a volume.
+    refuse_container_layer(&path)?;
+
+    create_state_dir(&dir)?;
     if !path.exists() {
         secret_file::write_new(&path, &Secret::generate().to_hex())?;
     }

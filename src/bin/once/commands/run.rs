@@ -120,7 +120,7 @@ async fn run_task(
 
     let (store, signals) = open_store(&name, common).await?;
     if !args.quiet {
-        store.warn_if_ephemeral(common.json);
+        store.check_durability(common.json)?;
     } else if let TaskStore::Cluster(cluster) = &store {
         cluster.suppress_slow_notice();
     }

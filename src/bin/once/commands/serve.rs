@@ -24,7 +24,7 @@ use crate::args::cluster::ServeArgs;
 use crate::error::{CliError, ExitResult, UNAVAILABLE};
 use crate::files::trusted_dir;
 use crate::http::Api;
-use crate::local::{create_state_dir, own_voter, state_dir};
+use crate::local::{create_state_dir, own_voter, refuse_container_layer, state_dir};
 use crate::output::console;
 use crate::process::child::{proc_status_mask, reset_signal_handler};
 use crate::process::open_files::FileBudget;
@@ -70,6 +70,7 @@ pub(crate) async fn serve(
     let data_dir = data_dir(&args.data_dir)?;
     trusted_dir::check(&data_dir)?;
     if args.data_dir.is_none() {
+        refuse_container_layer(&data_dir)?;
         create_state_dir(&state_dir()?)?;
     }
     let has_generated_secret = ensure_generated_secret(&args.cluster)?;

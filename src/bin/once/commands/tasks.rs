@@ -48,7 +48,7 @@ pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
         ttl_ms: args.ttl.map(|ttl| ttl.as_millis() as u64),
         ..TaskSpec::default()
     };
-    store.warn_if_ephemeral(common.json);
+    store.check_durability(common.json)?;
     task_names::warn_if_prefixed(store, &args.name, common.json).await;
     warn_if_ttl_ignored(store, common, args).await?;
 

@@ -20,7 +20,7 @@ use super::claim_locks::CLAIMS_DIR;
 use super::state_dir::StateDir;
 use crate::error::{CliError, IN_DOUBT, UNAVAILABLE};
 
-const DATABASE_FILE: &str = "once.db";
+pub(super) const DATABASE_FILE: &str = "once.db";
 
 /// SQLite's rollback journal, which undoes the transaction of a crashed process.
 const JOURNAL_FILE: &str = "once.db-journal";

@@ -36,10 +36,12 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use cells::LocalCells;
 pub(super) use claim_locks::{ClaimHolder, write_process};
-use database::{Database, Table};
+use database::{DATABASE_FILE, Database, Table};
 pub(super) use error::TaskStoreError;
 use state_dir::StateDir;
-pub(super) use state_dir::{create_private_dir, create_state_dir, state_dir};
+pub(super) use state_dir::{
+    create_private_dir, create_state_dir, refuse_container_layer, state_dir,
+};
 use tasks::{ChangedLocks, Transaction, TransactionLocks};
 
 use crate::error::{CliError, IN_DOUBT};
@@ -112,6 +114,11 @@ impl LocalTasks {
         raft_once::internal::file_system::ephemeral_storage(&self.state_dir)
     }
 
+    /// Fails if a write would create a database that is lost with its container.
+    pub(super) fn check_may_write(&self) -> Result<(), CliError> {
+        refuse_container_layer(&self.state_dir.join(DATABASE_FILE))
+    }
+
     fn transaction<'a>(
         &'a self,
         dir: &'a StateDir,
@@ -155,6 +162,7 @@ impl LocalTasks {
         &self,
         change: impl FnOnce(&Transaction) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
+        self.check_may_write()?;
         let dir = StateDir::create(&self.state_dir)?;
         let _owner = dir.act_as_owner()?;
 

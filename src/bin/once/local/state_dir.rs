@@ -31,12 +31,6 @@ const SYNCED_DIRS_MAX: usize = 4;
 /// Returns this user's state directory: `$ONCE_STATE_DIR`, `$XDG_STATE_HOME/once` or
 /// `~/.local/state/once`.
 pub(crate) fn state_dir() -> Result<PathBuf, CliError> {
-    let env_path = |name| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
-
     if let Some(dir) = env_path(STATE_DIR_ENV) {
         return Ok(dir);
     }
@@ -52,6 +46,34 @@ pub(crate) fn state_dir() -> Result<PathBuf, CliError> {
         ))
     })?;
     Ok(home.join(".local/state/once"))
+}
+
+fn env_path(name: &str) -> Option<PathBuf> {
+    let value = std::env::var_os(name).filter(|value| !value.is_empty());
+    value.map(PathBuf::from)
+}
+
+/// Fails if `path` is missing and would be created in the default state directory on a container's
+/// layer, where each new container would start without it. A directory that the user has named is
+/// accepted anywhere.
+pub(crate) fn refuse_container_layer(path: &Path) -> Result<(), CliError> {
+    if env_path(STATE_DIR_ENV).is_some() || path.exists() {
+        return Ok(());
+    }
+
+    let dir = state_dir()?;
+    if !path.starts_with(&dir) || !file_system::is_container_layer(path) {
+        return Ok(());
+    }
+
+    // In the image, the default directory is a link to the place for a volume.
+    let dir = fs::canonicalize(&dir).unwrap_or(dir);
+    Err(CliError::usage(format!(
+        "{dir} is lost with this container, so the next one would run tasks again and find no \
+         cells or jobs: mount a volume there, or use a cluster (--ticket-file). If the state may \
+         be lost, set {STATE_DIR_ENV}={dir}",
+        dir = dir.display()
+    )))
 }
 
 /// Creates a private directory if it is missing. Root acts as the owner of the parent, because it

@@ -444,6 +444,17 @@ impl TaskStore {
         applied.buffered(APPLY_CONCURRENCY).try_collect().await
     }
 
+    /// Prepares for a write: fails if it would be lost with its container, and otherwise works like
+    /// [`warn_if_ephemeral`](Self::warn_if_ephemeral).
+    pub(super) fn check_durability(&self, json: bool) -> Result<(), CliError> {
+        if let Self::Local(tasks) = self {
+            tasks.check_may_write()?;
+        }
+
+        self.warn_if_ephemeral(json);
+        Ok(())
+    }
+
     /// Warns if local state is private to a container, in which case each container would run every
     /// task.
     pub(super) fn warn_if_ephemeral(&self, json: bool) {

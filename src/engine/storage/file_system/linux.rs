@@ -7,6 +7,8 @@ use std::path::Path;
 
 use rustix::fs::statfs;
 
+use super::CONTAINER_DESCRIPTION;
+
 /// The statfs(2) magic numbers of file systems that other machines may share, and whose locks or
 /// fsync may be unreliable.
 const REMOTE: [(i64, &str); 17] = [
@@ -53,8 +55,6 @@ const REMOTE_FUSE: [&str; 15] = [
 
 /// The root file system of a rootless container.
 const CONTAINER_FUSE: &str = "fuse-overlayfs";
-
-const CONTAINER_DESCRIPTION: &str = "of a container";
 
 /// File systems whose contents are lost with the container or on reboot: overlayfs, tmpfs and
 /// ramfs.

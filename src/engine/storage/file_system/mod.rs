@@ -17,6 +17,8 @@ use macos as system;
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 use unknown as system;
 
+const CONTAINER_DESCRIPTION: &str = "of a container";
+
 /// Returns the name of the directory's file system if other machines may share it.
 #[cfg_attr(not(all(feature = "cli", unix)), expect(dead_code))]
 pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
@@ -29,4 +31,10 @@ pub fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
     let path = std::path::absolute(dir).ok()?;
     let mut ancestors = path.ancestors();
     ancestors.find_map(|ancestor| system::ephemeral_type(ancestor).ok())?
+}
+
+/// Returns whether the directory is, or would be created, on a container's writable layer.
+#[cfg_attr(not(all(feature = "cli", unix)), expect(dead_code))]
+pub fn is_container_layer(dir: &Path) -> bool {
+    ephemeral_storage(dir) == Some(CONTAINER_DESCRIPTION)
 }
