@@ -15,24 +15,41 @@ fn start(lab: &Lab, line: &str) -> Child {
 }
 
 #[apply(test_case!)]
-fn graceful_exit_is_a_success_with_a_note_unless_the_option_says_otherwise() {
-    for subcommand in ["run", "lock"] {
-        for (option, code, note) in [
-            ("", 0, "add --fail-on-signal"),
-            ("--fail-on-signal", 143, "interrupted by SIGTERM"),
-        ] {
-            let lab = Lab::new();
-            let script = "trap 'exit 0' TERM; echo x > out; until_go";
-            let once = start(&lab, &format!("{subcommand} a {option} -- {script}"));
-            signal(&once, Signal::SIGTERM);
-            let stopped = ended(once);
-            assert!(stopped.err.contains(note), "{stopped:?}");
-            stopped.expect(code);
-            if subcommand == "run" {
-                lab.once("run a -- true").expect(code);
-            }
+#[requires(DEFAULT_SIGNALS)]
+fn exit_code_0_after_a_signal_is_an_interruption_unless_it_may_be_a_reload() {
+    for (call, sent, code, note) in [
+        ("run a", Signal::SIGTERM, 143, "interrupted by SIGTERM"),
+        ("run a", Signal::SIGINT, 130, "interrupted by SIGINT"),
+        ("run a", Signal::SIGHUP, 0, "add --fail-on-signal"),
+        ("run a --fail-on-signal", Signal::SIGHUP, 129, "interrupted"),
+        ("lock a", Signal::SIGTERM, 0, "add --fail-on-signal"),
+        (
+            "lock a --fail-on-signal",
+            Signal::SIGTERM,
+            143,
+            "interrupted",
+        ),
+    ] {
+        let lab = Lab::new();
+        let script = "trap 'exit 0' TERM INT HUP; echo x > out; until_go";
+        let once = start(&lab, &format!("{call} -- {script}"));
+        signal(&once, sent);
+
+        let stopped = ended(once);
+        assert!(stopped.err.contains(note), "{call}, {sent}: {stopped:?}");
+        stopped.expect(code);
+        if call.starts_with("run") {
+            lab.once("run a -- true").expect(code);
         }
     }
+}
+
+#[apply(test_case!)]
+fn task_succeeds_if_sigterm_was_ignored_before_once_started() {
+    let lab = Lab::new();
+    lab.script("trap '' TERM; once run a -- sh -c 'kill $PPID $$'")
+        .expect(0);
+    assert_eq!(lab.state_of("a"), "succeeded");
 }
 
 #[apply(test_case!)]
@@ -57,7 +74,10 @@ fn command_that_carries_on_after_a_signal_keeps_its_daemon() {
         (Signal::SIGTERM, format!("{WAIT}; {DAEMON}")),
     ] {
         let lab = Lab::new();
-        let mut once = start(&lab, &format!("run a -- trap got=1 HUP INT TERM; {script}"));
+        let mut once = start(
+            &lab,
+            &format!("lock a -- trap got=1 HUP INT TERM; {script}"),
+        );
         signal(&once, sent);
         wait_for_exit(&mut once);
         assert_eq!(running_workers(&lab).len(), 1, "{sent}");
@@ -92,7 +112,7 @@ fn voters_that_are_stopped_with_a_run_stay_until_its_outcome_is_recorded() {
         cluster.terminate(at);
     }
 
-    ended(once).expect(0);
+    ended(once).expect(143);
     for at in 0..3 {
         assert_eq!(cluster.wait_for_exit(at, false), Some(0));
     }

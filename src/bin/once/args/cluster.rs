@@ -70,7 +70,7 @@ fn parse_bootstrap_id(text: &str) -> Result<NodeId, String> {
 Example, on one machine:
   once serve &
   (umask 077; once ticket > ticket)
-  once --ticket-file ticket run db-init --fail-on-signal -- run-migrations
+  once --ticket-file ticket run db-init -- run-migrations
 
 Example, on each of three hosts with its own name, followed by one `once init`:
   once serve --voter a --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400 \\

@@ -43,9 +43,9 @@ use task::{
 )]
 #[command(after_help = "\
 Examples:
-  once run db-init --fail-on-signal -- run-migrations
+  once run db-init -- run-migrations
   once run backup --every day -- /usr/local/bin/backup
-  once --ticket-file /etc/once/ticket run db-init --fail-on-signal -- run-migrations
+  once --ticket-file /etc/once/ticket run db-init -- run-migrations
   once lock deploy -- ./deploy.sh
   once list
 

@@ -74,7 +74,7 @@ pub(crate) struct DeleteArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  once reset db-init && once run db-init --fail-on-signal -- run-migrations
+  once reset db-init && once run db-init -- run-migrations
   once reset backup --every day
   once reset --abandoned        # asks first, on a terminal")]
 pub(crate) struct ResetArgs {
@@ -140,11 +140,12 @@ impl SpecArgs {
 /// quorum of the voters.
 ///
 /// The command receives ONCE_KEY, ONCE_CLAIM_ID, ONCE_ATTEMPT and ONCE_VERSION. `once` forwards
-/// signals to it.
+/// signals to it. After SIGTERM or SIGINT, the task fails even if the command exits with 0, because
+/// it may have stopped halfway.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  once run db-init --fail-on-signal -- run-migrations
+  once run db-init -- run-migrations
   once run report --every week --timezone Europe/Berlin -- make-report
   once run import --at-least-once --retries 5 -- import-data
   once run warm-up --wait 2m -- fill-cache          # 75 if another process takes longer
@@ -173,8 +174,8 @@ pub(crate) struct RunArgs {
     /// How long to retry recording the outcome if there is no quorum when the command ends.
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pub(crate) record_within: Duration,
-    /// Fail if the command exits with 0 after SIGTERM, SIGINT, SIGHUP or SIGQUIT, because it may
-    /// have stopped halfway. Use this for migrations.
+    /// Also fail if the command exits with 0 after SIGHUP or SIGQUIT, as it does after SIGTERM or
+    /// SIGINT.
     #[arg(long)]
     pub(crate) fail_on_signal: bool,
     /// Pass the ticket and namespace to the command. Required for scripts that call `once`

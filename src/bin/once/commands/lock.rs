@@ -197,6 +197,7 @@ async fn run_command(
     let on_termination = || guard.into_iter().for_each(CommandGuard::mark_stopping);
     let rules = Supervision {
         fails_on_signal: args.fail_on_signal,
+        fails_on_stop: false,
         is_retried: false,
         is_guarded: &is_guarded,
         on_termination: &on_termination,

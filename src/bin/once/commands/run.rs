@@ -416,6 +416,7 @@ impl Runner<'_> {
 
         let rules = Supervision {
             fails_on_signal: self.args.fail_on_signal,
+            fails_on_stop: true,
             is_retried: matches!(self.spec.policy, Policy::AtLeastOnce { .. }),
             is_guarded: &|| true,
             on_termination,

@@ -406,6 +406,9 @@ pub(crate) struct Child {
 pub(crate) struct Supervision<'a> {
     /// Whether exiting with 0 after a termination signal is a failure (`--fail-on-signal`).
     pub(crate) fails_on_signal: bool,
+    /// Whether exiting with 0 after SIGTERM or SIGINT is a failure. It is for a task, because work
+    /// that has stopped halfway would be recorded as done, and never be completed.
+    pub(crate) fails_on_stop: bool,
     /// Whether a failure leads to another attempt, which must not find this one's process tree
     /// running.
     pub(crate) is_retried: bool,
@@ -415,6 +418,13 @@ pub(crate) struct Supervision<'a> {
     pub(crate) on_termination: &'a dyn Fn(),
     /// Prints a message for the user.
     pub(crate) note: &'a dyn Fn(&str),
+}
+
+impl Supervision<'_> {
+    /// Returns whether the command has failed after `interruption` even if it exits with 0.
+    fn fails_after(&self, interruption: Interruption) -> bool {
+        self.fails_on_signal || (self.fails_on_stop && interruption.is_stop)
+    }
 }
 
 impl Child {
@@ -536,7 +546,7 @@ impl Child {
         rules: &Supervision<'_>,
     ) -> bool {
         let settle_timeout = match (outcome, interruption) {
-            (Outcome::Succeeded { .. }, Some(interruption)) if !rules.fails_on_signal => {
+            (Outcome::Succeeded { .. }, Some(interruption)) if !rules.fails_after(interruption) => {
                 return interruption.has_cut_short(&self.descendants).await;
             }
             (_, Some(_)) => HELPER_TIMEOUT,
@@ -560,7 +570,7 @@ impl Child {
         // themselves. `terminate` below still applies the grace period between SIGTERM and SIGKILL.
         let is_stopping = self.is_stopped_from_outside || !(rules.is_guarded)();
         let mut is_cut_short = if is_stopping {
-            rules.fails_on_signal
+            interruption.is_some_and(|it| rules.fails_after(it))
         } else {
             self.is_cut_short(&outcome, interruption, rules).await
         };

@@ -20,6 +20,8 @@ pub(super) const HELPER_TIMEOUT: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy)]
 pub(super) struct Interruption {
     pub(super) signal: Signal,
+    /// Whether this or an earlier signal was SIGTERM or SIGINT, which never request a reload.
+    pub(super) is_stop: bool,
     at: Instant,
     /// Separates the processes that were started before the signal from those started after it. If
     /// it is unknown, all count as started before.
@@ -31,8 +33,10 @@ impl Interruption {
     /// SIGTERM, whichever signals follow.
     pub(super) fn now(signal: Signal, earlier: Option<Self>) -> Self {
         let had_sigterm = earlier.is_some_and(|it| it.signal == Signal::SIGTERM);
+        let is_stop = matches!(signal, Signal::SIGTERM | Signal::SIGINT);
         Self {
             signal: if had_sigterm { Signal::SIGTERM } else { signal },
+            is_stop: is_stop || earlier.is_some_and(|it| it.is_stop),
             at: Instant::now(),
             boundary: Process::now(),
         }
