@@ -21,6 +21,7 @@ mod hanging_dns;
 mod http;
 mod http_voter;
 mod jobs;
+mod koncli_check;
 mod kube;
 mod listed_names;
 mod local_fallback;

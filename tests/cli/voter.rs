@@ -54,6 +54,11 @@ impl Voter {
     /// Kills the voter and starts it again.
     pub(super) fn restart(&mut self) {
         self.kill();
+        self.start_again();
+    }
+
+    /// Starts a voter that was killed.
+    pub(super) fn start_again(&mut self) {
         self.process = spawn(&self.lab, &self.script);
         self.wait_until_ready();
     }

@@ -25,6 +25,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory, Parser};
 use tokio::runtime::{Builder, Runtime};
 use tracing::Level;
@@ -48,7 +49,7 @@ fn main() -> ExitCode {
             Ok((koncli, matches)) => {
                 let ResourceArgs::Once(command) = &koncli.resource;
                 args::ignored::report_koncli(&koncli.common, command, &matches);
-                let result = block_on(false, dispatch_koncli(&koncli));
+                let result = block_on(false, dispatch_koncli(&koncli, &matches));
                 (result, koncli.common.json)
             }
             Err(error) => return report_parse_error(&error),
@@ -154,7 +155,10 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
         OnceCommand::Backup(args) => block_on(false, commands::backup::backup(args, common)),
         OnceCommand::Restore(args) => block_on(false, commands::backup::restore(args, common)),
         OnceCommand::Inspect(args) => commands::inspect::inspect(args, common),
-        command => block_on(false, dispatch_with_store(command, common)),
+        command => {
+            let work = async |store: &TaskStore| dispatch_with_store(store, command, common).await;
+            block_on(false, with_store(common, work))
+        }
     }
 }
 
@@ -173,29 +177,32 @@ fn block_on(is_server: bool, work: impl Future<Output = ExitResult>) -> ExitResu
     result
 }
 
-/// Opens the cluster or the local state, runs a subcommand against it, and closes it.
-async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> ExitResult {
-    let store = TaskStore::open(common).await?;
-    let result = match command {
-        OnceCommand::Claim(args) => commands::tasks::claim(&store, common, args).await,
-        OnceCommand::Finish(args) => commands::tasks::finish(&store, common, args).await,
-        OnceCommand::Check(args) => commands::tasks::check(&store, common, args).await,
-        OnceCommand::Create(args) => commands::tasks::create(&store, common, args).await,
-        OnceCommand::List(args) => commands::tasks::list(&store, common, args).await,
-        OnceCommand::Get(args) => commands::tasks::get(&store, common, args).await,
-        OnceCommand::Wait(args) => commands::tasks::wait(&store, common, args).await,
-        OnceCommand::Delete(args) => commands::repair::delete_all(&store, common, args).await,
-        OnceCommand::Reset(args) => commands::repair::reset(&store, common, args).await,
-        OnceCommand::Resolve(args) => commands::repair::resolve(&store, common, args).await,
-        OnceCommand::Watch(args) => commands::tasks::watch(&store, common, args).await,
-        OnceCommand::Cell(args) => commands::cell::cell(&store, common, args).await,
-        OnceCommand::Locks => commands::lock::locks(&store, common).await,
-        OnceCommand::History => commands::tasks::history(&store, common).await,
-        OnceCommand::Status => commands::status::status(&store, common).await,
-        OnceCommand::Members(args) => commands::members::members(&store, common, args).await,
-        OnceCommand::Upgrade(args) => commands::upgrade::upgrade(&store, common, args).await,
-        OnceCommand::Cells(args) => commands::cells::cells(&store, common, args).await,
-        OnceCommand::Tickets(args) => commands::tickets::tickets(&store, common, args).await,
+/// Runs a subcommand against the cluster or the local state.
+async fn dispatch_with_store(
+    store: &TaskStore,
+    command: &OnceCommand,
+    common: &CommonArgs,
+) -> ExitResult {
+    match command {
+        OnceCommand::Claim(args) => commands::tasks::claim(store, common, args).await,
+        OnceCommand::Finish(args) => commands::tasks::finish(store, common, args).await,
+        OnceCommand::Check(args) => commands::tasks::check(store, common, args).await,
+        OnceCommand::Create(args) => commands::tasks::create(store, common, args).await,
+        OnceCommand::List(args) => commands::tasks::list(store, common, args).await,
+        OnceCommand::Get(args) => commands::tasks::get(store, common, args).await,
+        OnceCommand::Wait(args) => commands::tasks::wait(store, common, args).await,
+        OnceCommand::Delete(args) => commands::repair::delete_all(store, common, args).await,
+        OnceCommand::Reset(args) => commands::repair::reset(store, common, args).await,
+        OnceCommand::Resolve(args) => commands::repair::resolve(store, common, args).await,
+        OnceCommand::Watch(args) => commands::tasks::watch(store, common, args).await,
+        OnceCommand::Cell(args) => commands::cell::cell(store, common, args).await,
+        OnceCommand::Locks => commands::lock::locks(store, common).await,
+        OnceCommand::History => commands::tasks::history(store, common).await,
+        OnceCommand::Status => commands::status::status(store, common).await,
+        OnceCommand::Members(args) => commands::members::members(store, common, args).await,
+        OnceCommand::Upgrade(args) => commands::upgrade::upgrade(store, common, args).await,
+        OnceCommand::Cells(args) => commands::cells::cells(store, common, args).await,
+        OnceCommand::Tickets(args) => commands::tickets::tickets(store, common, args).await,
         OnceCommand::Run(_)
         | OnceCommand::Lock(_)
         | OnceCommand::Exempt(_)
@@ -215,31 +222,51 @@ async fn dispatch_with_store(command: &OnceCommand, common: &CommonArgs) -> Exit
         | OnceCommand::Man { .. } => {
             Err(CliError::usage("this subcommand does not use a task store"))
         }
-    };
-
-    let result = result.map_err(|error| store.with_outage_reason(error));
-    store.close().await;
-    result
+    }
 }
 
-async fn dispatch_koncli(koncli: &KoncliArgs) -> ExitResult {
+async fn dispatch_koncli(koncli: &KoncliArgs, matches: &ArgMatches) -> ExitResult {
     let common = &koncli.common;
     let ResourceArgs::Once(command) = &koncli.resource;
     log::init(common, None);
 
-    let store = TaskStore::open(common).await?;
-    let result = match command {
-        // koncli scripts parse the text, and some abort on any nonzero exit code.
+    match command {
         KoncliCommand::Check(args) => {
-            commands::tasks::koncli_check(&store, common, &args.name).await
+            let source = matches.value_source("answer_within");
+            let may_give_up = source != Some(ValueSource::DefaultValue);
+            commands::koncli_check::check(common, &args.name, may_give_up).await
         }
-        KoncliCommand::Create(args) => commands::tasks::create(&store, common, args).await,
-        KoncliCommand::List(args) => commands::tasks::list(&store, common, args).await,
+        KoncliCommand::Create(args) => {
+            with_store(common, async |store| {
+                commands::tasks::create(store, common, args).await
+            })
+            .await
+        }
+        KoncliCommand::List(args) => {
+            with_store(common, async |store| {
+                commands::tasks::list(store, common, args).await
+            })
+            .await
+        }
         KoncliCommand::Delete(args) => {
-            commands::repair::koncli_delete(&store, common, &args.name).await
+            let name = &args.name;
+            with_store(common, async |store| {
+                commands::repair::koncli_delete(store, common, name).await
+            })
+            .await
         }
-    };
+    }
+}
 
+/// Opens the cluster or the local state, runs `work` against it, and closes it.
+async fn with_store(
+    common: &CommonArgs,
+    work: impl AsyncFnOnce(&TaskStore) -> ExitResult,
+) -> ExitResult {
+    let store = TaskStore::open(common).await?;
+    let result = work(&store).await;
+
+    let result = result.map_err(|error| store.with_outage_reason(error));
     store.close().await;
     result
 }

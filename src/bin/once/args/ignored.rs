@@ -70,11 +70,17 @@ pub(crate) fn report(once: &OnceArgs, matches: &ArgMatches) {
 /// Warns about each setting that `koncli` will not use.
 pub(crate) fn report_koncli(common: &CommonArgs, command: &KoncliCommand, matches: &ArgMatches) {
     let check = OptionCheck::new(common, matches);
-    check.check_store();
     match command {
-        KoncliCommand::Check(_) => check.warn_unused(&[WHO], NO_NAME),
-        KoncliCommand::Create(_) | KoncliCommand::Delete(_) => check.check_operator_name(),
+        KoncliCommand::Check(_) => {
+            check.check_shadowed_ticket();
+            check.warn_unused(&[WHO], NO_NAME);
+        }
+        KoncliCommand::Create(_) | KoncliCommand::Delete(_) => {
+            check.check_store();
+            check.check_operator_name();
+        }
         KoncliCommand::List(args) => {
+            check.check_store();
             check.warn_unused(&[WHO], NO_NAME);
             check.check_output_format(&args.output);
         }

@@ -193,6 +193,8 @@ pub(super) enum ResourceArgs {
 #[derive(Debug, Subcommand)]
 pub(super) enum KoncliCommand {
     /// Report whether a task has been executed.
+    ///
+    /// After an error, this retries until it has an answer, unless --answer-within is given.
     #[command(after_help = "Example:\n  koncli once check db-init")]
     Check(KoncliName),
     /// Create a task.

@@ -10,6 +10,7 @@ pub(crate) mod exempt;
 pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod jobs;
+pub(crate) mod koncli_check;
 pub(crate) mod lock;
 pub(crate) mod members;
 mod outdated_ticket;

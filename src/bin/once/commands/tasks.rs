@@ -154,24 +154,6 @@ pub(crate) fn print_action(common: &CommonArgs, status: &Status, action: &str) -
     }
 }
 
-/// Prints whether a task has been executed, in the exact words that koncli scripts match. A running
-/// task counts as executed.
-pub(crate) async fn koncli_check(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
-    let name = task_names::resolve(store, name).await?;
-    let status = store.status(&name).await?;
-    let executed = status.as_ref().is_some_and(Status::executed);
-
-    if common.json {
-        return console::print_json(&json!({ "name": name, "executed": executed }));
-    }
-    let label = if executed {
-        "has been executed"
-    } else {
-        "has not been executed"
-    };
-    console::print(&format!("once {name} {label}\n"))
-}
-
 /// Prints a task's state, and exits with 0 only if it has succeeded.
 pub(crate) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckArgs) -> ExitResult {
     let name = task_names::resolve(store, &args.period.task_name(&args.name)?).await?;

@@ -1,0 +1,75 @@
+//! `koncli once check`, which exits only with an answer.
+//!
+//! Scripts call it as `if ! koncli once check NAME | grep -q "has been executed"`, which takes any
+//! failure for "not executed", and would repeat a finished migration.
+
+use std::time::Duration;
+
+use raft_once::Ticket;
+use raft_once::task::Status;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::task_names;
+use crate::args::CommonArgs;
+use crate::error::{CliError, ExitResult};
+use crate::output::console;
+use crate::store::{TaskStore, load_ticket};
+
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Prints whether a task has been executed, in the exact words that koncli scripts match. A running
+/// task counts as executed. An error ends the command only if `may_give_up` is set.
+pub(crate) async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitResult {
+    let mut ticket = None;
+    let mut reported = None;
+    let (name, executed) = loop {
+        let error = match look_up(common, argument, &mut ticket).await {
+            Ok(answer) => break answer,
+            Err(error) if may_give_up => return Err(error),
+            Err(error) => error,
+        };
+
+        if reported.as_ref() != Some(&error) {
+            let cause = &error.message;
+            let text = format!("{cause}. Retrying; to give up instead, pass --answer-within");
+            console::note(common.json, &text);
+            reported = Some(error);
+        }
+        sleep(RETRY_BACKOFF).await;
+    };
+
+    let label = if executed {
+        "has been executed"
+    } else {
+        "has not been executed"
+    };
+    let answer = json!({ "name": name, "executed": executed });
+    console::print_result(common.json, &answer, || format!("once {name} {label}\n"))
+}
+
+/// Returns the task's name, and whether it has been executed. `ticket` is the last one that could
+/// be read: its file may be repaired meanwhile, but a pipe can be read only once.
+async fn look_up(
+    common: &CommonArgs,
+    argument: &str,
+    ticket: &mut Option<Ticket>,
+) -> Result<(String, bool), CliError> {
+    match load_ticket(common) {
+        Ok(loaded) => *ticket = loaded,
+        Err(_) if ticket.is_some() => {}
+        Err(error) => return Err(error),
+    }
+
+    let store = TaskStore::open_with(ticket.clone(), common).await?;
+    let lookup = async {
+        let name = task_names::resolve(&store, argument).await?;
+        let status = store.status(&name).await?;
+        Ok((name, status.as_ref().is_some_and(Status::executed)))
+    };
+
+    let answer = lookup.await;
+    let answer = answer.map_err(|error| store.with_outage_reason(error));
+    store.close().await;
+    answer
+}
