@@ -5,6 +5,7 @@
 //! guarantee.
 
 mod error;
+mod redirect;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,21 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Header names and values, with secrets resolved.
 type Headers = Vec<(String, String)>;
+
+/// What a call is made for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Action,
+    Notification,
+}
+
+impl Purpose {
+    /// Returns whether `status` shows that the server has processed the call. Some webhooks confirm
+    /// a notification with 303, but for an action that may as well lead to a login page.
+    fn is_success(self, status: StatusCode) -> bool {
+        status.is_success() || (self == Self::Notification && status == StatusCode::SEE_OTHER)
+    }
+}
 
 /// Why a call did not succeed.
 enum RequestFailure {
@@ -189,8 +205,10 @@ impl ActionRunner {
         time_limit: Duration,
     ) -> ActionResult {
         let deadline = Instant::now() + time_limit;
-        match timeout_at(deadline, self.call(&self.client, call, key)).await {
-            Ok(Ok(response)) => response::read_success(response, deadline).await,
+        match timeout_at(deadline, self.call(Purpose::Action, call, key)).await {
+            Ok(Ok(response)) => {
+                response::read_success(response, deadline, &timeout_reason(time_limit)).await
+            }
             // Read the body outside the timeout, so that a slow body cannot hide the status.
             Ok(Err(RequestFailure::Rejected(reason, response))) => {
                 response::read_failure(*response, reason, attempt).await
@@ -203,10 +221,14 @@ impl ActionRunner {
     /// Makes a call, follows its redirects, and returns the successful response.
     async fn call(
         &self,
-        client: &Result<Client, String>,
+        purpose: Purpose,
         call: &HttpCall,
         key: &str,
     ) -> Result<Response, RequestFailure> {
+        let client = match purpose {
+            Purpose::Action => &self.client,
+            Purpose::Notification => &self.notification_client,
+        };
         let client = client.clone().map_err(RequestFailure::NoResponse)?;
         let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NoResponse)?;
 
@@ -222,13 +244,13 @@ impl ActionRunner {
                 RequestFailure::NoResponse(describe_error(&error.without_url()))
             })?;
 
-            if is_completed(&method, response.status()) {
+            if purpose.is_success(response.status()) {
                 return Ok(response);
             }
 
             let location = response.headers().get(LOCATION);
             let location = location.and_then(|location| location.to_str().ok());
-            match redirect_target(&method, &url, response.status(), location) {
+            match redirect::target(purpose, &method, &url, response.status(), location) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
                     return Err(RequestFailure::Rejected(reason, response.into()));
@@ -288,7 +310,7 @@ impl ActionRunner {
             call.headers.push(json);
         }
 
-        let request = self.call(&self.notification_client, &call, &report.key);
+        let request = self.call(Purpose::Notification, &call, &report.key);
         match request.await {
             Ok(_) => Ok(()),
             Err(RequestFailure::NoResponse(reason)) => Err(DeliveryError::new(reason)),
@@ -401,55 +423,6 @@ async fn time_out(time_limit: Duration) -> ActionResult {
 
 fn timeout_reason(time_limit: Duration) -> String {
     format!("timed out after {}", duration::format(time_limit))
-}
-
-/// Returns whether the server has processed the call. After a method other than GET or HEAD, a 303
-/// points to the result and counts as success.
-fn is_completed(method: &Method, status: StatusCode) -> bool {
-    let is_read_only = matches!(*method, Method::GET | Method::HEAD);
-    status.is_success() || (status == StatusCode::SEE_OTHER && !is_read_only)
-}
-
-/// Returns the URL at which to repeat the call, or the reason not to follow the redirect.
-///
-/// A redirect must preserve the method and the origin, because the headers and body may contain
-/// credentials. An upgrade from HTTP to HTTPS on the default ports is allowed.
-fn redirect_target(
-    method: &Method,
-    from: &Url,
-    status: StatusCode,
-    location: Option<&str>,
-) -> Result<Url, String> {
-    let Some(to) = location.and_then(|to| from.join(to).ok()) else {
-        return Err(format!("HTTP {status}"));
-    };
-
-    match status {
-        StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {}
-        StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND | StatusCode::SEE_OTHER => {
-            if !matches!(*method, Method::GET | Method::HEAD) {
-                return Err(format!(
-                    "HTTP {status}: redirect not followed, because it would turn the {method} into \
-                     a GET"
-                ));
-            }
-        }
-        _ => return Err(format!("HTTP {status}")),
-    }
-
-    let is_https_upgrade = from.scheme() == "http"
-        && to.scheme() == "https"
-        && from.host() == to.host()
-        && from.port().is_none()
-        && to.port().is_none();
-    if from.origin() == to.origin() || is_https_upgrade {
-        Ok(to)
-    } else {
-        Err(format!(
-            "HTTP {status}: redirect to another server, {}, not followed",
-            to.origin().ascii_serialization()
-        ))
-    }
 }
 
 fn tls_builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, rustls::Error>

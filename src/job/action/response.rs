@@ -1,10 +1,12 @@
 //! Converts the HTTP response of a job's call into an attempt result: the captured body and the
 //! retry decision (status class and `Retry-After`).
 
+use std::error::Error;
 use std::time::Duration;
+use std::{io, iter};
 
 use jiff::Timestamp;
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER, TRANSFER_ENCODING};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -33,7 +35,12 @@ pub(crate) async fn read_failure(response: Response, reason: String, attempt: u3
     let retry_after = header(RETRY_AFTER);
     let content_type = header(CONTENT_TYPE);
 
-    let body = read_body(response).await;
+    // The body of a redirect quotes its target, whose query may be a credential.
+    let body = if status.is_redirection() {
+        Vec::new()
+    } else {
+        read_body(response).await
+    };
     let body = if content_type.contains("html") {
         strip_html_tags(&body)
     } else {
@@ -46,9 +53,14 @@ pub(crate) async fn read_failure(response: Response, reason: String, attempt: u3
     }
 }
 
-/// Reads a successful response to its end, because some servers abort their work when the client
-/// disconnects. The call counts as successful even if the body is incomplete at `deadline`.
-pub(crate) async fn read_success(mut response: Response, deadline: Instant) -> ActionResult {
+/// Reads a successful response to its end. An incomplete body fails the attempt, because a server
+/// that streams its progress has sent the status before it has done the work.
+pub(crate) async fn read_success(
+    mut response: Response,
+    deadline: Instant,
+    timeout_reason: &str,
+) -> ActionResult {
+    let status = response.status();
     let content_type = response.headers().get(CONTENT_TYPE);
     let content_type = content_type
         .and_then(|content_type| content_type.to_str().ok())
@@ -58,22 +70,42 @@ pub(crate) async fn read_success(mut response: Response, deadline: Instant) -> A
         .any(|text| content_type.contains(text));
     let is_html = content_type.contains("html");
 
+    let has_framing =
+        response.content_length().is_some() || response.headers().contains_key(TRANSFER_ENCODING);
+
     let mut tail = OutputTail::default();
     let drain = async {
-        while let Ok(Some(chunk)) = response.chunk().await {
+        while let Some(chunk) = response.chunk().await? {
             if is_text {
                 tail.push(&chunk);
             }
         }
+        Ok(())
     };
-    let _ = timeout_at(deadline, drain).await;
 
-    let result = ActionResult::from(Outcome::SUCCESS);
+    let incomplete = |cause: &str| {
+        ActionResult::failed(format!("HTTP {status} with an incomplete body: {cause}"))
+    };
+    let result = match timeout_at(deadline, drain).await {
+        Ok(Ok(())) => Outcome::SUCCESS.into(),
+        // Such a body ends with its connection, which many servers close without `close_notify`.
+        Ok(Err(error)) if !has_framing && is_unexpected_eof(&error) => Outcome::SUCCESS.into(),
+        Ok(Err(_)) => incomplete("the connection was lost"),
+        Err(_) => incomplete(timeout_reason),
+    };
+
     if is_html {
         result.with_output(&strip_html_tags(tail.as_bytes()))
     } else {
         result.with_output(tail.as_bytes())
     }
+}
+
+fn is_unexpected_eof(error: &reqwest::Error) -> bool {
+    let causes = iter::successors(error.source(), |cause| (*cause).source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::UnexpectedEof)
 }
 
 /// Reads the body until it ends, reaches `RESPONSE_BYTES_MAX` or times out.

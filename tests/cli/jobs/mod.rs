@@ -9,6 +9,7 @@ mod files;
 mod killed_voters;
 mod notifications;
 mod proxies;
+mod redirects;
 mod retries;
 mod screenshot;
 mod termination;

@@ -116,10 +116,10 @@ async fn content_length_is_sent_once_for_methods_with_a_body() {
 async fn redirect_is_followed_only_with_same_method_and_origin() {
     let (other_addr, other_heads) = serve(None, |_| ok());
     let (addr, heads) = serve(None, move |path| match path {
-        "/302" => redirect_to("302 Found", "/ok"),
-        "/303" => redirect_to("303 See Other", "/ok"),
-        "/307" => redirect_to("307 Temporary Redirect", "/308"),
-        "/308" => redirect_to("308 Permanent Redirect", "/ok"),
+        "/301" => redirect_to("301 Moved Permanently", "/ok"),
+        "/302" => redirect_to("302 Found", "/302/"),
+        "/307" => redirect_to("307 Temporary Redirect", "/307/"),
+        "/307/" => redirect_to("308 Permanent Redirect", "/ok"),
         "/away" => redirect_to("307 Temporary Redirect", &format!("http://{other_addr}/")),
         "/same" => "HTTP/1.1 304 Not Modified\r\n\r\n".into(),
         _ => ok(),
@@ -139,7 +139,7 @@ async fn redirect_is_followed_only_with_same_method_and_origin() {
             .collect();
         assert_eq!(
             requests,
-            [["post", "/307"], ["post", "/308"], ["post", "/ok"]]
+            [["post", "/307"], ["post", "/307/"], ["post", "/ok"]]
         );
         assert!(heads.iter().all(|head| {
             head.contains("x-api-key: k")
@@ -149,17 +149,14 @@ async fn redirect_is_followed_only_with_same_method_and_origin() {
     }
     let error = call_path("/302", secret).await.unwrap_err();
     assert!(
-        error.contains("redirect not followed, because it would turn the POST into a GET"),
+        error.contains("not followed, because it would turn the POST into a GET"),
         "{error}"
     );
-    for path in ["/302", "/303"] {
+    for path in ["/301", "/302"] {
         assert_eq!(call_path(path, r#", "method": "GET""#).await, Ok(()));
     }
     let error = call_path("/away", secret).await.unwrap_err();
-    assert!(
-        error.starts_with("HTTP 307 Temporary Redirect: redirect to another server"),
-        "{error}"
-    );
+    assert!(error.contains("it leads to another server"), "{error}");
     assert!(other_heads.lock().unwrap().is_empty());
     assert_eq!(
         call_path("/same", "").await,
@@ -170,35 +167,52 @@ async fn redirect_is_followed_only_with_same_method_and_origin() {
 /// A retry would repeat the side effect, such as sending an email.
 #[tokio::test]
 async fn unfollowed_redirect_is_not_retried() {
-    let (addr, heads) = serve(None, |path| match path {
+    let (addr, _) = serve(None, |path| match path {
         "/303" => redirect_to("303 See Other", "/ok"),
         "/302" => redirect_to("302 Found", "/ok"),
         "/away" => redirect_to("307 Temporary Redirect", "http://127.0.0.1:1/"),
         _ => redirect_to("307 Temporary Redirect", "/circle"),
     });
     let runner = ActionRunner::new(&JobRules::new().local_calls());
-    for path in ["/302", "/away", "/circle"] {
+    for path in ["/302", "/303", "/away", "/circle"] {
         let result = run(&runner, &format!("http://{addr}{path}"), "").await;
         assert!(matches!(result.outcome, Outcome::Failed(_)), "{path}");
         assert_eq!(result.retry, Some(Retry::Never), "{path}");
     }
-    heads.lock().unwrap().clear();
-    for method in ["POST", "PUT", "PATCH", "DELETE"] {
-        let extra_fields = format!(r#", "method": "{method}""#);
-        let result = call(&runner, &format!("http://{addr}/303"), &extra_fields).await;
-        assert_eq!(result, Ok(()), "{method}");
+}
+
+#[tokio::test]
+async fn redirect_to_a_login_page_fails_and_is_named_without_its_query() {
+    let (addr, _) = serve(None, |path| match path {
+        "/302" | "/303" | "/307" => format!(
+            "HTTP/1.1 {} Moved\r\nlocation: /login?key=s3cret\r\n\r\nSee /login?key=s3cret",
+            &path[1..]
+        ),
+        _ => ok(),
+    });
+    let runner = ActionRunner::new(&JobRules::new().local_calls());
+
+    for status in [302, 303, 307] {
+        for method in ["GET", "POST"] {
+            let extra_fields = format!(r#", "method": "{method}""#);
+            let result = call(&runner, &format!("http://{addr}/{status}"), &extra_fields).await;
+
+            let error = result.unwrap_err();
+            assert!(error.contains(&format!("http://{addr}/login ")), "{error}");
+            assert!(!error.contains("s3cret"), "{error}");
+        }
     }
-    assert_eq!(heads.lock().unwrap().len(), 4);
 }
 
 #[test]
 fn cross_origin_redirect_is_refused_except_https_upgrade() {
     let is_followed = |from: &str, to: &str| {
         let from = Url::parse(from).unwrap();
-        redirect_target(
+        redirect::target(
+            Purpose::Action,
             &Method::POST,
             &from,
-            StatusCode::TEMPORARY_REDIRECT,
+            StatusCode::PERMANENT_REDIRECT,
             Some(to),
         )
         .is_ok()
@@ -216,7 +230,7 @@ fn cross_origin_redirect_is_refused_except_https_upgrade() {
 }
 
 #[tokio::test]
-async fn success_status_counts_even_if_body_stalls() {
+async fn body_that_stalls_fails_the_attempt() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -237,8 +251,36 @@ async fn success_status_counts_even_if_body_stalls() {
             extra_fields
         )
         .await,
-        Ok(())
+        Err("HTTP 200 OK with an incomplete body: timed out after 2s: x".into())
     );
+}
+
+#[tokio::test]
+async fn body_that_is_cut_off_fails_the_attempt_unless_only_its_connection_ends_it() {
+    let respond = |path: &str| {
+        let rest = match path {
+            "/length" => "content-length: 100\r\n\r\nx",
+            "/chunks" => "transfer-encoding: chunked\r\n\r\n1\r\nx\r\n",
+            _ => "\r\nx",
+        };
+        format!("HTTP/1.1 200 OK\r\n{rest}")
+    };
+    let (config, roots) = self_signed_tls();
+    let runner =
+        ActionRunner::with_tls_config(&JobRules::new().local_calls(), tls_config_with_roots(roots));
+
+    // The server closes its connections without `close_notify`.
+    for (scheme, tls) in [("http", None), ("https", Some(config))] {
+        let (addr, _) = serve(tls, respond);
+        let url = format!("{scheme}://localhost:{}", addr.port());
+        assert_eq!(call(&runner, &url, "").await, Ok(()), "{scheme}");
+
+        for path in ["/length", "/chunks"] {
+            let result = run(&runner, &format!("{url}{path}"), "").await;
+            assert!(result.reason().contains("incomplete body"), "{url}{path}");
+            assert_eq!(result.retry, None);
+        }
+    }
 }
 
 fn self_signed_tls() -> (Arc<ServerConfig>, RootCertStore) {

@@ -1,0 +1,67 @@
+//! Decides whether a call is repeated at the target of a redirect.
+//!
+//! The target must be the same resource. A temporary redirect to another one typically leads to a
+//! login or maintenance page, whose 200 would pass for the success of the call.
+
+use reqwest::{Method, StatusCode};
+use url::Url;
+
+use super::Purpose;
+
+/// Returns the URL at which to repeat the call, or the reason not to follow the redirect.
+pub(super) fn target(
+    purpose: Purpose,
+    method: &Method,
+    from: &Url,
+    status: StatusCode,
+    location: Option<&str>,
+) -> Result<Url, String> {
+    let (is_permanent, keeps_method) = match status {
+        StatusCode::MOVED_PERMANENTLY => (true, false),
+        StatusCode::PERMANENT_REDIRECT => (true, true),
+        StatusCode::FOUND | StatusCode::SEE_OTHER => (false, false),
+        StatusCode::TEMPORARY_REDIRECT => (false, true),
+        _ => return Err(format!("HTTP {status}")),
+    };
+    let Some(to) = location.and_then(|to| from.join(to).ok()) else {
+        return Err(format!("HTTP {status}"));
+    };
+
+    let cause = if !is_same_server(from, &to) {
+        "it leads to another server".into()
+    } else if !is_permanent && !is_same_resource(from, &to) {
+        "it may be a login page".into()
+    } else if !keeps_method && !matches!(*method, Method::GET | Method::HEAD) {
+        format!("it would turn the {method} into a GET")
+    } else {
+        return Ok(to);
+    };
+
+    // A query may be a credential, and so may the path of a webhook.
+    let origin = to.origin().ascii_serialization();
+    let path = match purpose {
+        Purpose::Action => to.path(),
+        Purpose::Notification => "",
+    };
+    Err(format!(
+        "HTTP {status}: redirect to {origin}{path} not followed, because {cause}: check the \
+         credentials, or call the final URL"
+    ))
+}
+
+/// Returns whether the call's headers and body, which may contain credentials, stay with their
+/// server. An upgrade from HTTP to HTTPS on the default ports is allowed.
+fn is_same_server(from: &Url, to: &Url) -> bool {
+    let is_https_upgrade = from.scheme() == "http"
+        && to.scheme() == "https"
+        && from.host() == to.host()
+        && from.port().is_none()
+        && to.port().is_none();
+    from.origin() == to.origin() || is_https_upgrade
+}
+
+/// Returns whether two URLs of one server differ at most in their scheme and a final slash.
+fn is_same_resource(from: &Url, to: &Url) -> bool {
+    let has_same_path = from.path().trim_end_matches('/') == to.path().trim_end_matches('/');
+    has_same_path && from.query() == to.query()
+}
