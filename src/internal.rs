@@ -8,7 +8,7 @@ mod local;
 
 // Cells and maps for clients that run no node.
 pub use crate::codec::{VALUE_BYTES_CAP, decode_value, encode_value, is_self_describing};
-pub use crate::once::raw::{RawSlot, RawValue};
+pub use crate::once::raw::{RawClaim, RawSlot, RawValue};
 pub use crate::once::remote::{RemoteReservation, RemoteReserve};
 
 // Tasks, in a cluster or in the local database.

@@ -38,6 +38,13 @@ enum Kind {
 /// The decision of a slot.
 pub struct RawValue(Arc<Record>);
 
+/// The result of a claim.
+pub struct RawClaim {
+    pub winner: RawValue,
+    /// Whether this proposal has won, or an earlier one with the same client-chosen ID.
+    pub is_won: bool,
+}
+
 impl RawValue {
     pub fn encoded(&self) -> &[u8] {
         &self.0.proposal.value
@@ -45,11 +52,6 @@ impl RawValue {
 
     pub fn version(&self) -> Version {
         self.0.version
-    }
-
-    /// Returns whether the winning claim had this client-chosen ID.
-    pub fn is_claimed_by(&self, client_id: &str) -> bool {
-        self.0.proposal.id.random == nonce_of(client_id)
     }
 }
 
@@ -160,7 +162,7 @@ impl RawSlot {
         &self,
         encoded: &[u8],
         client_id: Option<&str>,
-    ) -> Result<RawValue, OnceError> {
+    ) -> Result<RawClaim, OnceError> {
         // A client cannot declare a sibling, so its map is never refused. Its type is recorded in
         // the background, which protects it from the handles of Rust programs.
         let types = match &self.kind {
@@ -194,7 +196,11 @@ impl RawSlot {
             cell_types: None,
         };
         let bound = BoundProposal::new(self.key.clone(), proposal);
-        Ok(RawValue(writer.claim(&bound).await?.record))
+        let record = writer.claim(&bound).await?.record;
+        Ok(RawClaim {
+            is_won: bound.has_won(&record),
+            winner: RawValue(record),
+        })
     }
 
     fn name(&self) -> Option<&CellName> {

@@ -381,8 +381,8 @@ impl Caller {
 
     async fn claim_raw(&self, call: &Call, client_id: Option<&str>) -> CallResult {
         let encoded = config().encode(&self.next_value()).expect("a small value");
-        let value = self.raw_slot(call).claim(&encoded, client_id).await;
-        self.observe_raw(call, &value.map_err(|error| self.failure(error))?);
+        let claim = self.raw_slot(call).claim(&encoded, client_id).await;
+        self.observe_raw(call, &claim.map_err(|error| self.failure(error))?.winner);
         Ok(())
     }
 

@@ -69,7 +69,7 @@ fn first_value_and_its_ttl_win_and_retries_get_the_same_response() {
         ("id=a", "one", true),
         ("id=b", "one", false),
         ("id=b", "two", false),
-        ("", "one", true),
+        ("", "one", false),
         ("", "two", false),
     ] {
         let response = client.put(&format!("k?ttl=1ms&{query}"), value);

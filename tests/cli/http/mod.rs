@@ -12,5 +12,6 @@ mod lease_release;
 mod openapi_tools;
 mod parity;
 mod reservations;
+mod same_value;
 mod semantics;
 mod shedding;

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode, Uri};
 use raft_once::admin::Permission;
-use raft_once::internal::{RawSlot, RawValue, RemoteReservation, RequestError};
+use raft_once::internal::{RawClaim, RawSlot, RawValue, RemoteReservation, RequestError};
 use raft_once::{MapKey, StoreId};
 use raft_once::{OfflineCause, OnceError};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
@@ -136,15 +136,10 @@ pub(super) async fn claim(
         permit.requeue(Class::Write).await?;
     }
 
-    let winner = slot.claim(&encoded, id).await.map_err(slot_error)?;
+    let RawClaim { winner, is_won } = slot.claim(&encoded, id).await.map_err(slot_error)?;
     if let Some(reservation) = reservation {
         reservation.finish(winner.version());
     }
-
-    let is_won = match id {
-        Some(id) => winner.is_claimed_by(id),
-        None => winner.encoded() == encoded,
-    };
 
     let headers = [(WON, if is_won { "true" } else { "false" })];
     Ok((headers, value_response(&winner)).into_response())
@@ -251,9 +246,8 @@ pub(super) struct WaitParam {
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
 pub(super) struct WriterParam {
-    /// An ID unique to your client. With it, you win if the stored value was written with this ID;
-    /// without it, you win if the stored value equals yours. Retry with the same ID. The write ends
-    /// this ID's reservation.
+    /// An ID unique to your client. With it, a retry of the winning request wins too; without it,
+    /// only that request itself wins. The write ends this ID's reservation.
     #[param(
         min_length = 1,
         max_length = 200,
