@@ -176,18 +176,6 @@ impl RemoteHolder {
         Ok(is_alive.then(|| RemoteLease::held_by_caller(holder)))
     }
 
-    /// Releases whichever lease of this name the client holds, and returns the lease's state.
-    ///
-    /// Prefer [`release_token`](Self::release_token). If this call is delayed until the client has
-    /// acquired the lease again, it frees the new lease while the client relies on it.
-    ///
-    /// # Errors
-    ///
-    /// See [`hold`](Self::hold).
-    pub async fn release(&self, name: &str) -> Result<RemoteLease, OnceError> {
-        self.release_if(name, |_| true).await
-    }
-
     /// Releases a lease only if this client holds it with the fencing token `token`, and returns
     /// the lease's state. A delayed or repeated call never frees a lease that was acquired later.
     ///
@@ -209,7 +197,8 @@ impl RemoteHolder {
         self.release_if(name, |actual| actual == token).await
     }
 
-    async fn release_if(
+    /// Releases a lease if this client holds it with a fencing token that `is_expected` accepts.
+    pub(crate) async fn release_if(
         &self,
         name: &str,
         is_expected: impl FnOnce(Version) -> bool,

@@ -96,7 +96,9 @@ impl<'a> RemoteReservation<'a> {
 
     /// Gives up this client's reservation, if it has one.
     pub async fn release(&self) -> Result<(), OnceError> {
-        self.holder().release(&lease_name(&self.slot.key)).await?;
+        // An ID serves one attempt, so every reservation that it holds is meant.
+        let name = lease_name(&self.slot.key);
+        self.holder().release_if(&name, |_| true).await?;
         Ok(())
     }
 

@@ -413,15 +413,12 @@ impl Caller {
     async fn lock_remotely(self: &Arc<Self>, call: &Call, site: Site<'_>) -> CallResult {
         let holder = RemoteHolder::new(&self.leases.ttl(HTTP_TTL), &self.next_value().to_string());
         let validity = http_validity();
-        if holder
-            .hold(&call.key)
-            .await
-            .map_err(|error| self.failure(error))?
-            .is_mine
-        {
+        let lease = holder.hold(&call.key).await;
+        let lease = lease.map_err(|error| self.failure(error))?;
+        if let Some(held) = lease.holder.filter(|_| lease.is_mine) {
             let _ = self.work_exclusively(call, site, validity).await;
             holder
-                .release(&call.key)
+                .release_token(&call.key, held.token)
                 .await
                 .map_err(|error| self.failure(error))?;
         }

@@ -27,17 +27,17 @@ fn expect_value(response: &Response, value: &str, won: Option<&str>) {
 }
 
 #[apply(test_case!)]
-fn first_value_wins_and_retries_get_the_same_response() {
+fn first_value_wins_and_retries_get_the_same_value() {
     let node = Node::start(1, "");
     for path in ["/api/cells/seed", "/api/maps/owners/shard%2F7"] {
         node.request("GET", path).expect(404);
-        for _ in 0..2 {
-            expect_value(&put(&node, path, "web-1"), "web-1", Some("true"));
+        for won in ["true", "false"] {
+            expect_value(&put(&node, path, "web-1"), "web-1", Some(won));
         }
         expect_value(&put(&node, path, "web-2"), "web-1", Some("false"));
         expect_value(&node.request("GET", path), "web-1", None);
     }
-    // A client that proposes the same value as others needs an ID to learn whether it won.
+    // A client that retries needs an ID to learn whether it won.
     for (id, won) in [("a", "true"), ("b", "false"), ("a", "true")] {
         let response = put(&node, &format!("/api/cells/done?id={id}"), "yes");
         expect_value(&response, "yes", Some(won));
@@ -129,7 +129,8 @@ fn one_client_holds_a_lease_until_release_or_expiry() {
     assert_eq!(holder, "web-1:81");
     assert!(second > first);
 
-    let release = |id: &str| lease(&node.request("POST", &format!("{path}/release?id={id}")));
+    let release =
+        |id: &str| lease(&node.request("POST", &format!("{path}/release?id={id}&token={second}")));
     assert_eq!(release("b"), (json!("web-1:81"), second, json!(false)));
     for _ in 0..2 {
         assert_eq!(release("a"), (Value::Null, 0, json!(false)));
@@ -242,7 +243,9 @@ fn request_as_described(
     // Reservations have their own name, so that they find no value.
     let name = if method == "POST" { "r" } else { "a" };
     let url = path.replace("{name}", name).replace("{key}", "b");
-    let required = if method == "POST" || (path.contains("leases") && method == "PUT") {
+    let required = if path.contains("leases") && method == "POST" {
+        "id=a&token=1"
+    } else if method == "POST" || (path.contains("leases") && method == "PUT") {
         "id=a"
     } else if path.contains("expiring") && method == "PUT" {
         "ttl=1h"

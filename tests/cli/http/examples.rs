@@ -135,7 +135,8 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     )
     .unwrap();
     let (_unanswered, poll) = receive();
-    node.request("POST", &format!("{lease}/release?id=a"))
+    let token = node.request("GET", lease).expect(200)["token"].clone();
+    node.request("POST", &format!("{lease}/release?id=a&token={token}"))
         .expect(200);
     node.lab.until_written("out");
     frozen.set_nonblocking(true).unwrap();

@@ -38,11 +38,17 @@ fn repeated_release_does_not_free_a_newer_lease() {
 }
 
 #[apply(test_case!)]
-fn release_with_an_invalid_token_is_refused() {
+fn release_without_a_valid_token_is_refused() {
     let node = Node::start(1, "");
     let held = hold(&node, "ann");
-    for token in ["", "null", "-1", "18446744073709551616"] {
-        let path = format!("{LEASE}/release?id=ann&token={token}");
+    for token in [
+        "",
+        "&token=",
+        "&token=null",
+        "&token=-1",
+        "&token=18446744073709551616",
+    ] {
+        let path = format!("{LEASE}/release?id=ann{token}");
         let refused = node.request("POST", &path).expect(400);
         assert_eq!(refused["error"]["field"], "token");
     }

@@ -48,7 +48,8 @@ async fn client_keeps_its_lease_at_any_node_until_it_stops_renewing() {
 async fn node_with_a_ticket_cannot_hold_remote_leases_without_the_secret() {
     let cluster = Cluster::start(1, 1).await;
     let ann = client(&cluster.observer(0).await, "ann");
-    for refused in [ann.hold("a").await, ann.release("a").await] {
+    let release = ann.release_token("a", raft_once::Version::ZERO).await;
+    for refused in [ann.hold("a").await, release] {
         let names_the_secret =
             matches!(&refused, Err(OnceError::Invalid(reason)) if reason.contains("secret"));
         assert!(names_the_secret, "{refused:?}");

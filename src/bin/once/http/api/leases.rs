@@ -258,8 +258,8 @@ pub(super) async fn hold(
 
 /// Release a lease if you hold it. Others can acquire it immediately.
 ///
-/// Always send the fencing token, as in `?id=ID&token=7`. A request without a response may still
-/// take effect, so retry it until it succeeds, or use a new id, before you acquire the lease again.
+/// A request without a response may still take effect, so retry it until it succeeds, or use a new
+/// id, before you acquire the lease again.
 #[utoipa::path(
     post,
     path = "/api/leases/{name}/release",
@@ -269,10 +269,9 @@ pub(super) async fn hold(
         NamespaceParam,
         ("id" = String, Query, min_length = 1, max_length = 200, pattern = r"^[^\x00-\x1f\x7f-\x9f]*$",
             description = "The ID with which you acquired the lease."),
-        ("token" = Option<u64>, Query, description =
+        ("token" = u64, Query, description =
             "The fencing token of the lease to release. If the lease has another token, nothing \
-             changes. Without this parameter, a delayed request can free a lease that you \
-             acquired later with the same id."),
+             changes."),
     ),
     responses((status = 200, description = "The current holder, if any.", body = LeaseHolderView), CommonErrors, Offline)
 )]
@@ -286,10 +285,12 @@ pub(super) async fn release(
     let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
 
     let holder = RemoteHolder::new(&lease.leases, lease.id()?);
-    let released = match lease.token()? {
-        Some(token) => holder.release_token(&lease.name, token).await?,
-        None => holder.release(&lease.name).await?,
-    };
+    let message = "token is required, or a delayed request could free a lease that you acquire \
+                   later: pass ?token= with the token of your lease";
+    let token = lease.token()?;
+    let token = token.ok_or_else(|| ApiError::bad_request("token", message))?;
+
+    let released = holder.release_token(&lease.name, token).await?;
     lease.respond(released)
 }
 
