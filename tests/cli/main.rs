@@ -31,6 +31,7 @@ mod locks;
 mod lost_state;
 mod manual;
 mod operations;
+mod periods;
 mod processes;
 mod reference;
 mod repair;

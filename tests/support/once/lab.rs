@@ -94,7 +94,8 @@ impl Lab {
         }
         command
             .current_dir(self.dir.path())
-            .env("ONCE_STATE_DIR", self.path("state"));
+            .env("ONCE_STATE_DIR", self.path("state"))
+            .env("TZ", "UTC");
         if let Some(ticket) = &self.ticket {
             command.env("ONCE_TICKET_FILE", ticket);
         }

@@ -44,7 +44,7 @@ use task::{
 #[command(after_help = "\
 Examples:
   once run db-init -- run-migrations
-  once run backup --every day -- /usr/local/bin/backup
+  once run backup --every day --timezone UTC -- /usr/local/bin/backup
   once --ticket-file /etc/once/ticket run db-init -- run-migrations
   once lock deploy -- ./deploy.sh
   once list

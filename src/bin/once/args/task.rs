@@ -21,9 +21,10 @@ pub(crate) struct PeriodArgs {
     /// Select the task of the current hour, day, week or month: see `once run --every`.
     #[arg(long, value_name = "PERIOD")]
     pub(crate) every: Option<Every>,
-    /// The time zone of the period, such as Europe/Berlin.
-    #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "every")]
-    pub(super) timezone: String,
+    /// The time zone of the period, such as Europe/Berlin or UTC. A day, week or month needs it
+    /// unless this machine's zone is UTC.
+    #[arg(long, value_name = "ZONE", requires = "every")]
+    pub(super) timezone: Option<String>,
 }
 
 impl PeriodArgs {
@@ -31,7 +32,9 @@ impl PeriodArgs {
     pub(crate) fn task_name(&self, name: &str) -> Result<String, CliError> {
         match self.every {
             None => Ok(name.into()),
-            Some(every) => tick::name(name, every, &self.timezone).map_err(CliError::usage),
+            Some(every) => {
+                tick::name(name, every, self.timezone.as_deref()).map_err(CliError::usage)
+            }
         }
     }
 }
@@ -75,7 +78,7 @@ pub(crate) struct DeleteArgs {
 #[command(after_help = "\
 Examples:
   once reset db-init && once run db-init -- run-migrations
-  once reset backup --every day
+  once reset backup --every day --timezone UTC
   once reset --abandoned        # asks first, on a terminal")]
 pub(crate) struct ResetArgs {
     /// The names of the tasks.
@@ -159,9 +162,10 @@ pub(crate) struct RunArgs {
     /// This is not a scheduler: call `once` from cron or a timer.
     #[arg(long, value_name = "PERIOD")]
     pub(crate) every: Option<Every>,
-    /// The time zone of the period, such as Europe/Berlin.
-    #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "every")]
-    pub(super) timezone: String,
+    /// The time zone of the period, such as Europe/Berlin or UTC. A day, week or month needs it
+    /// unless this machine's zone is UTC.
+    #[arg(long, value_name = "ZONE", requires = "every")]
+    pub(super) timezone: Option<String>,
     /// If the command is running elsewhere, wait at most this long [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "no_wait")]
     pub(crate) wait: Option<Duration>,
@@ -201,7 +205,7 @@ impl RunArgs {
         };
 
         let base_name = &self.name;
-        let zone = &self.timezone;
+        let zone = self.timezone.as_deref();
         let name = tick::name(base_name, every, zone).map_err(CliError::usage)?;
 
         // Honor --quiet without a terminal, or cron would mail this note on every run.

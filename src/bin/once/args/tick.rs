@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use jiff::ZonedDateTime;
-use jiff::tz::{AmbiguousOffset, TimeZone};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 /// The period of `--every`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -60,10 +60,40 @@ fn is_repeated(now: &ZonedDateTime) -> bool {
 }
 
 /// Returns the task name for the current period of a schedule.
-pub(crate) fn name(schedule: &str, every: Every, zone: &str) -> Result<String, String> {
-    let zone = parse_zone(zone)?;
-    let tick = every.tick(&ZonedDateTime::now().with_time_zone(zone));
+pub(crate) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<String, String> {
+    let now = ZonedDateTime::now();
+    let zone = match zone {
+        Some(zone) => parse_zone(zone)?,
+        None => default_zone(every, &now)?,
+    };
+
+    let tick = every.tick(&now.with_time_zone(zone));
     Ok(format!("{schedule}@{tick}"))
+}
+
+/// Returns UTC, unless the zone of `now`, which is the machine's, makes that ambiguous.
+///
+/// Cron fires by the machine's zone, so it can fire twice in one period of UTC and never in the
+/// next. That zone is no default either, because hosts with different zones would each run the
+/// task. Hours are safe: cron fires once in each, whatever the zone.
+fn default_zone(every: Every, now: &ZonedDateTime) -> Result<TimeZone, String> {
+    // London has the offset of UTC in winter, so the zone's next change counts too.
+    let zone = now.time_zone();
+    let mut changes = zone.following(now.timestamp());
+    let is_utc = now.offset() == Offset::UTC
+        && changes
+            .next()
+            .is_none_or(|next| next.offset() == Offset::UTC);
+    if is_utc || every == Every::Hour {
+        return Ok(TimeZone::UTC);
+    }
+
+    let name = zone.iana_name().unwrap_or("ZONE");
+    Err(format!(
+        "this machine's time zone is not UTC, so --every needs --timezone, the same on all hosts: \
+         pass `--timezone {name}` for periods that begin at local midnight, or `--timezone UTC`, \
+         which continues the tasks that have run without the option"
+    ))
 }
 
 /// Returns whether a name appears to end in a period already, as `backup@2024-01-15` does.
@@ -108,8 +138,20 @@ mod tests {
     }
 
     #[test]
+    fn zone_that_has_the_offset_of_utc_only_in_winter_needs_the_option() {
+        let winter: jiff::Timestamp = "2025-01-15T12:00:00Z".parse().unwrap();
+        let has_default = |zone| {
+            let now = ZonedDateTime::new(winter, parse_zone(zone).unwrap());
+            default_zone(Every::Month, &now).is_ok()
+        };
+
+        assert!(!has_default("Europe/London"));
+        assert!(has_default("Etc/UTC") && has_default("Atlantic/Reykjavik"));
+    }
+
+    #[test]
     fn unknown_time_zone_is_rejected() {
-        assert!(name("a", Every::Day, "Mars/Olympus").is_err());
-        assert!(name("a", Every::Day, "Europe/Zurich").is_ok());
+        assert!(name("a", Every::Day, Some("Mars/Olympus")).is_err());
+        assert!(name("a", Every::Day, Some("Europe/Zurich")).is_ok());
     }
 }

@@ -1,0 +1,38 @@
+//! The time zone of `--every`.
+
+use crate::support::once::Lab;
+
+#[apply(test_case!)]
+fn calendar_period_needs_a_zone_unless_the_machine_has_utc() {
+    let lab = Lab::new();
+    for line in [
+        "run a --every day -- echo ran",
+        "run a --every week -- echo ran",
+        "run a --every month -- echo ran",
+        "check a --every day",
+        "reset a --every day",
+        "delete a --every day",
+    ] {
+        let refused = lab.script(&format!("TZ=Europe/London once {line}"));
+        for remedy in ["--timezone Europe/London", "--timezone UTC"] {
+            assert!(refused.err.contains(remedy), "{line}: {refused:?}");
+        }
+        assert_eq!(refused.expect(64), "");
+    }
+
+    lab.script("TZ=Europe/London once run a --every hour -- true")
+        .expect(0);
+}
+
+#[apply(test_case!)]
+fn explicit_utc_continues_the_tasks_that_ran_without_a_zone() {
+    let lab = Lab::new();
+    let script = "date -u +%m
+        TZ=UTC once run a --every month -- echo ran >> out
+        TZ=Asia/Tokyo once run a --every month --timezone UTC -- echo ran >> out
+        date -u +%m";
+    let months = lab.script(script).expect(0);
+
+    let has_month_ended = months.lines().next() != months.lines().last();
+    assert!(lab.lines("out") == ["ran"] || has_month_ended);
+}
