@@ -29,7 +29,7 @@ pub use local::{ClaimLocks, LocalState, is_corruption};
 pub mod supervisor {
     pub use crate::supervisor::{
         CURRENT_OUTER, INSIDE_ENV, MARKER_ENV, Process, ProcessEntry, ProcessTree, SETTLE_TIMEOUT,
-        ScanError, StopRequest, describe, exempt_this_process, has_proc,
+        ScanError, StopRequest, describe, exempt_this_process, has_proc, start_time,
     };
 }
 

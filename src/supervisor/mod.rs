@@ -47,7 +47,7 @@ use crate::sync::lock;
 pub use marks::{CURRENT_OUTER, INSIDE_ENV, StopRequest, exempt_this_process};
 pub use marks::{CURRENT_WORKER_ENV, MARKER_ENV};
 pub use poll::SETTLE_TIMEOUT;
-pub use procfs::{Process, ProcessEntry, describe, has_proc};
+pub use procfs::{Process, ProcessEntry, describe, has_proc, start_time};
 pub(crate) use procfs::{describe_first, unless_absent};
 pub(crate) use search::Candidates;
 use search::{Query, search_blocking};
@@ -106,6 +106,31 @@ impl ProcessTree {
 
         let unrelated = earlier.known().iter().map(|entry| entry.process).collect();
         Ok(Self::new(Orphans::Adopted { unrelated }, None))
+    }
+
+    /// Leaves alone a child that was started after [`adopted`](Self::adopted), and is no part of
+    /// the command.
+    pub fn exclude(&mut self, child: Pid) {
+        self.tree.exclude(child);
+    }
+
+    /// Tracks the command of a subreaper that has just died. The orphans that it had adopted are
+    /// out of reach. Returns `None` if the process with this [`start_time`] has ended.
+    pub fn abandoned(command: Pid, started_at: Option<u64>) -> Option<Self> {
+        if start_time(command) != started_at {
+            return None;
+        }
+
+        let unrelated = BTreeSet::new();
+        let processes = Self::new(Orphans::Adopted { unrelated }, Some(command));
+
+        // Another process reaps the command, after which its ID can be reused. It is therefore
+        // forgotten as soon as a scan has recorded the identities.
+        let tree = &processes.tree;
+        if has_proc() && tree.walk(None).and_then(|()| tree.search(None)).is_ok() {
+            processes.set_command(None);
+        }
+        Some(processes)
     }
 
     /// Tracks an unreaped command that has its own session, and `marker` in [`MARKER_ENV`].

@@ -64,6 +64,12 @@ impl Process {
     }
 }
 
+/// Returns when the process with this ID was started, in clock ticks since boot, or `None` if
+/// `/proc` does not show it.
+pub fn start_time(pid: Pid) -> Option<u64> {
+    Process::of(pid).map(|process| process.started_at)
+}
+
 /// A process as it was last seen. It is displayed with its name and ID.
 #[derive(Debug, Clone)]
 pub struct ProcessEntry {

@@ -69,6 +69,12 @@ impl Tree {
         }
     }
 
+    pub(super) fn exclude(&mut self, child: Pid) {
+        if let Orphans::Adopted { unrelated } = &mut self.orphans {
+            unrelated.extend(Process::of(child));
+        }
+    }
+
     pub(super) fn set_command(&self, pid: Option<Pid>) {
         *lock(&self.command) = pid;
     }

@@ -42,6 +42,10 @@ const KONCLI: &str = "koncli";
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     let name = args.first().and_then(|name| Path::new(name).file_name());
+    if name.is_some_and(|name| name == process::watcher::NAME) {
+        return process::watcher::main();
+    }
+
     let is_koncli = name.is_some_and(|name| name == KONCLI);
 
     let (result, json) = if is_koncli {

@@ -7,6 +7,8 @@ mod exemptions;
 #[cfg(target_os = "linux")]
 mod interruptions;
 #[cfg(target_os = "linux")]
+mod killed_lock;
+#[cfg(target_os = "linux")]
 mod log_filters;
 mod nested;
 #[cfg(target_os = "linux")]

@@ -16,8 +16,8 @@ use raft_once::internal::duration::parse as duration;
 ///
 /// Waiters acquire the lock in FIFO order. `once locks` lists them.
 ///
-/// If `once` cannot renew the lock, another process may acquire it. Before that can happen, `once`
-/// sends the command SIGTERM, then SIGKILL.
+/// If `once` cannot renew the lock or is killed, another process may acquire it. Before that can
+/// happen, the command gets SIGTERM, then SIGKILL.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -27,7 +27,7 @@ use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_use
 use crate::local::state_dir;
 use crate::nesting;
 use crate::output::{console, stderr};
-use crate::process::child::{self, Signals, Supervision};
+use crate::process::child::{self, Safeguard, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
 use crate::store::cluster::{Cluster, retry_while_offline};
@@ -147,10 +147,15 @@ async fn run_command(
     }
 
     let mut environment = vec![("ONCE_KEY", args.name.clone())];
-    let lock = match held {
+
+    // The holder gives up a lease a fifth of the TTL before another process can acquire it. A grace
+    // period of a tenth therefore leaves time for SIGKILL to take effect.
+    let grace = args.ttl / 10;
+
+    let safeguard = match held {
         HeldLock::Local(lock) => {
             environment.push(nesting::env_var(&lock.user.id()));
-            Some(lock.file())
+            Safeguard::InheritedLock(lock.file())
         }
         HeldLock::Cluster(lease) => {
             if let TaskStore::Cluster(cluster) = store {
@@ -158,14 +163,14 @@ async fn run_command(
                 environment.push(nesting::env_var(&id));
             }
             environment.push(("ONCE_VERSION", lease.token().to_string()));
-            None
+            Safeguard::Watcher(grace)
         }
     };
     environment.extend(child::nested_once_env(store, common, args.pass_ticket));
 
-    let child = child::spawn(program, &environment, args.pass_ticket, lock, signals);
+    let child = child::spawn(program, &environment, args.pass_ticket, safeguard, signals);
     let mut child = child.map_err(|error| {
-        let message = format!("{} could not be started: {error}", program.command_line());
+        let message = format!("{} could not be started: {error}", program.name.display());
         CliError::new(NOT_EXECUTABLE, message)
     })?;
     let lease = match held {
@@ -181,10 +186,7 @@ async fn run_command(
             return std::future::pending().await;
         };
         let cause = wait_for_loss(cluster, lease, args.ttl).await;
-
-        // The holder gives up a lease a fifth of the TTL before another process can acquire it. A
-        // grace period of a tenth therefore leaves time for SIGKILL to take effect.
-        stop(args.ttl / 10);
+        stop(grace);
 
         let text = format!("{name}: the lock is lost, because {cause}; stopping the command");
         // Print from another thread, so that a suspended terminal cannot block this task from

@@ -29,7 +29,7 @@ use crate::error::{
 use crate::local::{ClaimHolder, write_process};
 use crate::nesting;
 use crate::output::{console, stderr};
-use crate::process::child::{self, Child, Signals, Supervision};
+use crate::process::child::{self, Child, Safeguard, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
 use crate::store::{HeldClaim, TaskStore};
@@ -381,7 +381,7 @@ impl Runner<'_> {
             &self.program,
             &environment,
             passes_ticket,
-            lock,
+            lock.map_or(Safeguard::Claim, Safeguard::InheritedLock),
             &self.signals,
         )?;
 

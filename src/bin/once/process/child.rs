@@ -332,13 +332,23 @@ fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static 
     variables
 }
 
-/// Spawns the program. It inherits `lock`, the file lock of its claim, so the claim lasts as long
-/// as the program even if this process dies first.
+/// What keeps a command from running beside the next one if this process is killed.
+#[derive(Clone, Copy)]
+pub(crate) enum Safeguard<'a> {
+    /// The command inherits this file lock, which therefore lasts as long as the command.
+    InheritedLock(&'a File),
+    /// A watcher ends the command, with this time between SIGTERM and SIGKILL.
+    Watcher(Duration),
+    /// The claim of a cluster's task outlives this process.
+    Claim,
+}
+
+/// Spawns the program.
 pub(crate) fn spawn(
     program: &Program,
     environment: &[(&str, String)],
     passes_ticket: bool,
-    lock: Option<&File>,
+    safeguard: Safeguard<'_>,
     signals: &Signals,
 ) -> io::Result<Child> {
     let mut command = Command::new(&program.path);
@@ -352,9 +362,14 @@ pub(crate) fn spawn(
         }
     }
 
-    // Clear close-on-exec, so that the command inherits the lock.
-    if let Some(lock) = lock {
-        fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty()))?;
+    let mut watcher_grace = None;
+    match safeguard {
+        // Clear close-on-exec, so that the command inherits the lock.
+        Safeguard::InheritedLock(lock) => {
+            fcntl(lock, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        }
+        Safeguard::Watcher(grace) => watcher_grace = Some(grace),
+        Safeguard::Claim => {}
     }
 
     // If our parent ignores SIGCHLD, the kernel would discard the command's exit status.
@@ -364,12 +379,19 @@ pub(crate) fn spawn(
     // although the command has already started.
     let (pid_tx, pid_rx) = std::sync::mpsc::sync_channel(1);
     let (exit_tx, exit_rx) = oneshot::channel();
-    let descendants = Descendants::track().map_err(io::Error::other)?;
+    let (descendants, watcher) = Descendants::track(watcher_grace)?;
     let processes = descendants.processes.clone();
     std::thread::Builder::new().spawn(move || {
         if let Ok(pid) = pid_rx.recv() {
+            if let Some(watcher) = &watcher {
+                watcher.watch(pid);
+            }
+
             let exit_status = wait_for_exit_blocking(pid);
             processes.set_command(None);
+            // From here on, every child of this process is taken for the command's.
+            drop(watcher);
+
             // The receiver is gone if this process is exiting.
             let _ = exit_tx.send(exit_status);
         }
@@ -384,7 +406,7 @@ pub(crate) fn spawn(
     *suspendable = Some(descendants.processes.clone());
 
     // This cannot fail, because the reaper thread is waiting for it.
-    let _ = pid_tx.send(rustix::process::Pid::from_child(&child));
+    let _ = pid_tx.send(pid);
     Ok(Child {
         pid,
         exit_rx,
@@ -633,10 +655,10 @@ pub(crate) fn is_terminated(outcome: &Outcome) -> bool {
 
 /// Blocks until the command exits. As a subreaper or as PID 1 of a container, this process also
 /// inherits orphans and must reap them, or they remain zombies.
-fn wait_for_exit_blocking(command: rustix::process::Pid) -> io::Result<ExitStatus> {
+fn wait_for_exit_blocking(command: Pid) -> io::Result<ExitStatus> {
     loop {
         match wait(WaitOptions::empty()) {
-            Ok(Some((pid, status))) if pid == command => {
+            Ok(Some((pid, status))) if pid.as_raw_pid() == command.as_raw() => {
                 return Ok(ExitStatus::from_raw(status.as_raw()));
             }
             Ok(_) | Err(Errno::INTR) => {}

@@ -4,12 +4,15 @@
 //! sake of the terminal, and because `setsid` and `timeout` leave it. Instead, `once` becomes a
 //! subreaper, which makes it the parent of every orphan below it.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raft_once::internal::supervisor::{ProcessEntry, ProcessTree, ScanError, has_proc};
+use raft_once::internal::supervisor::{ProcessEntry, ProcessTree, has_proc};
 use rustix::io::Errno;
 use rustix::process::{WaitId, WaitIdOptions, WaitOptions, wait, waitid};
+
+use super::watcher::Watcher;
 
 /// How long the descendants of an interrupted command get between SIGTERM and SIGKILL. It leaves
 /// time to record the outcome within the 10 s that `docker stop` allows.
@@ -27,17 +30,29 @@ pub(super) struct Descendants {
 }
 
 impl Descendants {
-    /// Starts tracking. Call this before the command is spawned.
-    pub(super) fn track() -> Result<Self, ScanError> {
+    /// Starts tracking. Call this before the command is spawned. With `watcher_grace`, also starts a
+    /// watcher, which must be dropped as soon as the command has been reaped.
+    pub(super) fn track(watcher_grace: Option<Duration>) -> io::Result<(Self, Option<Watcher>)> {
         // If this fails, orphans are out of reach, as on other systems.
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);
 
         let has_children = has_children();
-        Ok(Self {
-            processes: Arc::new(ProcessTree::adopted(has_children)?),
+        let mut processes = ProcessTree::adopted(has_children).map_err(io::Error::other)?;
+
+        let watcher = watcher_grace.map(Watcher::spawn).transpose();
+        let watcher = watcher.map_err(|error| {
+            io::Error::other(format!("cannot start `once` again as its watcher: {error}"))
+        })?;
+        if let Some(watcher) = &watcher {
+            processes.exclude(watcher.pid());
+        }
+
+        let descendants = Self {
+            processes: Arc::new(processes),
             owns_all_children: !has_children,
-        })
+        };
+        Ok((descendants, watcher))
     }
 
     /// Returns the time between SIGTERM and SIGKILL for a tree whose lock is lost. A suspended tree

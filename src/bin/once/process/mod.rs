@@ -2,7 +2,8 @@
 //!
 //! Start reading at `spawn` and `Child::wait` in `child`. `program` and `startup` prepare the
 //! command, and `descendants` ends what it leaves behind, through the library's `supervisor`.
-//! `stop_signals` and `open_files` are for `once serve`.
+//! `watcher` ends the command if `once lock` is killed. `stop_signals` and `open_files` are for
+//! `once serve`.
 
 pub(crate) mod child;
 mod descendants;
@@ -13,3 +14,4 @@ mod signal_origin;
 pub(crate) mod startup;
 pub(crate) mod stop_signals;
 mod suspension;
+pub(crate) mod watcher;
