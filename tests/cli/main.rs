@@ -33,6 +33,7 @@ mod manual;
 mod operations;
 mod periods;
 mod processes;
+mod published_commands;
 mod reference;
 mod repair;
 mod scripts;

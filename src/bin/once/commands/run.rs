@@ -385,10 +385,10 @@ impl Runner<'_> {
             &self.signals,
         )?;
 
-        // Publish the command's PID and command line: in the lock file locally, and with the
-        // heartbeats in a cluster.
+        // Publish the command's PID and program: in the lock file locally, and with the heartbeats
+        // in a cluster. The arguments may contain passwords, and every ticket can read this.
         let pid = child.pid();
-        let mut command = self.program.command_line();
+        let mut command = self.program.name.to_string_lossy().into_owned();
         command.truncate(command.floor_char_boundary(Process::COMMAND_BYTES_MAX));
         let process = Process { pid, command };
         if let Some(lock) = lock {

@@ -83,13 +83,6 @@ impl Program {
             args: args.into(),
         })
     }
-
-    /// Returns the command line for display.
-    pub(crate) fn command_line(&self) -> String {
-        let words = [&self.name].into_iter().chain(&self.args);
-        let words = words.map(|word| word.to_string_lossy());
-        words.collect::<Vec<_>>().join(" ")
-    }
 }
 
 /// Returns whether `env` treats this byte specially.

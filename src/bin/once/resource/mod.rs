@@ -226,7 +226,7 @@ impl Resource {
         }
     }
 
-    /// Adds the PID and command line of the running command to the status.
+    /// Adds the PID and program of the running command to the status.
     pub(super) fn with_process(mut self, process: Option<Process>) -> Self {
         if let (Some(status), Some(process)) = (&mut self.status, process) {
             status["pid"] = process.pid.into();
