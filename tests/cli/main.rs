@@ -15,6 +15,7 @@ mod cells;
 mod cluster;
 #[cfg(target_os = "linux")]
 mod container_layer;
+mod credential_files;
 mod dial_turns;
 mod exit_codes;
 mod hanging_dns;

@@ -141,7 +141,7 @@ fn dispatch(once: &OnceArgs) -> ExitResult {
         }
         OnceCommand::Init(args) => block_on(false, commands::init::init(args, common)),
         OnceCommand::Ticket(args) => commands::tickets::ticket(args, common),
-        OnceCommand::Secret(args) => commands::credentials::new_secret(args),
+        OnceCommand::Secret(args) => commands::credentials::new_secret(args, common),
         OnceCommand::Page(args) => commands::api_port::page(args, common),
         OnceCommand::Kubeconfig(args) => commands::api_port::kubeconfig(args, common),
         OnceCommand::ApiService(args) => commands::api_service::api_service(args, common),

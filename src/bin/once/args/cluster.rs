@@ -69,7 +69,7 @@ fn parse_bootstrap_id(text: &str) -> Result<NodeId, String> {
 #[command(after_help = "\
 Example, on one machine:
   once serve &
-  (umask 077; once ticket > ticket)
+  once ticket > ticket
   once --ticket-file ticket run db-init -- run-migrations
 
 Example, on each of three hosts with its own name, followed by one `once init`:
@@ -257,7 +257,7 @@ pub(crate) struct PageArgs {
 #[command(after_help = "\
 Example:
   once serve --http 127.0.0.1:7402 &
-  (umask 077; once kubeconfig > once.kubeconfig)
+  once kubeconfig > once.kubeconfig
   kubectl --kubeconfig once.kubeconfig get once")]
 pub(crate) struct KubeconfigArgs {
     /// The data directory of the voter, if `once serve` was started with --data-dir.
@@ -293,7 +293,7 @@ pub(crate) struct ApiServiceArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  (umask 077; once ticket > ticket)
+  once ticket > ticket
   once ticket --may admin --name maria --expires 90d
   once ticket --may read --namespace shop --name dashboard")]
 pub(crate) struct TicketArgs {

@@ -12,6 +12,7 @@ use raft_once::admin::Permission;
 use raft_once::{Network, NetworkBuilder, Secret, SecretError, Ticket, TicketScope};
 
 use super::api_port::wait_for_file_blocking;
+use crate::args::CommonArgs;
 use crate::args::cluster::{ClusterArgs, SecretArgs};
 use crate::error::{CliError, ExitResult};
 use crate::files::secret_file;
@@ -138,7 +139,7 @@ pub(crate) fn cluster_builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, C
     Ok(builder)
 }
 
-pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
+pub(crate) fn new_secret(args: &SecretArgs, common: &CommonArgs) -> ExitResult {
     let secret = Secret::generate();
     match &args.out {
         Some(path) => {
@@ -152,6 +153,6 @@ pub(crate) fn new_secret(args: &SecretArgs) -> ExitResult {
             secret_file::write_new(path, &secret.to_hex())?;
             Ok(0)
         }
-        None => console::print(&format!("{}\n", secret.to_hex())),
+        None => console::print_secret(common.json, &format!("{}\n", secret.to_hex())),
     }
 }

@@ -97,6 +97,20 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliErr
     Ok(bytes)
 }
 
+/// Makes this user's own regular file private if every user has access, as after `> FILE` with the
+/// usual umask. Access for the group alone is deliberate, and stays. Returns whether other users
+/// still have access.
+pub(crate) fn close_to_others(file: &File) -> io::Result<bool> {
+    let metadata = file.metadata()?;
+    let is_own_file = metadata.is_file() && metadata.uid() == geteuid().as_raw();
+    if is_own_file && metadata.mode() & OTHERS != 0 {
+        // Some file systems refuse or ignore this, which the result shows.
+        let _ = file.set_permissions(Permissions::from_mode(0o600));
+    }
+
+    Ok(permissions::is_open_to_others(&file.metadata()?))
+}
+
 /// Atomically replaces a file with one line that only this user can read.
 pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
     atomic::replace(path, format!("{line}\n").as_bytes())

@@ -8,13 +8,13 @@ use std::os::fd::AsFd;
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
-use raft_once::internal::permissions;
 use raft_once::task::State;
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
 
 use super::stderr;
 use crate::error::{CliError, ExitResult};
+use crate::files::secret_file;
 
 /// How often to check whether standard output is closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -72,13 +72,13 @@ pub(crate) fn print_json(value: &impl Serialize) -> ExitResult {
     print(&format!("{}\n", escape_json(&text)))
 }
 
-/// Prints a secret, with a warning if standard output is a file that other users can read.
+/// Prints a secret. If standard output is a file, first closes it to other users, or warns.
 pub(crate) fn print_secret(json: bool, text: &str) -> ExitResult {
     let out = io::stdout().as_fd().try_clone_to_owned().map(File::from);
-    let metadata = out.and_then(|out| out.metadata());
-    if metadata.is_ok_and(|metadata| permissions::is_open_to_others(&metadata)) {
-        let warning = "the output file contains a secret and other users can read it: run `umask \
-            077`, then create a new file";
+    let is_still_open = out.and_then(|out| secret_file::close_to_others(&out));
+    if is_still_open.unwrap_or(false) {
+        let warning = "the output file contains a secret and other users can read it: run `chmod \
+            600` on it, unless you mean to share it";
         note(json, warning);
     }
     print(text)
