@@ -18,6 +18,7 @@ mod container_layer;
 mod credential_files;
 mod dial_turns;
 mod exit_codes;
+mod exported_tasks;
 mod hanging_dns;
 mod http;
 mod http_voter;

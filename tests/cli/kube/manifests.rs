@@ -85,7 +85,9 @@ fn yaml_output_can_be_applied() {
     lab.once("run stage-2-init -- kill -9 $$").expect(137);
     let yaml = lab.once("list -o yaml").expect(0);
     let there = Lab::new();
-    assert_eq!(apply(&there, &yaml).expect(0).lines().count(), 3);
+    let pending = yaml.replace("state: succeeded", "state: pending");
+    let pending = pending.replace("state: failed", "state: pending");
+    assert_eq!(apply(&there, &pending).expect(0).lines().count(), 3);
     for name in ["db-init", "stage-2-init", "c"] {
         let get = format!("get {name} -o json");
         let (before, after) = (lab.json(&get), there.json(&get));

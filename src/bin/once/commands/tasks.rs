@@ -461,6 +461,7 @@ pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
             name: task.metadata.name.clone(),
             spec: task.spec()?,
             metadata: task.metadata.to_task_metadata(),
+            started_state: task.started_state().map(String::from),
         })
     });
     let desired = desired.collect::<Result<Vec<_>, CliError>>()?;

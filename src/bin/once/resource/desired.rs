@@ -17,6 +17,8 @@ pub(crate) struct DesiredTask {
     pub(crate) name: String,
     pub(crate) spec: TaskSpec,
     pub(crate) metadata: TaskMetadata,
+    /// The state that the manifest records, if it was exported from a task that had started.
+    pub(crate) started_state: Option<String>,
 }
 
 /// The result of applying a desired task.
@@ -53,6 +55,7 @@ impl DesiredTask {
     /// Determines what applying this would do to a task with `status`, or to a missing task.
     pub(super) fn compare(&self, status: Option<&Status>) -> Result<AppliedTask, CliError> {
         let Some(status) = status else {
+            self.check_is_unstarted()?;
             return Ok(AppliedTask::Created);
         };
         self.check_spec(status)?;
@@ -125,6 +128,22 @@ impl DesiredTask {
         }
         fields.store(metadata);
         desired
+    }
+
+    /// Fails if the task has started where it was exported, because a new task is always pending.
+    fn check_is_unstarted(&self) -> Result<(), CliError> {
+        let Some(state) = &self.started_state else {
+            return Ok(());
+        };
+
+        let name = &self.name;
+        let once = console::hint_command(&self.namespace);
+        Err(CliError::usage(format!(
+            "{name} has the state {state:?} in its manifest, but would be created as pending and \
+             run again, so nothing was created. If it is done, record that with `{once} run {name} \
+             -- true` and its original --ttl and retry options. To let it run again, remove its \
+             `status`"
+        )))
     }
 
     /// Fails if the existing task has another spec; scripts rely on this conflict. The exception is

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_once::internal::{Process, TaskMetadata, TaskSpec, check_name, duration};
-use raft_once::task::{Failure, Outcome, Policy, Status};
+use raft_once::task::{Failure, Outcome, Policy, State, Status};
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
@@ -40,12 +40,8 @@ pub(super) struct Resource {
     pub(super) metadata: Metadata,
     #[serde(default, deserialize_with = "checked_spec")]
     spec: ResourceSpec,
-    /// Output only; ignored in a manifest.
-    #[serde(
-        default,
-        skip_serializing_if = "Option::is_none",
-        deserialize_with = "ignored"
-    )]
+    /// Never applied: a manifest cannot set a task's state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     status: Option<Value>,
 }
 
@@ -190,11 +186,6 @@ fn checked_spec<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ResourceSp
     Ok(spec)
 }
 
-fn ignored<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
-    IgnoredAny::deserialize(deserializer)?;
-    Ok(None)
-}
-
 impl Resource {
     pub(super) fn of(namespace: &str, status: &Status) -> Self {
         let mut spec = ResourceSpec {
@@ -233,6 +224,12 @@ impl Resource {
             status["command"] = process.command.into();
         }
         self
+    }
+
+    /// Returns the state in `status`, as `once get` exports it, unless that is pending.
+    pub(super) fn started_state(&self) -> Option<&str> {
+        let state = self.status.as_ref()?.get("state")?.as_str()?;
+        (state != console::state_label(State::Pending).0).then_some(state)
     }
 
     pub(super) fn spec(&self) -> Result<TaskSpec, CliError> {
