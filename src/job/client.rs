@@ -255,6 +255,8 @@ impl JobsClient {
         id: ClaimId,
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
+        document.check_recurrence().map_err(JobsError::Invalid)?;
+
         let created = self.update(id, JobId::default(), |_, now| {
             let spec =
                 document::spec_created_at(&document.spec, now).map_err(JobsError::Invalid)?;
@@ -273,6 +275,8 @@ impl JobsClient {
         existing: &Status,
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
+        document.check_recurrence().map_err(JobsError::Invalid)?;
+
         // Keep past failures final, so that a change that adds retries does not run them again.
         let finalize_id = self.new_claim_id();
         let job = existing.id();

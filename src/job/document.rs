@@ -53,6 +53,8 @@ pub(super) struct JobDocument {
     pub(super) spec: JobSpec,
     /// The failure notification.
     pub(super) on_failure: Option<Action>,
+    /// Whether the document has `isRecurring`.
+    states_recurrence: bool,
 }
 
 impl JobDocument {
@@ -74,8 +76,30 @@ impl JobDocument {
 
         Ok(Self {
             on_failure: on_failure.transpose()?,
+            states_recurrence: job.is_recurring.is_some(),
             spec: build_spec(job, now)?,
         })
+    }
+
+    /// Fails if the schedule has a second tick and the document does not say whether that runs.
+    /// Authors who omit the field mean either, so there is no default.
+    ///
+    /// This is separate from parsing, because the document of an unchanged job must stay valid.
+    pub(super) fn check_recurrence(&self) -> Result<()> {
+        let spec = &self.spec;
+        let schedule = Schedule::from_spec(spec).or_else(|message| invalid("schedule", message))?;
+        let first_tick = schedule.next(spec.after);
+        let second_tick = first_tick.and_then(|first| schedule.next(first));
+        if self.states_recurrence || second_tick.is_none() {
+            return Ok(());
+        }
+
+        let message = format!(
+            "{:?} is due more than once: add \"isRecurring\": true to run the job each time, or \
+             \"isRecurring\": false to run it only the next time",
+            spec.schedule
+        );
+        invalid("isRecurring", message)
     }
 }
 
@@ -128,7 +152,8 @@ pub(super) fn spec_created_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec>
 /// before deploying them. `name` is the default for a document without one.
 ///
 /// ```
-/// let report = r#"{"schedule": "0 0 12 * * *", "type": "AT_MOST_ONCE", "command": ["report"]}"#;
+/// let report = r#"{"schedule": "0 0 12 * * *", "isRecurring": true,
+///                  "type": "AT_MOST_ONCE", "command": ["report"]}"#;
 /// assert_eq!(raft_once::job::check(report, Some("report")).unwrap(), "report");
 ///
 /// let typo = report.replace("12", "25");

@@ -80,8 +80,8 @@ pub struct NewJob {
     #[schema(min_items = 1, max_items = 64)]
     pub(super) command: Option<Vec<String>>,
     pub(super) r#type: JobType,
-    /// Whether the job repeats. By default it runs once.
-    #[schema(default = false)]
+    /// Whether the job runs at every tick, or only at the next one. Required unless the schedule is
+    /// a single date and time.
     pub(super) is_recurring: Option<bool>,
     /// The maximum number of retries of an AT_LEAST_ONCE job. Defaults to 3.
     #[schema(maximum = 1000)]

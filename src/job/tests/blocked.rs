@@ -14,7 +14,8 @@ fn blocked_gauge(cluster: &SimCluster) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn run_that_holds_up_three_ticks_is_reported_once_until_it_ends() {
-    let skips = json!({"schedule": "@every 20s", "type": "AT_MOST_ONCE", "overlap": "skip"});
+    let skips = json!({"schedule": "@every 20s", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "overlap": "skip"});
     for document in [every("20s", "AT_LEAST_ONCE"), skips] {
         let cluster = start_cluster(1).await;
         let (workers, jobs) = (HangingWorkers::start(&cluster), jobs(cluster.node('a')));

@@ -121,7 +121,8 @@ fn timeout(is_stuck: bool) -> &'static str {
 
 fn job(api: String, kind: &str) -> Value {
     let timeout = timeout(api.ends_with("/slow"));
-    let mut job = json!({"schedule": "* * * * * *", "api": api, "type": kind, "timeout": timeout});
+    let mut job = json!({"schedule": "* * * * * *", "isRecurring": false,
+        "api": api, "type": kind, "timeout": timeout});
     if kind == "AT_LEAST_ONCE" {
         job["retryDelay"] = "10ms".into();
     }
@@ -277,7 +278,9 @@ async fn command_runs_and_records_exit_code() {
         ("kill -9 $$", Some("ended by signal 9 (SIGKILL)")),
         ("sleep 60", Some("timed out after 300ms")),
     ] {
-        let job = json!({"schedule": "* * * * * *", "command": ["sh", "-c", script], "type": "AT_MOST_ONCE", "timeout": timeout(script.starts_with("sleep"))});
+        let job = json!({"schedule": "* * * * * *", "isRecurring": false,
+            "command": ["sh", "-c", script], "type": "AT_MOST_ONCE",
+            "timeout": timeout(script.starts_with("sleep"))});
         let id = create(&jobs, job).await;
         assert_eq!(
             wait_for_last_execution(&jobs, id).await.error.as_deref(),

@@ -122,7 +122,8 @@ fn voter_raises_its_soft_limit_but_not_that_of_its_commands() {
     let voter = HttpVoter::start("ulimit -Sn 200", "--jobs default --allow-commands");
     assert!(voter.metric("raft_once_http_connections_max", "") > 200);
     let command = ["sh", "-c", "ulimit -Sn > new; mv new limit"];
-    let job = json!({"schedule": "* * * * * *", "type": "AT_LEAST_ONCE", "command": command});
+    let job = json!({"schedule": "* * * * * *", "isRecurring": false,
+        "type": "AT_LEAST_ONCE", "command": command});
     request(
         voter.api,
         "POST",

@@ -42,7 +42,8 @@ fn generated_python_client_runs_the_recipes_of_the_manual() {
 #[requires(OPENAPI_TOOLS)]
 fn schemathesis_finds_nothing_on_any_route() {
     let node = idle_voter();
-    let job = json!({"name": "existing", "schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]});
+    let job = json!({"name": "existing", "schedule": "@yearly", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "command": ["true"]});
     node.create(&job).expect(201);
     for phases in ["examples,coverage", "fuzzing", "stateful"] {
         let script = format!(

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use crate::support::output::Finished;
 use crate::web::{JSON, Node, Response, request};
 
-const JOB: &str = r#"{"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]}"#;
+const JOB: &str = r#"{"schedule": "@yearly", "isRecurring": false,
+    "type": "AT_MOST_ONCE", "command": ["true"]}"#;
 
 /// One operation, in the terms of both. `ID` stands for a name that is new in each attempt.
 struct Operation {

@@ -101,7 +101,8 @@ fn unencoded_slash_is_not_taken_for_an_empty_cell() {
 #[apply(test_case!)]
 fn location_of_a_new_job_includes_its_namespace() {
     let node = Node::start(1, "--allow-commands");
-    let job = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]});
+    let job = json!({"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "command": ["true"]});
     let path = "/api/jobs?namespace=shop";
     let created = request(node.addr, "POST", path, &[JSON], Some(&job.to_string()));
     let found = node.request("GET", created.header("location").unwrap());

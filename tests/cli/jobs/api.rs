@@ -121,7 +121,8 @@ fn operation_takes_job(method: &str, path: &str) -> bool {
 }
 
 fn once_a_day() -> Value {
-    json!({"schedule": "0 0 12 * * *", "api": "http://127.0.0.1:9/", "type": "AT_MOST_ONCE"})
+    json!({"schedule": "0 0 12 * * *", "isRecurring": false,
+        "api": "http://127.0.0.1:9/", "type": "AT_MOST_ONCE"})
 }
 
 #[apply(test_case!)]
@@ -138,7 +139,8 @@ fn openapi_description_matches_the_running_server() {
         json!({"schedule": "0 0 9 * * *", "timezone": "Europe/Berlin", "api": "https://example.com/", "method": "PUT",
             "headers": {"X-A": "b", "Authorization": {"file": "token"}}, "body": {"a": [1]}, "type": "AT_LEAST_ONCE", "maxRetryCount": 7, "timeout": 5,
             "isRecurring": true, "description": "all fields"}),
-        json!({"schedule": "* * * * * *", "command": ["true"], "type": "AT_MOST_ONCE"}),
+        json!({"schedule": "* * * * * *", "isRecurring": false,
+            "command": ["true"], "type": "AT_MOST_ONCE"}),
     );
     for job in [&http_job, &command_job] {
         contract.check_schema(&json!({"$ref": "#/components/schemas/NewJob"}), job);
@@ -315,8 +317,8 @@ fn invalid_job_is_refused_and_the_field_is_named() {
 #[apply(test_case!)]
 fn command_is_refused_by_a_voter_that_does_not_allow_commands() {
     let node = Node::start(1, "--jobs default");
-    let job =
-        json!({"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": ["touch", "out"]});
+    let job = json!({"schedule": "* * * * * *", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["touch", "out"]});
     let refused = node.create(&job).expect(400)["error"].clone();
     assert_eq!(refused["field"], "command");
     let message = refused["message"].as_str().unwrap();

@@ -92,7 +92,7 @@ fn refused_file_is_named_and_the_others_are_applied() {
         ("c", "@yearly"),
     ] {
         let action = r#""type": "AT_MOST_ONCE", "command": ["true"]"#;
-        let job = format!(r#"{{"schedule": "{schedule}", {action}}}"#);
+        let job = format!(r#"{{"schedule": "{schedule}", "isRecurring": false, {action}}}"#);
         std::fs::write(lab.path(&format!("jobs/{name}.json")), job).unwrap();
     }
     let applied = lab.once("jobs apply -f jobs");
@@ -151,7 +151,8 @@ fn empty_environment_variable_counts_as_unset_and_1_as_true() {
     std::fs::write(voter.lab.path("job.json"), job("AT_MOST_ONCE", "out")).unwrap();
     // It allows no commands, and runs no jobs.
     voter.lab.once("jobs create -f job.json").expect(64);
-    let call = r#"{"schedule": "@yearly", "type": "AT_MOST_ONCE", "api": "http://127.0.0.1:9/"}"#;
+    let call = r#"{"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "api": "http://127.0.0.1:9/"}"#;
     std::fs::write(voter.lab.path("call.json"), call).unwrap();
     voter.lab.once("jobs create -f call.json").expect(0);
     until("the leader knows that there is no worker", || {
@@ -172,7 +173,8 @@ fn failure_is_reported_at_most_once_an_hour() {
     let voter = Voter::start(":", &more);
     let name = |name: &str, script: &str| {
         let job = format!(
-            r#"{{"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{script}"]}}"#
+            r#"{{"schedule": "@yearly", "isRecurring": false,
+                "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{script}"]}}"#
         );
         std::fs::write(voter.lab.path(&format!("{name}.json")), job).unwrap();
         voter
@@ -287,7 +289,8 @@ fn long_job() -> String {
     let script = "sleep 1000 & echo $! >> out; i=0; while [ ! -e go ] && [ $i -lt 15000 ]; do sleep 0.01; \
                   i=$((i+1)); done; kill $!";
     format!(
-        r#"{{"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "timeout": "10m", "command": ["sh", "-c", "{script}"]}}"#
+        r#"{{"schedule": "* * * * * *", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "timeout": "10m", "command": ["sh", "-c", "{script}"]}}"#
     )
 }
 
@@ -367,7 +370,8 @@ fn second_sigterm_kills_running_jobs_and_their_descendants() {
 #[apply(test_case!)]
 fn control_characters_of_a_job_are_escaped() {
     let cluster = Cluster::start();
-    let bad = r#"{"schedule": "0 0 12 * * *", "type": "AT_MOST_ONCE", "command": ["echo", "\u001b[2J\u009b2J"]}"#;
+    let bad = r#"{"schedule": "0 0 12 * * *", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "command": ["echo", "\u001b[2J\u009b2J"]}"#;
     std::fs::write(cluster.lab.path("job.json"), bad).unwrap();
     let id = cluster.lab.once("--as x jobs create -f job.json").expect(0);
     for line in [
@@ -385,7 +389,8 @@ fn control_characters_of_a_job_are_escaped() {
 fn history_names_jobs_also_after_their_deletion() {
     let cluster = Cluster::start();
     let lab = &cluster.lab;
-    let job = r#"{"name": "report", "schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE",
+    let job = r#"{"name": "report", "schedule": "0 0 0 1 1 *", "isRecurring": false,
+        "type": "AT_MOST_ONCE",
         "command": ["true"]}"#;
     std::fs::write(lab.path("job"), job).unwrap();
     let id = lab.once("jobs create -f job").expect(0);

@@ -470,7 +470,8 @@ fn blocked_job_has_no_countdown_and_its_button_stops_the_run() {
 fn traceback_keeps_its_lines_times_use_one_zone_and_jobs_are_on_the_first_screen_of_a_phone() {
     let node = Node::start(1, "--jobs default --allow-commands");
     let script = "echo Traceback:; echo '  in <b>main</b>'; echo KeyError; exit 1";
-    let job = json!({"schedule": "0 0 12 1 6 *", "timezone": "Asia/Tokyo", "type": "AT_MOST_ONCE",
+    let job = json!({"schedule": "0 0 12 1 6 *", "isRecurring": false,
+        "timezone": "Asia/Tokyo", "type": "AT_MOST_ONCE",
         "command": ["sh", "-c", script]});
     let ids = [(); 7].map(|()| node.create(&job).expect(201)["id"].as_u64().unwrap());
     for id in ids {
@@ -521,7 +522,8 @@ fn alert_of_a_call_shows_the_status_above_a_long_body() {
     let node = Node::start(1, "--jobs default --allow-local-calls");
     let body = json!({"error": {"cause": "the card has expired", "details": {"links": []}}});
     let url = refuse_one_call(format!("{body:#}"));
-    let job = json!({"schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE", "api": url});
+    let job = json!({"schedule": "0 0 0 1 1 *", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "api": url});
     let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
 
     let browser = Browser::start(&node, &format!("#{TOKEN}"));
@@ -537,7 +539,8 @@ fn alert_of_a_call_shows_the_status_above_a_long_body() {
 #[requires(CHROMEDRIVER)]
 fn run_that_waits_for_a_retry_is_explained_and_the_retries_are_counted() {
     let node = Node::start(1, "--jobs default --allow-commands");
-    let job = json!({"name": "import", "schedule": "0 0 0 1 1 *", "type": "AT_LEAST_ONCE",
+    let job = json!({"name": "import", "schedule": "0 0 0 1 1 *", "isRecurring": false,
+        "type": "AT_LEAST_ONCE",
         "maxRetryCount": 3, "retryDelay": "1h", "command": ["false"]});
     let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
     node.lab.once("jobs run-now import").expect(0);

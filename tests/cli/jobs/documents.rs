@@ -20,7 +20,8 @@ fn last_weekdays_are_stored_as_written() {
         "0 9 1-7,L * 1#1,*/3L",
         "0 0 9 * * FRI#2L",
     ] {
-        let job = json!({"schedule": written, "type": "AT_MOST_ONCE", "command": ["true"]});
+        let job = json!({"schedule": written, "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["true"]});
         apply(&voter.lab, &job);
         assert_eq!(voter.lab.json("jobs get job")["schedule"], written);
     }
@@ -31,7 +32,8 @@ fn invalid_weekdays_are_quoted_as_written() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     for weekdays in ["JAN-JUL", "1-9L"] {
         let schedule = format!("0 0 9 * * {weekdays}");
-        let job = json!({"schedule": schedule, "type": "AT_MOST_ONCE", "command": ["true"]});
+        let job = json!({"schedule": schedule, "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["true"]});
         std::fs::write(voter.lab.path("job.json"), job.to_string()).unwrap();
 
         let refused = voter.lab.once("jobs apply -f job.json");
@@ -53,9 +55,10 @@ fn only_a_content_type_header_replaces_the_default_one() {
         let voter = Voter::start(setup, options);
         let webhook = Webhook::scripted(&[]);
         let api = webhook.url();
-        let call = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE",
+        let call = json!({"schedule": "@yearly", "isRecurring": false, "type": "AT_MOST_ONCE",
             "api": api, "headers": headers, "body": {"a": 1}});
-        let notification = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE",
+        let notification = json!({"schedule": "@yearly", "isRecurring": false,
+            "type": "AT_MOST_ONCE",
             "command": ["false"], "onFailure": {"api": api, "headers": headers}});
 
         for (count, job) in (1..).zip([call, notification]) {

@@ -15,7 +15,8 @@ fn notifier(file: &str) -> String {
 
 fn apply(lab: &Lab, name: &str, script: &str, more: &str) {
     let job = format!(
-        r#"{{"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{script}"]{more}}}"#
+        r#"{{"schedule": "@yearly", "isRecurring": true,
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{script}"]{more}}}"#
     );
     std::fs::write(lab.path(&format!("{name}.json")), job).unwrap();
     lab.once(&format!("jobs apply -f {name}.json")).expect(0);
@@ -204,7 +205,8 @@ fn api_explains_a_schedule_as_the_command_does() {
 fn run_now_and_the_list_say_that_the_run_waits_for_a_retry() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
-    let job = r#"{"schedule": "@yearly", "type": "AT_LEAST_ONCE", "retryDelay": "1h",
+    let job = r#"{"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_LEAST_ONCE", "retryDelay": "1h",
         "command": ["false"]}"#;
     std::fs::write(lab.path("import.json"), job).unwrap();
     lab.once("jobs apply -f import.json").expect(0);
@@ -228,7 +230,7 @@ fn recipe_for_failed_jobs_leaves_paused_and_stopped_ones_alone() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
     for name in ["broken", "paused"] {
-        apply(lab, name, "exit 1", r#", "isRecurring": true"#);
+        apply(lab, name, "exit 1", "");
         run(lab, name);
     }
     lab.once("jobs pause paused").expect(0);

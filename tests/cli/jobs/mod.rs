@@ -9,6 +9,7 @@ mod files;
 mod killed_voters;
 mod notifications;
 mod proxies;
+mod recurrence;
 mod redirects;
 mod retries;
 mod screenshot;

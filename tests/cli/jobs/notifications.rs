@@ -16,7 +16,8 @@ use crate::web::{Node, health_addr, request};
 const WORKER: &str = "--jobs default --allow-commands --allow-local-calls --health 127.0.0.1:0";
 
 fn failing(api: impl Into<Value>) -> Value {
-    json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["false"],
+    json!({"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "command": ["false"],
         "onFailure": {"api": api.into()}})
 }
 

@@ -12,8 +12,8 @@ fn calls_go_through_the_proxy_that_the_environment_names() {
     let setup = format!("export HTTP_PROXY=http://{}", proxy.local_addr().unwrap());
     let voter = Voter::start(&setup, "--jobs default");
     // Only the proxy would resolve this name.
-    let job =
-        r#"{"schedule": "@yearly", "type": "AT_MOST_ONCE", "api": "http://shop.invalid/report"}"#;
+    let job = r#"{"schedule": "@yearly", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "api": "http://shop.invalid/report"}"#;
     std::fs::write(voter.lab.path("report.json"), job).unwrap();
     voter.lab.once("jobs create -f report.json").expect(0);
     voter.lab.once("jobs run-now report").expect(0);

@@ -12,7 +12,8 @@ const CONFLICT: &str = "409 Conflict";
 fn call(target: &Webhook) -> Value {
     let voter = Voter::start(":", "--jobs default --allow-local-calls");
     let lab = &voter.lab;
-    let job = json!({"schedule": "@yearly", "type": "AT_LEAST_ONCE", "api": target.url(),
+    let job = json!({"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_LEAST_ONCE", "api": target.url(),
         "maxRetryCount": 3, "retryDelay": "1s"});
     std::fs::write(lab.path("charge.json"), job.to_string()).unwrap();
     lab.once("jobs apply -f charge.json").expect(0);

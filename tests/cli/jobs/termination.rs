@@ -25,7 +25,8 @@ fn command_cleans_up_after_a_timeout_and_still_fails() {
     let lab = &node.lab;
     apply(
         lab,
-        json!({"schedule": "@every 1s", "type": "AT_MOST_ONCE", "timeout": "3s"}),
+        json!({"schedule": "@every 1s", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "timeout": "3s"}),
     );
     until("it fails", || last_execution(lab)["status"] == "FAILED");
     assert_eq!(last_execution(lab)["error"], "timed out after 3s");
@@ -37,7 +38,7 @@ fn command_cleans_up_before_a_draining_voter_exits() {
     let mut cluster = Cluster::start_with("--allow-commands --drain 1ms");
     apply(
         &cluster.lab,
-        json!({"schedule": "@every 1s", "type": "AT_MOST_ONCE"}),
+        json!({"schedule": "@every 1s", "isRecurring": false, "type": "AT_MOST_ONCE"}),
     );
     until("it runs", || cluster.lab.lines("out") == ["start"]);
     let worker = Cluster::at(last_execution(&cluster.lab)["worker"].as_str().unwrap());
@@ -52,7 +53,7 @@ fn stop_returns_after_the_cleanup_and_records_the_operator() {
     let lab = &cluster.lab;
     apply(
         lab,
-        json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE"}),
+        json!({"schedule": "@every 1s", "isRecurring": false, "type": "AT_LEAST_ONCE"}),
     );
     until("it runs", || lab.lines("out") == ["start"]);
     let stopped = lab.json("jobs stop hangs --json");

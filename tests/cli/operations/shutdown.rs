@@ -31,8 +31,8 @@ fn start_stopping(cluster: &Cluster, subcommand: &str) -> Child {
 /// Starts a job that rolls back on SIGTERM, and returns the voter that runs it.
 fn start_long_job(lab: &Lab) -> usize {
     let script = "trap 'sleep 4; echo rolled back; exit 1' TERM; sleep 300 & echo > started; wait";
-    let job =
-        json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
+    let job = json!({"schedule": "@yearly", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
     fs::write(lab.path("long.json"), job.to_string()).unwrap();
     lab.once("jobs apply -f long.json").expect(0);
     lab.once("jobs run-now long").expect(0);
@@ -156,7 +156,7 @@ fn job_that_outlasts_the_drain_of_all_voters_fails_with_its_output() {
 fn notification_that_the_shutdown_would_cut_off_waits_for_the_next_worker() {
     let mut cluster = Cluster::start_with("--allow-commands --drain 1ms");
     let lab = cluster.lab.clone();
-    let job = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE",
+    let job = json!({"schedule": "@yearly", "isRecurring": false, "type": "AT_MOST_ONCE",
         "command": ["sh", "-c", "echo > started; sleep 300"],
         "onFailure": {"command": ["sh", "-c", "echo $PPID >> notified"]}});
     fs::write(lab.path("long.json"), job.to_string()).unwrap();

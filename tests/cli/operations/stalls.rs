@@ -89,8 +89,8 @@ fn stopping_voter_takes_no_more_requests_while_a_job_cleans_up() {
     let lab = voter.lab().clone();
     let script = "trap 'echo > cleaning; while [ ! -e go ]; do sleep 0.05; done; \
                   echo > cleaned; exit' TERM; sleep 300 & echo > started; wait";
-    let job =
-        json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
+    let job = json!({"schedule": "@yearly", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]});
     fs::write(lab.path("job.json"), job.to_string()).unwrap();
     lab.script("once jobs apply -f job.json && once jobs run-now job")
         .expect(0);

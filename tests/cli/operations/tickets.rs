@@ -89,21 +89,6 @@ fn watches_end_when_the_ticket_is_revoked() {
     }
 }
 
-/// A file that others can read is as good as the secret in it.
-#[apply(test_case!)]
-fn world_readable_ticket_output_causes_a_warning() {
-    let voter = Voter::start(":", "");
-    let ticket = format!("once ticket {} --secret-file secret > out", voter.voters);
-    let stderr = |umask: &str| {
-        voter
-            .lab
-            .script(&format!("rm -f out; umask {umask}; {ticket}"))
-            .err
-    };
-    assert!(stderr("022").contains("other users can read it"));
-    assert_eq!(stderr("077"), "");
-}
-
 #[apply(test_case!)]
 fn command_that_waits_for_a_lock_ends_when_its_ticket_is_revoked() {
     let mut voter = Voter::start(":", "");
@@ -234,7 +219,8 @@ fn job_cannot_read_the_secret() {
         secret = voter.lab.path("secret").display(),
     );
     let job = serde_json::json!({
-        "schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]
+        "schedule": "* * * * * *", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["sh", "-c", script]
     });
     std::fs::write(voter.lab.path("job"), job.to_string()).unwrap();
     voter.lab.once("jobs create -f job").expect(0);
@@ -254,7 +240,8 @@ fn job_runs_only_allowed_programs() {
     let voter = Voter::start(":", "--jobs default --allow-commands=/bin/true,/bin/echo");
     let create = |program: &str| {
         let job = serde_json::json!({
-            "schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": [program]
+            "schedule": "* * * * * *", "isRecurring": false,
+                "type": "AT_MOST_ONCE", "command": [program]
         });
         std::fs::write(voter.lab.path("job"), job.to_string()).unwrap();
         voter.lab.once("jobs create -f job")

@@ -103,7 +103,8 @@ fn confirmations_hold_when_standard_input_is_a_pipe() {
     let voter = Voter::start(":", "--allow-commands");
     let lab = &voter.lab;
     for name in ["kept", "other"] {
-        let job = json!({"name": name, "schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["true"]});
+        let job = json!({"name": name, "schedule": "@yearly", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["true"]});
         std::fs::write(lab.path(name), job.to_string()).unwrap();
         lab.once(&format!("jobs apply -f {name}")).expect(0);
     }

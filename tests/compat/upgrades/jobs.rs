@@ -39,7 +39,8 @@ fn worker_of_the_latest_release_stops_its_run() {
 #[requires(LATEST_RELEASE)]
 fn current_worker_stops_its_run_in_a_cluster_of_old_voters() {
     let mut cluster = Cluster::of([Released, Released, Current]);
-    let job = json!({"schedule": "@yearly", "type": "AT_LEAST_ONCE", "command": ["sleep", "150"]});
+    let job = json!({"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_LEAST_ONCE", "command": ["sleep", "150"]});
     fs::write(cluster.lab.path("hangs.json"), job.to_string()).unwrap();
     cluster.lab.once("jobs apply -f hangs.json").expect(0);
     // The old voters elect one of themselves, and no longer run commands.

@@ -189,7 +189,8 @@ fn store_jobs(lab: &Lab, once: &Path, executions: usize) {
     job("fails", fails);
     job(
         "over",
-        json!({"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "command": ["true"]}),
+        json!({"schedule": "* * * * * *", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "command": ["true"]}),
     );
     run("-n work jobs apply -f often.json fails.json over.json");
     // A pause does not stop what an operator asks for.
@@ -239,7 +240,8 @@ fn start_with_tickets(lab: &mut Lab, once: &Path) {
     let run = "--ticket-file shop.ticket -n shop run of-shop -- true";
     lab.once(once, run).expect(0);
     lab.make_ticket(once, "old.ticket", "--may read --name old");
-    lab.once(once, "tickets revoke old").expect(0);
+    // The name is revoked, although it has never been used.
+    lab.once(once, "tickets revoke old").expect(1);
 }
 
 fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Value> {

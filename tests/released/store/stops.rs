@@ -17,7 +17,8 @@ const STOPPED: &str = "stopped by operator";
 fn start(lab: &Lab, once: &Path, name: &str, retry_delay: &str, script: &str) {
     let script = format!("{UNTIL}touch {name}.ran; {script}");
     let job = json!({
-        "schedule": "@every 1s", "type": "AT_LEAST_ONCE", "retryDelay": retry_delay,
+        "schedule": "@every 1s", "isRecurring": false,
+        "type": "AT_LEAST_ONCE", "retryDelay": retry_delay,
         "command": ["sh", "-c", script],
     });
     lab.write(&format!("{name}.json"), &job.to_string());

@@ -75,7 +75,8 @@ fn voter_with_a_full_disk_stops_and_returns_when_space_is_freed() {
     assert!(filled.err.contains("No space left"), "{filled:#?}");
     // The log has set aside 1 MiB.
     let job = format!(
-        r#"{{"schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE", "api": "https://a",
+        r#"{{"schedule": "0 0 0 1 1 *", "isRecurring": false,
+            "type": "AT_MOST_ONCE", "api": "https://a",
             "body": "{}"}}"#,
         "x".repeat(7_000)
     );

@@ -157,7 +157,8 @@ fn job_dumps_and_compresses_a_database_under_the_unit() {
         hosts.on(name, &run_jobs).expect(0);
     }
 
-    let job = json!({"schedule": "@yearly", "type": "AT_MOST_ONCE", "timeout": "2m",
+    let job = json!({"schedule": "@yearly", "isRecurring": false,
+        "type": "AT_MOST_ONCE", "timeout": "2m",
         "command": ["/bin/sh", "-c", DUMP]});
     let save_job = format!("cat > /tmp/dump.json <<'END'\n{job}\nEND");
     hosts.on("a", &save_job).expect(0);

@@ -13,7 +13,8 @@ use crate::job::tick::idempotency_key;
 use crate::job::{Jobs, State};
 use crate::limits::JobRules;
 
-const ONCE: &str = r#"{"schedule": "0 0 0 1 1 *", "api": "http://x/", "type": "AT_MOST_ONCE"}"#;
+const ONCE: &str = r#"{"schedule": "0 0 0 1 1 *", "isRecurring": false,
+    "api": "http://x/", "type": "AT_MOST_ONCE"}"#;
 
 /// Returns a worker that tracks the jobs of a namespace but has started nothing.
 async fn worker(jobs: &Jobs) -> Worker {
@@ -197,7 +198,8 @@ async fn disallowed_command_is_neither_claimed_nor_run() {
 async fn retry_has_no_start_deadline() {
     let network = Network::new("demo").await.unwrap();
     let jobs = Jobs::new(&network, "tests");
-    let job = r#"{"schedule": "0 0 0 * * *", "api": "http://x/", "type": "AT_LEAST_ONCE",
+    let job = r#"{"schedule": "0 0 0 * * *", "isRecurring": false,
+        "api": "http://x/", "type": "AT_LEAST_ONCE",
         "startWithin": "10s"}"#;
     let id = jobs.create(job).await.unwrap().id();
     let worker = worker(&jobs).await;
@@ -214,7 +216,8 @@ async fn retry_has_no_start_deadline() {
 async fn tick_claimed_too_late_is_not_retried() {
     let network = Network::new("demo").await.unwrap();
     let jobs = Jobs::new(&network, "tests");
-    let job = r#"{"schedule": "* * * * * *", "api": "http://x/", "type": "AT_LEAST_ONCE",
+    let job = r#"{"schedule": "* * * * * *", "isRecurring": false,
+        "api": "http://x/", "type": "AT_LEAST_ONCE",
         "startWithin": "10s"}"#;
     let id = jobs.create(job).await.unwrap().id();
     let worker = worker(&jobs).await;
@@ -371,7 +374,7 @@ async fn log_lines_match_reference() {
     let mut ids = Vec::new();
     for extra_fields in [
         r#""type": "AT_MOST_ONCE", "isRecurring": true"#,
-        r#""type": "AT_MOST_ONCE""#,
+        r#""type": "AT_MOST_ONCE", "isRecurring": false"#,
         r#""type": "AT_LEAST_ONCE", "maxRetryCount": 1, "isRecurring": true"#,
     ] {
         let json = format!(r#"{{"schedule": "0 0 12 * * *", "api": "http://x/", {extra_fields}}}"#);
