@@ -283,10 +283,23 @@ fn webhook_recipe_records_a_silent_a_verbose_and_an_interrupted_delivery() {
 #[apply(test_case!)]
 #[requires(NGINX, CURL)]
 fn nginx_leaves_a_frozen_voter_and_lets_long_polls_wait() {
-    let (cluster, proxy) = (Cluster::start_with("--http 127.0.0.1:0"), free_addr());
+    let options = "--http 127.0.0.1:0 --http-cert-file fullchain.pem --http-key-file privkey.pem";
+    let (mut cluster, proxy) = (Cluster::prepare(options), free_addr());
+    let issued = rcgen::generate_simple_self_signed(["once.internal".into()]).unwrap();
+    for (name, pem) in [
+        ("fullchain.pem", issued.cert.pem()),
+        ("ca.pem", issued.cert.pem()),
+        ("privkey.pem", issued.signing_key.serialize_pem()),
+    ] {
+        cluster.lab.write_private(name, &pem);
+    }
+    (0..3).for_each(|at| cluster.serve(at));
+    cluster.wait_for_quorum();
+
     let lab = &cluster.lab;
     let mut config = text("examples/deploy/nginx.conf");
-    config = config.replace("server {", &format!("server {{ listen {proxy};"));
+    config = config.replace("listen 443", &format!("listen {proxy}"));
+    config = config.replace("/etc/nginx/once/", "");
     for (host, name) in (1..).zip(NAMES) {
         let addr = addr_of(lab, &format!("{name}.log")).to_string();
         config = config.replace(&format!("10.0.0.{host}:7402"), &addr);
@@ -294,8 +307,8 @@ fn nginx_leaves_a_frozen_voter_and_lets_long_polls_wait() {
     let _nginx = start_nginx(lab, &config);
     let status = |timeout: u32, request: &str| {
         lab.script(&format!(
-            "curl -s --noproxy '*' -o /dev/null -w '%{{http_code}}' --max-time {timeout} \
-             -H \"Authorization: Bearer $(cat ticket)\" http://{proxy}/api/cells/{request}"
+            "curl -sk --noproxy '*' -o /dev/null -w '%{{http_code}}' --max-time {timeout} \
+             -H \"Authorization: Bearer $(cat ticket)\" https://{proxy}/api/cells/{request}"
         ))
         .out
     };
@@ -340,7 +353,8 @@ fn recipe_reruns_only_the_failed_jobs() {
     };
     for (name, check, status) in [("good", ":", "SUCCESS"), ("bad", "[ -e up ]", "FAILED")] {
         let job = format!(
-            r#"{{"schedule": "@yearly", "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{check}"]}}"#
+            r#"{{"schedule": "@yearly", "isRecurring": false,
+                "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{check}"]}}"#
         );
         fs::write(lab.path(&format!("{name}.json")), job).unwrap();
         lab.once(&format!("jobs apply -f {name}.json")).expect(0);

@@ -76,6 +76,33 @@ fn certificate_is_replaced_when_both_files_match_and_kubeconfig_keeps_its_own() 
     until("the new certificate is served", || has_root("new"));
 }
 
+/// Runs in a network namespace, in which loopback also has an address that is not a loopback one.
+#[cfg(target_os = "linux")]
+const PLAIN_AND_TLS_REQUESTS: &str = r#"
+ip link set lo up; ip addr add 192.0.2.1/32 dev lo
+once serve --http "$1:7402" --http-cert-file a.chain --http-key-file a.key 2> log & voter=$!
+once page > /dev/null
+for url in http://127.0.0.1 http://192.0.2.1 https://192.0.2.1; do
+    curl -sk --noproxy '*' -o /dev/null -w '%{http_code} ' $url:7402/well.svg
+done
+kill -9 $voter
+"#;
+
+#[cfg(target_os = "linux")]
+#[apply(test_case!)]
+#[requires(CURL, NETWORK_NAMESPACES, IPV6)]
+fn plain_http_is_served_only_on_loopback() {
+    // On the second address, IPv4 clients have IPv4-mapped addresses.
+    for address in ["0.0.0.0", "[::]"] {
+        let lab = Lab::new();
+        issue(&lab, "a");
+        lab.write_private("requests", PLAIN_AND_TLS_REQUESTS);
+
+        let statuses = lab.script(&format!("unshare --net sh requests '{address}'"));
+        assert_eq!(statuses.expect(0), "200 400 200 ", "{address}");
+    }
+}
+
 /// Shell commands that write `chain.pem` and `key.pem` from `a.chain` and `a.key`, as tools do.
 const USABLE_FILES: [&str; 5] = [
     // The leaf lacks its final newline.

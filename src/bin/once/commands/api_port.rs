@@ -107,13 +107,22 @@ impl ApiPort {
             return Ok(String::new());
         };
         let token = secret_file::read(&self.token_file, FILE_BYTES_MAX)?;
-        let url = format!("http://{}/#{}", local_connect_addr(addr), token.trim());
+        let url = format!("{}#{}", self.url(local_connect_addr(addr)), token.trim());
         secret_file::replace(&self.dashboard_url_file, &url)?;
 
         let file = self.token_file.display();
+        let served_at = self.url(addr);
         Ok(format!(
-            ", API and page at http://{addr}/ with the token in {file}"
+            ", API and page at {served_at} with the token in {file}"
         ))
+    }
+
+    fn url(&self, addr: SocketAddr) -> String {
+        if self.port.requires_tls(addr.ip()) {
+            format!("https://{addr}/")
+        } else {
+            format!("http://{addr}/")
+        }
     }
 
     pub(crate) fn aggregator(&self) -> Option<Arc<Aggregator>> {
@@ -230,9 +239,9 @@ pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResu
     let explain = |error| dir.restore_display_path(error);
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;
 
-    // The dashboard URL has the form `http://ADDRESS/#TOKEN`.
-    let parts = dashboard_url.trim().strip_prefix("http://");
-    let parts = parts.and_then(|parts| parts.split_once("/#"));
+    // The dashboard URL has the form `SCHEME://ADDRESS/#TOKEN`.
+    let parts = dashboard_url.trim().split_once("://");
+    let parts = parts.and_then(|(_, rest)| rest.split_once("/#"));
     let (addr, token) = parts.ok_or_else(|| {
         CliError::usage(format!("{DASHBOARD_URL_FILE} does not contain a valid URL"))
     })?;

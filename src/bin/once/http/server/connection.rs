@@ -28,6 +28,7 @@ use super::phase::Phase;
 use super::progress::{TrackedBody, TrackedStream};
 use super::tls::{self, Tls};
 use crate::http::kube_auth::front_proxy::FrontProxy;
+use crate::http::response::ApiError;
 
 /// The maximum size of a request head, which is the smallest limit that hyper accepts.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
@@ -41,6 +42,8 @@ pub(super) struct Connection {
     pub(super) routes: Router,
     /// `None` if the port is plaintext only.
     pub(super) tls: Option<Arc<Tls>>,
+    /// Whether requests in plain HTTP are refused.
+    pub(super) requires_tls: bool,
     /// Whether the connection may serve more than one request.
     pub(super) is_persistent: bool,
     /// Canceled when the port has closed.
@@ -61,7 +64,11 @@ impl Connection {
                 Some(tls) if tls::starts_with_handshake(&stream).await => {
                     Box::pin(self.serve_tls(tls, stream)).await;
                 }
-                _ => self.serve_http(stream, &[]).await,
+                _ if self.requires_tls => {
+                    let refusal = Router::new().fallback(refuse_plaintext);
+                    Box::pin(self.serve_http(stream, &refusal, &[])).await;
+                }
+                _ => self.serve_http(stream, &self.routes, &[]).await,
             }
         };
         self.permit.run(serving).await;
@@ -75,7 +82,7 @@ impl Connection {
 
         // The handshake is complete, but no byte of a request has arrived yet.
         self.permit.enter(Phase::New);
-        self.serve_http(stream, &client_chain).await;
+        self.serve_http(stream, &self.routes, &client_chain).await;
     }
 
     /// Serves requests until the connection ends. `client_chain` is empty unless the client has
@@ -83,6 +90,7 @@ impl Connection {
     async fn serve_http(
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        routes: &Router,
         client_chain: &[CertificateDer<'static>],
     ) {
         let is_body_unread = Arc::<AtomicBool>::default();
@@ -101,7 +109,8 @@ impl Connection {
             stream: &mut stream,
             permit: &self.permit,
         });
-        let service = service_fn(|request| self.respond(request, client_chain, &is_body_unread));
+        let service =
+            service_fn(|request| self.respond(request, routes, client_chain, &is_body_unread));
         let mut serving = http.serve_connection(io, service);
 
         // Errors are ignored, because a client that disconnects is not worth reporting.
@@ -123,6 +132,7 @@ impl Connection {
     async fn respond(
         &self,
         mut request: Request<Incoming>,
+        routes: &Router,
         client_chain: &[CertificateDer<'static>],
         is_body_unread: &Arc<AtomicBool>,
     ) -> Result<Response, Infallible> {
@@ -135,7 +145,7 @@ impl Connection {
         }
 
         let request = request.map(|body| self.track_request_body(body, is_body_unread));
-        let mut response = self.routes.clone().oneshot(request).await?;
+        let mut response = routes.clone().oneshot(request).await?;
 
         // A client's certificate is fixed for the life of a connection. If it is not accepted,
         // closing the connection makes the API server reconnect and present its new one.
@@ -185,6 +195,12 @@ impl Connection {
             Arc::default(),
         ))
     }
+}
+
+async fn refuse_plaintext() -> ApiError {
+    let message = "this voter has a certificate, and serves plain HTTP only on loopback: use \
+                   https://, and replace a credential that you have sent unencrypted";
+    ApiError::bad_request("", message)
 }
 
 /// If the client disconnected while it waited in the backlog, waits until tokio has noticed that.

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +66,14 @@ impl Port {
         self.listener.local_addr().ok()
     }
 
+    /// Returns whether a client at this address must use TLS. An operator who provides a certificate
+    /// does not want credentials to cross the network unencrypted.
+    pub(crate) fn requires_tls(&self, client: IpAddr) -> bool {
+        let tls = self.tls.as_ref();
+        tls.is_some_and(|tls| tls.has_operator_certificate())
+            && !client.to_canonical().is_loopback()
+    }
+
     /// Serves until the future is dropped. Connections then close after their current request.
     pub(crate) async fn serve(
         &self,
@@ -91,11 +99,12 @@ impl Port {
             };
 
             match accepted {
-                Ok((stream, _)) => {
+                Ok((stream, peer)) => {
                     let connection = Connection {
                         permit: capacity.acquire().await,
                         routes: routes.clone(),
                         tls: self.tls.clone(),
+                        requires_tls: self.requires_tls(peer.ip()),
                         is_persistent: !timeouts.idle.is_zero(),
                         stop: stop.child_token(),
                     };
