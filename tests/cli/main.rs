@@ -38,6 +38,7 @@ mod processes;
 mod published_commands;
 mod reference;
 mod repair;
+mod revocation;
 mod scripts;
 mod supervision;
 mod unused_options;

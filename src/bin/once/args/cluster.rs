@@ -326,6 +326,9 @@ pub(crate) struct TicketsArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TicketsCommand {
     /// Permanently revoke all tickets with this name. Their connections are closed immediately.
+    ///
+    /// Exit with 1 if no ticket of this name has been used, because the name may be misspelled. It
+    /// is revoked nevertheless.
     #[command(after_help = "Example:\n  once tickets revoke web")]
     Revoke {
         /// The name of the tickets.

@@ -11,7 +11,7 @@ use super::credentials;
 use super::members::require_cluster;
 use crate::args::CommonArgs;
 use crate::args::cluster::{TicketArgs, TicketsArgs, TicketsCommand};
-use crate::error::{CliError, ExitResult};
+use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
 use crate::store::TaskStore;
 use crate::store::cluster::retry_while_offline;
@@ -63,13 +63,17 @@ pub(crate) async fn tickets(
         let revoke = || network.revoke_ticket(name);
         retry_while_offline(cluster.retry_timeout, revoke).await?;
 
-        // Warn if no ticket of this name was ever used, because the name may be misspelled.
+        // Fail if no ticket of this name was ever used, because the name may be misspelled, and
+        // the ticket that was meant would work on.
         let list = || network.tickets();
         let statuses = retry_while_offline(cluster.retry_timeout, list).await?;
         let is_unused = |ticket: &TicketStatus| ticket.name == *name && ticket.used_at.is_none();
         if statuses.iter().any(is_unused) {
-            let text = format!("no ticket named {name} has been used: see `once tickets`");
-            console::note(common.json, &text);
+            let message = format!(
+                "no use of a ticket named {name} is recorded: check the spelling with `once \
+                 tickets`. The name {name} is revoked nevertheless"
+            );
+            return Err(CliError::new(FAILED, message));
         }
 
         let revoked = json!({ "name": name, "revoked": true });
