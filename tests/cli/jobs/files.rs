@@ -56,6 +56,25 @@ fn valid_files_of_a_directory_are_applied_and_each_invalid_one_is_named() {
 }
 
 #[apply(test_case!)]
+fn yaml_files_and_extensions_in_capitals_are_applied() {
+    let voter = voter();
+    let lab = &voter.lab;
+    let yaml = "schedule: '@yearly'\ntype: AT_MOST_ONCE\nisRecurring: true\n\
+                api: http://127.0.0.1:9/\nbody: {country: NO}\n";
+    std::fs::create_dir(lab.path("jobs")).unwrap();
+    lab.write_private("jobs/a.JSON", &job("@yearly").to_string());
+    lab.write_private("jobs/b.yaml", yaml);
+    lab.write_private("jobs/c.YML", yaml);
+    lab.write_private("jobs/two.yaml", &format!("{yaml}---\n{yaml}"));
+
+    let applied = lab.once("jobs apply -f jobs");
+    assert!(applied.err.contains("two.yaml: invalid"), "{applied:?}");
+    let created = "job a created\njob b created\njob c created\n";
+    assert_eq!(applied.expect(64), created);
+    assert_eq!(lab.json("jobs get b")["body"], r#"{"country":"NO"}"#);
+}
+
+#[apply(test_case!)]
 fn prune_deletes_named_jobs_without_a_file_unless_a_file_is_invalid() {
     let voter = voter();
     let lab = &voter.lab;

@@ -30,7 +30,8 @@ Example, seconds first:
          \"type\": \"AT_MOST_ONCE\", \"isRecurring\": true}' > report.json
   once jobs create -f report.json")]
     Create {
-        /// The job as a JSON file, or - for standard input, in which case the job needs no name.
+        /// The job as a JSON or YAML file, or - for JSON on standard input, in which case the job
+        /// needs no name.
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
     },
@@ -40,8 +41,8 @@ Examples:
   once jobs apply -f report.json
   once jobs apply -f jobs/ --prune")]
     Apply {
-        /// A job as a JSON file, or a directory of .json files. A job is named after its file
-        /// unless the document has a `name`.
+        /// A job as a JSON or YAML file, or a directory of .json, .yaml and .yml files. A job is
+        /// named after its file unless the document has a `name`.
         #[arg(short, long = "file", value_name = "FILE|FOLDER", required = true, num_args = 1..)]
         files: Vec<PathBuf>,
         /// Also delete all other named jobs in the namespace. Nothing is deleted if any file is

@@ -11,7 +11,7 @@ use super::credentials;
 use crate::args::CommonArgs;
 use crate::args::job::JobsCommand;
 use crate::error::{CliError, ExitResult, FAILED, USAGE};
-use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, read_input};
+use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, is_yaml, read_input};
 use crate::output::{confirm, console};
 use crate::store::cluster::{join, leave, retry_while_offline};
 use crate::store::{identity, load_ticket, refuse_empty_ticket};
@@ -434,7 +434,7 @@ fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8
     };
 
     let mut files_per_job = BTreeMap::<Option<String>, usize>::new();
-    for path in expand_paths(paths, &[".json"])? {
+    for path in expand_paths(paths)? {
         let checked = read_document(&path).and_then(|document| {
             let name = job::check(&document.text, document.name.as_deref());
             let name = name.map_err(|error| {
@@ -480,6 +480,12 @@ fn read_document(path: &Path) -> Result<Document, CliError> {
         return Err(CliError::usage(format!("{path}: the job exceeds 64 KiB")));
     };
 
+    let text = if is_yaml(path) {
+        yaml_to_json(&text, path)?
+    } else {
+        text
+    };
+
     let name = if is_stdin(path) {
         None
     } else {
@@ -488,4 +494,17 @@ fn read_document(path: &Path) -> Result<Document, CliError> {
     };
     let path = path.into();
     Ok(Document { path, name, text })
+}
+
+fn yaml_to_json(yaml: &str, path: &Path) -> Result<String, CliError> {
+    // A body has no schema, so `country: NO` would otherwise be sent as `false`.
+    let options = serde_saphyr::options! { strict_booleans: true };
+    match serde_saphyr::from_str_with_options::<Value>(yaml, options) {
+        Ok(job) => Ok(job.to_string()),
+        Err(error) => {
+            let path = path.display();
+            let reason = error.without_snippet();
+            Err(CliError::usage(format!("{path}: invalid YAML: {reason}")))
+        }
+    }
 }

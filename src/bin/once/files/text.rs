@@ -11,9 +11,9 @@ use crate::error::CliError;
 /// The size limit for a job document.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 
-/// Expands each directory in `paths` to its files with one of `suffixes`, sorted by name. Other
-/// paths are kept.
-pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<PathBuf>, CliError> {
+/// Expands each directory in `paths` to its JSON and YAML files, sorted by name. Other paths are
+/// kept.
+pub(crate) fn expand_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
     let mut files = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -25,25 +25,35 @@ pub(crate) fn expand_paths(paths: &[PathBuf], suffixes: &[&str]) -> Result<Vec<P
         let mut matches = Vec::new();
         for entry in fs::read_dir(path).map_err(read_error)? {
             let entry = entry.map_err(read_error)?;
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
             // Skip hidden files, as `*.json` does in a shell. macOS leaves `._NAME.json` files on
             // network shares.
-            if !name.starts_with('.') && suffixes.iter().any(|suffix| name.ends_with(suffix)) {
-                matches.push(entry.path());
+            let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+            let file = entry.path();
+            if !is_hidden && (has_extension(&file, "json") || is_yaml(&file)) {
+                matches.push(file);
             }
         }
 
         if matches.is_empty() {
-            let suffix = suffixes[0];
             let path = path.display();
-            return Err(CliError::usage(format!("no *{suffix} files in {path}")));
+            return Err(CliError::usage(format!(
+                "no *.json, *.yaml or *.yml files in {path}"
+            )));
         }
 
         matches.sort();
         files.extend(matches);
     }
     Ok(files)
+}
+
+pub(crate) fn is_yaml(path: &Path) -> bool {
+    has_extension(path, "yaml") || has_extension(path, "yml")
+}
+
+fn has_extension(path: &Path, expected: &str) -> bool {
+    path.extension()
+        .is_some_and(|actual| actual.eq_ignore_ascii_case(expected))
 }
 
 /// Returns whether the path stands for standard input.

@@ -80,7 +80,7 @@ impl Manifest {
             files: Vec::new(),
             others: Vec::new(),
         };
-        for path in expand_paths(paths, &[".yaml", ".yml", ".json"])? {
+        for path in expand_paths(paths)? {
             let manifest = Self::read_one(&path)?;
             let file = path.display().to_string();
             merged.files.extend(repeat_n(file, manifest.tasks.len()));
