@@ -30,8 +30,14 @@ services:
     image: audit-archiver:1.0.0 # with COPY --from=once /once /usr/local/bin/once
     restart: "no"
     profiles: [jobs] # `up` does not start it.
-    # Any command, even a dry run, counts as the day's archive, unless you pass `--entrypoint env`.
-    entrypoint: ["once", "run", "archiver", "--every", "day", "--"]
+    # A command counts as the day's archive, unless it has the argument `--dry-run`.
+    entrypoint:
+      - sh
+      - -c
+      - |
+        for argument; do [ "$$argument" != --dry-run ] || exec "$$@"; done
+        exec once run archiver --every day --timezone UTC -- "$$@"
+      - sh
     command: ["python", "-m", "archiver.main", "--config", "/app/config.yaml"]
     environment:
       ONCE_TICKET_FILE: /run/once/ticket

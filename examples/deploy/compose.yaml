@@ -1,9 +1,8 @@
 # One host, no server: `up` starts the app when the migration is done. `run --rm archiver` archives
 # once a day, however often it is called. The volume holds the task state.
 #
-# `once` is the entrypoint, so any command given after `migrate` or `archiver`, even a dry run, counts
-# as the migration or as the day's archive. To run a command without `once`, replace the entrypoint:
-#   docker compose run --rm --entrypoint env archiver COMMAND
+# A command given after `migrate` or `archiver` counts as the migration or as the day's archive,
+# unless it has the argument `--dry-run`.
 x-once: &once
   image: my-app:latest # with COPY --from=once /once /usr/local/bin/once
   restart: "no"
@@ -15,7 +14,13 @@ x-once: &once
 services:
   migrate:
     <<: *once
-    entrypoint: ["once", "run", "migrate-v42", "--fail-on-signal", "--"]
+    entrypoint:
+      - sh
+      - -c
+      - |
+        for argument; do [ "$$argument" != --dry-run ] || exec "$$@"; done
+        exec once run migrate-v42 -- "$$@"
+      - sh
     command: ["run-migrations"]
   app:
     image: my-app:latest
@@ -27,7 +32,13 @@ services:
     <<: *once
     image: audit-archiver:1.0.0 # with the binary, as above
     profiles: [jobs] # `up` does not start it.
-    entrypoint: ["once", "run", "archiver", "--every", "day", "--"]
+    entrypoint:
+      - sh
+      - -c
+      - |
+        for argument; do [ "$$argument" != --dry-run ] || exec "$$@"; done
+        exec once run archiver --every day --timezone UTC -- "$$@"
+      - sh
     command: ["python", "-m", "archiver.main", "--config", "/app/config.yaml"]
   once: # docker compose run --rm once list
     <<: *once

@@ -3,8 +3,8 @@
 #
 # First create the secret and the ticket. Keep them safe:
 #   once secret --out secret
-#   (umask 077; once ticket --name pods --secret-file secret \
-#       --voters once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400 > ticket)
+#   once ticket --name pods --secret-file secret \
+#       --voters once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400 > ticket
 #   kubectl create secret generic once-secret --from-file=secret
 #   kubectl create secret generic once-ticket --from-file=ticket
 # Apply this file. The voters of a new cluster are not ready until you run this by hand:
@@ -177,7 +177,7 @@ spec:
       initContainers:
       - name: init-db
         image: my-app:latest # with COPY --from=once /once /usr/local/bin/once
-        command: ["once", "run", "migrate-v42", "--fail-on-signal", "--"]
+        command: ["once", "run", "migrate-v42", "--"]
         args: ["run-migrations"]
         securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         env:
@@ -217,7 +217,7 @@ spec:
           containers:
           - name: archiver
             image: audit-archiver:1.0.0 # with the binary, as above
-            command: ["once", "run", "archiver", "--every", "day", "--"]
+            command: ["once", "run", "archiver", "--every", "day", "--timezone", "UTC", "--"]
             args: ["python", "-m", "archiver.main", "--config", "/app/config.yaml"]
             securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
             env:

@@ -4,6 +4,9 @@ set -eu
 mkdir -p "$BACKUPS" "$TEXTFILES"
 cd "$BACKUPS"
 
+# A ticket for one namespace cannot take a backup.
+unset ONCE_NAMESPACE
+
 # A stored ticket would stop working after a restore, which replaces the secret.
 ONCE_TICKET=$(once ticket --may admin --name backup)
 export ONCE_TICKET

@@ -40,6 +40,7 @@ mod reference;
 mod repair;
 mod revocation;
 mod scripts;
+mod shipped_scripts;
 mod supervision;
 mod unused_options;
 mod voter;

@@ -98,15 +98,13 @@ fn app_starts_after_the_migration() {
 
 #[apply(test_case!)]
 #[requires(DOCKER, COMPOSE)]
-fn dry_run_without_the_entrypoint_leaves_the_archive_to_be_done() {
+fn dry_run_leaves_the_archive_to_be_done() {
     let engine = Engine::with_image();
     let project = one_host(&engine, "host");
-    let file = example("compose.yaml");
-    let advice = file.lines().find_map(|line| line.strip_prefix("#   "));
-    let dry_run = "python -m archiver.main --config /app/config.yaml --dry-run";
-    let dry_run = replaced(advice.expect("a command"), "COMMAND", dry_run);
+    let dry_run = "docker compose run --rm archiver \
+                   python -m archiver.main --config /app/config.yaml --dry-run";
 
-    let rehearsed = project.sh(&dry_run).expect(0);
+    let rehearsed = project.sh(dry_run).expect(0);
     assert_eq!(rehearsed.trim(), "archived: s3 --dry-run");
     let archived = project.sh("docker compose run --rm archiver").expect(0);
     assert_eq!(archived.trim(), "archived: s3");
@@ -158,10 +156,7 @@ fn app_waits_when_the_migration_was_killed() {
 fn repeatable_migration_runs_again_when_it_was_killed() {
     let engine = Engine::with_image();
     let project = one_host(&engine, "host");
-    let (once, repeatable) = (
-        r#""--fail-on-signal", "--""#,
-        r#""--fail-on-signal", "--at-least-once", "--""#,
-    );
+    let (once, repeatable) = ("migrate-v42 --", "migrate-v42 --at-least-once --");
     let file = replaced(&example("compose.yaml"), once, repeatable);
     engine.write("host/compose.yaml", &file);
     kill_migration(&engine, &project);
