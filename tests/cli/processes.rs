@@ -15,8 +15,7 @@ fn process_that_runs_a_task_is_shown_on_other_machines() {
         (!status["pid"].is_null()).then_some(status)
     });
     assert_eq!(status["pid"].to_string(), lab.lines("out")[0]);
-    let command = status["command"].as_str().unwrap();
-    assert!(command.starts_with("sh -c "), "{command}");
+    assert_eq!(status["command"], "sh");
     std::fs::write(lab.path("go"), "").unwrap();
     ended(runs).expect(0);
     let status = lab.json("get a -o json")["status"].clone();

@@ -329,6 +329,8 @@ impl Voter {
         let cluster = format!("--voters {voters} --secret-file secret");
         let ticket = lab.once(&format!("ticket --may admin {cluster}")).expect(0);
         lab.write_private("ticket", &ticket);
+        lab.script(&format!("once ticket --name web {cluster} > web"))
+            .expect(0);
         let mut serve = lab.command(env!("CARGO_BIN_EXE_once"));
         serve.args(format!("serve --http {http} {cluster}").split(' '));
         let process = serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
@@ -449,9 +451,10 @@ status: once status --json
 init: once --json init
 upgrade: once upgrade --json
 ticket: once tickets --json
-revocation: once tickets revoke other --json
 backup: once backup saved --json
-inspection: once inspect saved --json";
+inspection: once inspect saved --json
+value: once --ticket-file web cell text --json
+revocation: until once tickets | grep -q web; do sleep 0.1; done; once tickets revoke web --json";
 
 #[apply(test_case!)]
 fn every_json_field_of_the_command_is_listed() {

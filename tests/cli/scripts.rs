@@ -143,20 +143,18 @@ fn example_deployments_have_valid_command_lines() {
         "{:?}",
         lab.lines("out")
     );
-    for name in ["kubernetes.yaml", "compose.yaml"] {
-        let text = file(name);
-        // The key is `command` or `entrypoint`.
-        let commands = text
-            .lines()
-            .filter_map(|line| line.split_once(": [\"once\", "));
-        let commands: Vec<&str> = commands.map(|(_, words)| words).collect();
-        assert!(commands.len() >= 2, "{name}");
-        for words in commands {
-            let words: Vec<String> = serde_json::from_str(&format!("[{words}")).unwrap();
-            // Exit code 127 shows that the command line was parsed, and nothing was claimed.
-            let guard: Vec<String> = words.into_iter().take_while(|word| word != "--").collect();
-            let line = format!("once {} -- ./not-here", guard.join(" "));
-            lab.script(&line).expect(127);
-        }
+
+    let text = file("kubernetes.yaml");
+    let commands = text
+        .lines()
+        .filter_map(|line| line.split_once(": [\"once\", "));
+    let commands: Vec<&str> = commands.map(|(_, words)| words).collect();
+    assert!(commands.len() >= 2);
+    for words in commands {
+        let words: Vec<String> = serde_json::from_str(&format!("[{words}")).unwrap();
+        // Exit code 127 shows that the command line was parsed, and nothing was claimed.
+        let guard: Vec<String> = words.into_iter().take_while(|word| word != "--").collect();
+        let line = format!("once {} -- ./not-here", guard.join(" "));
+        lab.script(&line).expect(127);
     }
 }

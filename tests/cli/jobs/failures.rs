@@ -15,7 +15,7 @@ fn notifier(file: &str) -> String {
 
 fn apply(lab: &Lab, name: &str, script: &str, more: &str) {
     let job = format!(
-        r#"{{"schedule": "@yearly", "isRecurring": true,
+        r#"{{"schedule": "@yearly", "isRecurring": false,
             "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{script}"]{more}}}"#
     );
     std::fs::write(lab.path(&format!("{name}.json")), job).unwrap();
@@ -230,7 +230,10 @@ fn recipe_for_failed_jobs_leaves_paused_and_stopped_ones_alone() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
     for name in ["broken", "paused"] {
-        apply(lab, name, "exit 1", "");
+        let job = r#"{"schedule": "@yearly", "isRecurring": true,
+            "type": "AT_MOST_ONCE", "command": ["false"]}"#;
+        lab.write_private(&format!("{name}.json"), job);
+        lab.once(&format!("jobs apply -f {name}.json")).expect(0);
         run(lab, name);
     }
     lab.once("jobs pause paused").expect(0);

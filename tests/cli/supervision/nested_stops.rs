@@ -19,6 +19,7 @@ fn prepare(lab: &Lab) {
     );
     let work = "#!/bin/sh
         export ONCE_STATE_DIR=state
+        unset ONCE_OUTER_CLUSTER
         bin/once run inner -- bin/once lock innermost -- bin/inner; true";
     lab.stub("work", work);
 }
@@ -70,11 +71,15 @@ fn sigurg_stops_no_call() {
     let lab = &voter.lab;
     lab.stub("urgent", SEND_SIGURG);
     let call = "ONCE_STATE_DIR=state bin/once lock inner --fail-on-signal -- bin/urgent";
-    lab.stub("work", &format!("#!/bin/sh\n{call}\n"));
+    lab.stub(
+        "work",
+        &format!("#!/bin/sh\nunset ONCE_OUTER_CLUSTER\n{call}\n"),
+    );
 
     lab.script("work").expect(0);
     lab.script("once lock outer -- work").expect(0);
-    lab.script("once run a -- once lock b -- work").expect(0);
+    lab.script("once run a --pass-ticket -- once lock b -- work")
+        .expect(0);
 
     run_job(lab, "job", json!({}));
     wait_for_status(lab, "job", "SUCCESS");

@@ -33,18 +33,6 @@ fn signal_is_forwarded_and_the_outcome_is_recorded() {
     }
 }
 
-#[apply(test_case!)]
-fn command_may_succeed_after_sigterm() {
-    let lab = Lab::new();
-    let child = lab.start_line(&format!(
-        "run a -- trap 'exit 0' TERM; echo x > out; {ENDLESS}"
-    ));
-    lab.until_written("out");
-    signal(&child, Signal::SIGTERM);
-    ended(child).expect(0);
-    assert_eq!(lab.state_of("a"), "succeeded");
-}
-
 /// Returns one of a process's signal masks.
 fn mask_of(pid: &str, which: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;

@@ -54,7 +54,7 @@ Exit codes:
   N    the command failed with N, here or elsewhere (128+N: killed by signal N)
   1    the operation failed, or the result is negative
   2    only `once check`: the task has failed
-  64   the command line or a manifest is invalid
+  64   the command line, the environment or a manifest is invalid
   66   there is no task to wait for
   69   no quorum responds, or the store cannot be used; nothing was claimed
   75   the command is still running elsewhere

@@ -30,8 +30,8 @@ pub(super) struct Descendants {
 }
 
 impl Descendants {
-    /// Starts tracking. Call this before the command is spawned. With `watcher_grace`, also starts a
-    /// watcher, which must be dropped as soon as the command has been reaped.
+    /// Starts tracking. Call this before the command is spawned. With `watcher_grace`, also starts
+    /// a watcher, which must be dropped as soon as the command has been reaped.
     pub(super) fn track(watcher_grace: Option<Duration>) -> io::Result<(Self, Option<Watcher>)> {
         // If this fails, orphans are out of reach, as on other systems.
         #[cfg(target_os = "linux")]

@@ -66,8 +66,8 @@ impl Port {
         self.listener.local_addr().ok()
     }
 
-    /// Returns whether a client at this address must use TLS. An operator who provides a certificate
-    /// does not want credentials to cross the network unencrypted.
+    /// Returns whether a client at this address must use TLS. An operator who provides a
+    /// certificate does not want credentials to cross the network unencrypted.
     pub(crate) fn requires_tls(&self, client: IpAddr) -> bool {
         let tls = self.tls.as_ref();
         tls.is_some_and(|tls| tls.has_operator_certificate())
