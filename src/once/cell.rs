@@ -161,7 +161,7 @@ impl<T> Cell<T> {
         let record = tokio::select! {
             biased;
             record = self.subscription.wait_for_record() => record?,
-            conflict = conflict => return Err(conflict.into()),
+            found = conflict => return Err(found.into()),
         };
         Ok(self.decode_once(record).map_err(Clone::clone)?)
     }

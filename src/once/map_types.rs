@@ -183,7 +183,7 @@ impl MapTypes {
         tokio::select! {
             biased;
             result = wait => Ok(result?),
-            conflict = conflict => Err(conflict),
+            error = conflict => Err(error),
         }
     }
 
