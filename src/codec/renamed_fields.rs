@@ -1,25 +1,29 @@
 //! Finds a field that was renamed after a self-describing value was stored.
 //!
-//! serde ignores the stored field and, if the new one is optional, fills that with its default. To
-//! notice this, the decoded value is encoded again and compared with the stored one, map by map.
-//! Unlike a wrapper around the deserializer, that also sees inside `flatten`, `tag` and `untagged`.
+//! serde ignores the stored field and, if the new one is optional, fills that with its default. Two
+//! steps notice this, also inside `flatten`, `tag` and `untagged`, where a wrapper around the
+//! deserializer would see nothing:
 //!
-//! A stored field whose value reappears under a new name was read through an alias, and is no
-//! finding. Neither is a field that was only removed, or only added.
+//! 1. The decoded value is encoded again. Almost always, that gives the stored bytes.
+//! 2. Otherwise the two are compared map by map. If a map has both lost and gained keys, the value
+//!    of each lost key is replaced by one that no type accepts. If the whole still decodes, that
+//!    key is ignored, and if not, it is an alias or an entry of a collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Cursor;
 
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use super::round_trip::Names;
+use super::round_trip::OmittedFields;
 use super::{FRAME_BYTES_MAX, self_describing};
 
-/// Pairing the lost and the new keys of a map takes quadratic time, so more than this many are
-/// taken for the entries of a collection.
-const FIELDS_MAX: usize = 256;
+/// A MessagePack extension, which serde's data model lacks.
+const UNACCEPTABLE: &[u8] = &[0xd4, 0x7f, 0];
+
+/// Each probe decodes the whole value, so the search ends after this many.
+const PROBES_MAX: usize = 64;
 
 pub(super) struct RenamedField {
     ignored: String,
@@ -39,14 +43,23 @@ impl fmt::Display for RenamedField {
 }
 
 /// Compares `decoded` with the MessagePack from which it was read.
-pub(super) fn find(stored: &[u8], decoded: &impl Serialize) -> Option<RenamedField> {
+pub(super) fn find<T>(stored: &[u8], decoded: &T) -> Option<RenamedField>
+where
+    T: Serialize + DeserializeOwned,
+{
     let encoded = self_describing::encode(decoded, FRAME_BYTES_MAX).ok()?;
     let current = self_describing::body(&encoded)?;
     if is_same_in_any_order(stored, current) {
         return None;
     }
 
-    compare(stored, current, &Names::of(decoded)?).err()
+    let mut search = Search {
+        stored,
+        is_decodable: |bytes| self_describing::decode::<T>(bytes).is_ok(),
+        omitted: OmittedFields::of(decoded)?,
+        probes: BTreeMap::new(),
+    };
+    search.compare(stored, current).err()
 }
 
 /// Returns whether two encodings have the same bytes. A hash container writes its entries in
@@ -62,88 +75,100 @@ fn is_same_in_any_order(stored: &[u8], current: &[u8]) -> bool {
     stored == current || (stored.len() == current.len() && histogram(stored) == histogram(current))
 }
 
-/// Returns whether `current` holds what `stored` does, apart from added and removed fields.
-fn compare(stored: &[u8], current: &[u8], names: &Names) -> Result<bool, RenamedField> {
-    if stored == current {
-        return Ok(true);
-    }
-
-    match (Node::parse(stored), Node::parse(current)) {
-        (Some(Node::Map(old)), Some(Node::Map(new))) => compare_maps(&old, &new, names),
-        (Some(Node::Array(old)), Some(Node::Array(new))) => {
-            if is_same_in_any_order(stored, current) {
-                return Ok(true);
-            }
-            let mut is_kept = old.len() == new.len();
-            for (old_item, new_item) in old.into_iter().zip(new) {
-                is_kept &= compare(old_item, new_item, names)?;
-            }
-            Ok(is_kept)
-        }
-        _ => Ok(false),
-    }
-}
-
 /// The encoded keys and values of a map.
 type Entries<'a> = BTreeMap<&'a [u8], &'a [u8]>;
 
-fn compare_maps(
-    stored: &Entries<'_>,
-    current: &Entries<'_>,
-    names: &Names,
-) -> Result<bool, RenamedField> {
-    let mut is_kept = true;
-    let mut lost = Vec::new();
-    for (key, value) in stored {
-        match current.get(key) {
-            Some(current_value) => is_kept &= compare(value, current_value, names)?,
-            None => lost.push((*key, *value)),
-        }
-    }
-    if lost.is_empty() || lost.len() > FIELDS_MAX {
-        return Ok(is_kept);
-    }
+struct Search<'a> {
+    /// The whole stored value, of which every stored slice here is a part.
+    stored: &'a [u8],
+    is_decodable: fn(&[u8]) -> bool,
+    omitted: OmittedFields,
+    /// Whether a key is ignored, by that key and the others of its map.
+    probes: BTreeMap<(&'a [u8], Vec<&'a [u8]>), bool>,
+}
 
-    // Set aside each new key that has received the value of a lost one.
-    let gained = current.iter().filter(|(key, _)| !stored.contains_key(*key));
-    let mut gained: Vec<_> = gained.take(FIELDS_MAX).collect();
-    let mut ignored = None;
-    for (key, value) in lost {
-        let mut alias = None;
-        for (at, (new_key, new_value)) in gained.iter().enumerate() {
-            // The key of an enum is its variant, which cannot be ignored.
-            let is_variant = current.len() == 1 && names.is_variant(text(new_key));
-            let is_same = compare(value, new_value, names);
-            if is_variant {
-                return is_same;
+impl<'a> Search<'a> {
+    fn compare(&mut self, stored: &'a [u8], current: &[u8]) -> Result<(), RenamedField> {
+        if stored == current {
+            return Ok(());
+        }
+
+        match (Node::parse(stored), Node::parse(current)) {
+            (Some(Node::Map(old)), Some(Node::Map(new))) => self.compare_maps(&old, &new),
+            (Some(Node::Array(old)), Some(Node::Array(new))) => {
+                let mut pairs = old.into_iter().zip(new);
+                pairs.try_for_each(|(old_item, new_item)| self.compare(old_item, new_item))
             }
-            if matches!(is_same, Ok(true)) {
-                alias = Some(at);
-                break;
-            }
-        }
-
-        match alias {
-            Some(at) => drop(gained.remove(at)),
-            None => ignored = ignored.or(Some(key)),
+            _ => Ok(()),
         }
     }
-    let Some(ignored) = ignored else {
-        return Ok(is_kept);
-    };
 
-    // `skip_serializing_if` keeps a field that has received its default out of `current`.
-    let written: BTreeSet<&str> = current.keys().map(|key| text(key)).collect();
-    let was_stored = |field: &str| stored.keys().any(|key| text(key) == field);
-    let omitted = names.omitted_beside(&written);
-    let mut missing = (gained.iter().map(|(key, _)| text(key))).chain(omitted);
+    fn compare_maps(
+        &mut self,
+        stored: &Entries<'a>,
+        current: &Entries<'_>,
+    ) -> Result<(), RenamedField> {
+        let mut lost = Vec::new();
+        for (key, value) in stored {
+            match current.get(key) {
+                Some(current_value) => self.compare(value, current_value)?,
+                None => lost.push(*key),
+            }
+        }
+        if lost.is_empty() {
+            return Ok(());
+        }
 
-    match missing.find(|field| !field.is_empty() && !was_stored(field)) {
-        Some(missing) => Err(RenamedField {
-            ignored: text(ignored).into(),
-            missing: missing.into(),
-        }),
-        None => Ok(is_kept),
+        // `skip_serializing_if` keeps a field that has received its default out of `current`.
+        let written: BTreeSet<&str> = current.keys().map(|key| text(key)).collect();
+        let omitted = self.omitted.beside(&written);
+        let was_stored: BTreeSet<&str> = stored.keys().map(|key| text(key)).collect();
+        let fields = written.iter().copied().chain(omitted);
+        let gained: Vec<&str> = fields.filter(|it| !was_stored.contains(it)).collect();
+        if gained.is_empty() {
+            return Ok(());
+        }
+
+        let (ignored, read): (Vec<_>, Vec<_>) = lost
+            .into_iter()
+            .partition(|key| self.is_ignored(key, stored));
+        let value_of = |field: &str| current.iter().find(|(key, _)| text(key) == field);
+
+        // Each lost key that was read is an alias, and accounts for one of the gained fields.
+        if let Some(ignored) = ignored.first()
+            && gained.len() > read.len()
+        {
+            let is_alias = |field: &&&str| {
+                value_of(field).is_some_and(|(_, value)| read.iter().any(|it| stored[it] == *value))
+            };
+            let missing = gained.iter().find(|it| !is_alias(it)).unwrap_or(&gained[0]);
+            return Err(RenamedField {
+                ignored: text(ignored).into(),
+                missing: (*missing).into(),
+            });
+        }
+
+        if let ([alias], [field]) = (&read[..], &gained[..])
+            && let Some((_, value)) = value_of(field)
+        {
+            self.compare(stored[alias], value)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the type ignores `key` of the stored `map`.
+    fn is_ignored(&mut self, key: &'a [u8], map: &Entries<'a>) -> bool {
+        if self.probes.len() == PROBES_MAX {
+            return false;
+        }
+
+        let shape = (key, map.keys().copied().collect());
+        *self.probes.entry(shape).or_insert_with(|| {
+            let value = map[key];
+            let start = value.as_ptr().addr() - self.stored.as_ptr().addr();
+            let (before, after) = (&self.stored[..start], &self.stored[start + value.len()..]);
+            (self.is_decodable)(&[before, UNACCEPTABLE, after].concat())
+        })
     }
 }
 

@@ -29,7 +29,7 @@ use crate::subscription::Subscription;
 use super::OnceMapReader;
 use super::changes::Changes;
 use super::entries::Entries;
-use super::key::{MapKey, encode_key, encode_range};
+use super::key::{MapKey, decode_key, encode_key, encode_range};
 
 /// A map of write-once slots that is shared by all nodes of a cluster.
 ///
@@ -259,7 +259,9 @@ where
     ) -> Self {
         let config = config.resolve_encoding::<(K, V), V>();
         let types = MapTypes::new(store_id, config.type_name_of::<(K, V)>(), ttl.is_some());
-        let map = SlotMap::open(network, types.with_key::<K>(config.siblings()).into(), ttl);
+        let is_key = |slot: &[u8]| decode_key::<K>(slot).is_ok();
+        let types = types.with_key::<K>(is_key, config.siblings());
+        let map = SlotMap::open(network, types.into(), ttl);
 
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());
         Self {

@@ -20,10 +20,10 @@ use futures::{FutureExt, TryFutureExt};
 use tokio::time::Instant;
 
 use super::cell_types::WATCH_BACKOFF;
-use crate::engine::client::{Client, CommitResponse, FromResponse};
+use crate::engine::client::{Client, CommitResponse, FromResponse, SlotsResponse};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
-use crate::engine::state_machine::{Command, Op, Proposal, Record, SlotKey, WatchKey};
+use crate::engine::state_machine::{Command, Op, Proposal, Range, Record, SlotKey, WatchKey};
 use crate::error::{Difference, OnceError, TypeConflict};
 use crate::executor::{sleep, timeout};
 use crate::id::{GroupId, StoreId, UniqueId, Version};
@@ -50,6 +50,8 @@ pub(crate) struct MapTypes {
     pub(super) group: GroupId,
     /// The name of the key type, unless the handle has none.
     key_type: Option<&'static str>,
+    /// Returns whether a slot could be a key of that type.
+    is_key: fn(&[u8]) -> bool,
     siblings: Vec<String>,
     /// Whether the check has passed for good, by [`Intent`].
     has_passed: [AtomicBool; 2],
@@ -67,6 +69,7 @@ impl MapTypes {
             type_name: type_name.into(),
             group,
             key_type: None,
+            is_key: |_| true,
             siblings: Vec::new(),
             has_passed: Default::default(),
         }
@@ -80,7 +83,8 @@ impl MapTypes {
     }
 
     /// Adds what only a typed handle has.
-    pub(crate) fn with_key<K>(mut self, siblings: &[String]) -> Self {
+    pub(crate) fn with_key<K>(mut self, is_key: fn(&[u8]) -> bool, siblings: &[String]) -> Self {
+        self.is_key = is_key;
         self.key_type = Some(std::any::type_name::<K>());
         self.siblings = siblings.to_vec();
         self
@@ -265,13 +269,25 @@ impl Check {
             None => {
                 let slot = [&self.map.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat();
                 let mut first = self.read(&slot, self.as_of()).await?;
-                if self.intent == Intent::Write && first.is_none() {
+                if self.intent == Intent::Write && first.is_none() && self.fits_keys().await? {
                     first = self.claim(slot, &self.key_type).await?;
                 }
                 first.and_then(|it| self.map.conflict(Difference::KeyType, &it.proposal.value))
             }
         };
         conflict.map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Returns whether the map's first keys have this handle's type. A release before 0.2.0 has
+    /// recorded none, and a wrong record would lock out the right type.
+    async fn fits_keys(&self) -> Result<bool, RequestError> {
+        let query = StateQuery::Page {
+            group: self.map.group,
+            range: Range::default(),
+        };
+        let page = self.client.read(self.as_of(), query, self.deadline).await?;
+        let SlotsResponse { slots, .. } = SlotsResponse::from_response(page)?;
+        Ok(slots.iter().all(|(slot, _)| (self.map.is_key)(slot)))
     }
 
     /// Compares this map with the first one of its kind, if any, and of the other kind.

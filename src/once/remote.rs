@@ -1,8 +1,9 @@
 //! Reservations for clients that run no node, and send each request to any voter.
 //!
 //! Such a client holds the same lease as a [`Reservation`](super::Reservation), as a
-//! [`RemoteHolder`], so the two exclude each other and no voter keeps state for it. As in `reserve`,
-//! the holder reads the slot as of its fencing token, and the lease ends only after the decision.
+//! [`RemoteHolder`], so the two exclude each other and no voter keeps state for it. As in
+//! `reserve`, the holder reads the slot as of its fencing token, and the lease ends only after the
+//! decision.
 //!
 //! An ID names one attempt. A late copy of its release or its write therefore cannot end another
 //! reservation, and a late copy of its request to reserve blocks the key only until that
@@ -47,7 +48,8 @@ impl<'a> RemoteReservation<'a> {
         Self { slot, leases, id }
     }
 
-    /// Returns whether this client holds the slot according to this voter's copy, which may be stale.
+    /// Returns whether this client holds the slot according to this voter's copy, which may be
+    /// stale.
     pub async fn seems_held(&self) -> bool {
         let holder = self.holder();
         let name = lease_name(&self.slot.key);

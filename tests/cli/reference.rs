@@ -1,6 +1,7 @@
 //! docs/reference.md and the messages of docs/monitoring.md match the binary and the source.
 //!
-//! Names, defaults and values are compared in both directions; the descriptions are written by hand.
+//! Names, defaults and values are compared in both directions; the descriptions are written by
+//! hand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

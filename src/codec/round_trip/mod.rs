@@ -20,7 +20,7 @@
 //! [`SerdeToken`]: tokens::SerdeToken
 
 mod digest;
-mod names;
+mod omitted;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -32,7 +32,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use digest::OrderedDigest;
-pub(super) use names::Names;
+pub(super) use omitted::OmittedFields;
 use tokens::{Mismatch, Trace, tokenize, tokenize_named};
 
 /// Checks that `decoded`, which was read from the encoding of `value`, has the same meaning.

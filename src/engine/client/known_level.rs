@@ -24,9 +24,21 @@ pub(crate) struct KnownLevel {
 
 impl KnownLevel {
     /// Returns whether the cluster is known to have reached `level`, which it then keeps.
+    ///
+    /// A new cluster counts as having the level of its founders, which it reaches a moment after
+    /// its first election. The client retries a command that comes earlier.
     pub(crate) fn is_at_least(client: &Client, level: u32) -> bool {
         let answered = client.known_level.level.load(Ordering::Relaxed);
-        client.links.required_level().max(answered) >= level
+        let founded = || {
+            client
+                .links
+                .local
+                .identity()
+                .borrow()
+                .network?
+                .founding_level()
+        };
+        client.links.required_level().max(answered) >= level || founded() >= Some(level)
     }
 
     /// Brings an observer up to date. On a voter, any linearizable read does that.

@@ -109,6 +109,33 @@ async fn one_of_two_types_wins_a_race_even_from_new_observers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_of_two_types_wins_a_race_in_a_cluster_that_has_just_started() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let first = Once::writer(cluster.voter(0), "owner");
+    let second = Once::writer(cluster.voter(1), "owner");
+    let (old, new) = tokio::join!(first.claim(old::Owner(1)), second.claim(new::Owner(2)));
+    assert_ne!(old.is_ok(), new.is_ok(), "{old:?}, {new:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_type_is_recorded_only_if_it_fits_the_keys_that_exist() {
+    let (_cluster, [voter, observer]) = start().await;
+    let config = || OnceConfig::new().type_name("orders.Owners");
+
+    // Like a replica of 0.1.8, a handle whose keys are not standard records no key type.
+    let unrecorded = OnceMap::<UniqueId, u32>::writer_with_config(&voter, "owners", config());
+    unrecorded
+        .write(UniqueId::from_bytes([7; 32]), 1)
+        .await
+        .unwrap();
+    let wrong = OnceMap::<u64, u32>::writer_with_config(&observer, "owners", config());
+    wrong.write(1, 1).await.unwrap();
+
+    let right = OnceMap::<[u8; 32], u32>::writer_with_config(&voter, "owners", config());
+    assert!(!right.claim([7; 32], 2).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_call_and_held_reservation_notice_a_type_that_is_written_later() {
     let (cluster, [_, observer]) = start().await;
     let cell = Once::<new::Owner>::writer(&observer, "owner");

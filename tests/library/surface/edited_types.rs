@@ -147,10 +147,68 @@ async fn renamed_optional_field_is_an_error_wherever_it_is() {
 }
 
 #[tokio::test]
+async fn rename_is_an_error_whatever_the_old_value_and_the_default_are() {
+    values! {
+        struct Old<T> { email: T }
+        struct New<T: Default> { #[serde(default)] contact: T }
+        struct Two { #[serde(default)] contact: bool, #[serde(default = "yes")] verified: bool }
+    }
+    fn yes() -> bool {
+        true
+    }
+    let email = HashMap::from([("bob".to_string(), 5_u8)]);
+    assert_renamed::<New<HashMap<String, u8>>>(Old { email }).await;
+    assert_renamed::<New<Option<u8>>>(Old { email: None::<u8> }).await;
+    assert_renamed::<Two>(Old { email: true }).await;
+}
+
+#[tokio::test]
+async fn alias_and_normalized_keys_are_no_rename_in_any_collection() {
+    values! {
+        #[derive(Hash)]
+        struct Old { host: u8, #[serde(skip_serializing_if = "Option::is_none")] port: Option<u8> }
+        #[derive(Hash)]
+        struct New {
+            #[serde(alias = "host")]
+            name: u64,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            port: Option<u8>,
+            zone: Option<u8>,
+        }
+        #[derive(Hash)]
+        #[serde(from = "String")]
+        struct Lower(String);
+    }
+    impl From<String> for Lower {
+        fn from(text: String) -> Self {
+            Self(text.to_lowercase())
+        }
+    }
+
+    let hosts = (0..20).map(|host| Old {
+        host,
+        port: (host % 2 == 0).then_some(1),
+    });
+    assert_eq!(
+        read::<HashSet<New>>(hosts.collect::<HashSet<_>>())
+            .await
+            .len(),
+        20
+    );
+
+    let pair = |key: &str, value: &str| HashMap::from([(Lower(key.into()), Lower(value.into()))]);
+    assert_eq!(
+        read::<HashMap<Lower, Lower>>(pair("Ab", "Cd")).await,
+        pair("ab", "cd")
+    );
+}
+
+#[tokio::test]
 async fn alias_reads_a_renamed_field_beside_other_changes() {
     values! {
         struct Old { user: User, dropped: u8 }
         struct New { #[serde(alias = "user")] owner: Aliased }
+        struct Nested { #[serde(alias = "user")] owner: Renamed }
         struct Aliased {
             id: u32,
             #[serde(alias = "email")]
@@ -158,12 +216,12 @@ async fn alias_reads_a_renamed_field_beside_other_changes() {
             region: Option<String>,
         }
     }
-    let new = read::<New>(Old {
+    let old = Old {
         user: user(1),
         dropped: 9,
-    })
-    .await;
-    assert_eq!(new.owner.contact, user(1).email);
+    };
+    assert_eq!(read::<New>(old.clone()).await.owner.contact, user(1).email);
+    assert_renamed::<Nested>(old).await;
 }
 
 #[tokio::test]

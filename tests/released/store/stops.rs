@@ -83,7 +83,8 @@ pub fn confirm_unfinished(lab: &Lab) {
     lab.until_file("outlived");
 }
 
-/// Checks that the requests of [`leave_unfinished`] are completed, and that no execution is retried.
+/// Checks that the requests of [`leave_unfinished`] are completed, and that no execution is
+/// retried.
 #[allow(dead_code, reason = "only later builds call it")]
 pub fn check_completion(lab: &Lab, once: &Path) {
     lab.once(once, "-n work jobs resume stopping").expect(0);

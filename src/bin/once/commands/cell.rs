@@ -100,7 +100,8 @@ async fn write(cluster: &Cluster, name: &str, value: Vec<u8>) -> Result<Vec<u8>,
 /// Waits until there is no quorum and a single voter has provided the cell's value, which no write
 /// could change.
 ///
-/// This polls the local copy, because awaiting the cell would cost a healthy cluster a subscription.
+/// This polls the local copy, because awaiting the cell would cost a healthy cluster a
+/// subscription.
 async fn wait_until_decided_without_quorum(cluster: &Cluster, cell: &Once<CellBytes>) {
     while cluster.network.has_quorum() || cell.is_none() {
         sleep(LOCAL_POLL_INTERVAL).await;

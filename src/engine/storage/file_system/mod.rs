@@ -26,7 +26,8 @@ pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Describes the directory's file system if its contents are lost with the container or on reboot.
-/// In a new container the directory does not exist yet, so its nearest existing ancestor is checked.
+/// In a new container the directory does not exist yet, so its nearest existing ancestor is
+/// checked.
 pub fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
     let path = std::path::absolute(dir).ok()?;
     let mut ancestors = path.ancestors();

@@ -1,5 +1,4 @@
-//! Collects the names in a value that its self-describing encoding does not show: which keys are
-//! variants, and which fields `skip_serializing_if` has left out.
+//! Collects the fields of a value that `skip_serializing_if` has left out of its encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +7,7 @@ use serde::Serialize;
 use super::tokens::{Mismatch, SerdeToken, TokenSink, tokenize_named};
 
 #[derive(Default)]
-pub(in crate::codec) struct Names {
-    variants: BTreeSet<&'static str>,
+pub(in crate::codec) struct OmittedFields {
     /// The fields that structs have left out, by the fields that they have written.
     omitted: BTreeMap<BTreeSet<&'static str>, BTreeSet<&'static str>>,
     /// The containers that have not ended, the innermost last.
@@ -24,27 +22,22 @@ struct Fields {
     omitted: BTreeSet<&'static str>,
 }
 
-impl Names {
+impl OmittedFields {
     pub(in crate::codec) fn of(value: &impl Serialize) -> Option<Self> {
         tokenize_named(value).ok()
     }
 
-    pub(in crate::codec) fn is_variant(&self, name: &str) -> bool {
-        self.variants.contains(name)
-    }
-
     /// Returns the fields that were left out by a struct that has written exactly these.
-    pub(in crate::codec) fn omitted_beside<'a>(
-        &'a self,
-        written: &'a BTreeSet<&str>,
-    ) -> impl Iterator<Item = &'a str> {
-        let structs = self.omitted.iter();
-        let matching = structs.filter(move |(fields, _)| fields.iter().eq(written));
-        matching.flat_map(|(_, omitted)| omitted.iter().copied())
+    pub(in crate::codec) fn beside(&self, written: &BTreeSet<&str>) -> BTreeSet<&'static str> {
+        let mut structs = self.omitted.iter();
+        let found = structs.find(|(fields, _)| fields.iter().eq(written));
+        found
+            .map(|(_, omitted)| omitted.clone())
+            .unwrap_or_default()
     }
 }
 
-impl TokenSink for Names {
+impl TokenSink for OmittedFields {
     fn token(&mut self, token: SerdeToken) -> Result<(), Mismatch> {
         let is_type_name = self.is_after_field;
         self.is_after_field = matches!(
@@ -53,7 +46,6 @@ impl TokenSink for Names {
         );
 
         match (token, self.open.last_mut()) {
-            (SerdeToken::Variant(_, name), _) => drop(self.variants.insert(name)),
             (SerdeToken::Field(name), Some(fields)) if !is_type_name => {
                 fields.written.insert(name);
             }
