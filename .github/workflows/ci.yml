@@ -16,7 +16,7 @@ concurrency:
 
 env:
   # The api stage reads rustdoc JSON, whose format changes with the compiler.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   linux:

@@ -12,7 +12,7 @@ permissions:
 concurrency: release
 
 env:
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
   # The Cargo profile of the archives and the image.
   PROFILE: dist
   IMAGE: ghcr.io/${{ github.repository }}

@@ -1,7 +1,7 @@
 # The image `once`: a voter, a client, and a binary to copy into application images. From the root
 # of the checkout:
 #   docker build -f examples/deploy/Dockerfile -t once .
-FROM rust:1.95-slim AS build
+FROM rust:1.100-slim AS build
 WORKDIR /src
 COPY Cargo.toml Cargo.lock LICENSE-APACHE LICENSE-MIT README.md ./
 COPY .cargo .cargo

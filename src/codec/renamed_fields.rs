@@ -205,7 +205,8 @@ impl<'a> Node<'a> {
         }
 
         Some(if is_map {
-            Self::Map(parts.chunks_exact(2).map(|it| (it[0], it[1])).collect())
+            let (pairs, _) = parts.as_chunks();
+            Self::Map(pairs.iter().map(|&[key, value]| (key, value)).collect())
         } else {
             Self::Array(parts)
         })

@@ -308,7 +308,7 @@ impl Node {
     /// would wait.
     pub(super) async fn keep_running_unless_offline(self: Arc<Self>) -> Infallible {
         if !self.client.is_voter() {
-            return std::future::pending().await;
+            std::future::pending().await
         }
 
         let state = self.state.clone();

@@ -93,7 +93,7 @@ async fn values_arrive_despite_subscription_churn() {
     for node in nodes.clone() {
         // Open and drop handles faster than the leader can respond.
         tokio::spawn(async move {
-            for n in 0.. {
+            for n in 0..=i32::MAX {
                 drop(Once::<u64>::reader(&node, format!("other-{n}")));
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -214,8 +214,8 @@ fn minority_returns_proposals_while_the_quorum_commits() {
         assert_eq!(lab.claim(two, &other, "majority")[0], "won");
 
         lab.plug(minority);
-        for at in 0..3 {
-            lab.nodes[at].linked_to(&NAMES);
+        for voter in &mut lab.nodes[..3] {
+            voter.linked_to(&NAMES);
         }
         lab.all_read(&cell, "majority");
         // The minority's pending claim has lost, and a retry reports that.
@@ -289,15 +289,15 @@ fn two_voters_that_only_see_the_third_still_write() {
             lab.all_read(&cell, "through");
         }
         for n in 0..3 {
-            for at in 0..4 {
-                let ignored = lab.nodes[at].call_until_confirmed(&["write", &old(n), "after"]);
+            for (at, node) in lab.nodes.iter_mut().enumerate() {
+                let ignored = node.call_until_confirmed(&["write", &old(n), "after"]);
                 assert_eq!(ignored[0], "ok", "{} at node {at}: {ignored:?}", old(n));
             }
             lab.all_read(&old(n), "before");
         }
         lab.heal(one, two);
-        for at in 0..3 {
-            lab.nodes[at].linked_to(&NAMES);
+        for voter in &mut lab.nodes[..3] {
+            voter.linked_to(&NAMES);
         }
         lab.all_read(&format!("new-{one}{two}-8"), "through");
     }

@@ -24,7 +24,7 @@ impl RecentCells {
 
     pub(crate) fn record_decided(&self) {
         let decrement = |remaining: u32| remaining.checked_sub(1);
-        let _ = self.remaining.fetch_update(Relaxed, Relaxed, decrement);
+        let _ = self.remaining.try_update(Relaxed, Relaxed, decrement);
     }
 
     pub(super) fn has_empty(&self) -> bool {

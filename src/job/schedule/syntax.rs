@@ -223,14 +223,15 @@ fn truncate_after_w(days: &str) -> String {
     days.collect::<Vec<_>>().join(",")
 }
 
-/// Rewrites a range or step of last weekdays, such as `MON-FRIL`, to the equivalent `MON-FRI#L`.
-/// Only croner 5.1.3 accepts the former, and services that were built with it may have stored it.
+/// Rewrites every last weekday to the form `FRI#L`. Stored jobs may contain `FRI#2L` or `5LL`,
+/// which have always meant that, and which croner 5.1.2 rejects.
 fn with_hash_before_last(days: &str) -> String {
     let days = days.split(',').map(|day| {
-        let is_bare_range = day.contains(['-', '/']) && !day.contains('#');
-        match day.strip_suffix(['L', 'l']) {
-            Some(range) if is_bare_range => format!("{range}#L"),
-            _ => day.into(),
+        let weekdays = day.find(['#', 'L', 'l']).map_or("", |at| &day[..at]);
+        if day.ends_with(['L', 'l']) && !weekdays.is_empty() {
+            format!("{weekdays}#L")
+        } else {
+            day.into()
         }
     });
     days.collect::<Vec<_>>().join(",")

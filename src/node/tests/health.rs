@@ -115,7 +115,7 @@ async fn busy_cluster_with_slow_links_and_disks_stays_healthy_and_is_measured() 
         let node = voters.node(leader).clone();
         tokio::spawn(async move {
             sleep(Duration::from_millis(70 * writer)).await;
-            for n in 0.. {
+            for n in 0..=u64::MAX {
                 let cell = Once::<u64>::writer(&node, format!("{writer}/{n}"));
                 let _ = cell.write(n).await;
             }

@@ -277,7 +277,7 @@ async fn cluster_grows_and_shrinks_under_load() {
         let observer = observer.await.unwrap();
         let client = observer.clone();
         let writer = tokio::spawn(async move {
-            for n in 0.. {
+            for n in 0..=u64::MAX {
                 let cell = Once::<u64>::writer(&client, n.to_string());
                 cell.write(n).await.unwrap();
                 sleep(Duration::from_millis(5)).await;

@@ -57,7 +57,7 @@ async fn writes_continue_while_only_remaining_voter_lags() {
     });
     let remaining = others[0].to_string();
     let writer = async {
-        for n in 0.. {
+        for n in 0..=u32::MAX {
             let cell = Once::<u32>::writer(&node, format!("more {n}"));
             cell.write(n).await.unwrap();
             sleep(Duration::from_millis(100)).await;

@@ -221,7 +221,7 @@ async fn observer_hedges_a_large_write_in_time_if_the_leader_responds_only_to_pi
 
     // Small writes that overtake a large one must not keep it waiting.
     let small_writes = async {
-        for number in 0.. {
+        for number in 0..=i32::MAX {
             let small = Once::<u64>::writer(&observer, format!("small {number}"));
             small.write(1).await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;

@@ -163,7 +163,7 @@ async fn restarts_under_load_raise_no_false_alarm() {
         .set_delay(Duration::ZERO, Duration::from_millis(20));
     let writer = cluster.node('a').clone();
     let load = tokio::spawn(async move {
-        for n in 0_u64.. {
+        for n in 0..=u64::MAX {
             let _ = Once::<u64>::writer(&writer, n.to_string()).write(n).await;
         }
     });

@@ -68,7 +68,7 @@ async fn snapshot_transfer_resumes_after_link_breaks_under_load() {
     cluster.start('d', "abcde").await;
     let net = cluster.net.clone();
     tokio::spawn(async move {
-        for n in 0.. {
+        for n in 0..=u64::MAX {
             sleep(Duration::from_secs(6)).await;
             net.cut(addr_of(leader), addr_of('d'));
             let cell = Once::<u64>::writer(&node, format!("small {n}"));

@@ -172,7 +172,7 @@ async fn voters_can_be_changed_under_load_on_slow_links_and_disks() {
     let mut cluster = slow_voters(1, "abc", 400, 400).await;
     let node = cluster.nodes[&'a'].clone();
     tokio::spawn(async move {
-        for n in 0.. {
+        for n in 0..=u64::MAX {
             let cell = Once::<u64>::writer(&node, format!("load {n}"));
             tokio::spawn(async move { cell.write(n).await });
             sleep(ms(100)).await;

@@ -195,7 +195,7 @@ impl Caller {
         validity: Arc<Validity>,
     ) -> Result<u64, &'static str> {
         let is_lock = matches!(call.kind, Kind::Lock | Kind::TryLock | Kind::HttpLock);
-        let store = Some(call.store).filter(|_| !is_lock);
+        let store = (!is_lock).then_some(call.store);
         self.ledger.hold(describe((store, &call.key)), &validity);
         let result = self.work(call, site).await;
         // A shutdown does not wait for a lock unless begun work holds it.

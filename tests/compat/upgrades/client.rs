@@ -38,7 +38,7 @@ pub(crate) async fn run(ticket: &str, name: &str, report: impl Fn(String)) {
     let network = Network::join(ticket).await.expect("a node");
     let leases = Leases::new(&network, "clients").ttl(LEASE_TTL);
     let lease = leases.acquire(name).await.expect("a lease");
-    for number in 0.. {
+    for number in 0..=usize::MAX {
         let cell = cell(&network, number);
         let mut pending = Pending::from(name.to_string());
         let winner = loop {

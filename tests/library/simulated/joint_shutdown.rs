@@ -400,7 +400,7 @@ async fn voter_does_not_stay_for_claims() {
     let (_net, nodes) = start().await;
     nodes[2].shutdown().await;
     let claims = async {
-        for number in 0.. {
+        for number in 0..=i32::MAX {
             let cell = Once::<u8>::writer(&nodes[3], format!("cell {number}"));
             // The claims fail once the second voter has left.
             let _ = cell.claim(1).await;

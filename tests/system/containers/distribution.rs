@@ -24,7 +24,7 @@ fn built_image(engine: &Engine) -> String {
         let import = format!("sh '{script}' {rust} '{label}'");
         engine.sh(&import).expect(0);
 
-        let dockerfile = replaced(&example("Dockerfile"), "rust:1.95-slim", &rust);
+        let dockerfile = replaced(&example("Dockerfile"), "rust:1.100-slim", &rust);
         let dockerfile = replaced(&dockerfile, "busybox:1.37-musl", &busybox(engine));
         let dockerfile = engine.write("Dockerfile", &dockerfile);
 

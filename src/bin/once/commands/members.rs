@@ -81,7 +81,7 @@ pub(crate) async fn members(
 /// Prints on standard error what a membership change waits for, whenever that changes.
 async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> Infallible {
     let Some(command) = command else {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await
     };
 
     let mut printed = None;

@@ -180,7 +180,7 @@ mod tests {
         let path = dir.path().join("turn");
         let holder = acquire_at(&path, HOUR).await.0.unwrap();
         let simulate_releases = async {
-            for second in 0.. {
+            for second in 0..=u64::MAX {
                 let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
                 holder.set_modified(time).unwrap();
                 sleep(Duration::from_secs(1)).await;

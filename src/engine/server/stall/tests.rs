@@ -50,7 +50,7 @@ fn term(voters: &TunedCluster) -> u64 {
 fn keep_writing(voters: &TunedCluster, name: char, bytes: usize) -> AbortOnDropHandle<()> {
     let node = voters.node(name).clone();
     AbortOnDropHandle::new(tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..=i32::MAX {
             let cell = Once::<String>::writer(&node, format!("cell {number}"));
             let _ = tokio::join!(cell.write("x".repeat(bytes)), sleep(SECOND));
         }

@@ -182,7 +182,7 @@ impl FromStr for Tick {
         }
 
         let separators = [4, 7, 10, 13, 16].map(|index| text.as_bytes().get(index).copied());
-        if text.len() != TEXT_BYTES || separators != [b'-', b'-', b'T', b':', b':'].map(Some) {
+        if text.len() != TEXT_BYTES || separators != b"--T::".map(Some) {
             return Err(TickError::Malformed);
         }
 

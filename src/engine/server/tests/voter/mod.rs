@@ -238,7 +238,7 @@ impl Voter {
         let (names, mut voters) = (&"abc"[..N], Vec::new());
         for name in names.chars() {
             let founders = names.chars().map(member).collect();
-            let founders = Some(founders).filter(|_| name == 'a');
+            let founders = (name == 'a').then_some(founders);
             let voter = Self::start_on(net, name, names, founders, BlockingPool::inline()).await;
             begin_first_election(&voter.raft, false).await;
             voters.push(voter);
