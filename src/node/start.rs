@@ -308,7 +308,7 @@ impl Node {
     /// would wait.
     pub(super) async fn keep_running_unless_offline(self: Arc<Self>) -> Infallible {
         if !self.client.is_voter() {
-            std::future::pending().await
+            std::future::pending::<Infallible>().await;
         }
 
         let state = self.state.clone();

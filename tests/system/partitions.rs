@@ -214,7 +214,7 @@ fn minority_returns_proposals_while_the_quorum_commits() {
         assert_eq!(lab.claim(two, &other, "majority")[0], "won");
 
         lab.plug(minority);
-        for voter in &mut lab.nodes[..3] {
+        for voter in &lab.nodes[..3] {
             voter.linked_to(&NAMES);
         }
         lab.all_read(&cell, "majority");
@@ -289,14 +289,14 @@ fn two_voters_that_only_see_the_third_still_write() {
             lab.all_read(&cell, "through");
         }
         for n in 0..3 {
-            for (at, node) in lab.nodes.iter_mut().enumerate() {
+            for (at, node) in lab.nodes.iter().enumerate() {
                 let ignored = node.call_until_confirmed(&["write", &old(n), "after"]);
                 assert_eq!(ignored[0], "ok", "{} at node {at}: {ignored:?}", old(n));
             }
             lab.all_read(&old(n), "before");
         }
         lab.heal(one, two);
-        for voter in &mut lab.nodes[..3] {
+        for voter in &lab.nodes[..3] {
             voter.linked_to(&NAMES);
         }
         lab.all_read(&format!("new-{one}{two}-8"), "through");

@@ -117,7 +117,7 @@ pub(crate) fn is_empty_voter(links: &Links, id: NodeId) -> bool {
 /// Renews the permits of all voters for as long as the configured ID is that of an empty voter.
 pub(crate) async fn permit_by_id(links: &Links) -> Infallible {
     let Some(id) = local_guard(links).and_then(|guard| guard.bootstrap_id) else {
-        return std::future::pending().await;
+        std::future::pending::<Infallible>().await;
     };
 
     let voters = links.configured_names();
