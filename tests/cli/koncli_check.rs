@@ -51,6 +51,8 @@ fn check_gives_up_only_on_request() {
         .expect(64);
 
     voter.kill();
-    lab.script("ONCE_ANSWER_WITHIN=1s koncli once check a")
+    lab.script("koncli once check a --answer-within 1s")
         .expect(69);
+    lab.script("ONCE_ANSWER_WITHIN=1s timeout 5 koncli once check a")
+        .expect(124);
 }

@@ -36,3 +36,17 @@ fn explicit_utc_continues_the_tasks_that_ran_without_a_zone() {
     let has_month_ended = months.lines().next() != months.lines().last();
     assert!(lab.lines("out") == ["ran"] || has_month_ended);
 }
+
+/// Containers get the host's zone in this way. The link keeps the name of the image's zone.
+#[apply(test_case!)]
+#[requires(MOUNTED_ZONE)]
+fn zone_that_is_mounted_over_localtime_counts() {
+    let refused = Lab::new().script(
+        "unset TZ; unshare --map-root-user --mount sh -c '
+            mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime
+            once run a --every day -- echo ran'",
+    );
+
+    assert!(refused.err.contains("--timezone UTC"), "{refused:?}");
+    assert_eq!(refused.expect(64), "");
+}

@@ -68,6 +68,8 @@ prerequisites! {
     MOUNT_NAMESPACES: "unprivileged mount namespaces", "unshare --map-root-user --mount true";
     OVERLAY: "overlayfs in an unprivileged mount namespace (Linux 5.11)",
         "unshare --map-root-user --mount mount -t overlay -o lowerdir=/etc:/usr none /tmp";
+    MOUNTED_ZONE: "tzdata, and a mount over /etc/localtime in an unprivileged namespace",
+        "unshare --map-root-user --mount mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime";
     PID_NAMESPACES: "root, to create PID namespaces", "unshare -pf --mount-proc true";
     IPV6: "IPv6 on loopback", "[ $(uname) != Linux ] || grep -q ' lo$' /proc/net/if_inet6";
     SHARED_MEMORY_DIR: "a writable /dev/shm", "[ -w /dev/shm ]";

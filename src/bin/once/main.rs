@@ -237,7 +237,8 @@ async fn dispatch_koncli(koncli: &KoncliArgs, matches: &ArgMatches) -> ExitResul
     match command {
         KoncliCommand::Check(args) => {
             let source = matches.value_source("answer_within");
-            let may_give_up = source != Some(ValueSource::DefaultValue);
+            // The variable is set for all commands, not for a script that tests this one's output.
+            let may_give_up = source == Some(ValueSource::CommandLine);
             commands::koncli_check::check(common, &args.name, may_give_up).await
         }
         KoncliCommand::Create(args) => {

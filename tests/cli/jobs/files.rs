@@ -75,6 +75,27 @@ fn yaml_files_and_extensions_in_capitals_are_applied() {
 }
 
 #[apply(test_case!)]
+fn yaml_number_is_sent_as_written_or_refused() {
+    let voter = voter();
+    let lab = &voter.lab;
+    let apply = |value: &str| {
+        let job = "schedule: '@yearly'\ntype: AT_MOST_ONCE\nisRecurring: true\n\
+                   api: http://127.0.0.1:9/";
+        lab.write_private("a.yaml", &format!("{job}\nbody: {{a: [{value}]}}\n---\n"));
+        lab.once("jobs apply -f a.yaml")
+    };
+
+    for value in ["01234", "1.10", "12345e67", "0x1F", "123456789012345678901"] {
+        let refused = apply(value);
+        assert!(refused.err.contains("in quotes"), "{value}: {refused:?}");
+        refused.expect(64);
+    }
+
+    apply("'01234', 1.5, -7").expect(0);
+    assert_eq!(lab.json("jobs get a")["body"], r#"{"a":["01234",1.5,-7]}"#);
+}
+
+#[apply(test_case!)]
 fn prune_deletes_named_jobs_without_a_file_unless_a_file_is_invalid() {
     let voter = voter();
     let lab = &voter.lab;

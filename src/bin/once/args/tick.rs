@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use jiff::ZonedDateTime;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use jiff::{Timestamp, ZonedDateTime};
 
 /// The period of `--every`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -64,11 +64,31 @@ pub(crate) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<S
     let now = ZonedDateTime::now();
     let zone = match zone {
         Some(zone) => parse_zone(zone)?,
-        None => default_zone(every, &now)?,
+        None => default_zone(every, &now.with_time_zone(machine_zone()))?,
     };
 
     let tick = every.tick(&now.with_time_zone(zone));
     Ok(format!("{schedule}@{tick}"))
+}
+
+/// Returns the zone by which cron fires.
+///
+/// jiff goes by the name that `/etc/localtime` links to. In a container, that is still UTC after
+/// the host's file has been mounted over it.
+fn machine_zone() -> TimeZone {
+    let named = TimeZone::system();
+    if std::env::var_os("TZ").is_some() || !is_utc(&named, Timestamp::now()) {
+        return named;
+    }
+
+    let rules = std::fs::read("/etc/localtime").unwrap_or_default();
+    TimeZone::tzif("ZONE", &rules).unwrap_or(named)
+}
+
+/// London has the offset of UTC in winter, so the zone's next change counts too.
+fn is_utc(zone: &TimeZone, now: Timestamp) -> bool {
+    let next = zone.following(now).next();
+    zone.to_offset(now) == Offset::UTC && next.is_none_or(|next| next.offset() == Offset::UTC)
 }
 
 /// Returns UTC, unless the zone of `now`, which is the machine's, makes that ambiguous.
@@ -77,14 +97,8 @@ pub(crate) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<S
 /// next. That zone is no default either, because hosts with different zones would each run the
 /// task. Hours are safe: cron fires once in each, whatever the zone.
 fn default_zone(every: Every, now: &ZonedDateTime) -> Result<TimeZone, String> {
-    // London has the offset of UTC in winter, so the zone's next change counts too.
     let zone = now.time_zone();
-    let mut changes = zone.following(now.timestamp());
-    let is_utc = now.offset() == Offset::UTC
-        && changes
-            .next()
-            .is_none_or(|next| next.offset() == Offset::UTC);
-    if is_utc || every == Every::Hour {
+    if is_utc(zone, now.timestamp()) || every == Every::Hour {
         return Ok(TimeZone::UTC);
     }
 
@@ -114,7 +128,7 @@ mod tests {
     use super::*;
 
     fn tick(every: Every, at: &str, zone: &str) -> String {
-        let at: jiff::Timestamp = at.parse().unwrap();
+        let at: Timestamp = at.parse().unwrap();
         every.tick(&ZonedDateTime::new(at, parse_zone(zone).unwrap()))
     }
 
@@ -139,7 +153,7 @@ mod tests {
 
     #[test]
     fn zone_that_has_the_offset_of_utc_only_in_winter_needs_the_option() {
-        let winter: jiff::Timestamp = "2025-01-15T12:00:00Z".parse().unwrap();
+        let winter: Timestamp = "2025-01-15T12:00:00Z".parse().unwrap();
         let has_default = |zone| {
             let now = ZonedDateTime::new(winter, parse_zone(zone).unwrap());
             default_zone(Every::Month, &now).is_ok()

@@ -12,6 +12,7 @@ use crate::args::CommonArgs;
 use crate::args::job::JobsCommand;
 use crate::error::{CliError, ExitResult, FAILED, USAGE};
 use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, is_yaml, read_input};
+use crate::files::yaml;
 use crate::output::{confirm, console};
 use crate::store::cluster::{join, leave, retry_while_offline};
 use crate::store::{identity, load_ticket, refuse_empty_ticket};
@@ -481,7 +482,7 @@ fn read_document(path: &Path) -> Result<Document, CliError> {
     };
 
     let text = if is_yaml(path) {
-        yaml_to_json(&text, path)?
+        yaml::to_json(&text, path)?
     } else {
         text
     };
@@ -494,17 +495,4 @@ fn read_document(path: &Path) -> Result<Document, CliError> {
     };
     let path = path.into();
     Ok(Document { path, name, text })
-}
-
-fn yaml_to_json(yaml: &str, path: &Path) -> Result<String, CliError> {
-    // A body has no schema, so `country: NO` would otherwise be sent as `false`.
-    let options = serde_saphyr::options! { strict_booleans: true };
-    match serde_saphyr::from_str_with_options::<Value>(yaml, options) {
-        Ok(job) => Ok(job.to_string()),
-        Err(error) => {
-            let path = path.display();
-            let reason = error.without_snippet();
-            Err(CliError::usage(format!("{path}: invalid YAML: {reason}")))
-        }
-    }
 }

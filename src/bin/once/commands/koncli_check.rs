@@ -32,7 +32,7 @@ pub(crate) async fn check(common: &CommonArgs, argument: &str, may_give_up: bool
 
         if reported.as_ref() != Some(&error) {
             let cause = &error.message;
-            let text = format!("{cause}. Retrying; to give up instead, pass --answer-within");
+            let text = format!("{cause}. Retrying until that is fixed");
             console::note(common.json, &text);
             reported = Some(error);
         }

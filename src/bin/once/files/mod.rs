@@ -5,3 +5,4 @@ pub(crate) mod owner;
 pub(crate) mod secret_file;
 pub(crate) mod text;
 pub(crate) mod trusted_dir;
+pub(crate) mod yaml;
