@@ -23,17 +23,19 @@ const EPHEMERAL_PORT_MIN: u16 = 49_152;
 /// messages are delivered late.
 ///
 /// ```
-/// use raft_once::{Network, Once, testing::SimNet};
+/// use raft_once::{Network, Once, Secret, testing::SimNet};
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let net = SimNet::new(7);
 /// let voters = [("a", "127.0.0.1:1"), ("b", "127.0.0.1:2"), ("c", "127.0.0.1:3")];
+/// let secret = Secret::generate();
 /// let mut nodes = Vec::new();
 /// for (name, _) in voters {
 ///     let node = Network::builder("test")
 ///         .voters(voters)
 ///         .name(name)
+///         .secret(secret.clone())
 ///         .in_memory()
 ///         .simulated(&net);
 ///     nodes.push(node.start().await?);
