@@ -143,7 +143,7 @@ where
     let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
     tasks.spawn(server.into_future());
 
-    // A node that has failed, for example on a full disk, needs a restart of the process.
+    // A node that has failed, for example on a broken disk, needs a restart of the process.
     let result = tokio::select! {
         () = network.stopped() => Err(network.state().to_string().into()),
         () = signal => Ok(()),

@@ -88,7 +88,7 @@ pub async fn main() -> Result<(), BoxError> {
     // The work has a task of its own, so that a signal does not drop a migration halfway.
     let working = tokio::spawn(work(service));
 
-    // A node that has failed, for example on a full disk, needs a restart of the process.
+    // A node that has failed, for example on a broken disk, needs a restart of the process.
     let result = tokio::select! {
         biased;
         () = network.stopped() => Err(network.state().to_string().into()),

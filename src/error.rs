@@ -7,7 +7,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::node_state::{MaybeOffline, NETWORK_DOWN, OfflineCause, RequestError};
+use crate::engine::node_state::{
+    DISK_FULL, MaybeOffline, NETWORK_DOWN, OfflineCause, RequestError,
+};
 use crate::engine::peer::Denied;
 
 pub(crate) use type_conflict::Difference;
@@ -64,6 +66,11 @@ pub enum OnceError {
          leases: try again when some have ended, or use another namespace"
     )]
     Full,
+    /// The voters' disks are nearly full, so they take no new value or reservation. No initializer
+    /// has run, and nothing is held. Decided slots, locks and the commits of reservations keep
+    /// working, and the refusals end when disks are enlarged or entries expire.
+    #[error("{}", DISK_FULL)]
+    DiskFull,
     /// The voters reject this node or this request, for example because of a wrong secret or a
     /// revoked ticket. Retrying does not help, but an earlier attempt may have won.
     #[error("the voters reject this node: {0}")]
@@ -138,6 +145,7 @@ impl From<RequestError> for OnceError {
             RequestError::Offline(cause) => Self::Offline(cause),
             RequestError::QueueFull => Self::QueueFull,
             RequestError::Refused(reason) => Self::Refused(reason.to_string()),
+            RequestError::DiskFull => Self::DiskFull,
             RequestError::Denied(denied) => Self::Denied(denied),
             RequestError::NetworkDown => Self::NetworkDown,
         }

@@ -22,6 +22,19 @@ groups:
     expr: raft_once_state_corrupt > 0
     annotations:
       summary: "The state of {{ $labels.node }} of {{ $labels.network }} is corrupt. Run `once status`."
+  - alert: OnceDataDirMissing
+    expr: raft_once_data_dir_missing > 0
+    annotations:
+      summary: "The data directory of {{ $labels.node }} of {{ $labels.network }} is gone. Run `once backup` now."
+  - alert: OnceDiskLow
+    expr: raft_once_disk_room_bytes < raft_once_disk_data_bytes / 3
+    for: 5m
+    annotations:
+      summary: "{{ $labels.node }} of {{ $labels.network }} has {{ $value | humanize1024 }}B left for new data. Enlarge its disk."
+  - alert: OnceDisksFull
+    expr: sum by (network) (increase(raft_once_refusals_total{reason="disk_full"}[5m])) > 0
+    annotations:
+      summary: "{{ $labels.network }} refuses new data. Enlarge the disks that `once status` names."
   - alert: OnceVoterDiverged
     expr: max by (network) (raft_once_diverged_voters) > 0
     annotations:

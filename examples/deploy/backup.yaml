@@ -10,7 +10,7 @@ spec:
   # storageClassName: CLASS
   accessModes: [ReadWriteOnce]
   # Seven backups and the next one, of voters with volumes of 1 GiB.
-  resources: {requests: {storage: 3Gi}}
+  resources: {requests: {storage: 6Gi}}
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -1,7 +1,7 @@
 //! The error type of job operations.
 
 use super::new_job::JobError;
-use crate::engine::node_state::{OfflineCause, impl_from_request_error};
+use crate::engine::node_state::{DISK_FULL, OfflineCause, impl_from_request_error};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::LEVEL_TOO_LOW;
 use crate::engine::state_machine::job::JobRefusal;
@@ -30,6 +30,9 @@ pub enum JobsError {
          two minutes ago; delete some, or use another namespace"
     )]
     Full,
+    /// The voters' disks are nearly full, so they take no new job. Existing jobs keep running.
+    #[error("{}", DISK_FULL)]
+    DiskFull,
     /// Another job has this name. Nothing was changed.
     #[error(
         "another job has this name: apply the document to change that job, or use another name"
@@ -54,7 +57,11 @@ pub enum JobsError {
 
 debug_is_display!(JobsError);
 
-impl_from_request_error!(JobsError, Self::Offline(OfflineCause::Overloaded));
+impl_from_request_error!(
+    JobsError,
+    Self::Offline(OfflineCause::Overloaded),
+    Self::DiskFull
+);
 
 impl JobsError {
     pub(super) fn unreadable_schedule() -> Self {

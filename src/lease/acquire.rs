@@ -111,7 +111,7 @@ use super::held::ClaimState;
 use super::{Lease, LeaseKind, LeaseOptions, Leases, RECHECK_INTERVAL};
 use crate::backoff::Backoff;
 use crate::engine::client::{AcquireResponse, Call, FromResponse, LineFor, PendingRelease, Permit};
-use crate::engine::node_state::{MaybeOffline, State};
+use crate::engine::node_state::{MaybeOffline, RequestError, State};
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
@@ -494,6 +494,11 @@ impl Attempts {
             Ok(AcquireResponse::SessionExpired) => {
                 lease.session.state.end();
                 return Ok(Outcome::Retry);
+            }
+            // The claim holds nothing, so it needs no release.
+            Err(RequestError::DiskFull) => {
+                lease.state = ClaimState::Rejected;
+                return Err(OnceError::DiskFull);
             }
             Err(error) => {
                 *lock(&self.unconfirmed) = Some(lease);

@@ -196,6 +196,8 @@ define_metrics! {
     refused_subscriptions: Counter, "raft_once_refusals_total" ["reason" = "subscriptions"];
     /// Writes that this Raft leader refused because its disk queue was full.
     refused_disk_queue: Counter, "raft_once_refusals_total" ["reason" = "disk_queue"];
+    /// Commands that this Raft leader refused because the voters' disks were nearly full.
+    refused_disk_full: Counter, "raft_once_refusals_total" ["reason" = "disk_full"];
     /// Requests of this node that were never sent, because its admission queue was full or they
     /// timed out in it.
     refused_overload: Counter, "raft_once_refusals_total" ["reason" = "overload"];
@@ -238,6 +240,12 @@ define_metrics! {
     observer_links: Gauge, "raft_once_links" ["kind" = "observer"];
     /// Bytes queued for this voter's disk, limited by `disk_queue_bytes_max`.
     store_queue_bytes: Gauge, "raft_once_store_queue_bytes";
+    /// Bytes that this voter's log and state use on its disk. 0 if the disk cannot be measured.
+    disk_data_bytes: Gauge, "raft_once_disk_data_bytes";
+    /// Bytes that this voter's disk has left above its reserve.
+    disk_room_bytes: Gauge, "raft_once_disk_room_bytes";
+    /// 1 if this voter's data directory was deleted or moved while it runs, otherwise 0.
+    data_dir_missing: Gauge, "raft_once_data_dir_missing";
 
     /// Log records per fsync.
     sync_records: Sizes, "raft_once_store_sync_records";

@@ -1,6 +1,6 @@
 //! The error of the calls that operate a cluster: its members, its tickets and its upgrades.
 
-use crate::engine::node_state::{NETWORK_DOWN, OfflineCause, impl_from_request_error};
+use crate::engine::node_state::{DISK_FULL, NETWORK_DOWN, OfflineCause, impl_from_request_error};
 use crate::engine::peer::bootstrap::wait_reason::quorum_loss_message;
 use crate::engine::peer::{Denied, ScopeError, VoterListError};
 use crate::engine::raft::MembersRefused;
@@ -53,4 +53,9 @@ pub enum AdminError {
 
 debug_is_display!(AdminError);
 
-impl_from_request_error!(AdminError, Self::Offline(OfflineCause::Overloaded));
+// A full cluster refuses none of these requests.
+impl_from_request_error!(
+    AdminError,
+    Self::Offline(OfflineCause::Overloaded),
+    Self::Refused(DISK_FULL.into())
+);

@@ -1,4 +1,4 @@
-//! Collects each voter's lag, latencies, clock skew and the result of verifying its state.
+//! Collects each voter's lag, latencies, clock skew, disk space and the result of verifying its state.
 //!
 //! A voter polls the others in the background, which also measures its round trips. An observer
 //! sends nothing unless its program calls `NetworkStatus::probe`.
@@ -15,9 +15,10 @@ use crate::engine::peer::reported_fault::BEHIND;
 use crate::engine::peer::{Diagnosis, Links, Purpose};
 use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
 use crate::engine::server::{
-    FullHealthReport, FullHealthRequest, HealthRequest, PROBE_TIMEOUT, Server, full_health_report,
+    DISK_REPORT_LEVEL, DiskHealthReport, DiskHealthRequest, FullHealthReport, FullHealthRequest,
+    HealthRequest, PROBE_TIMEOUT, Server, disk_health_report,
 };
-use crate::engine::storage::SLOW_FSYNC_THRESHOLD;
+use crate::engine::storage::{DiskSpace, SLOW_FSYNC_THRESHOLD};
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
 use crate::sync::lock;
@@ -61,6 +62,13 @@ pub struct VoterHealth {
     /// How many milliseconds its clock is ahead of the median of a quorum, or behind if negative.
     /// `None` before the clocks are compared.
     pub clock_skew_ms: Option<i64>,
+    /// The bytes that its disk has left above its reserve. New data is refused unless a quorum has
+    /// some. `None` if the voter does not measure it.
+    pub disk_room_bytes: Option<u64>,
+    /// Whether that is less than a third of its data, so that the disk should be enlarged.
+    pub is_disk_low: bool,
+    /// Whether its data directory was deleted or moved. Only the running process still has the data.
+    pub is_data_dir_missing: bool,
 }
 
 impl VoterHealth {
@@ -69,6 +77,9 @@ impl VoterHealth {
     pub fn fault(&self) -> Option<String> {
         if self.is_state_corrupt {
             Some("its state is corrupt: replace this voter".into())
+        } else if self.is_data_dir_missing {
+            let advice = "run `once backup` now, then replace this voter";
+            Some(format!("its data directory was deleted or moved: {advice}"))
         } else if self.is_disk_stalled {
             Some("its disk does not complete an fsync in time".into())
         } else if self.is_behind {
@@ -91,6 +102,18 @@ impl VoterHealth {
         Some(format!(
             "its clock is {seconds:.1} s {direction} the other voters; check NTP"
         ))
+    }
+
+    /// Describes its disk if that is low on space.
+    #[doc(hidden)]
+    pub fn disk_warning(&self) -> Option<String> {
+        Some(match self.disk_room_bytes.filter(|_| self.is_disk_low)? {
+            0 => "its disk has no room for new data; enlarge it".into(),
+            bytes => {
+                let mib = bytes.div_ceil(1024 * 1024);
+                format!("its disk has room for only {mib} MiB more; enlarge it")
+            }
+        })
     }
 
     /// Describes each cause for which this voter may delay writes.
@@ -191,11 +214,14 @@ impl HealthMonitor {
 
     /// Requests a report from every voter, and keeps the results. See [`HealthRequest`].
     pub(super) async fn collect(&self, committed: u64, probe: bool) -> HealthRound {
-        let request = HealthRequest { committed, probe };
+        let request = DiskHealthRequest {
+            base: HealthRequest { committed, probe },
+            measure: probe,
+        };
         let names = self.voter_names().into_iter();
         let peers = names.filter_map(|name| self.links.peer_named(&name));
         let responses = join_all(peers.map(|peer| self.request(peer.id, request)));
-        let local_report = async { Some(full_health_report(self.server.as_ref()?, request).await) };
+        let local_report = async { Some(disk_health_report(self.server.as_ref()?, request).await) };
         let (responses, local_report) = tokio::join!(responses, local_report);
 
         let mut reports =
@@ -208,11 +234,11 @@ impl HealthMonitor {
         response_times.sort_unstable();
 
         // An entry that any voter has applied is committed.
-        let applied = reports.values().map(|report| report.base.applied);
+        let applied = reports.values().map(|report| report.full.base.applied);
         let committed = applied.fold(committed, u64::max);
 
-        let health = reports.into_iter().map(|(voter, full)| {
-            let report = full.base;
+        let health = reports.into_iter().map(|(voter, disk)| {
+            let (full, report) = (disk.full, disk.full.base);
             let health = VoterHealth {
                 lag: committed - report.applied,
                 is_behind: report.is_behind,
@@ -223,6 +249,9 @@ impl HealthMonitor {
                 state_verified_ago: full.verified_ms_ago.map(Duration::from_millis),
                 is_state_corrupt: full.is_state_corrupt,
                 clock_skew_ms: full.clock_skew_ms,
+                disk_room_bytes: disk.space.map(DiskSpace::headroom),
+                is_disk_low: disk.space.is_some_and(DiskSpace::is_low),
+                is_data_dir_missing: disk.is_data_dir_missing,
             };
             (voter, health)
         });
@@ -238,9 +267,9 @@ impl HealthMonitor {
     async fn request(
         &self,
         voter: NodeId,
-        request: HealthRequest,
-    ) -> Option<(NodeId, Duration, FullHealthReport)> {
-        let request_timeout = if request.probe {
+        request: DiskHealthRequest,
+    ) -> Option<(NodeId, Duration, DiskHealthReport)> {
+        let request_timeout = if request.base.probe {
             TRANSIT_TIMEOUT + PROBE_TIMEOUT
         } else {
             TRANSIT_TIMEOUT
@@ -251,12 +280,26 @@ impl HealthMonitor {
         let link = self.links.voter_link(voter, Purpose::Requests);
         let link = timeout(request_timeout, link).await.ok()?.ok()?;
 
+        let reports_disk = self.links.peer(voter)?.level >= DISK_REPORT_LEVEL;
+        let frame = if reports_disk {
+            request.encode()
+        } else {
+            FullHealthRequest(request.base).encode()
+        };
+
         let sent_at = Instant::now();
-        let call = link.call(FullHealthRequest(request).encode());
+        let call = link.call(frame);
         let response = timeout(request_timeout, call).await.ok()?.ok()?;
         let elapsed = sent_at.elapsed();
 
-        let report = FullHealthReport::decode(&response).ok()?;
+        let report = if reports_disk {
+            DiskHealthReport::decode(&response).ok()?
+        } else {
+            DiskHealthReport {
+                full: FullHealthReport::decode(&response).ok()?,
+                ..DiskHealthReport::default()
+            }
+        };
         Some((voter, elapsed, report))
     }
 }

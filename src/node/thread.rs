@@ -48,12 +48,14 @@
 //! | `snapshot_policy` | Every second, to trigger snapshots and purge the log | How much log is kept |
 //! | `fill_trigger` | Applied entries, to trigger a snapshot when the memtable fills | - |
 //! | `scrubber` | The end of its pause, to verify more of the state | The result of the last verification |
+//! | `disk_monitor` | Every second, or a request for a new measurement | The last measurement of the disk |
 //! | **A voter that serves requests** (`engine/server`) | | |
 //! | `read_loop` | A linearizable read | The reads that wait for a read index |
 //! | `contact_monitor` | A change of `RaftStatus`, of the links or of a stall | `LeaderContact`: whether this voter reaches the leader and a quorum |
 //! | `stall_monitor` | Every 500 ms | Whether this voter is stalled |
 //! | `clock_sync` | Every 10 s, a jump of the local clock, or a change of `LeaderContact` | The readings behind the cluster clock |
 //! | `liveness_monitor` | Every 500 ms or a change of `RaftStatus`, to end expired sessions on the leader | - |
+//! | `room_monitor` | Every second, or the end of the credit | Whether the cluster has room for new data |
 //! | `sweep` | Every 200 ms while this voter leads and expiring maps have entries, to remove those that are due | - |
 //!
 //! Other tasks exist only while they are needed, such as those that renew leases or send a

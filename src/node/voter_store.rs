@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::NetworkError;
 use crate::codec::{self, MalformedError};
@@ -373,6 +373,7 @@ impl VoterStore for Store {
 /// Stops a voter whose volume has been mounted since its start, because it may not open a file for a
 /// long time. Meanwhile it could replace that disk, or serve a new cluster as the sole voter.
 pub(super) async fn run_data_dir_check(dir: PathBuf, store: Arc<Store>) {
+    let mut logged_at: Option<Instant> = None;
     loop {
         sleep(DIR_CHECK_INTERVAL).await;
 
@@ -386,13 +387,16 @@ pub(super) async fn run_data_dir_check(dir: PathBuf, store: Arc<Store>) {
 
         let file = dir.join(IDENTITY);
         let exists = tokio::task::spawn_blocking(move || file.try_exists());
-        if let Ok(Ok(false)) = exists.await {
+        let is_missing = matches!(exists.await, Ok(Ok(false)));
+        store.log.metrics().data_dir_missing.set(is_missing.into());
+
+        if is_missing && logged_at.is_none_or(|at| at.elapsed() >= DIR_ERROR_LOG_INTERVAL) {
+            logged_at = Some(Instant::now());
             tracing::error!(
                 dir = %dir.display(),
                 "the data directory was deleted or moved: do not stop this voter, since only this \
                  process still has its data; run `once backup` now, then replace the voter"
             );
-            sleep(DIR_ERROR_LOG_INTERVAL).await;
         }
     }
 }

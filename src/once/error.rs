@@ -28,7 +28,7 @@ pub enum Error<T> {
     /// This node's ticket does not permit the write. Nothing was sent.
     #[error("{1}")]
     Denied(T, Denied),
-    /// The cluster refuses the write for this reason, such as a revoked ticket or a
+    /// The cluster refuses the write for this reason, such as a revoked ticket, full disks or a
     /// [`TypeConflict`](crate::TypeConflict). An earlier attempt of the write may have won.
     #[error("{1}")]
     Refused(T, OnceError),

@@ -99,6 +99,8 @@ async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Recor
             let cached = subscription.view().record().cloned();
             match (cached, result.map(|reply| reply.record)) {
                 (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
+                // The leader has forgotten a reservation that expired long ago.
+                (None, Err(OnceError::DiskFull)) => network.back_off(&mut backoff).await,
                 (None, Err(error)) if !error.is_retryable() => return Err(error),
                 (None, _) => network.back_off(&mut backoff).await,
             }

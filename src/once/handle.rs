@@ -754,8 +754,8 @@ where
     /// # Errors
     ///
     /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::QueueFull`],
-    /// [`OnceError::TypeConflict`], [`OnceError::NetworkDown`], and [`OnceError::Decode`] if the
-    /// value is not a `T`. The caller then holds nothing.
+    /// [`OnceError::DiskFull`], [`OnceError::TypeConflict`], [`OnceError::NetworkDown`], and
+    /// [`OnceError::Decode`] if the value is not a `T`. The caller then holds nothing.
     ///
     /// # Cancel safety
     ///

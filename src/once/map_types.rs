@@ -227,6 +227,14 @@ impl Check {
     /// Returns whether the map has passed for good. One that has no writer yet has not, because its
     /// first writer may still record another name.
     async fn run(self) -> Result<bool, OnceError> {
+        match self.compare_and_record().await {
+            // A release before 0.2.0 has written the map, whose keys must stay usable.
+            Err(OnceError::DiskFull) if self.is_written(AsOf::Now).await? => Ok(false),
+            result => result,
+        }
+    }
+
+    async fn compare_and_record(&self) -> Result<bool, OnceError> {
         let slot = self.map.name_slot(self.map.group.is_expiring_map());
         let (mut first, is_written, ()) = try_join3(
             self.read(&slot, self.as_of()).err_into(),

@@ -13,8 +13,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::raw::{RawSlot, RawValue};
-use super::reserve::{NAMESPACE, lease_name};
-use crate::engine::protocol::{AsOf, ClaimHint};
+use crate::engine::protocol::{AsOf, ClaimHint, RESERVATION_NAMESPACE, reservation_name};
 use crate::engine::state_machine::lease::{TTL_MS_MAX, TTL_MS_MIN};
 use crate::error::OnceError;
 use crate::id::Version;
@@ -44,7 +43,7 @@ impl<'a> RemoteReservation<'a> {
         Duration::from_millis(TTL_MS_MIN)..=Duration::from_millis(TTL_MS_MAX);
 
     pub fn new(slot: &'a RawSlot, id: &'a str) -> Self {
-        let leases = Leases::new(&slot.network, NAMESPACE).identity(IDENTITY);
+        let leases = Leases::new(&slot.network, RESERVATION_NAMESPACE).identity(IDENTITY);
         Self { slot, leases, id }
     }
 
@@ -52,7 +51,7 @@ impl<'a> RemoteReservation<'a> {
     /// stale.
     pub async fn seems_held(&self) -> bool {
         let holder = self.holder();
-        let name = lease_name(&self.slot.key);
+        let name = reservation_name(&self.slot.key);
         let session = holder.session_as_of(&name, Version::ZERO).await;
         matches!(session, Ok(Some(_)))
     }
@@ -65,7 +64,14 @@ impl<'a> RemoteReservation<'a> {
         let nesting_depth = 0;
         holder.hint = ClaimHint::of_reservation(self.slot.key.group, nesting_depth);
 
-        let lease = holder.hold(&lease_name(&self.slot.key)).await?;
+        let lease = match holder.hold(&reservation_name(&self.slot.key)).await {
+            // A decided slot needs no lease, but this voter may not have its value yet.
+            Err(OnceError::DiskFull) => {
+                let value = self.slot.read().await?;
+                return value.map(RemoteReserve::Decided).ok_or(OnceError::DiskFull);
+            }
+            held => held?,
+        };
         let token = lease.holder.map_or(Version::ZERO, |current| current.token);
         if !lease.is_mine {
             // A lease outlasts its holder's commit, which this voter may not have applied yet.
@@ -88,7 +94,7 @@ impl<'a> RemoteReservation<'a> {
     /// Cancel safe.
     pub async fn wait(&self, token: Version) -> Option<RawValue> {
         let holder = self.holder();
-        let name = lease_name(&self.slot.key);
+        let name = reservation_name(&self.slot.key);
         tokio::select! {
             biased;
             value = self.slot.wait() => value.ok(),
@@ -99,7 +105,7 @@ impl<'a> RemoteReservation<'a> {
     /// Gives up this client's reservation, if it has one.
     pub async fn release(&self) -> Result<(), OnceError> {
         // An ID serves one attempt, so every reservation that it holds is meant.
-        let name = lease_name(&self.slot.key);
+        let name = reservation_name(&self.slot.key);
         self.holder().release_if(&name, |_| true).await?;
         Ok(())
     }
@@ -108,7 +114,7 @@ impl<'a> RemoteReservation<'a> {
     /// for that, so it is tried once in the background; if it fails, the reservation expires.
     pub fn finish(&self, version: Version) {
         let holder = self.holder();
-        let name = lease_name(&self.slot.key);
+        let name = reservation_name(&self.slot.key);
         let ending = async move {
             if let Ok(Some(session)) = holder.session_as_of(&name, version).await {
                 let _ = holder.end_session(session).await;

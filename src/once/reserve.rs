@@ -30,8 +30,8 @@ use super::map_types::Intent;
 use super::slot::{OwnedSlot, SlotWriter};
 use crate::engine::client::{Call, LineFor};
 use crate::engine::node_state::{MaybeOffline, RequestError};
-use crate::engine::protocol::AsOf;
-use crate::engine::state_machine::{Record, WatchKey};
+use crate::engine::protocol::{AsOf, RESERVATION_NAMESPACE, reservation_name};
+use crate::engine::state_machine::Record;
 use crate::error::OnceError;
 use crate::executor::timeout;
 use crate::lease::Lease;
@@ -39,15 +39,6 @@ use crate::lease::pool::{LeasePool, Target};
 use crate::node::Network;
 use crate::node::drain::{Activity, Origin};
 use crate::subscription::Subscription;
-
-/// The namespace of the leases. All releases must agree on it, and on [`lease_name`].
-pub(super) const NAMESPACE: &str = "raft-once.init";
-
-pub(super) fn lease_name(key: &WatchKey) -> String {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(key.group.as_bytes()).update(&key.slot);
-    hasher.finalize().to_hex()[..32].into()
-}
 
 /// The slot's decision, or what a call has obtained while there is none.
 pub(crate) type DecidedOr<T> = ControlFlow<Arc<Record>, T>;
@@ -66,7 +57,7 @@ pub(crate) async fn reserve(
         };
         let network = slot.subscription.network();
         let view = slot.subscription.view();
-        let pool = LeasePool::of(network, NAMESPACE);
+        let pool = LeasePool::of(network, RESERVATION_NAMESPACE);
 
         // Most calls never wait for another caller, so the slot is subscribed to only when this
         // call begins to wait.
@@ -108,7 +99,7 @@ pub(crate) async fn try_reserve(
             Continue(undecided) => undecided,
         };
 
-        let pool = LeasePool::of(network, NAMESPACE);
+        let pool = LeasePool::of(network, RESERVATION_NAMESPACE);
         let view = slot.subscription.view();
         let found = network
             .client()
@@ -152,13 +143,16 @@ async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
     }
 }
 
-/// Reads the slot if a shutdown or a read-only ticket has refused its lease. A decided slot needs
-/// no lease, but this node may not have its value yet.
+/// Reads the slot if a shutdown, a read-only ticket or a full cluster has refused its lease. A
+/// decided slot needs no lease, but this node may not have its value yet.
 async fn read_if_turned_away(
     slot: &OwnedSlot,
     locked: Result<DecidedOr<Locks>, OnceError>,
 ) -> Result<DecidedOr<Locks>, OnceError> {
-    if !matches!(locked, Err(OnceError::NetworkDown | OnceError::Denied(_))) {
+    if !matches!(
+        locked,
+        Err(OnceError::NetworkDown | OnceError::Denied(_) | OnceError::DiskFull)
+    ) {
         return locked;
     }
 
@@ -209,7 +203,7 @@ fn grant(
 fn target(slot: &OwnedSlot) -> Target {
     let key = &slot.subscription.view().key;
     Target {
-        lease_name: lease_name(key),
+        lease_name: reservation_name(key),
         group: key.group,
         store_id: slot.writer().store_id().into(),
     }
@@ -391,20 +385,5 @@ async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record
     match writer.read_checked(as_of, Intent::Write).await? {
         None if !lease.is_held() => Err(RequestError::NO_RESPONSE.into()),
         record => Ok(record),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::id::GroupId;
-
-    #[test]
-    fn lease_name_is_pinned() {
-        let key = WatchKey::new(GroupId::from_bytes([7; 32]), b"key".into());
-        assert_eq!(
-            (NAMESPACE, &*lease_name(&key)),
-            ("raft-once.init", "da8afd4f63a5cb45a226d32592768c1a")
-        );
     }
 }

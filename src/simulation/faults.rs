@@ -7,7 +7,8 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::client::lock_state;
-use super::world::{World, addr};
+use super::world::{RECOVERY_TIMEOUT, World, addr, wait_until};
+use crate::Network;
 
 /// The faults and their weights. Recovery is weighted heavily, so that the cluster can make
 /// progress for most of a run.
@@ -312,6 +313,16 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Heals the cluster, and returns a node that can write.
+    pub(super) async fn healthy_node(&mut self) -> Result<Network, String> {
+        self.heal().await?;
+        let is_healthy = || self.has_converged() && self.networks().iter().all(Network::can_write);
+        if !wait_until(6 * RECOVERY_TIMEOUT, is_healthy).await {
+            return Err(format!("the cluster did not heal: {}", self.describe()));
+        }
+        Ok(self.networks().remove(0))
     }
 
     /// Ends the faults of links, clocks and disks, and the processes that those have broken.

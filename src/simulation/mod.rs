@@ -12,6 +12,7 @@
 //! - `mixed`, `mixed_run`: a workload that combines calls with load, cancellation and shutdown
 //! - `liveness`: faults that never end, beside a quorum that must make progress
 //! - `lost_disks`: disks that are lost together or in turn, under each setting for an empty disk
+//! - `full_disks`: disks that fill while reservations are held
 //! - `twins`: two builds that name a type differently, through an upgrade of the voters
 //! - `states`: checks each node's state against its errors and health checks
 //! - `run`: runs one seed and checks the result
@@ -43,6 +44,7 @@ mod expiring;
 mod expiring_check;
 mod faults;
 mod first_start;
+mod full_disks;
 mod handle;
 #[cfg(feature = "jobs")]
 mod jobs;

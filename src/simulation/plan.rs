@@ -53,6 +53,8 @@ pub(super) struct Plan {
     pub(super) loses_disks: bool,
     /// Whether the voters start at the previous feature level, and two builds race for store IDs.
     pub(super) renames_types: bool,
+    /// Whether rounds in which disks fill replace the other faults.
+    pub(super) fills_disks: bool,
     /// Whether the lease workload runs.
     pub(super) has_leases: bool,
     /// Whether the job workload runs. No seed sets it, so that a seed means the same under all
@@ -121,6 +123,7 @@ impl Plan {
             empty_disk: draw_empty_disk(seed, changes_members),
             loses_disks: false,
             renames_types: false,
+            fills_disks: false,
             has_leases,
             #[cfg(feature = "jobs")]
             has_jobs: false,
@@ -251,6 +254,17 @@ impl Plan {
             has_overload: false,
             has_rollbacks: false,
             ..self.with_overload()
+        }
+    }
+
+    /// Adds rounds in which disks fill, beside the reservation workload.
+    pub(super) fn with_full_disks(self) -> Self {
+        Self {
+            fills_disks: true,
+            round_trip_ms: 100,
+            has_overload: false,
+            has_rollbacks: false,
+            ..self.with_reservations().with_overload()
         }
     }
 

@@ -54,6 +54,7 @@ impl ReservingClient {
                 Ok(Ok(Some(Reserve::Granted(reservation)))) => self.hold(key, reservation).await,
                 Ok(Ok(None)) => self.count("reservations refused"),
                 Ok(Err(OnceError::NetworkDown)) => return,
+                Ok(Err(OnceError::DiskFull)) => self.count("reservations refused by full disks"),
                 Ok(Err(OnceError::Offline(_) | OnceError::Overloaded | OnceError::Refused(_))) => {}
                 Ok(Err(error)) => panic!("a reservation: {error}"),
                 Err(_) => self.count("reservations canceled"),

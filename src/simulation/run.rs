@@ -13,7 +13,8 @@ use super::overload::{self, Overload};
 use super::plan::Plan;
 use super::world::{RECOVERY_TIMEOUT, World, wait_until};
 use super::{
-    expiring_check, lease_check, liveness, lost_disks, mixed_run, polls, slow, states, tasks, twins,
+    expiring_check, full_disks, lease_check, liveness, lost_disks, mixed_run, polls, slow, states,
+    tasks, twins,
 };
 use crate::engine::raft::seed_elections;
 use crate::testing::{Call, Checked, Outcome};
@@ -226,6 +227,9 @@ async fn run_scenario(world: &mut World) -> Result<(), String> {
     }
     if world.plan.renames_types {
         twins::check(world).await?;
+    }
+    if world.plan.fills_disks {
+        full_disks::check(world).await?;
     }
     if let Some(mix) = world.plan.mix.clone() {
         mixed_run::play_episodes(world, &mix).await?;

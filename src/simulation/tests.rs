@@ -130,6 +130,14 @@ const MIN_TWIN_COVERAGE: [(&str, u64); 3] = [
     ("twins refused after the finalization", 100),
 ];
 
+const MIN_FULL_DISK_COVERAGE: [(&str, u64); 5] = [
+    ("commits of held reservations on full disks", 100),
+    ("commits of lost reservations on full disks", 50),
+    ("claims refused by full disks", 50),
+    ("claims beside a minority of full disks", 16),
+    ("reservations refused by full disks", 100),
+];
+
 fn from_env(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().expect("a number"))
@@ -305,6 +313,12 @@ fn no_loss_of_disks_starts_a_second_cluster_or_needs_an_operator() {
 fn no_renamed_type_decides_a_second_cell() {
     let with_renamed_types = |seed| Plan::from_seed(seed).with_renamed_types();
     run_seeds(with_renamed_types, 4, &MIN_TWIN_COVERAGE);
+}
+
+#[test]
+fn no_full_disk_refuses_work_that_has_begun() {
+    let with_full_disks = |seed| Plan::from_seed(seed).with_full_disks();
+    run_seeds(with_full_disks, 4, &MIN_FULL_DISK_COVERAGE);
 }
 
 #[test]

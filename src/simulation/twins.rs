@@ -10,7 +10,7 @@ use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::world::{RECOVERY_TIMEOUT, World, wait_until};
+use super::world::World;
 use crate::engine::state_machine::level::LEVEL;
 use crate::{Network, Once, OnceConfig, OnceError, OnceMap, Reserve};
 
@@ -63,7 +63,7 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
     }
     play_round(world, false).await?;
 
-    let finalized = healthy_node(world).await?.finalize_upgrade().await;
+    let finalized = world.healthy_node().await?.finalize_upgrade().await;
     if !finalized.as_ref().is_ok_and(|status| status.level == LEVEL) {
         return Err(format!("the upgrade was not finalized: {finalized:?}"));
     }
@@ -77,7 +77,7 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
 
 /// Lets the builds race for new store IDs under faults, and checks what they have stored.
 async fn play_round(world: &mut World, is_finalized: bool) -> Result<(), String> {
-    healthy_node(world).await?;
+    world.healthy_node().await?;
 
     let mut races = JoinSet::new();
     for _ in 0..RACES_PER_ROUND {
@@ -105,21 +105,11 @@ async fn play_round(world: &mut World, is_finalized: bool) -> Result<(), String>
     }
     let races = races.join_all().await;
 
-    let reader = healthy_node(world).await?;
+    let reader = world.healthy_node().await?;
     for (first, second) in races {
         check_race(world, &reader, [first, second], is_finalized).await?;
     }
     Ok(())
-}
-
-/// Heals the cluster, and returns a node that can write.
-async fn healthy_node(world: &mut World) -> Result<Network, String> {
-    world.heal().await?;
-    let is_healthy = || world.has_converged() && world.networks().iter().all(Network::can_write);
-    if !wait_until(6 * RECOVERY_TIMEOUT, is_healthy).await {
-        return Err(format!("the cluster did not heal: {}", world.describe()));
-    }
-    Ok(world.networks().remove(0))
 }
 
 /// Returns a call on a random node, which usually starts at the same moment as its rival.

@@ -421,6 +421,14 @@ impl World {
     }
 
     pub(super) async fn start_observer(&mut self) -> Result<(), String> {
+        let network = self.start_bystander().await?;
+        let incarnation = self.start_process(network, true);
+        self.observers.push(incarnation);
+        Ok(())
+    }
+
+    /// Starts an observer that runs no workload and never crashes.
+    pub(super) async fn start_bystander(&mut self) -> Result<Network, String> {
         let mut clock = self.clock_faults.observers.clone();
         if self.plan.expiry.is_none() {
             clock = MachineClock::default();
@@ -429,9 +437,7 @@ impl World {
         let started = self.node_builder("observer", &clock).start().await;
         let network = started.map_err(|error| format!("an observer failed to start: {error}"))?;
         self.set_latencies(None, network.local_addr());
-        let incarnation = self.start_process(network, true);
-        self.observers.push(incarnation);
-        Ok(())
+        Ok(network)
     }
 
     /// Crashes a voter immediately. With `cuts_power`, each page that was not fsynced may be lost.

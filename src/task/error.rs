@@ -2,7 +2,7 @@
 
 use super::ClaimId;
 use super::status::Status;
-use crate::engine::node_state::{NETWORK_DOWN, OfflineCause, impl_from_request_error};
+use crate::engine::node_state::{DISK_FULL, NETWORK_DOWN, OfflineCause, impl_from_request_error};
 use crate::engine::peer::Denied;
 
 /// Error returned when a task operation failed or its outcome is unknown.
@@ -54,6 +54,10 @@ pub enum TaskError {
          another namespace"
     )]
     Full,
+    /// The voters' disks are nearly full, so they take no new task. Nothing was started. Existing
+    /// tasks can still be claimed, finished and deleted.
+    #[error("{}", DISK_FULL)]
+    DiskFull,
     /// The claim no longer belongs to the task's latest attempt, because another attempt was
     /// claimed or the task was reset. The outcome was not recorded.
     #[error("the outcome was not recorded: the task was reset, or another host has taken it over")]
@@ -95,7 +99,7 @@ impl TaskError {
     }
 }
 
-impl_from_request_error!(TaskError, Self::Busy);
+impl_from_request_error!(TaskError, Self::Busy, Self::DiskFull);
 
 /// Converts a validation failure into `TaskError::Invalid`.
 pub(super) fn invalid(reason: &'static str) -> TaskError {

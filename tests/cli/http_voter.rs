@@ -17,7 +17,13 @@ pub(super) struct HttpVoter {
 impl HttpVoter {
     /// Starts `once serve` with `more` arguments after the shell commands of `setup`.
     pub(super) fn start(setup: &str, more: &str) -> Self {
-        let voter = Voter::start(
+        Self::start_under("", setup, more)
+    }
+
+    /// Starts `once serve` as the command of `wrapper`.
+    pub(super) fn start_under(wrapper: &str, setup: &str, more: &str) -> Self {
+        let voter = Voter::start_under(
+            wrapper,
             &format!("umask 077; echo {TOKEN} > token; {setup}"),
             &format!(
                 "--http 127.0.0.1:0 --http-token-file token --health 127.0.0.1:0 {more} 2> log"

@@ -62,6 +62,8 @@ prerequisites! {
     LOOP_DEVICES: "root and a free loop device, to mount disk images",
         "[ $(id -u) = 0 ] && [ -w \"$(losetup --find)\" ]";
     MKFS_EXT4: "mkfs.ext4 (Debian: e2fsprogs)", "mkfs.ext4 -V";
+    MKFS_XFS: "mkfs.xfs (Debian: xfsprogs), and XFS in the kernel",
+        "mkfs.xfs -V && { grep -qw xfs /proc/filesystems || modprobe xfs; }";
     IMMUTABLE_FILES: "root, chattr and temporary files on ext4, to make a disk image refuse writes",
         "f=$(mktemp); chattr +i $f && chattr -i $f; set -- $? $(stat -f -c %t $f); rm $f; [ \"$*\" = '0 ef53' ]";
     XFS_IO: "xfs_io (Debian: xfsprogs)", "xfs_io -V";

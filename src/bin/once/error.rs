@@ -153,7 +153,9 @@ impl From<TaskError> for CliError {
             TaskError::Invalid(_) => USAGE,
             TaskError::Offline(_) => return Self::no_response(error.to_string()),
             TaskError::Refused(reason) => return Self::new(UNAVAILABLE, reason),
-            TaskError::NetworkDown | TaskError::Full | TaskError::Busy => UNAVAILABLE,
+            TaskError::NetworkDown | TaskError::Full | TaskError::DiskFull | TaskError::Busy => {
+                UNAVAILABLE
+            }
             TaskError::InDoubt(claim) => {
                 return Self::in_doubt(*claim, "no quorum responded in time");
             }

@@ -36,14 +36,14 @@ mod write;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use abandoned_claims::AbandonedClaims;
@@ -69,7 +69,7 @@ use views::Views;
 use write::FirstAttempt;
 
 use crate::backoff::Backoff;
-use crate::engine::node_state::{RequestError, State, StateCell};
+use crate::engine::node_state::{DISK_FULL, RequestError, State, StateCell};
 use crate::engine::peer::{Denied, FrameStream, Links, Permission, wait_for_voter_link};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, LEVEL_TOO_LOW, MembersRequest, Request, RequestBody, Response,
@@ -604,6 +604,9 @@ impl Client {
                 }
                 Response::Refused { reason } if awaits_raise(&reason, &mut level_too_low_since) => {
                 }
+                Response::Refused { reason } if reason == DISK_FULL => {
+                    return first_admitted(in_flight.map(|(_, other, _)| other)).await;
+                }
                 Response::Refused { reason } => {
                     self.report_refusal(reason.clone());
                     return Err(RequestError::Refused(reason.into()));
@@ -778,6 +781,15 @@ impl Client {
 
 fn first_attempt_timeout(body: &RequestBody) -> Duration {
     FIRST_ATTEMPT_TIMEOUT + hedge::slow_link_time(body)
+}
+
+/// Waits for the other attempts of a command that a full cluster has refused, because a hedged one
+/// may have been admitted.
+async fn first_admitted(responses: impl Stream<Item = Response>) -> Result<Response, RequestError> {
+    let is_admitted =
+        |it: &Response| matches!(it, Response::Committed { .. } | Response::Leases(_));
+    let mut admitted = pin!(responses.filter(|it| ready(is_admitted(it))));
+    admitted.next().await.ok_or(RequestError::DiskFull)
 }
 
 /// Returns whether a refusal is for a feature level that may be about to rise. `since` keeps the

@@ -4,6 +4,11 @@ use std::sync::Arc;
 
 use crate::engine::peer::Denied;
 
+/// The reason with which a leader refuses new data. Clients compare it, so it is part of the wire
+/// format.
+pub(crate) const DISK_FULL: &str = "the voters' disks are nearly full, so new data is refused: \
+    enlarge those that `once status` names, or wait until entries expire";
+
 pub(crate) const NETWORK_DOWN: &str =
     "this node was shut down or has failed; check its status, then start a new one";
 
@@ -18,6 +23,8 @@ pub enum RequestError {
     /// The voters reject this node or this request for the given reason, and will do so again. An
     /// earlier attempt of a command may still commit.
     Refused(Arc<str>),
+    /// The leader refuses new data, because the voters' disks are nearly full.
+    DiskFull,
     /// This node's ticket does not permit the request. Nothing was sent.
     Denied(Denied),
     /// This node has stopped, or is stopping and accepts no new work.
@@ -58,9 +65,9 @@ impl MaybeOffline for RequestError {
 }
 
 /// Implements `From<RequestError>` for a public error type that has variants of the same names. The
-/// second argument is the error that stands for `QueueFull`.
+/// other arguments are the errors that stand for `QueueFull` and `DiskFull`.
 macro_rules! impl_from_request_error {
-    ($error:ty, $queue_full:expr) => {
+    ($error:ty, $queue_full:expr, $disk_full:expr) => {
         #[doc(hidden)]
         impl $error {
             pub const NO_RESPONSE: Self =
@@ -76,6 +83,7 @@ macro_rules! impl_from_request_error {
                     RequestError::Offline(cause) => Self::Offline(cause),
                     RequestError::QueueFull => $queue_full,
                     RequestError::Refused(reason) => Self::Refused(reason.to_string()),
+                    RequestError::DiskFull => $disk_full,
                     RequestError::Denied(denied) => Self::Denied(denied),
                     RequestError::NetworkDown => Self::NetworkDown,
                 }

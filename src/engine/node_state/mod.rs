@@ -50,8 +50,8 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
+pub(crate) use error::{DISK_FULL, NETWORK_DOWN, impl_from_request_error};
 pub use error::{MaybeOffline, OfflineCause, RequestError};
-pub(crate) use error::{NETWORK_DOWN, impl_from_request_error};
 
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;
 use crate::engine::peer::{Diagnosis, Links, describe_wait, permanent_refusal};

@@ -10,9 +10,6 @@ pub(crate) const CATCHING_UP: &str = "it catches up";
 /// Begins a member's own report that it lags.
 pub(crate) const BEHIND: &str = "catching up";
 
-/// Begins the leader's report of a member that it cannot send a snapshot to.
-pub(crate) const CANNOT_CATCH_UP: &str = "it cannot catch up";
-
 /// Part of the message of `Retirement::Diverged`.
 const DIVERGED: &str = "this voter has diverged";
 
@@ -32,8 +29,6 @@ const NO_ANSWER: &str = "no answer";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReportedFault {
     CatchingUp,
-    /// The voter cannot catch up without an operator.
-    CannotCatchUp,
     /// The voter has stopped because it decided other values than the leader.
     Diverged,
     /// The voter is refused, because its disk is an old copy or belongs to another cluster.
@@ -49,8 +44,6 @@ impl ReportedFault {
     pub fn parse(text: &str) -> Self {
         if text.starts_with(CATCHING_UP) || text.starts_with(BEHIND) {
             Self::CatchingUp
-        } else if text.starts_with(CANNOT_CATCH_UP) {
-            Self::CannotCatchUp
         } else if text.contains(DIVERGED) {
             Self::Diverged
         } else if text.contains(OLD_COPY) || text.contains(OTHER_CLUSTER) {

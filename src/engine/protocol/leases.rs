@@ -1,9 +1,26 @@
 //! Wire messages for lease queries.
 
+use std::sync::LazyLock;
+
 use crate::codec::{Decode, Encode};
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::{LeaseName, LeaseRow, LeaseState, SessionId};
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::{GroupId, Version};
+
+/// The namespace of the leases behind reservations. All releases must agree on it, and on
+/// [`reservation_name`].
+pub(crate) const RESERVATION_NAMESPACE: &str = "raft-once.init";
+
+pub(crate) static RESERVATIONS: LazyLock<GroupId> =
+    LazyLock::new(|| GroupId::of_leases(RESERVATION_NAMESPACE));
+
+/// Returns the name of the lease that reserves a slot.
+pub(crate) fn reservation_name(key: &WatchKey) -> LeaseName {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(key.group.as_bytes()).update(&key.slot);
+    hasher.finalize().to_hex()[..32].into()
+}
 
 /// A query to the leader about the leases of a namespace. Lease commands are sent as commits
 /// instead.
@@ -96,6 +113,15 @@ impl ClaimHint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reservation_name_is_pinned() {
+        let key = WatchKey::new(GroupId::from_bytes([7; 32]), b"key".into());
+        assert_eq!(
+            (RESERVATION_NAMESPACE, &*reservation_name(&key)),
+            ("raft-once.init", "da8afd4f63a5cb45a226d32592768c1a")
+        );
+    }
 
     #[test]
     fn claim_ids_carry_their_hint_and_stay_distinct() {

@@ -13,7 +13,10 @@ pub use members::{MemberRole, MemberStatus};
 pub(crate) use jobs::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob,
 };
-pub(crate) use leases::{ClaimHint, LeasesQuery, LeasesResponse, Reserver};
+pub(crate) use leases::{
+    ClaimHint, LeasesQuery, LeasesResponse, RESERVATION_NAMESPACE, RESERVATIONS, Reserver,
+    reservation_name,
+};
 pub(crate) use members::{Levels, MembersRequest};
 pub use messages::{AsOf, RequestBody, Response, StateQuery};
 pub(crate) use messages::{

@@ -53,7 +53,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::engine::peer::{FrameStream, Links};
 use crate::engine::state_machine::Reply;
-use crate::engine::storage::{Log, Pressure, SpoolError, StateReader, StorageError, VoterState};
+use crate::engine::storage::{DiskSpace, Log, Pressure, StateReader, StorageError, VoterState};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -120,7 +120,7 @@ pub(crate) struct Raft {
     rejoin_obstacles: Mutex<BTreeMap<String, rejoin::Obstacle>>,
 
     incoming_pages: Arc<background::catch_up::IncomingPages>,
-    blocked_transfers: background::catch_up::BlockedTransfers,
+    disk_monitor: background::disk_monitor::DiskMonitor,
 
     history: history::HistoryCheck,
     last_verification: Mutex<Option<background::scrubber::Verification>>,
@@ -192,7 +192,6 @@ impl Raft {
         let (state_store, applied) = StateStore::new(state.clone(), listener, blocking.clone());
 
         let gate = ReplicationGate::default();
-        let blocked_transfers = background::catch_up::BlockedTransfers::default();
         let peers = replication::peers::RaftPeerFactory {
             links: links.clone(),
             timing,
@@ -200,7 +199,6 @@ impl Raft {
             log_ends: replication::first_append::VoterLogEnds::default(),
             state: state.clone(),
             blocking: blocking.clone(),
-            blocked: blocked_transfers.clone(),
             gate: gate.clone(),
         };
 
@@ -239,7 +237,7 @@ impl Raft {
             membership_lock: tokio::sync::Mutex::default(),
             rejoin_obstacles: Mutex::default(),
             incoming_pages: Arc::default(),
-            blocked_transfers,
+            disk_monitor: Default::default(),
             history: history::HistoryCheck::new(stored.at),
             last_verification: Mutex::default(),
             core_stopped: CancellationToken::new(),
@@ -265,6 +263,7 @@ impl Raft {
         ));
         spawn(background::snapshots::run_fill_trigger(weak()));
         spawn(background::scrubber::run_scrubber(weak()));
+        spawn(background::disk_monitor::run_disk_monitor(weak()));
         spawn(membership_reconciler::run_membership_reconciler(weak()));
         spawn(rejoin::run_automatic_replacement(weak()));
         spawn(leadership::election::run_election_timer(
@@ -392,7 +391,7 @@ impl Raft {
     pub(crate) fn spool<E: ToString>(
         &self,
         next: impl FnMut() -> Result<Option<Vec<u8>>, E> + Send + 'static,
-    ) -> Result<SpooledFrames, SpoolError> {
+    ) -> SpooledFrames {
         SpooledFrames::start(&self.state, &self.blocking, next)
     }
 
@@ -479,10 +478,14 @@ impl Raft {
         members::lagging_members(&self.core)
     }
 
-    /// If this leader lacks the disk space to send `member` the snapshot that it needs, returns how
-    /// many MiB are free.
-    pub(crate) fn lacks_space_for(&self, member: NodeId) -> Option<u64> {
-        self.blocked_transfers.free_mib(member)
+    /// Returns the last measurement of this voter's disk, or `None` if its free space is unknown.
+    pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
+        self.disk_monitor.latest()
+    }
+
+    /// Works like [`disk_space`](Self::disk_space), but first waits briefly for a new measurement.
+    pub(crate) async fn measure_disk(&self) -> Option<DiskSpace> {
+        self.disk_monitor.measure().await
     }
 
     /// Subscribes to this voter's view of the leader, the term and the membership.

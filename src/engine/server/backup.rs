@@ -156,8 +156,7 @@ async fn send(server: &Server, mut stream: FrameStream) -> Option<()> {
             // Spool to disk: a slow receiver would hold the read transaction open, and redb could
             // not reuse the space of changed rows.
             let next = move || Ok::<_, StorageError>(backup.next()?.map(|piece| piece.encode()));
-            let spooled = server.raft()?.spool(next);
-            spooled.map_err(|error| error.to_string())
+            Ok(server.raft()?.spool(next))
         }
         Err(error) => Err(error.to_string()),
     };

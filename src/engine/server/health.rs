@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::Server;
 use crate::codec::{Decode, Encode, versioned};
-use crate::engine::storage::STALL_TIMEOUT;
+use crate::engine::storage::{DiskSpace, STALL_TIMEOUT};
 use crate::sync::lock;
 
 /// The first byte of the request and the report.
@@ -18,6 +18,12 @@ pub(super) const FRAME: u8 = 4;
 
 /// The first byte of a [`FullHealthRequest`] and its report.
 pub(super) const FULL_FRAME: u8 = 5;
+
+/// The first byte of a [`DiskHealthRequest`] and its report.
+pub(super) const DISK_FRAME: u8 = 6;
+
+/// The feature level of the builds that know [`DISK_FRAME`].
+pub(crate) const DISK_REPORT_LEVEL: u32 = 4;
 
 /// How long a probe waits for the voter to catch up, and for its disk. Lag is judged by time,
 /// because a healthy follower of a busy cluster always lacks some entries.
@@ -67,7 +73,41 @@ pub(crate) struct FullHealthReport {
 
 versioned!(FULL_FRAME: FullHealthRequest, FullHealthReport);
 
-pub(crate) async fn full_health_report(
+/// Requests a [`DiskHealthReport`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct DiskHealthRequest {
+    pub(crate) base: HealthRequest,
+    /// Whether to measure the disk now. Otherwise the measurement is up to a second old.
+    pub(crate) measure: bool,
+}
+
+/// A [`FullHealthReport`] with the state of the data directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct DiskHealthReport {
+    pub(crate) full: FullHealthReport,
+    pub(crate) space: Option<DiskSpace>,
+    pub(crate) is_data_dir_missing: bool,
+}
+
+versioned!(DISK_FRAME: DiskHealthRequest, DiskHealthReport);
+
+pub(crate) async fn disk_health_report(
+    server: &Server,
+    request: DiskHealthRequest,
+) -> DiskHealthReport {
+    let space = match server.raft() {
+        Some(raft) if request.measure => raft.measure_disk().await,
+        raft => raft.and_then(|raft| raft.disk_space()),
+    };
+
+    DiskHealthReport {
+        full: full_health_report(server, request.base).await,
+        space,
+        is_data_dir_missing: server.metrics.data_dir_missing.get() > 0,
+    }
+}
+
+pub(super) async fn full_health_report(
     server: &Server,
     request: HealthRequest,
 ) -> FullHealthReport {
@@ -120,8 +160,12 @@ fn applied_index(server: &Server) -> u64 {
     applied.map_or(0, |at| at.index)
 }
 
-/// Responds to either kind of health request, or with an empty frame if it is malformed.
+/// Responds to any kind of health request, or with an empty frame if it is malformed.
 pub(super) async fn handle_request(server: &Server, frame: &[u8]) -> Vec<u8> {
+    if let Ok(request) = DiskHealthRequest::decode(frame) {
+        return disk_health_report(server, request).await.encode();
+    }
+
     if let Ok(FullHealthRequest(request)) = FullHealthRequest::decode(frame) {
         return full_health_report(server, request).await.encode();
     }

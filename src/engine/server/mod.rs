@@ -28,6 +28,7 @@ mod reads;
 mod request_batch;
 mod request_queue;
 mod request_stream;
+mod room;
 mod route;
 mod stall;
 #[cfg(test)]
@@ -45,7 +46,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use health::{
-    FullHealthReport, FullHealthRequest, HealthRequest, PROBE_TIMEOUT, full_health_report,
+    DISK_REPORT_LEVEL, DiskHealthReport, DiskHealthRequest, FullHealthReport, FullHealthRequest,
+    HealthRequest, PROBE_TIMEOUT, disk_health_report,
 };
 pub use leader::liveness::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 pub(crate) use leader_contact::LeaderContact;
@@ -60,6 +62,7 @@ use leader::cluster_clock::ClusterClock;
 use leader::expiry::{self, SweepSignals};
 use peer_streams::PeerStreams;
 use read_index::ReadLoop;
+use room::RoomGate;
 use route::{Route, ValidatedRequest};
 use watch::registry::Watches;
 
@@ -114,6 +117,7 @@ pub struct Server {
     watch_streams: PeerStreams,
     request_streams: PeerStreams,
     backups: BackupPermits,
+    room: RoomGate,
 
     leader_contact: Arc<tokio::sync::watch::Sender<LeaderContact>>,
     /// Signals that a task of any namespace may have changed.
@@ -165,6 +169,7 @@ impl Server {
             watch_streams: PeerStreams::default(),
             request_streams: PeerStreams::default(),
             backups: BackupPermits::default(),
+            room: RoomGate::default(),
             leader_contact: Arc::default(),
             task_changes: tokio::sync::watch::Sender::new(()),
             sweep: SweepSignals::default(),
@@ -230,6 +235,7 @@ impl Server {
         let (stall_tx, is_stalled) = tokio::sync::watch::channel(false);
         context.spawn(stall::run_stall_monitor(Arc::downgrade(self), stall_tx));
         context.spawn(expiry::run_sweep(Arc::downgrade(self)));
+        context.spawn(room::run_room_monitor(Arc::downgrade(self)));
 
         let links = self.links.clone();
         let contact = self.leader_contact.clone();

@@ -22,9 +22,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::leader::jobs::JobLeader;
 use super::leader::leases::LeaseLeader;
+use super::leader::new_data::{self, Verdict};
 use super::leader::tasks::TaskLeader;
 use super::leader::{Leader, LeaderError, expiry, members};
 use super::{RunningVoter, STEP_TIMEOUT, Server, backpressure, tickets};
+use crate::engine::node_state::DISK_FULL;
 use crate::engine::protocol::{HOPS_MAX, LEVEL_TOO_LOW, Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op, level};
@@ -123,7 +125,17 @@ impl<'a> Route<'a> {
         }
 
         let leader = &self.voter.leader;
+        let room = &self.server.room;
+        let cost = match (&request.body, &request.command) {
+            (RequestBody::Commit(bytes), Some(command)) => new_data::cost(command, bytes.len()),
+            _ => None,
+        };
+        let unpaid = cost.filter(|bytes| !room.try_charge(*bytes));
+
         let result = match (&request.body, &request.command) {
+            _ if let Some(bytes) = unpaid => {
+                self.commit_without_credit(request, bytes).boxed().await
+            }
             (RequestBody::Commit(bytes), Some(command)) if is_ready_slot_write(leader, command) => {
                 write(leader, command, bytes).await
             }
@@ -141,6 +153,36 @@ impl<'a> Route<'a> {
             // A voter whose storage failed is about to stop, and another one can serve the request.
             LeaderError::NotLeader | LeaderError::Storage(_) => Response::Redirect { leader: None },
         })
+    }
+
+    /// Commits a command that may add `bytes` of data once there is room, or if a full cluster
+    /// allows it.
+    async fn commit_without_credit(
+        self,
+        mut request: ValidatedRequest,
+        bytes: u64,
+    ) -> Result<Response, LeaderError> {
+        let leader = &self.voter.leader;
+        if !self.server.room.charge(bytes).await
+            && let Some(command) = &mut request.command
+        {
+            // An earlier attempt of this command may be in the log, and must not be called refused.
+            leader.apply_whole_log().await?;
+
+            match new_data::judge(&leader.rows()?, command)? {
+                Verdict::Commit => {}
+                Verdict::CommitInstead(op) => {
+                    command.op = op;
+                    request.body = RequestBody::Commit(command.encode());
+                }
+                Verdict::Refuse => {
+                    self.server.metrics.refused_disk_full.increment();
+                    return Ok(Response::refused(DISK_FULL));
+                }
+            }
+        }
+
+        dispatch(leader, request).await
     }
 
     /// Waits for `timeout`, or until the leader changes, because an election finishes before QUIC

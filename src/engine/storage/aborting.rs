@@ -93,6 +93,10 @@ impl DiskFile for AbortingFile {
         self.file.len()
     }
 
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.allocated_bytes()
+    }
+
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.file.read_at(offset, out)
     }

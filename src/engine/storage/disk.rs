@@ -52,6 +52,10 @@ pub(crate) enum SyncTarget {
 /// subset of the written pages.
 pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     fn len(&self) -> io::Result<u64>;
+    /// Returns the disk space that the file takes, which is less than its length if it is sparse.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
+    }
     /// Fills all of `out`, or fails.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes`; a gap before `offset` reads as zeros.

@@ -290,6 +290,12 @@ impl DiskFile for OpenFile {
     }
 
     #[cfg(unix)]
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        // The unit is the same on every file system.
+        Ok(std::os::unix::fs::MetadataExt::blocks(&self.0.metadata()?) * 512)
+    }
+
+    #[cfg(unix)]
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         std::os::unix::fs::FileExt::read_exact_at(&self.0, out, offset)
     }

@@ -21,6 +21,7 @@ pub(crate) mod shortage;
     allow(dead_code, reason = "the test kit injects no disk faults")
 )]
 mod sim;
+mod space;
 mod spool;
 mod state;
 mod unwritten;
@@ -49,10 +50,11 @@ pub(crate) use overlay::Overlay;
 pub(crate) use sim::DiskStall;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use sim::SimDisk;
-pub(crate) use spool::{SpoolError, SpoolReader};
+pub(crate) use space::DiskSpace;
+pub(crate) use spool::{SpoolError, SpoolReader, SpoolWriter};
 pub(crate) use state::{
-    AppliedTo, HIGH_WATER_PERCENT, NotInMemory, PageRequest, Pressure, RowsInMemory, ScrubCursor,
-    SnapshotComparison, StateConfig, StatePage, StateReader, VoterState,
+    AppliedTo, FreePages, HIGH_WATER_PERCENT, NotInMemory, PageRequest, Pressure, RowsInMemory,
+    ScrubCursor, SnapshotComparison, StateConfig, StatePage, StateReader, VoterState,
 };
 pub(crate) use writeback::Writeback;
 

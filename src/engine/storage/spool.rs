@@ -12,22 +12,21 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::disk::{Disk, DiskFile};
+use super::space::RESERVE_BYTES_MAX;
 use super::writeback::Writeback;
 
 /// The prefix of a spool file's name, which exists only between creation and unlink.
 const FILE_PREFIX: &str = "state.spool-";
 
-/// The disk space that a spool leaves free. A smaller spool leaves as much as its own size.
-const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
+/// The disk space that a spool leaves free, so that it is not the reason why writes are refused.
+const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES_MAX;
 
 /// Why a spool cannot deliver all frames.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SpoolError {
-    #[error(
-        "not enough disk space on this voter for a copy of its state: only {free_mib} MiB are \
-         free; free some space, or use a larger disk"
-    )]
-    Full { free_mib: u64 },
+    /// The disk has taken no more frames. Their source is unharmed.
+    #[error("cannot write a copy of the state: {0}")]
+    Unwritable(String),
     #[error("cannot copy the state: {0}")]
     Failed(String),
 }
@@ -62,16 +61,21 @@ pub(crate) struct SpooledFrame {
     checksum: u32,
 }
 
-/// Creates an empty spool. Its file is unlinked immediately, so the OS deletes it with the last
-/// handle.
-pub(super) fn open(disk: &Arc<dyn Disk>) -> Result<(SpoolWriter, SpoolReader), SpoolError> {
+/// Creates an empty spool, if the disk has room for `expected_bytes`. Its file is unlinked
+/// immediately, so the OS deletes it with the last handle.
+pub(super) fn open(
+    disk: &Arc<dyn Disk>,
+    expected_bytes: u64,
+) -> Result<(SpoolWriter, SpoolReader), SpoolError> {
+    check_room(disk.as_ref(), expected_bytes)?;
+
     let name = format!("{FILE_PREFIX}{:016x}", disk.random_id());
     let open = || {
         let file = disk.open(&name)?;
         disk.remove(&name)?;
         Ok(Arc::from(file))
     };
-    let file: Arc<dyn DiskFile> = open().map_err(|error| to_spool_error(disk.as_ref(), &error))?;
+    let file: Arc<dyn DiskFile> = open().map_err(unwritable)?;
 
     let progress = watch::Sender::default();
     let reader = SpoolReader {
@@ -139,19 +143,12 @@ impl SpoolWriter {
     /// Writes a frame at `offset` and returns its end offset.
     fn write(&mut self, offset: u64, frame: &[u8]) -> Result<u64, SpoolError> {
         let end = offset + frame.len() as u64;
-
-        // Leave space for the Raft log, because the voter stops if a log write fails.
-        let needed_bytes = frame.len() as u64 + end.min(RESERVED_BYTES);
-        if let Some(free) = self.disk.free_bytes()
-            && free < needed_bytes
-        {
-            return Err(disk_full(free));
-        }
+        check_room(self.disk.as_ref(), frame.len() as u64)?;
 
         self.file
             .write_at(offset, frame)
             .and_then(|()| self.writeback.on_write(frame.len(), || self.file.sync()))
-            .map_err(|error| to_spool_error(self.disk.as_ref(), &error))?;
+            .map_err(unwritable)?;
 
         let checksum = crc32fast::hash(frame);
         self.progress.send_modify(|progress| {
@@ -208,18 +205,17 @@ impl SpooledFrame {
     }
 }
 
-fn disk_full(free: u64) -> SpoolError {
-    let free_mib = free / (1024 * 1024);
-    SpoolError::Full { free_mib }
+fn check_room(disk: &dyn Disk, bytes: u64) -> Result<(), SpoolError> {
+    match disk.free_bytes() {
+        Some(free) if free < FREE_BYTES_MIN + bytes => {
+            Err(unwritable(io::ErrorKind::StorageFull.into()))
+        }
+        _ => Ok(()),
+    }
 }
 
-fn to_spool_error(disk: &dyn Disk, error: &io::Error) -> SpoolError {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            disk_full(disk.free_bytes().unwrap_or(0))
-        }
-        _ => SpoolError::Failed(error.to_string()),
-    }
+fn unwritable(error: io::Error) -> SpoolError {
+    SpoolError::Unwritable(error.to_string())
 }
 
 #[cfg(test)]
@@ -230,7 +226,7 @@ mod tests {
     use crate::engine::storage::{MemoryDisk, SimDisk};
 
     fn spool(disk: &SimDisk) -> (SpoolWriter, SpoolReader) {
-        open(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap()
+        open(&(Arc::new(disk.clone()) as Arc<dyn Disk>), 0).unwrap()
     }
 
     fn frames(count: u8) -> impl FnMut() -> Result<Option<Vec<u8>>, String> {
@@ -267,12 +263,12 @@ mod tests {
     #[tokio::test]
     async fn low_disk_space_is_reported_before_disk_fills() {
         let disk = SimDisk::new(1);
-        disk.set_free_bytes(500);
+        disk.set_free_bytes(FREE_BYTES_MIN + 500);
         let (writer, mut reader) = spool(&disk);
         writer.write_all(frames(100));
         assert!(reader.frame(5).await.unwrap().is_some());
         let full = reader.frame(99).await.err();
-        assert_eq!(full, Some(SpoolError::Full { free_mib: 0 }));
+        assert!(matches!(full, Some(SpoolError::Unwritable(_))));
     }
 
     #[test]
@@ -301,35 +297,17 @@ mod tests {
     }
 
     #[test]
-    fn small_spool_reserves_its_own_size() {
-        const MIB: u64 = 1024 * 1024;
+    fn spool_that_would_not_fit_is_not_begun() {
         let disk = SimDisk::new(1);
-        let (mut writer, _reader) = spool(&disk);
-        let frame = vec![7; MIB as usize];
-        disk.set_free_bytes(2 * MIB - 1);
-        assert_eq!(
-            writer.write(0, &frame),
-            Err(SpoolError::Full { free_mib: 1 })
-        );
-        disk.set_free_bytes(2 * MIB);
-        assert_eq!(writer.write(0, &frame), Ok(MIB));
-    }
-
-    #[test]
-    fn enospc_is_reported_as_full() {
-        let disk = SimDisk::new(1);
-        let (mut writer, _reader) = spool(&disk);
-        disk.run_out_of_space(3, 1);
-        assert_eq!(
-            writer.write(0, b"frame"),
-            Err(SpoolError::Full { free_mib: 0 })
-        );
+        disk.set_free_bytes(FREE_BYTES_MIN + 500);
+        let disk: Arc<dyn Disk> = Arc::new(disk);
+        assert!(open(&disk, 500).is_ok() && open(&disk, 501).is_err());
     }
 
     #[test]
     fn write_succeeds_if_free_space_is_unknown() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
-        let (mut writer, _reader) = open(&disk).unwrap();
+        let (mut writer, _reader) = open(&disk, 0).unwrap();
         assert_eq!(writer.write(0, b"frame"), Ok(5));
     }
 }

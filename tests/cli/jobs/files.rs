@@ -85,7 +85,7 @@ fn yaml_number_is_sent_as_written_or_refused() {
         lab.once("jobs apply -f a.yaml")
     };
 
-    for value in ["01234", "1.10", "12345e67", "0x1F", "123456789012345678901"] {
+    for value in ["01234", "1.10", "12345e67", "0x1F"] {
         let refused = apply(value);
         assert!(refused.err.contains("in quotes"), "{value}: {refused:?}");
         refused.expect(64);

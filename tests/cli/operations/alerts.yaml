@@ -69,6 +69,28 @@ tests:
     eval_time: 7m
     exp_samples:
     - {labels: 'ALERTS{alertname="OnceVoterDiverged",alertstate="firing",network="shop"}', value: 1}
+- name: a disk fills, and a directory is deleted
+  interval: 1m
+  input_series:
+  - {series: 'raft_once_links{network="shop",node="a",kind="voter"}', values: 2x20}
+  - {series: 'raft_once_disk_data_bytes{network="shop",node="a"}', values: 900x20}
+  - {series: 'raft_once_disk_room_bytes{network="shop",node="a"}', values: 301x5 299x8 0x7}
+  - {series: 'raft_once_disk_data_bytes{network="shop",node="observer"}', values: 0x20}
+  - {series: 'raft_once_disk_room_bytes{network="shop",node="observer"}', values: 0x20}
+  - {series: 'raft_once_refusals_total{network="shop",node="a",reason="disk_full"}', values: 0x15 7x5}
+  - {series: 'raft_once_data_dir_missing{network="shop",node="b"}', values: 0x15 1x5}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 5m, exp_samples: []}
+  - expr: ALERTS
+    eval_time: 13m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceDiskLow",alertstate="firing",network="shop",node="a"}', value: 1}
+  - expr: ALERTS
+    eval_time: 18m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="OnceDiskLow",alertstate="firing",network="shop",node="a"}', value: 1}
+    - {labels: 'ALERTS{alertname="OnceDisksFull",alertstate="firing",network="shop"}', value: 1}
+    - {labels: 'ALERTS{alertname="OnceDataDirMissing",alertstate="firing",network="shop",node="b"}', value: 1}
 - name: a corrupt state and clock skew
   interval: 1m
   input_series:

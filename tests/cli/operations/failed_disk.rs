@@ -1,9 +1,9 @@
-//! A voter whose disk is full.
+//! A voter whose disk takes no more writes, or whose data directory is deleted.
 
 use std::io::Read;
 use std::process::Command;
 
-use crate::support::once::ended;
+use crate::support::once::{Cluster, ended};
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -47,4 +47,46 @@ fn voter_that_starts_on_a_full_disk_reports_it() {
     assert!(!full.err.contains("cannot be used"), "{full:?}");
     full.expect(69);
     voter.restart();
+}
+
+#[apply(test_case!)]
+fn advice_for_a_deleted_directory_saves_the_data() {
+    let voter = Voter::start(":", "2> log");
+    let lab = &voter.lab;
+    until("the voter has finished its start", || {
+        lab.json("status")["voters"][0]["stateCorrupt"].as_bool()
+    });
+    lab.once("cell seed 42").expect(0);
+    std::fs::remove_dir_all(lab.path("data")).unwrap();
+
+    let status = until("the status shows the fault", || {
+        Some(lab.once("status")).filter(|status| status.code == Some(1))
+    });
+    assert!(status.out.contains("run `once backup` now"), "{status:?}");
+
+    // The operator takes longer than a voter waits before it flushes.
+    std::thread::sleep(std::time::Duration::from_secs(12));
+    lab.once("backup saved").expect(0);
+    let inspected = lab.once("inspect saved").expect(0);
+    assert!(inspected.contains("1 cell"), "{inspected}");
+}
+
+#[apply(test_case!)]
+fn voter_whose_directory_is_deleted_is_replaced_as_advised() {
+    let mut cluster = Cluster::start();
+    let lab = cluster.lab.clone();
+    lab.once("cell seed 42").expect(0);
+    std::fs::remove_dir_all(lab.path("data-c")).unwrap();
+    until("the status shows the fault", || {
+        lab.once("status").code == Some(1)
+    });
+
+    lab.once("backup saved").expect(0);
+    cluster.kill(2);
+    cluster.serve(2);
+    until("c waits", || {
+        lab.once("members").out.contains("members replace c")
+    });
+    lab.once("members replace c").expect(0);
+    until("all is well", || lab.once("status").code == Some(0));
 }

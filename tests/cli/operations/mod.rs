@@ -9,6 +9,7 @@ mod empty_disks;
 mod failed_disk;
 mod file_permissions;
 mod first_start;
+mod full_disk;
 mod health;
 mod inspect;
 mod members;

@@ -4,9 +4,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus};
-use raft_once::internal::ReportedFault;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::outdated_ticket;
 use crate::args::CommonArgs;
@@ -78,19 +77,16 @@ pub(crate) async fn members(
     })
 }
 
-/// Prints on standard error what a membership change waits for, whenever that changes.
+/// Prints on standard error what a replacement waits for, whenever that changes.
 async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> Infallible {
-    let Some(command) = command else {
+    let Some(MembersCommand::Replace { name }) = command else {
         std::future::pending::<Infallible>().await
     };
 
     let mut printed = None;
     loop {
         sleep(PROGRESS_INTERVAL).await;
-        let progress = match (blocked_member(cluster).await, command) {
-            (None, MembersCommand::Replace { name }) => catch_up_progress(cluster, name).await,
-            (blocked, _) => blocked,
-        };
+        let progress = catch_up_progress(cluster, name).await;
         if progress != printed
             && let Some(text) = &progress
         {
@@ -98,18 +94,6 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
             printed = progress;
         }
     }
-}
-
-/// Returns whether the leader reports that the member cannot catch up without an operator.
-pub(super) fn is_blocked(member: &MemberStatus) -> bool {
-    member.fault() == Some(ReportedFault::CannotCatchUp)
-}
-
-/// Describes a member that cannot catch up without an operator, if there is one.
-async fn blocked_member(cluster: &Cluster) -> Option<String> {
-    let members = timeout(PROGRESS_INTERVAL, cluster.network.members()).await;
-    let member = members.ok()?.ok()?.into_iter().find(is_blocked)?;
-    Some(format!("{}: {}", member.name, member.error?))
 }
 
 /// Describes how far the voter `name` has caught up. Returns `None` unless it is known to lag.

@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::next_step::Condition;
-use super::members::{is_blocked, members_json, require_cluster, role};
+use super::members::{members_json, require_cluster, role};
 use super::outdated_ticket;
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
@@ -122,9 +122,11 @@ fn warnings(
         format!("{from} and {to} do not reach each other: {reason}{advice}")
     });
 
-    let skewed = status.voters.iter().filter_map(|voter| {
-        let warning = voter.health?.clock_warning()?;
-        Some(format!("{}: {warning}", voter.name))
+    let reported = status.voters.iter().flat_map(|voter| {
+        let health = voter.health.unwrap_or_default();
+        let warnings = [health.clock_warning(), health.disk_warning()];
+        let warnings = warnings.into_iter().flatten();
+        warnings.map(|warning| format!("{}: {warning}", voter.name))
     });
 
     // The leader's view shows that a voter responds, but not that its disk works.
@@ -138,7 +140,7 @@ fn warnings(
 
     let ticket = members.and_then(|it| outdated_ticket::warning(&cluster.ticket_voters, it));
 
-    let lines = broken.chain(skewed).chain(untested).chain(ticket);
+    let lines = broken.chain(reported).chain(untested).chain(ticket);
     lines.map(|line| console::escape(&line) + "\n").collect()
 }
 
@@ -194,9 +196,7 @@ fn abandoned_learner_step(members: &[MemberStatus]) -> Option<String> {
 
 /// Returns whether the leader replicates to this member, which may lag.
 fn is_running(member: &MemberStatus) -> bool {
-    member.error.is_none()
-        || member.fault() == Some(ReportedFault::CatchingUp)
-        || is_blocked(member)
+    member.error.is_none() || member.fault() == Some(ReportedFault::CatchingUp)
 }
 
 fn is_voter(member: &&MemberStatus) -> bool {
@@ -214,7 +214,7 @@ fn member_condition(member: &MemberStatus, status: &NetworkStatus) -> Condition 
     }
 
     // A voter that lags is connected to the leader, even if this node does not reach it.
-    if member.fault() == Some(ReportedFault::CatchingUp) || is_blocked(member) {
+    if member.fault() == Some(ReportedFault::CatchingUp) {
         return Condition::Voting;
     }
     observed(member, status).map_or(Condition::Unreachable, observed_condition)
@@ -285,7 +285,7 @@ async fn with_health(
         return (None, network.status());
     };
 
-    for member in members.iter_mut().filter(|member| !is_blocked(member)) {
+    for member in &mut members {
         if let Some(health) = health_of(member, &status) {
             // The voter's own report replaces the leader's verdict on lag, because the leader
             // judges by a count of entries, which a busy cluster can exceed.
@@ -359,15 +359,25 @@ fn summarize_health(
 
     let mut up = Vec::new();
     let mut down = 0;
-    let mut corrupt = 0;
+    let mut doomed = 0;
+    let mut with_room = 0;
     let mut faults = Vec::new();
     for voter in voters {
         let name = voter.name.as_str();
-        match health_of(voter, status) {
+        let health = health_of(voter, status);
+        if voter.error.is_none() && health.is_none_or(|it| it.disk_room_bytes != Some(0)) {
+            with_room += 1;
+        }
+
+        match health {
             _ if voter.error.is_none() => up.push(name),
             Some(health) if health.is_state_corrupt => {
-                corrupt += 1;
+                doomed += 1;
                 faults.push(format!("{name} has a corrupt state"));
+            }
+            Some(health) if health.is_data_dir_missing => {
+                doomed += 1;
+                faults.push(format!("{name} has lost its data directory"));
             }
             Some(health) if health.is_disk_stalled => faults.push(format!("{name} cannot fsync")),
             Some(health) if health.is_behind => faults.push(format!("{name} is behind")),
@@ -388,13 +398,24 @@ fn summarize_health(
 
     let quorum = total / 2 + 1;
     match total {
+        _ if up.len() >= quorum && with_room + doomed < quorum => {
+            let others = if fault_list.is_empty() {
+                "all voters are up"
+            } else {
+                &fault_list
+            };
+            (
+                format!("{others}, but too few disks have room: new data is refused"),
+                FAILED,
+            )
+        }
         1 if fault_list.is_empty() => {
             let text = "all voters are up, and there is only one: its loss stops all writes";
             (text.into(), 0)
         }
         _ if fault_list.is_empty() => ("all voters are up".into(), 0),
-        // A corrupt voter still votes, but may stop at any time.
-        _ if up.len() + corrupt < quorum => (format!("{fault_list}: writes are stalled"), FAILED),
+        // A doomed voter still votes, but may stop at any time.
+        _ if up.len() + doomed < quorum => (format!("{fault_list}: writes are stalled"), FAILED),
         _ if up.len() >= quorum && tolerates_another_failure(total, &up, broken) => {
             (format!("{fault_list}: writes go on"), 0)
         }

@@ -58,6 +58,12 @@ struct VoterView {
     state_corrupt: Option<bool>,
     /// How far the voter's clock is ahead of the median of a quorum; negative if it is behind.
     clock_skew_ms: Option<i64>,
+    /// The bytes that the voter's disk has left for new data.
+    disk_room_bytes: Option<u64>,
+    /// Whether that is less than a third of the voter's data.
+    disk_low: Option<bool>,
+    /// Whether the voter's data directory was deleted or moved.
+    data_dir_missing: Option<bool>,
 }
 
 impl StatusView {
@@ -84,6 +90,12 @@ impl StatusView {
                 .filter(|health| health.state_verified_ago.is_some())
                 .map(|health| health.is_state_corrupt),
             clock_skew_ms: voter.health.and_then(|health| health.clock_skew_ms),
+            disk_room_bytes: voter.health.and_then(|health| health.disk_room_bytes),
+            disk_low: voter
+                .health
+                .filter(|health| health.disk_room_bytes.is_some())
+                .map(|health| health.is_disk_low),
+            data_dir_missing: voter.health.map(|health| health.is_data_dir_missing),
         });
 
         Self {

@@ -5,14 +5,13 @@
 //! ```text
 //! leader            follower
 //! NextPage      ->  reports what it lacks, or where an interrupted transfer resumes
-//! (the leader spools all pages to its own disk)
+//! (the leader spools all pages to its own disk, if that has room)
 //! Page ...      ->  stages each page on disk, in order; several are in flight
 //! Install       ->  compares its state with the staged pages, and replaces it with them
 //! ```
 
 mod pipeline;
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +19,7 @@ use std::time::Duration;
 
 use openraft::errors::StreamingError;
 use tokio::sync::{Mutex, Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use pipeline::{SpooledPages, TransferError, send_pages};
 
@@ -34,10 +33,9 @@ use crate::engine::raft::types::{
 };
 use crate::engine::raft::{Raft, history};
 use crate::engine::storage::{
-    Log, LogPosition, PageRequest, SnapshotComparison, SpoolError, StatePage, Vote, VoterState,
+    Log, LogPosition, PageRequest, SnapshotComparison, StatePage, Vote, VoterState,
 };
 use crate::id::NodeId;
-use crate::sync::lock;
 
 /// The timeout of each request, not of the whole transfer, so that a large state can take as long
 /// as it needs.
@@ -46,40 +44,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(PAGE_TIMEOUT_MS);
 /// How long a page that has overtaken others waits for them before the follower discards it.
 const REORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The backoff after the disk was too full to spool the state. It is long because an operator has
-/// to free space.
-const DISK_FULL_BACKOFF: Duration = Duration::from_secs(60);
-
-/// The followers to which this leader cannot send a snapshot for lack of disk space, each with the
-/// MiB that were free.
-#[derive(Clone, Default)]
-pub(crate) struct BlockedTransfers(Arc<std::sync::Mutex<BTreeMap<NodeId, u64>>>);
-
-impl BlockedTransfers {
-    pub(crate) fn free_mib(&self, follower: NodeId) -> Option<u64> {
-        lock(&self.0).get(&follower).copied()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0).is_empty()
-    }
-
-    /// Reports the transfer as blocked until the backoff ends or is canceled.
-    pub(crate) async fn back_off(&self, to: NodeId, free_mib: u64) {
-        struct Unblock<'a>(&'a BlockedTransfers, NodeId);
-
-        impl Drop for Unblock<'_> {
-            fn drop(&mut self) {
-                lock(&self.0.0).remove(&self.1);
-            }
-        }
-
-        lock(&self.0).insert(to, free_mib);
-        let _unblock = Unblock(self, to);
-        sleep(DISK_FULL_BACKOFF).await;
-    }
-}
-
 /// Sends a snapshot to a follower, skipping what the follower already has. Returns the follower's
 /// vote.
 pub(crate) async fn send_snapshot(
@@ -87,7 +51,6 @@ pub(crate) async fn send_snapshot(
     to: NodeId,
     state: &VoterState,
     blocking: &BlockingPool,
-    blocked: &BlockedTransfers,
     vote: RaftVote,
     snapshot: Snapshot,
 ) -> Result<RaftVote, StreamingError<Types>> {
@@ -133,18 +96,9 @@ pub(crate) async fn send_snapshot(
     let send = |request| exchange_page_request(links.clone(), to, request);
     let on_progress = || state.retain_changes_since(position(&at));
     let started_at = Instant::now();
-    let sent = match SpooledPages::start(state, blocking, rows, page_request) {
-        Ok(pages) => send_pages(pages, send, on_progress).await,
-        Err(error) => Err(error.into()),
-    };
-
-    if let Err(error) = sent {
-        if let TransferError::Spool(SpoolError::Full { free_mib }) = error {
-            tracing::error!(%to, %error, "cannot send a snapshot to a lagging voter");
-            blocked.back_off(to, free_mib).await;
-        }
-        return Err(to_error(&error));
-    }
+    let pages = SpooledPages::start(state, blocking, rows, page_request);
+    let sent = send_pages(pages, send, on_progress).await;
+    sent.map_err(|error| to_error(&error))?;
 
     tracing::info!(%to, took = ?started_at.elapsed(), "the voter is installing the snapshot");
     let install = RaftRequest::Install {

@@ -16,7 +16,7 @@ use crate::engine::raft::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRI
 use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::state_store::persist;
 use crate::engine::raft::{OpenRaft, Raft};
-use crate::engine::storage::{HIGH_WATER_PERCENT, VoterState};
+use crate::engine::storage::{DiskSpace, HIGH_WATER_PERCENT, VoterState};
 use crate::id::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,6 +76,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     let mut is_maintaining = maintain(&state, &blocking).await;
     let mut applied = None;
     let mut last_applied_at = Instant::now();
+    let mut last_triggered_at = Instant::now();
     let mut catch_up_bytes: u64 = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -93,12 +94,12 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
             applied = metrics.last_applied;
             last_applied_at = Instant::now();
         }
-        let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
+        // Without its directory, a snapshot would stop the only process that still has the data.
+        let has_directory = raft.log.metrics().data_dir_missing.get() == 0;
+        let is_idle = has_directory && last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
 
-        // Keep more log while a follower receives a snapshot and for ten minutes afterward, unless
-        // a transfer is waiting for disk space, which the log must not take.
-        catch_up_bytes = if state.has_recently_sent_snapshot() && raft.blocked_transfers.is_empty()
-        {
+        // Keep more log while a follower receives a snapshot and for ten minutes afterward.
+        catch_up_bytes = if state.has_recently_sent_snapshot() {
             catch_up_log_bytes(&state)
         } else {
             catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
@@ -131,7 +132,12 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         // cluster never writes much.
         let is_first = metrics.snapshot.is_none();
         let has_unsaved_entries = metrics.last_applied > metrics.snapshot;
-        if has_unsaved_entries && (is_idle || is_due || is_first) {
+        // Expired entries free their pages only when they are flushed, and leases can keep a full
+        // cluster from ever being idle.
+        let may_free_pages = raft.disk_space().is_some_and(DiskSpace::needs_flush)
+            && last_triggered_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
+        if has_unsaved_entries && (is_idle || is_due || is_first || may_free_pages) {
+            last_triggered_at = Instant::now();
             trigger_snapshot(&raft).await;
         }
     }

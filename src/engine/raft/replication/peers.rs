@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::append_stream::{AppendResult, AppendStream, IdleStream};
 use super::first_append::VoterLogEnds;
 use crate::engine::peer::{CallError, FrameStream, Links, Member};
-use crate::engine::raft::background::catch_up::{self, BlockedTransfers};
+use crate::engine::raft::background::catch_up;
 use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::{RPC_TIMEOUT, Timing};
 use crate::engine::raft::leadership::election::ElectionTimer;
@@ -46,7 +46,6 @@ pub(crate) struct RaftPeerFactory {
     pub(crate) log_ends: VoterLogEnds,
     pub(crate) state: VoterState,
     pub(crate) blocking: BlockingPool,
-    pub(crate) blocked: BlockedTransfers,
     pub(crate) gate: ReplicationGate,
 }
 
@@ -62,7 +61,6 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
             log_ends: self.log_ends.clone(),
             state: self.state.clone(),
             blocking: self.blocking.clone(),
-            blocked: self.blocked.clone(),
             gate: self.gate.clone(),
             idle: IdleStream::default(),
             is_for_heartbeats: false,
@@ -86,7 +84,6 @@ pub(crate) struct RaftPeer {
     log_ends: VoterLogEnds,
     state: VoterState,
     blocking: BlockingPool,
-    blocked: BlockedTransfers,
     gate: ReplicationGate,
     idle: IdleStream,
     /// Whether openraft uses this client only for heartbeats, which are retransmitted.
@@ -271,7 +268,6 @@ impl RaftNetworkV2<Types> for RaftPeer {
             self.to,
             &self.state,
             &self.blocking,
-            &self.blocked,
             vote,
             snapshot,
         );

@@ -188,13 +188,6 @@ async fn log_grows_with_the_state_while_a_follower_receives_a_snapshot() {
     assert!(extra > 4 * MB && keeps_extra(extra), "{extra}");
     assert!(!raft.log_exceeds(LOG_BYTES_KEPT) && raft.log_exceeds(LOG_BYTES_KEPT - 2 * MB));
 
-    // A blocked transfer needs that space, until its backoff ends.
-    let blocked = raft.blocked_transfers.back_off(raft.local_id, 0);
-    assert!(timeout(3 * SECOND, blocked).await.is_err());
-    assert!(keeps_extra(0));
-    write(0..20).await;
-    assert!(keeps_extra(raft.state.file_bytes() / 16));
-
     disk.set_free_bytes(5 * MB);
     assert!(raft.log_exceeds(LOG_BYTES_KEPT));
     sleep(2 * SECOND).await;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Leader, LeaderError};
 use crate::engine::peer::bootstrap::wait_reason::unjoined_advice;
 use crate::engine::peer::is_responsive;
-use crate::engine::peer::reported_fault::{CANNOT_CATCH_UP, CATCHING_UP};
+use crate::engine::peer::reported_fault::CATCHING_UP;
 use crate::engine::protocol::{
     Levels, MemberRole, MemberStatus, MembersRequest, RequestBody, Response,
 };
@@ -179,16 +179,7 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
 
 /// Describes why a connected member lags, if it does. `lag` is `None` for a member that keeps up,
 /// and `Some(None)` for one that has not reported its position yet.
-fn lag_error(leader: &Leader, member: NodeId, lag: Option<&Option<u64>>) -> Option<String> {
-    if let Some(free_mib) = leader.raft.lacks_space_for(member) {
-        let name = leader.links.local.identity().borrow().name.clone();
-        return Some(format!(
-            "{CANNOT_CATCH_UP}: the leader {name} has not enough disk space for a copy of its \
-             state ({free_mib} MiB were left); free some space on {name}, which retries every \
-             minute"
-        ));
-    }
-
+fn lag_error(lag: Option<&Option<u64>>) -> Option<String> {
     Some(match lag? {
         Some(lag) => format!("{CATCHING_UP}: {lag} entries of the log are missing; wait"),
         None => format!("{CATCHING_UP}; wait"),
@@ -232,7 +223,7 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
             .position(|replacement| replacement.name == member.name);
 
         let error = if is_up {
-            lag_error(leader, member.id, lags.get(&member.id))
+            lag_error(lags.get(&member.id))
         } else if let Some(index) = replacement {
             // An empty disk runs under this member's name. It is reported here, and not listed
             // separately.

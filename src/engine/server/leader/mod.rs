@@ -10,6 +10,7 @@ pub(crate) mod leases;
 pub(crate) mod liveness;
 pub(crate) mod liveness_monitor;
 pub(crate) mod members;
+pub(super) mod new_data;
 mod reservation_quota;
 pub(crate) mod tasks;
 mod time_bounds;
@@ -133,6 +134,16 @@ impl Leader {
             .await
             .ok_or(LeaderError::NotLeader)?;
         Ok(Version::new(index))
+    }
+
+    /// Confirms leadership, and waits until everything in this leader's log is applied, including
+    /// what was not yet committed.
+    pub(super) async fn apply_whole_log(&self) -> Result<(), LeaderError> {
+        let last = self.raft.log.last().map_or(0, |at| at.index);
+        self.confirm_leadership().await?;
+
+        let applied = self.raft.wait_until_applied(last).await;
+        applied.ok_or(LeaderError::NotLeader)
     }
 
     /// Confirms leadership for a heartbeat, which must not wait until other clients' commands are

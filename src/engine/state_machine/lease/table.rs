@@ -39,6 +39,11 @@ pub(crate) fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Lease
     }
 }
 
+/// Returns whether a lease is held, or has been since tombstones were last purged.
+pub(crate) fn has_row<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<bool, R::Error> {
+    Ok(rows.get(&lease_key(group, name))?.is_some())
+}
+
 /// Returns a page of held leases starting at name `from`, and the cursor of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,

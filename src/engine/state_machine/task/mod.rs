@@ -100,7 +100,7 @@ impl TaskStep {
         self.needs_admin() || self.is_create()
     }
 
-    fn is_create(&self) -> bool {
+    pub(crate) fn is_create(&self) -> bool {
         matches!(self, Self::Create(_) | Self::CreateWith(..))
     }
 }

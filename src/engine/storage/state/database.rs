@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -44,6 +44,8 @@ pub(super) struct StateDatabase {
     pub(super) disk: Arc<dyn Disk>,
     /// The size of the file at the last free-space check.
     pub(super) last_checked_bytes: AtomicU64,
+    /// The size of all memtables that this process has flushed.
+    pub(super) flushed_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
 
     /// Identifies this process as the source of snapshot pages. Random, and new after each start.
@@ -138,6 +140,7 @@ impl StateDatabase {
             writer: Mutex::default(),
             file,
             last_checked_bytes: AtomicU64::new(0),
+            flushed_bytes: AtomicU64::new(0),
             health: Health::new(),
             id: disk.random_id(),
             disk: disk.clone(),
@@ -240,6 +243,8 @@ impl StateDatabase {
             // Replace the frozen rows with the new snapshot under one lock, so that a reader sees
             // every change exactly once.
             let stored = StoredRows::open(&self.database, writer.key_filters.complete.clone())?;
+            self.flushed_bytes
+                .fetch_add(frozen.bytes() as u64, Ordering::Relaxed);
             let is_large = frozen.bytes() >= LARGE_FLUSH_BYTES;
             let mut current = lock(&self.current);
             current.memtable.drop_flushed(&frozen);

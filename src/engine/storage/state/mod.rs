@@ -18,6 +18,7 @@ mod compaction;
 mod comparison;
 mod database;
 mod flush;
+mod free_pages;
 mod key_filters;
 mod layout;
 mod memtable;
@@ -48,6 +49,7 @@ use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
 
 pub(crate) use comparison::SnapshotComparison;
+pub(crate) use free_pages::FreePages;
 pub(crate) use pacing::{HIGH_WATER_PERCENT, Pressure};
 pub(crate) use pages::{PageRequest, StatePage};
 pub(crate) use reader::{NotInMemory, RowsInMemory, StateReader};
@@ -185,9 +187,10 @@ impl VoterState {
         StateReader::without_memtable(&self.shared)
     }
 
-    /// Creates a spool on this disk, to buffer frames for a slow receiver.
+    /// Creates a spool on this disk, to buffer frames for a slow receiver. Fails if the disk
+    /// has no room for a copy of the state.
     pub(crate) fn spool(&self) -> Result<(SpoolWriter, SpoolReader), SpoolError> {
-        spool::open(&self.disk)
+        spool::open(&self.disk, self.shared.file.allocated_bytes())
     }
 
     /// Retains the changes after `at`, because a follower that receives the snapshot at `at` will

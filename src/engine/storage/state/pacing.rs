@@ -89,6 +89,10 @@ impl Pressure {
         self.unfrozen_bytes() > self.bytes_max
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes as u64
+    }
+
     /// Returns the memtable's size as a share of its limit. During a flush it can exceed 100.
     pub(crate) fn percent(&self) -> u64 {
         self.bytes as u64 * 100 / self.bytes_max.max(1) as u64

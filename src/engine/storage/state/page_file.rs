@@ -145,6 +145,14 @@ impl PageFile {
         files.and_then(|files| files.pages.len()).unwrap_or(0)
     }
 
+    /// Returns the disk space of the page file, or 0 if it is closed or has failed.
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        let files = self.files();
+        files
+            .and_then(|files| files.pages.allocated_bytes())
+            .unwrap_or(0)
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         read(&self.files).is_none()
     }

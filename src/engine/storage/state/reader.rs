@@ -105,8 +105,8 @@ impl StateReader {
         let pinned = self.shared.oldest_pinned_version();
         let follows_transfer = pinned.is_some() && pinned <= request.applied;
 
-        // The second is a lack of disk space, because a spool of all rows can be larger than the
-        // file and must leave space free.
+        // The second is a lack of disk space, because the follower has about as little, and must
+        // store all rows beside its own.
         let file_bytes = self.shared.file.bytes();
         let free_bytes = self.shared.disk.free_bytes();
         let has_space = free_bytes.is_none_or(|free| free / FREE_TO_FILE_MIN >= file_bytes);

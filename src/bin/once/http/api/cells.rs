@@ -268,11 +268,16 @@ pub(super) struct ValueBytes(String);
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
 struct NoValue(ErrorView);
 
-/// The value is too large.
 #[derive(IntoResponses)]
-#[response(status = 413)]
 #[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct TooLong(ErrorView);
+pub(super) enum RefusedValue {
+    /// The value is too large.
+    #[response(status = 413)]
+    TooLong(ErrorView),
+    /// The voters' disks are nearly full.
+    #[response(status = 507)]
+    DiskFull(ErrorView),
+}
 
 /// Read a cell.
 #[utoipa::path(
@@ -311,7 +316,7 @@ pub(super) async fn read_cell(
                 ("Once-Won" = bool, description = "Whether your write won; see `id`."),
                 ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
             )),
-        TooLong, CommonErrors, Offline,
+        RefusedValue, CommonErrors, Offline,
     )
 )]
 pub(super) async fn write_cell(
@@ -362,7 +367,7 @@ pub(super) async fn read_key(
                 ("Once-Won" = bool, description = "Whether your write won; see `id`."),
                 ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
             )),
-        TooLong, CommonErrors, Offline,
+        RefusedValue, CommonErrors, Offline,
     )
 )]
 pub(super) async fn write_key(

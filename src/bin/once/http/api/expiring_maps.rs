@@ -14,7 +14,7 @@ use raft_once::admin::Permission;
 use raft_once::internal::RawSlot;
 use utoipa::IntoResponses;
 
-use super::cells::{self, KeyPath, TooLong, ValueBytes, WaitParam, WriterParam};
+use super::cells::{self, KeyPath, RefusedValue, ValueBytes, WaitParam, WriterParam};
 use super::parameters::Parameters;
 use super::permissions::Permissions;
 use super::{Api, ApiResult};
@@ -100,7 +100,7 @@ pub(super) async fn read_entry(
                 ("Once-Won" = bool, description = "Whether your write won; see `id`."),
                 ("Once-Version" = u64, description = "The log version of the write. Later writes have greater versions."),
             )),
-        TooLong, CommonErrors, Offline,
+        RefusedValue, CommonErrors, Offline,
     )
 )]
 pub(super) async fn write_entry(

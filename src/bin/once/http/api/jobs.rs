@@ -90,7 +90,7 @@ enum RefusedDocument {
     /// The Content-Type is not application/json.
     #[response(status = 415)]
     UnsupportedMediaType(ErrorView),
-    /// The namespace has reached its job limit.
+    /// The namespace has reached its job limit, or the voters' disks are nearly full.
     #[response(status = 507)]
     Full(ErrorView),
 }
@@ -471,7 +471,7 @@ impl From<JobsError> for ApiError {
             | JobsError::ClockJumped
             | JobsError::NameTaken => StatusCode::CONFLICT,
             JobsError::Denied(_) => StatusCode::FORBIDDEN,
-            JobsError::Full => StatusCode::INSUFFICIENT_STORAGE,
+            JobsError::Full | JobsError::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())

@@ -298,7 +298,9 @@ impl From<OnceError> for ApiError {
     fn from(error: OnceError) -> Self {
         match error {
             OnceError::Invalid(message) => Self::bad_request("", message),
-            OnceError::Full => Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),
+            OnceError::Full | OnceError::DiskFull => {
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
+            }
             OnceError::Denied(denied) => denied.into(),
             OnceError::NetworkDown => Self::stopping(),
             OnceError::Offline(_) => {

@@ -172,7 +172,7 @@ enum NotGranted {
     /// Another caller holds the key.
     #[response(status = 409)]
     Held(ErrorView),
-    /// The cluster has reached its limit of reservations.
+    /// The cluster has reached its limit of reservations, or the voters' disks are nearly full.
     #[response(status = 507)]
     Full(ErrorView),
 }

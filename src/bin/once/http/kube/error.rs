@@ -176,6 +176,12 @@ impl KubeError {
             TaskError::Exists(_) => Self::already_exists(name),
             TaskError::Busy => Self::conflict(name),
             TaskError::Invalid(_) => Self::invalid(name, "metadata", &message),
+            TaskError::DiskFull => Self::new(
+                StatusCode::INSUFFICIENT_STORAGE,
+                "InsufficientStorage",
+                message,
+            )
+            .with_name(name),
             TaskError::Denied(_) | TaskError::Full => {
                 Self::new(StatusCode::FORBIDDEN, "Forbidden", message).with_name(name)
             }

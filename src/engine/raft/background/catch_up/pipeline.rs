@@ -164,7 +164,7 @@ impl SpooledPages {
         blocking: &BlockingPool,
         rows: Arc<StateReader>,
         mut page_request: PageRequest,
-    ) -> Result<Self, SpoolError> {
+    ) -> Self {
         let requests = Arc::new(Mutex::new(vec![page_request.clone()]));
         let recorded = requests.clone();
         let next_page = move || {
@@ -176,11 +176,11 @@ impl SpooledPages {
             Ok::<_, StorageError>(page.map(|page| page.encode()))
         };
 
-        Ok(Self {
-            frames: SpooledFrames::start(state, blocking, next_page)?,
+        Self {
+            frames: SpooledFrames::start(state, blocking, next_page),
             requests,
             first_unsent: 0,
-        })
+        }
     }
 
     /// Returns a page as soon as it is spooled, or `None` after the last one.

@@ -2,9 +2,10 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::pipeline::{PAGE_BYTES, RESUME_TIMEOUT, WINDOW_BYTES_MAX};
+use tokio::time::sleep;
+
 use super::*;
 use crate::engine::peer::Retirement;
-use crate::engine::peer::reported_fault::ReportedFault;
 use crate::engine::raft::tests::voters::{applied, set, voter, voters};
 use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
 use crate::node::tests::machines::{SimCluster, addr_of};
@@ -30,16 +31,7 @@ async fn send_state(machines: &SimCluster, leader: char, to: char) -> JoinHandle
     let (links, state) = (leader.links.clone(), leader.state.clone());
     tokio::spawn(async move {
         let blocking = BlockingPool::inline();
-        let sent = send_snapshot(
-            &links,
-            to,
-            &state,
-            &blocking,
-            &BlockedTransfers::default(),
-            vote,
-            snapshot,
-        )
-        .await;
+        let sent = send_snapshot(&links, to, &state, &blocking, vote, snapshot).await;
         sent.is_ok()
     })
 }
@@ -164,23 +156,16 @@ async fn new_voter_gets_a_snapshot_that_lists_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_without_disk_space_says_so_until_it_has_some() {
+async fn leader_without_disk_space_sends_its_state() {
     let (mut machines, [leader, behind, _]) = voters().await;
     outrun(&mut machines, leader, behind).await;
     machines.disks[&leader].set_free_bytes(0);
+
     machines.start(behind, "abc").await;
-    let status = async || {
-        let mut members = machines.node(leader).members().await.unwrap().into_iter();
-        let member = members.find(|member| member.name == behind.to_string());
-        member.unwrap()
-    };
     sleep(5 * SECOND).await;
-    let expected = format!("it cannot catch up: the leader {leader} has not enough disk space");
-    assert!(status().await.error.unwrap().starts_with(&expected));
-    assert_eq!(status().await.fault(), Some(ReportedFault::CannotCatchUp));
-    machines.disks[&leader].set_free_bytes(u64::MAX);
-    sleep(DISK_FULL_BACKOFF).await;
-    assert_eq!(status().await.error, None);
+
+    let members = machines.node(leader).members().await.unwrap();
+    assert!(members.iter().all(|member| member.error.is_none()));
     assert!(voter(&machines, behind).log.purged().is_some());
 }
 
@@ -198,13 +183,12 @@ async fn pages_are_served_in_order_and_resent_after_loss() {
         page_requests.push(page.next_request());
         expected.push(page.encode());
     }
-    let pages = SpooledPages::start(
+    let mut pages = SpooledPages::start(
         &leader.state,
         &leader.blocking,
         rows,
         page_requests[0].clone(),
     );
-    let mut pages = pages.unwrap();
     // The second page is lost. Later the follower crashes and loses every page.
     for n in [0, 1, 1, 2].into_iter().chain(0..page_requests.len()) {
         assert_eq!(pages.index_of(&page_requests[n]).unwrap(), n);
@@ -297,7 +281,7 @@ async fn transfer_over_a_long_link_takes_fewer_round_trips_than_pages() {
     machines.net.set_delay(delay / 2, delay);
     let request = |request| exchange_page_request(leader.links.clone(), follower.local_id, request);
     let start = Instant::now();
-    send_pages(pages.unwrap(), request, || {}).await.unwrap();
+    send_pages(pages, request, || {}).await.unwrap();
     let round_trips = start.elapsed().div_duration_f32(2 * delay);
     assert!(round_trips < f32::from(PAGES) / 4.0, "{round_trips}");
     // A page that waits for earlier ones counts only once toward the reported progress.
@@ -353,7 +337,7 @@ async fn transfer(count: u8, latency: fn(usize) -> Duration) -> Received {
         rows,
         PageRequest::default(),
     );
-    send_pages(pages.unwrap(), request, || {}).await.unwrap();
+    send_pages(pages, request, || {}).await.unwrap();
     assert!(follower.next_page_request().unwrap().is_complete_for(at));
     std::mem::take(&mut *lock(&received))
 }

@@ -19,7 +19,6 @@ fn campaign(machines: &SimCluster, from: char, to: char) -> (RaftPeer, VoteReque
         log_ends: VoterLogEnds::default(),
         state: from.state.clone(),
         blocking: BlockingPool::inline(),
-        blocked: BlockedTransfers::default(),
         gate: ReplicationGate::default(),
         idle: IdleStream::default(),
         is_for_heartbeats: false,

@@ -70,16 +70,14 @@ async fn only_an_admin_of_all_namespaces_gets_a_backup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disk_is_reported_to_a_backup_client() {
+async fn full_disk_does_not_stop_a_backup() {
     let net = new_net();
     let [voter] = Voter::network(&net).await;
     let operator = observer(&net, TicketScope::admin(), LEVEL).await;
     voter.disk.set_free_bytes(0);
+
     let piece = first_piece(&operator).await;
-    assert!(
-        matches!(piece, Some(BackupPiece::Refused { .. })),
-        "{piece:?}"
-    );
+    assert!(matches!(piece, Some(BackupPiece::Head(_))), "{piece:?}");
 }
 
 #[tokio::test(start_paused = true)]

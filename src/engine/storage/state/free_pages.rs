@@ -1,0 +1,68 @@
+//! Estimates how much of the state's file redb can reuse.
+//!
+//! redb tells that only by a scan of all rows. A [`FreePages`] is the result of one, and is reduced
+//! by whatever has been flushed since, so that an old result errs toward too little.
+
+use std::sync::atomic::Ordering;
+
+use super::VoterState;
+use super::stored::StoredRows;
+use crate::engine::storage::error::StorageError;
+use crate::engine::storage::space::DiskSpace;
+
+/// A row can take this multiple of its size, because redb's page sizes are powers of two.
+const PAGE_BYTES_PER_ROW_BYTE: u64 = 2;
+
+/// The result of a scan. The default is that no page is free.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FreePages {
+    bytes: u64,
+    /// The state's count of flushed bytes at the scan, or `None` before the first.
+    flushed_bytes: Option<u64>,
+}
+
+impl VoterState {
+    /// Reads all rows to find how much of the file is free.
+    pub(crate) fn scan_free_pages(&self) -> Result<FreePages, StorageError> {
+        let flushed_bytes = Some(self.flushed_bytes());
+        let allocated = self.shared.file.allocated_bytes();
+        let used = self.read_flushed()?.with_stored(StoredRows::used_bytes)?;
+
+        Ok(FreePages {
+            bytes: allocated.saturating_sub(used),
+            flushed_bytes,
+        })
+    }
+
+    /// Returns whether another scan could have a different result.
+    pub(crate) fn has_flushed_since(&self, scan: FreePages) -> bool {
+        scan.flushed_bytes != Some(self.flushed_bytes())
+    }
+
+    /// Measures the disk, as far as the state is concerned. Returns `None` if its free space is
+    /// unknown.
+    pub(crate) fn disk_space(&self, scan: FreePages) -> Option<DiskSpace> {
+        // Read this first: a flush that ends in between then counts twice, and never not at all.
+        let unflushed = self.pressure().bytes();
+        let free = self.disk.free_bytes()?;
+
+        let flushed_since = self.flushed_bytes() - scan.flushed_bytes.unwrap_or(0);
+        let reusable = scan
+            .bytes
+            .saturating_sub(PAGE_BYTES_PER_ROW_BYTE * flushed_since);
+
+        // redb truncates a file whose end is free.
+        let allocated = self.shared.file.allocated_bytes();
+        let reusable = reusable.min(allocated);
+        Some(DiskSpace {
+            free,
+            data: allocated - reusable,
+            reusable,
+            unflushed,
+        })
+    }
+
+    fn flushed_bytes(&self) -> u64 {
+        self.shared.flushed_bytes.load(Ordering::Relaxed)
+    }
+}
