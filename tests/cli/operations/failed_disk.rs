@@ -54,7 +54,7 @@ fn advice_for_a_deleted_directory_saves_the_data() {
     let voter = Voter::start(":", "2> log");
     let lab = &voter.lab;
     until("the voter has finished its start", || {
-        lab.json("status")["voters"][0]["stateCorrupt"].as_bool()
+        lab.json("status --json")["voters"][0]["stateCorrupt"].as_bool()
     });
     lab.once("cell seed 42").expect(0);
     std::fs::remove_dir_all(lab.path("data")).unwrap();
