@@ -5,9 +5,9 @@ tests:
 - name: the backups of one namespace stop, and those of another continue
   interval: 10m
   input_series:
-  - {series: 'kube_cronjob_created{namespace="shop",cronjob="orders-backup"}', values: 0x300}
+  - {series: 'kube_cronjob_info{namespace="shop",cronjob="orders-backup",schedule="0 3 * * *"}', values: 1x300}
   - {series: 'kube_cronjob_status_last_successful_time{namespace="shop",cronjob="orders-backup"}', values: 0x300}
-  - {series: 'kube_cronjob_created{namespace="bank",cronjob="orders-backup"}', values: 0x300}
+  - {series: 'kube_cronjob_info{namespace="bank",cronjob="orders-backup",schedule="0 3 * * *"}', values: 1x300}
   - {series: 'kube_cronjob_status_last_successful_time{namespace="bank",cronjob="orders-backup"}', values: 0x143 86400x156}
   promql_expr_test:
   - {expr: ALERTS, eval_time: 47h, exp_samples: []}
@@ -18,7 +18,7 @@ tests:
 - name: no backup has ever succeeded, although another CronJob has
   interval: 10m
   input_series:
-  - {series: 'kube_cronjob_created{namespace="shop",cronjob="orders-backup"}', values: 0x20}
+  - {series: 'kube_cronjob_info{namespace="shop",cronjob="orders-backup",schedule="0 3 * * *"}', values: 1x20}
   - {series: 'kube_cronjob_status_last_successful_time{namespace="shop",cronjob="archiver"}', values: 0x20}
   promql_expr_test:
   - expr: ALERTS
@@ -28,7 +28,7 @@ tests:
 - name: the CronJob does not exist
   interval: 10m
   input_series:
-  - {series: 'kube_cronjob_created{namespace="shop",cronjob="archiver"}', values: 0x20}
+  - {series: 'kube_cronjob_info{namespace="shop",cronjob="archiver",schedule="0 3 * * *"}', values: 1x20}
   promql_expr_test:
   - expr: ALERTS
     eval_time: 2h
