@@ -2,7 +2,7 @@
 //! have caught up, so that no quorum depends on an empty disk.
 //!
 //! Invariant: a change is proposed only if the membership that it was computed from is still the
-//! latest.
+//! latest. The Raft core checks that as it appends the entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::Precondition;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::types::position;
+use super::types::{log_id, position};
 use super::{Members, OpenRaft, Raft, RaftStatus, WriteError, change_result};
 use crate::codec::{Decode, Encode};
 use crate::engine::peer::{Member, is_responsive, link_voter};
@@ -247,24 +248,34 @@ pub(super) async fn leave_joint_config(
     deadline: Instant,
 ) -> Result<(), ChangeError> {
     let ids = members.target_voters().map(|voter| voter.id.as_u64());
-    change_membership(raft, ids.collect::<BTreeSet<_>>(), deadline).await
+    change_membership(raft, members.at, ids.collect::<BTreeSet<_>>(), deadline).await?;
+    Ok(())
 }
 
+/// Commits a change if the latest membership is still the one at `based_on`, and returns the
+/// position of the new one.
+///
+/// Another leader may have changed the membership in the meantime, and two changes from the same
+/// configuration could produce disjoint quorums. The error is then `NotLeader`, which makes a client
+/// start over.
 pub(super) async fn change_membership(
     raft: &Raft,
+    based_on: Option<LogPosition>,
     change: impl Into<ChangeMembers<u64, Member>>,
     deadline: Instant,
-) -> Result<(), ChangeError> {
+) -> Result<LogPosition, ChangeError> {
     let change = change.into();
+    let is_latest = Precondition::LastMembershipLogId {
+        last_membership_log_id: based_on.map(log_id),
+    };
     let write = raft.call(|core: OpenRaft| async move {
         // `false`: removed voters are not retained as learners.
-        core.change_membership(change, false).await
+        core.change_membership_if(change, false, [is_latest]).await
     });
 
     let result = timeout_at(deadline, write).await;
     let result = result.map_err(|_| WriteError::Indeterminate)?;
-    change_result(result)?;
-    Ok(())
+    Ok(position(&change_result(result)?.log_id))
 }
 
 /// Returns whether a node responds to a ping. The connection state is not enough, because a killed
@@ -355,7 +366,8 @@ async fn change_voters(
     let mut expected_at = members.at;
     for voter in &new_voters {
         if !members.nodes.contains_key(&voter.id) {
-            expected_at = Some(add_learner(raft, members, voter, deadline).await?);
+            let addition = learner_addition(members, voter);
+            expected_at = Some(change_membership(raft, expected_at, addition, deadline).await?);
         }
     }
 
@@ -380,36 +392,20 @@ async fn change_voters(
         ChangeMembers::RemoveNodes(abandoned),
         ChangeMembers::ReplaceAllVoters(ids.clone()),
     ]);
-
-    // Another leader may have changed the membership while the learners caught up. Two changes from
-    // the same old configuration could produce disjoint quorums, so make the client start over.
-    let metrics = raft.core.metrics().borrow_watched().clone();
-    if metrics.membership_config.log_id().as_ref().map(position) != expected_at {
-        return Err(WriteError::NotLeader.into());
-    }
-    change_membership(raft, change, deadline).await
+    change_membership(raft, expected_at, change, deadline).await?;
+    Ok(())
 }
 
-/// Adds a learner, and returns the position of that entry. It displaces earlier learners of its
-/// name, which would otherwise accumulate while new disks keep failing during the copy.
-async fn add_learner(
-    raft: &Raft,
-    members: &Members,
-    learner: &Member,
-    deadline: Instant,
-) -> Result<LogPosition, ChangeError> {
+/// Returns the change that adds a learner. It displaces earlier learners of its name, which would
+/// otherwise accumulate while new disks keep failing during the copy.
+fn learner_addition(members: &Members, learner: &Member) -> ChangeMembers<u64, Member> {
     let is_displaced = |other: &&Member| other.name == learner.name && !members.is_voter(other.id);
     let displaced = members.nodes.values().filter(is_displaced);
 
-    let change = ChangeMembers::Batch(vec![
+    ChangeMembers::Batch(vec![
         ChangeMembers::RemoveNodes(displaced.map(|other| other.id.as_u64()).collect()),
         ChangeMembers::AddNodes(BTreeMap::from([(learner.id.as_u64(), learner.clone())])),
-    ]);
-    let add = |core: OpenRaft| async move { core.change_membership(change, true).await };
-
-    let added = timeout_at(deadline, raft.call(add)).await;
-    let added = change_result(added.map_err(|_| WriteError::Indeterminate)?)?;
-    Ok(position(&added.log_id))
+    ])
 }
 
 /// Waits until `members` are committed, and fails if another membership has replaced them.

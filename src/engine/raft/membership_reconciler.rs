@@ -95,7 +95,7 @@ async fn reconcile(raft: &Raft, members: &Members) {
         return;
     };
 
-    // If a change finished in the meantime, `members` is stale and would undo it.
+    // If a change finished in the meantime, `members` is stale, and the core would refuse it.
     if raft.status.borrow().members.at != members.at {
         return;
     }
@@ -109,7 +109,10 @@ async fn reconcile(raft: &Raft, members: &Members) {
         if updates.is_empty() {
             return;
         }
-        change_membership(raft, ChangeMembers::SetNodes(updates), deadline).await
+
+        let change = ChangeMembers::SetNodes(updates);
+        let changed = change_membership(raft, members.at, change, deadline).await;
+        changed.map(drop)
     };
 
     if let Err(error) = result {

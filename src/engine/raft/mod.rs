@@ -601,6 +601,10 @@ fn change_result<T>(
         Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::UncommittedLeaderLog(_),
         )))) => Err(WriteError::NotLeader.into()),
+        // The change was computed from an outdated membership, so the caller starts over.
+        Some(Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_)))) => {
+            Err(WriteError::NotLeader.into())
+        }
         // Nothing was appended, because another change is in progress.
         Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_)))) => {
             Err(MembersRefused::Busy.into())

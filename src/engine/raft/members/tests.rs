@@ -32,17 +32,19 @@ async fn change_from_outdated_membership_is_aborted() {
     let raft = raft(&machines.nodes[&leader]).unwrap();
     let voters: Vec<Member> = old.target_voters().cloned().collect();
     let deadline = Instant::now() + Duration::from_secs(10);
-    let without_c = voters
+    let without_c: Vec<Member> = voters
         .iter()
         .filter(|voter| voter.name != "c")
         .cloned()
         .collect();
-    // The first list equals the outdated membership, so it needs no entry. The second one does.
-    for list in [voters, without_c] {
+    let with_learner = [without_c.clone(), vec![unreachable_member('x')]].concat();
+
+    // The first list equals the outdated membership, so it needs no entry. The second one changes
+    // the voters, and the third begins by adding a learner.
+    for list in [voters, without_c, with_learner] {
         let result = change_voters(raft, &old, &list, |_| false, deadline, deadline).await;
         assert_eq!(result, Err(WriteError::NotLeader.into()));
-        let current = members(&machines).await;
-        assert_eq!(names(&current), names(&new));
+        assert_eq!(members(&machines).await, new);
     }
 }
 
@@ -67,7 +69,8 @@ async fn learners_after(change: impl AsyncFn(&Raft, Instant) -> Result<(), Chang
     let (leader, deadline) = (voter(&machines, name), Instant::now() + 10 * SECOND);
     let learners = ['b', 'x'].map(|name| (u64::from(name), unreachable_member(name)));
     let add = ChangeMembers::AddNodes(learners.into());
-    change_membership(leader, add, deadline).await.unwrap();
+    let at = leader.status().borrow().members.at;
+    change_membership(leader, at, add, deadline).await.unwrap();
     sleep(SECOND).await;
     change(leader, deadline).await.unwrap();
     sleep(SECOND).await;
