@@ -27,7 +27,7 @@ pub(crate) struct Contact {
 }
 
 impl Contact {
-    fn from_member(member: &Member) -> Self {
+    pub(super) fn from_member(member: &Member) -> Self {
         Self {
             name: member.name.clone(),
             addr: member.addr.clone(),

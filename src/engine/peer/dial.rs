@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::contacts::{Contact, LinkError};
-use super::establish;
+use super::establish::{self, Route};
+use super::identity::Member;
 use super::link::registry::Links;
 use super::refusal::Refusal;
 use crate::backoff::Backoff;
@@ -36,6 +37,9 @@ const TIE_BREAK_DELAY: Duration = Duration::from_millis(50);
 
 /// How long [`link_voter`] waits for a dial.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long [`answers_at_address`] waits, which allows for one address of two that is unreachable.
+const DIRECT_DIAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Spawns a redial loop for each voter as it becomes known, in random order. A voter starts them
 /// all immediately; an observer staggers them.
@@ -114,17 +118,30 @@ pub(crate) async fn link_voter(
         let task_links = links.clone();
         let (tx, rx) = oneshot::channel();
         links.context.spawn(async move {
-            let result = establish::dial(&task_links, &contact).await;
+            let result = establish::dial(&task_links, &contact, Route::Any).await;
             let _ = tx.send(result);
         });
 
         last_error = match timeout(DIAL_TIMEOUT, rx).await {
-            Ok(Ok(Ok(()))) => return Ok(()),
+            Ok(Ok(Ok(_))) => return Ok(()),
             Ok(Ok(Err(error))) => error,
             Ok(Err(_)) | Err(_) => unresponsive,
         };
     }
     Err(last_error)
+}
+
+/// Returns whether this voter, and no other process of its name, answers at the address that it
+/// advertises. An existing link does not show that, because the voter may have dialed it.
+///
+/// Whichever voter answers is linked, and the new link may replace an older one.
+pub(crate) async fn answers_at_address(links: &Arc<Links>, voter: &Member) -> bool {
+    let contact = Contact::from_member(voter);
+    let dial = establish::dial(links, &contact, Route::Direct);
+    let result = timeout(DIRECT_DIAL_TIMEOUT, dial).await;
+
+    tracing::debug!(voter = voter.name, ?result, "dialed the address of a voter");
+    result == Ok(Ok(voter.id))
 }
 
 /// Waits until at least one voter is linked. An observer cannot send requests before that.
@@ -272,8 +289,8 @@ async fn dial_candidates(links: &Arc<Links>, name: &str) -> Option<LinkError> {
     for contact in &candidates {
         let is_decisive =
             candidates.last() == Some(contact) && !failed_otherwise.contains(&contact.addr);
-        match establish::dial(links, contact).await {
-            Ok(()) => break,
+        match establish::dial(links, contact, Route::Any).await {
+            Ok(_) => break,
             // The voter has dialed this node meanwhile, which may be the only direction that works,
             // so this is no outage.
             Err(LinkError::Unresponsive { .. }) if links.peer_named(name).is_some() => break,

@@ -203,8 +203,22 @@ pub(crate) fn check_presented_ticket(links: &Links, ticket: &Ticket) -> Result<(
     Ok(())
 }
 
-/// Dials each address of `contact` in turn until one completes the handshake.
-pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), LinkError> {
+/// The paths by which a dial may reach a voter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// Any path to a holder of the voter's key, including the relay.
+    Any,
+    /// Only the voter's address.
+    Direct,
+}
+
+/// Dials each address of `contact` in turn until one completes the handshake. Returns the ID of the
+/// voter that has answered.
+pub(super) async fn dial(
+    links: &Arc<Links>,
+    contact: &Contact,
+    route: Route,
+) -> Result<NodeId, LinkError> {
     let unresponsive = || LinkError::Unresponsive {
         addr: contact.addr.clone(),
     };
@@ -212,13 +226,23 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
     let (mut addresses, resolve_error) = links.contacts.resolver.resolve(&contact.addr).await;
     // A voter's host name may resolve only inside its private network. The relay can still reach it
     // by key.
-    if addresses.is_empty() && links.config.transport.has_relay() {
+    if addresses.is_empty() && route == Route::Any && links.config.transport.has_relay() {
         addresses.push(NO_ADDRESS);
     }
 
     let mut last_error = unresponsive();
     for address in addresses {
-        let connection = match connect(links, contact.key, address).await {
+        let connected = match route {
+            Route::Any => connect(links, contact.key, address).await,
+            Route::Direct => {
+                links
+                    .config
+                    .transport
+                    .dial_direct(contact.key, address)
+                    .await
+            }
+        };
+        let connection = match connected {
             Ok(connection) => connection,
             Err(error) => {
                 last_error = match error {
@@ -233,7 +257,7 @@ pub(super) async fn dial(links: &Arc<Links>, contact: &Contact) -> Result<(), Li
         };
 
         last_error = match timeout(HELLO_TIMEOUT, send_hello(links, &connection)).await {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(voter)) => return Ok(voter),
             Ok(Err(error)) => error,
             Err(_) => unresponsive(),
         };
@@ -290,8 +314,11 @@ async fn connect(
     }
 }
 
-/// Runs the dialer's side of the handshake.
-async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Result<(), LinkError> {
+/// Runs the dialer's side of the handshake, and returns the acceptor's ID.
+async fn send_hello(
+    links: &Arc<Links>,
+    connection: &Arc<dyn Connection>,
+) -> Result<NodeId, LinkError> {
     let binding = ChannelBinding {
         exported: connection.channel_binding()?,
         dialer: links.config.transport.local_key().0,
@@ -340,7 +367,7 @@ async fn send_hello(links: &Arc<Links>, connection: &Arc<dyn Connection>) -> Res
     if let Some(store) = store {
         store.record_peer_synced(peer_id, peer_synced);
     }
-    Ok(())
+    Ok(peer_id)
 }
 
 /// Rejects a voter whose disk was rolled back or whose ID is in use by another live process.

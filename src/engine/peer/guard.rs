@@ -36,7 +36,8 @@ pub enum EmptyDisk {
     Wait,
     /// Never bootstraps a cluster by itself, and asks to replace the lost disk of the voter with
     /// its name and address. The Raft leader does so once that disk has been unresponsive for a
-    /// minute. Use it with disks that are lost with their machines.
+    /// minute, if it reaches the empty voter directly at that address. Use it with disks that are
+    /// lost with their machines.
     ///
     /// A wrong path or a volume that mounts late looks like a lost disk, and the real disk is then
     /// refused permanently. A voter whose data is in memory, on tmpfs or in a container's writable

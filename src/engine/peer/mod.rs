@@ -56,7 +56,9 @@ pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
 pub(crate) use control::{REACTION_TIMEOUT, request_consent, request_standing};
 pub(crate) use diagnosis::{Presence, describe_wait, permanent_refusal};
-pub(crate) use dial::{is_responsive, link_voter, wait_for_new_observers, wait_for_voter_link};
+pub(crate) use dial::{
+    answers_at_address, is_responsive, link_voter, wait_for_new_observers, wait_for_voter_link,
+};
 pub(crate) use establish::check_presented_ticket;
 pub(crate) use guard::Guard;
 pub(crate) use identity::{Identity, Member};
@@ -65,6 +67,8 @@ pub(crate) use link::checked::Purpose;
 pub(crate) use link::registry::Links;
 pub(crate) use link::stream::{FrameReceiver, FrameSender, FrameStream};
 pub(crate) use link::{CallError, Peer};
+#[cfg(test)]
+pub(crate) use lookup::hosts;
 pub(crate) use lookup::lookup;
 pub(crate) use refusal::Refusal;
 pub(crate) use retirement::Retirement;

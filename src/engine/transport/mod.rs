@@ -176,12 +176,23 @@ pub(crate) trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Connects to `addr`, and fails unless the remote holds the key `peer`.
+    /// Connects to `addr`, and fails unless the remote holds the key `peer`. It may instead reach
+    /// a holder of that key by the relay, or by the path of an earlier connection.
     fn dial(
         &self,
         peer: PeerKey,
         addr: SocketAddr,
     ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>>;
+
+    /// Works like [`dial`](Self::dial), but reaches only the process that listens at `addr`. The
+    /// default suits a transport that knows no other paths.
+    fn dial_direct(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+        self.dial(peer, addr)
+    }
 
     /// Waits for the next inbound connection, or returns `None` once the transport is closed.
     /// Cancel safe. A slow or hostile dialer does not delay others.

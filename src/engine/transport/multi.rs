@@ -114,6 +114,14 @@ impl Transport for MultiTransport {
         self.socket_for(addr).dial(peer, addr)
     }
 
+    fn dial_direct(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+        self.socket_for(addr).dial_direct(peer, addr)
+    }
+
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {
         Box::pin(async {
             let mut accepts: Vec<_> = self.sockets.iter().map(Transport::accept).collect();

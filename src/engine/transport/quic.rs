@@ -53,7 +53,7 @@ pub(crate) struct IrohTransport {
 
     config: LinkConfig,
     relay: Option<Arc<Relay>>,
-    spare_ports: Option<SparePorts>,
+    spare_ports: SparePorts,
     accepted_rx: AsyncMutex<mpsc::Receiver<Arc<dyn Connection>>>,
 }
 
@@ -128,14 +128,10 @@ impl IrohTransport {
         let tries_udp = addr != NO_ADDRESS && self.local_addrs.iter().any(is_same_family);
         // Fail fast, because iroh would wait for a response to packets that it cannot send.
         if !tries_udp && self.relay.is_none() {
-            let reason = format!("this node is bound to {} only", self.local_addr);
-            return Err(unreachable(addr, reason));
+            return Err(self.wrong_family(addr));
         }
 
-        let id = PublicKey::from_bytes(&peer.0).map_err(|err| {
-            let reason = format!("{err:#}");
-            TransportError::Handshake { peer, addr, reason }
-        })?;
+        let id = endpoint_id(peer, addr)?;
         let direct = tries_udp.then_some(TransportAddr::Ip(addr));
         let relayed = self.relay.as_deref().map(Relay::addr);
         let remote = EndpointAddr::from_parts(id, direct.into_iter().chain(relayed));
@@ -203,11 +199,15 @@ impl IrohTransport {
         addr: SocketAddr,
         is_port_open: &AtomicBool,
     ) -> Option<Result<Arc<dyn Connection>, TransportError>> {
-        let spare_ports = self.spare_ports.as_ref()?;
-        let path_check = spare_ports.wait_for_response(addr).await?;
+        // A relay gets past a gateway's wrong entry by itself.
+        if self.relay.is_some() {
+            return None;
+        }
+
+        let path_check = self.spare_ports.wait_for_response(addr).await?;
         is_port_open.store(true, Relaxed);
 
-        let (endpoint, guard) = spare_ports.bind().await?;
+        let (endpoint, guard) = self.spare_ports.bind(self.local_addr.ip()).await.ok()?;
 
         tokio::select! {
             biased;
@@ -226,6 +226,38 @@ impl IrohTransport {
             }
             else => None,
         }
+    }
+
+    /// Dials `peer` at `addr` only. That takes a new endpoint, because iroh sends a handshake along
+    /// the path that it already uses for the peer's key, whatever address is dialed.
+    async fn connect_direct(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+    ) -> Result<Arc<dyn Connection>, TransportError> {
+        let local_ips = self.local_addrs.iter().map(SocketAddr::ip);
+        let local_ip = local_ips
+            .filter(|ip| ip.is_ipv4() == addr.is_ipv4())
+            .max_by_key(|ip| ip.is_loopback() == addr.ip().is_loopback())
+            .ok_or_else(|| self.wrong_family(addr))?;
+
+        let bound = self.spare_ports.bind(local_ip).await;
+        let (endpoint, guard) = bound.map_err(|reason| unreachable(addr, reason))?;
+
+        let remote = EndpointAddr::from_parts(endpoint_id(peer, addr)?, [TransportAddr::Ip(addr)]);
+        let handshake_timeout = Duration::from_millis(self.config.handshake_timeout_ms);
+        let handshake = self.handshake(&endpoint, &remote, addr);
+        let connection = tokio::time::timeout(handshake_timeout, handshake).await;
+        let connection = connection.unwrap_or(Err(TransportError::TimedOut))?;
+
+        let connection = QuicConnection::new(connection, Some(addr), Some(guard));
+        Ok(Arc::new(connection))
+    }
+
+    /// Returns the error for an address of a family that this transport has not bound.
+    fn wrong_family(&self, addr: SocketAddr) -> TransportError {
+        let reason = format!("this node is bound to {} only", self.local_addr);
+        unreachable(addr, reason)
     }
 
     /// Runs one QUIC handshake from `endpoint`.
@@ -277,6 +309,14 @@ impl Transport for IrohTransport {
         Box::pin(self.connect(peer, addr))
     }
 
+    fn dial_direct(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+        Box::pin(self.connect_direct(peer, addr))
+    }
+
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {
         Box::pin(async {
             let connection = self.accepted_rx.lock().await.recv().await?;
@@ -312,10 +352,9 @@ impl Transport for IrohTransport {
             let endpoint = self.current.get();
             self.current.set(EndpointState::Closed);
 
-            let spare_ports_closed = self.spare_ports.as_ref().map(SparePorts::close);
-            let (has_closed_in_time, _) = tokio::join!(
+            let (has_closed_in_time, ()) = tokio::join!(
                 OptionFuture::from(endpoint.map(close_endpoint)),
-                OptionFuture::from(spare_ports_closed),
+                self.spare_ports.close(),
             );
 
             if let Some(acceptor) = acceptor.take() {
@@ -362,6 +401,13 @@ impl IrohTransport {
             .flat_map(|endpoint| endpoint.bound_sockets())
             .collect()
     }
+}
+
+fn endpoint_id(peer: PeerKey, addr: SocketAddr) -> Result<PublicKey, TransportError> {
+    PublicKey::from_bytes(&peer.0).map_err(|err| {
+        let reason = format!("{err:#}");
+        TransportError::Handshake { peer, addr, reason }
+    })
 }
 
 fn unreachable(addr: SocketAddr, reason: impl Into<String>) -> TransportError {

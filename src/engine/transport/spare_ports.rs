@@ -8,8 +8,10 @@
 //! The transport's own port is always tried too, because a firewall may admit no other. An endpoint
 //! is bound only after a [`PathCheck`] has had a response, so a dead peer costs one socket per
 //! dial. Each spare endpoint carries one outbound connection, and is closed with it.
+//!
+//! A spare endpoint has no relay and remembers no paths, so it also serves `dial_direct`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -27,22 +29,16 @@ pub(super) struct SparePorts {
 }
 
 impl SparePorts {
-    /// Prepares spare ports on the first address of the transport's `own` endpoint. Returns `None`
-    /// if there is a relay, which gets past a wrong entry by itself.
-    pub(super) fn beside(own: &EndpointConfig) -> Option<Self> {
-        if own.relay.is_some() {
-            return None;
-        }
-
-        let addrs = vec![SocketAddr::new(own.addrs[0].ip(), 0)];
-        Some(Self {
+    /// Prepares spare ports with the key and the settings of the transport's `own` endpoint.
+    pub(super) fn beside(own: &EndpointConfig) -> Self {
+        Self {
             config: EndpointConfig {
-                addrs,
+                relay: None,
                 ..own.clone()
             },
             closed: CancellationToken::new(),
             closing: TaskTracker::new(),
-        })
+        }
     }
 
     /// Gives the transport's own port a head start, and then waits until `remote` responds to a new
@@ -65,9 +61,15 @@ impl SparePorts {
         }
     }
 
-    /// Binds an endpoint that stays open until the guard is dropped or the transport is closed.
-    pub(super) async fn bind(&self) -> Option<(Endpoint, DropGuard)> {
-        let endpoint = self.config.bind().await.ok()?;
+    /// Binds an endpoint on `ip` that stays open until the guard is dropped or the transport is
+    /// closed.
+    pub(super) async fn bind(&self, ip: IpAddr) -> Result<(Endpoint, DropGuard), String> {
+        let config = EndpointConfig {
+            addrs: vec![SocketAddr::new(ip, 0)],
+            ..self.config.clone()
+        };
+        let endpoint = config.bind().await?;
+
         let released = self.closed.child_token();
         let caller_endpoint = endpoint.clone();
         let guard = released.clone().drop_guard();
@@ -82,7 +84,7 @@ impl SparePorts {
             close_endpoint(endpoint).await;
         });
 
-        Some((caller_endpoint, guard))
+        Ok((caller_endpoint, guard))
     }
 
     /// Closes every spare endpoint, notifying its peer.

@@ -39,6 +39,23 @@ impl CuttableTransport {
         lock(&self.blocked).contains(&peer)
     }
 
+    /// Runs a dial, unless its peer is blocked.
+    async fn unless_blocked(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+        dial: impl Future<Output = Result<Arc<dyn Connection>, TransportError>>,
+    ) -> Result<Arc<dyn Connection>, TransportError> {
+        if self.is_blocked(peer) {
+            let reason = REASON.into();
+            return Err(TransportError::Unreachable { addr, reason });
+        }
+
+        let connection = dial.await?;
+        self.track(&connection);
+        Ok(connection)
+    }
+
     fn track(&self, connection: &Arc<dyn Connection>) {
         let mut connections = lock(&self.connections);
         connections.retain(|weak| weak.strong_count() > 0);
@@ -70,15 +87,15 @@ impl Transport for CuttableTransport {
         peer: PeerKey,
         addr: SocketAddr,
     ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
-        Box::pin(async move {
-            if self.is_blocked(peer) {
-                let reason = REASON.into();
-                return Err(TransportError::Unreachable { addr, reason });
-            }
-            let connection = self.inner.dial(peer, addr).await?;
-            self.track(&connection);
-            Ok(connection)
-        })
+        Box::pin(self.unless_blocked(peer, addr, self.inner.dial(peer, addr)))
+    }
+
+    fn dial_direct(
+        &self,
+        peer: PeerKey,
+        addr: SocketAddr,
+    ) -> BoxFuture<'_, Result<Arc<dyn Connection>, TransportError>> {
+        Box::pin(self.unless_blocked(peer, addr, self.inner.dial_direct(peer, addr)))
     }
 
     fn accept(&self) -> BoxFuture<'_, Option<Arc<dyn Connection>>> {

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::super::{Network, NetworkBuilder, ReadinessError};
 use super::machines::{SimCluster, addr_of, raft, settings};
 use crate::EmptyDisk::{self, Bootstrap, Rejoin, Wait};
+use crate::engine::peer::hosts;
 use crate::engine::storage::SimDisk;
 use crate::id::NodeId;
 use crate::once::Once;
@@ -170,10 +171,8 @@ async fn old_disk_that_returns_stays_although_the_learner_has_caught_up() {
     let old = cluster.node('c').node_id();
     cluster.kill('c');
 
-    // The learner has the voter's address but another socket, so that both can run. The operator's
-    // command adds it, and is then interrupted.
-    let elsewhere = settings("abc").bind(addr_of('x'));
-    let learner = cluster.start_twin('c', elsewhere, 100).await;
+    // The operator's command adds a learner, and is then interrupted.
+    let learner = cluster.start_twin('c', settings("abc"), 100).await;
     let mut identity = learner.node.links.local.identity();
     let operator = cluster.node('a').clone();
     cluster
@@ -183,7 +182,7 @@ async fn old_disk_that_returns_stays_although_the_learner_has_caught_up() {
         result = operator.replace_voter("c") => panic!("{result:?}"),
         _ = identity.wait_for(|identity| identity.network.is_some()) => {}
     }
-    cluster.net.isolate(addr_of('x'));
+    cluster.net.isolate(addr_of('c'));
     sleep(Duration::from_secs(3)).await;
     cluster.net.heal_all();
     cluster.net.set_delay(Duration::ZERO, Duration::ZERO);
@@ -198,12 +197,17 @@ async fn old_disk_that_returns_stays_although_the_learner_has_caught_up() {
     assert!(cause.contains("`once members replace c`"), "{cause}");
     assert_eq!(learner.node.metrics.is_learner.get(), 1);
 
-    cluster.start_as('c', "abc", Rejoin).await;
+    // The learner answers at the voter's address, so the old disk needs another socket.
+    let settings_of = |name| match name {
+        'c' => settings("abc").empty_disk(Rejoin).bind(addr_of('x')),
+        _ => settings("abc").empty_disk(Rejoin),
+    };
+    cluster.start_with('c', settings_of('c')).await.unwrap();
     for name in "cabc".chars() {
         sleep(MINUTE + MINUTE / 2).await;
         cluster.kill(name);
         sleep(MINUTE / 2).await;
-        cluster.start_as(name, "abc", Rejoin).await;
+        cluster.start_with(name, settings_of(name)).await.unwrap();
     }
 
     cluster.wait_until_replaced('c').await;
@@ -339,6 +343,59 @@ async fn empty_process_at_another_address_replaces_nothing() {
     let error = cluster.error_of('c').await;
     let address = format!("has the address {}", addr_of('x'));
     assert!(error.contains(&address), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_twin_does_not_retire_a_partitioned_voter() {
+    let mut cluster = cluster_with("abc", Rejoin).await;
+    let before = cluster.members().await;
+    let elsewhere = settings("abc").bind(addr_of('x'));
+    let _twin = cluster.start_twin('c', elsewhere, 100).await;
+    sleep(MINUTE / 2).await;
+
+    cluster.net.isolate(addr_of('c'));
+    sleep(5 * MINUTE).await;
+    assert_eq!(cluster.members().await, before);
+    let error = cluster.error_of('c').await;
+    let obstacle = format!("does not reach the empty voter at {}", addr_of('c'));
+    assert!(error.contains(&obstacle), "{error}");
+
+    // The real voter is needed for the quorum.
+    cluster.net.heal_all();
+    cluster.kill('a');
+    assert_eq!(cluster.write('c', "second", 2).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_rejoins_on_another_machine_once_its_host_name_leads_there() {
+    let host = |name| format!("{name}.test:7400");
+    let on_machine = |machine| {
+        let list = ['a', 'b', 'c'].map(|name| (name, host(name)));
+        settings("").voters(list).bind(addr_of(machine))
+    };
+
+    let mut cluster = SimCluster::new(1);
+    for name in "abc".chars() {
+        hosts::set(&host(name), addr_of(name));
+    }
+    for name in "abc".chars() {
+        let settings = on_machine(name).empty_disk(Bootstrap);
+        cluster.start_with(name, settings).await.unwrap();
+    }
+    cluster.write('c', "first", 1).await;
+
+    // As in Kubernetes, caches keep the old record for 30 s, which must not delay the replacement.
+    cluster.lose_disk('c');
+    let moved = on_machine('x').empty_disk(Rejoin);
+    cluster.start_with('c', moved).await.unwrap();
+    let started_at = Instant::now();
+    sleep(MINUTE / 2).await;
+    let error = cluster.error_of('c').await;
+    assert!(error.contains("does not reach the empty voter"), "{error}");
+
+    hosts::set(&host('c'), addr_of('x'));
+    cluster.wait_until_replaced('c').await;
+    assert!(started_at.elapsed() < REJOIN_TIMEOUT);
 }
 
 #[tokio::test(start_paused = true)]

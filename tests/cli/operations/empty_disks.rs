@@ -3,7 +3,8 @@
 
 use std::fs;
 
-use crate::support::once::{Cluster, Lab, NAMES};
+use crate::support::once::{Cluster, KillOnDrop, Lab, NAMES};
+use crate::support::ports::free_addr;
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -260,6 +261,35 @@ fn empty_voter_rejoins_after_a_minute_while_writes_go_on() {
     cluster.kill(0);
     cluster.lab.once("cell last value").expect(0);
     assert_eq!(seed(&cluster), "first");
+}
+
+/// The twin has the voter's key, so an ordinary dial of the voter's address would reach the twin.
+#[apply(test_case!)]
+fn leader_does_not_take_an_empty_twin_for_the_voter_at_its_address() {
+    let mut cluster = cluster_then("--empty-disk rejoin");
+    cluster.kill(2);
+
+    // iroh forgets its path to the real voter only with the last connection.
+    until("the others have lost c", || {
+        (0..2).all(|at| cluster.has_logged(at, "lost the connection to a voter"))
+    });
+
+    let (voters, elsewhere) = (&cluster.voters, free_addr());
+    let mut twin = cluster.lab.command(env!("CARGO_BIN_EXE_once"));
+    let line = format!(
+        "serve --voter c --voters {voters} --secret-file secret --data-dir twin \
+         --empty-disk rejoin --bind {elsewhere}"
+    );
+    twin.args(line.split(' ')).env_remove("ONCE_TICKET_FILE");
+    let _twin = KillOnDrop(twin.spawn().unwrap());
+
+    until("the status names the obstacle", || {
+        let status = cluster.lab.once("status").out;
+        status.contains("does not reach the empty voter at")
+    });
+
+    cluster.serve(2);
+    until_all_are_up(&cluster);
 }
 
 #[apply(test_case!)]

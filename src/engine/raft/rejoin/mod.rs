@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use self::rule::{Action, Candidate, Observation, RejoinRule};
 use super::members::{ChangeError, MembersRefused, advance_replacement, joining_voters};
 use super::{Raft, RaftStatus};
-use crate::engine::peer::request_consent;
+use crate::engine::peer::{answers_at_address, request_consent};
 use crate::sync::lock;
 
 pub(crate) use rule::Obstacle;
@@ -49,7 +49,7 @@ pub(super) async fn run_automatic_replacement(raft: Weak<Raft>) {
             continue;
         }
 
-        let observation = observe(&raft, &status).await;
+        let observation = observe(&raft, &status, &rule).await;
         let actions = rule.step(&observation, Instant::now());
         publish_obstacles(&raft, &actions);
 
@@ -66,11 +66,14 @@ pub(super) async fn run_automatic_replacement(raft: Weak<Raft>) {
     }
 }
 
-/// Asks the candidates for their consent, and lists the connections.
-async fn observe<'a>(raft: &Raft, status: &'a RaftStatus) -> Observation<'a> {
+/// Asks the candidates for their consent, dials those that `rule` has yet to find at their address,
+/// and lists the connections.
+async fn observe<'a>(raft: &Raft, status: &'a RaftStatus, rule: &RejoinRule) -> Observation<'a> {
     let members = &*status.members;
     let candidates = joining_voters(raft, members).map(async |member| Candidate {
         consents: request_consent(&raft.links, member.id).await,
+        answers_at_address: rule.needs_dial(member.id)
+            && answers_at_address(&raft.links, &member).await,
         member,
     });
     let candidates = join_all(candidates).await;

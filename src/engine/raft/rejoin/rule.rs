@@ -10,6 +10,10 @@
 //! - This leader has led in one term, connected to a quorum, and has kept observing. A leader that
 //!   was partitioned or paused knows nothing about the old disk.
 //!
+//! The candidate must also have answered once when the leader dialed that address. An empty twin on
+//! another machine has the same list, and would otherwise retire a voter that is only partitioned.
+//! The delay runs meanwhile, because DNS may take half of it to lead to a new machine.
+//!
 //! The delay pauses while the candidate is not connected. A service that restarts while it is not
 //! ready still rejoins, and a volume that mounts late still gets the whole delay.
 //!
@@ -46,6 +50,8 @@ pub(super) struct Candidate {
     pub(super) member: Member,
     /// `None` if it has not responded this time.
     pub(super) consents: Option<bool>,
+    /// Whether the leader has dialed its address this time, and has reached it there.
+    pub(super) answers_at_address: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +82,11 @@ pub(crate) enum Obstacle {
     SeveralCandidates,
     #[error("the empty voter has the address {actual} instead of {expected}")]
     OtherAddress { actual: String, expected: String },
+    #[error(
+        "the leader does not reach the empty voter at {addr}, so the real one may only be \
+         partitioned"
+    )]
+    NotAtAddress { addr: String },
     #[error("the leader is not connected to a quorum")]
     NoQuorum,
 }
@@ -94,10 +105,19 @@ struct Pending {
     candidate: NodeId,
     /// Since when the conditions have held, moved forward by each absence of the candidate.
     since: Instant,
+    /// Whether the candidate has answered at the voter's address.
+    has_answered: bool,
     has_begun: bool,
 }
 
 impl RejoinRule {
+    /// Returns whether the next observation must dial this candidate's address. That is needed only
+    /// while its other conditions hold, so a connected old disk is never disturbed.
+    pub(super) fn needs_dial(&self, candidate: NodeId) -> bool {
+        let mut pending = self.pending.values();
+        pending.any(|it| it.candidate == candidate && !it.has_answered)
+    }
+
     /// Returns at most one action for each voter, by name.
     pub(super) fn step(&mut self, seen: &Observation, now: Instant) -> BTreeMap<String, Action> {
         let mut earlier = std::mem::take(&mut self.pending);
@@ -160,17 +180,25 @@ impl RejoinRule {
         }
 
         let since = earlier.map_or(now, |earlier| earlier.since);
-        let is_due = now - since >= SILENCE_DELAY;
+        let has_answered =
+            candidate.answers_at_address || earlier.is_some_and(|it| it.has_answered);
+        let is_due = has_answered && now - since >= SILENCE_DELAY;
         let pending = Pending {
             candidate: candidate.member.id,
             since,
+            has_answered,
             has_begun: is_due,
         };
         self.pending.insert(voter.id, pending);
 
+        // The first step of a wait has not dialed the candidate yet.
+        let has_dial_failed = !has_answered && earlier.is_some();
         Some(if is_due {
             let new = candidate.member.clone();
             Action::Replace { old: voter.id, new }
+        } else if has_dial_failed {
+            let addr = voter.addr.clone();
+            Action::Wait(Obstacle::NotAtAddress { addr })
         } else {
             Action::Wait(Obstacle::TooEarly)
         })

@@ -25,6 +25,7 @@ fn candidate(number: u64) -> Candidate {
     Candidate {
         member: member(number, "c"),
         consents: Some(true),
+        answers_at_address: true,
     }
 }
 
@@ -90,11 +91,16 @@ impl Leader {
     /// Takes a step a second after the last, and returns the action for `c`.
     fn step(&mut self, view: &View) -> Option<Action> {
         self.now += SECOND;
+        let mut candidates = view.candidates.clone();
+        for candidate in &mut candidates {
+            candidate.answers_at_address &= self.rule.needs_dial(candidate.member.id);
+        }
+
         let observation = Observation {
             term: view.term,
             members: &view.members,
             connected: view.connected.clone(),
-            candidates: view.candidates.clone(),
+            candidates,
         };
 
         let mut actions = self.rule.step(&observation, self.now);
@@ -169,6 +175,30 @@ fn each_obstacle_is_named_and_restarts_the_minute() {
             assert_eq!(leader.waits(&start), 60, "{obstacle}");
         }
     }
+}
+
+#[test]
+fn candidate_waits_until_it_answers_at_the_address_without_restarting_the_minute() {
+    let elsewhere = View::lost_disk().with(|view| view.candidates[0].answers_at_address = false);
+    let addr = "c:7400".into();
+    let wait = Some(Action::Wait(Obstacle::NotAtAddress { addr }));
+
+    let mut leader = Leader::new();
+    leader.step(&elsewhere);
+    assert!((0..200).all(|_| leader.step(&elsewhere) == wait));
+
+    assert_eq!(leader.waits(&View::lost_disk()), 0);
+    assert!(!leader.rule.needs_dial(id(NEW)));
+}
+
+#[test]
+fn candidate_must_answer_again_after_the_old_disk_has_returned() {
+    let mut leader = Leader::almost_done(&View::lost_disk());
+    leader.step(&View::lost_disk().with(|view| _ = view.connected.insert(id(OLD))));
+    assert!(!leader.rule.needs_dial(id(NEW)));
+
+    leader.step(&View::lost_disk());
+    assert!(leader.rule.needs_dial(id(NEW)));
 }
 
 #[test]
