@@ -41,7 +41,7 @@ pub enum EmptyDisk {
     ///
     /// A wrong path or a volume that mounts late looks like a lost disk, and the real disk is then
     /// refused permanently. A voter whose data is in memory, on tmpfs or in a container's writable
-    /// layer only waits.
+    /// layer on overlayfs only waits.
     Rejoin,
 }
 

@@ -249,7 +249,7 @@ impl NetworkBuilder {
     /// itself would start a second cluster after the loss of all disks.
     ///
     /// No cluster starts while a voter is out of reach, or has its data in memory, on tmpfs or in a
-    /// container's writable layer. An observer ignores the setting.
+    /// container's writable layer on overlayfs. An observer ignores the setting.
     pub fn bootstrap(mut self, id: NodeId) -> Self {
         self.bootstrap_id = Some(id);
         self
