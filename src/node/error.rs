@@ -200,7 +200,10 @@ impl From<LimitError> for NetworkError {
 }
 
 fn unwritable_remedy(source: &io::Error) -> &'static str {
-    shortage::remedy(source).unwrap_or("check who owns it and that it is a local disk")
+    match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => shortage::FULL_DISK_REMEDY,
+        _ => shortage::remedy(source).unwrap_or("check who owns it and that it is a local disk"),
+    }
 }
 
 fn secret_missing(addr: &SocketAddr) -> String {

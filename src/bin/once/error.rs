@@ -105,7 +105,7 @@ impl CliError {
         let remedy = match error.kind() {
             io::ErrorKind::PermissionDenied => ". Give this user access, or run as the owner",
             io::ErrorKind::ReadOnlyFilesystem => ". Mount a writable volume there",
-            io::ErrorKind::StorageFull => ". Free up disk space",
+            io::ErrorKind::StorageFull => ". Free disk space (df -h) or inodes (df -i)",
             _ => "",
         };
         let message = format!("{action} {}: {error}{remedy}", path.display());

@@ -14,7 +14,10 @@ pub enum StorageError {
     Closed,
     /// A write, fsync or read failed. The contents of the disk are unknown until recovery verifies
     /// them at the next start, so this process performs no further I/O and retries nothing.
-    #[error("the storage has stopped: {0}; check the disk and its free space, then restart")]
+    #[error(
+        "the storage has stopped: {0}; check the disk, its free space (df -h) and its free inodes \
+         (df -i), then restart"
+    )]
     Poisoned(Arc<str>),
     /// A page of the state does not match its checksum, or the disk cannot read it. A restart does
     /// not help.
@@ -64,6 +67,7 @@ fn remedy(error: &io::Error) -> &'static str {
             "it belongs to another user: make the user of this process the owner of the data \
              directory and its contents (chown -R)"
         }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => shortage::FULL_DISK_REMEDY,
         _ => shortage::remedy(error).unwrap_or("free disk space or repair the disk, then restart"),
     }
 }
@@ -108,7 +112,10 @@ mod tests {
         for (kind, remedy) in [
             (io::ErrorKind::NotFound, "put it back"),
             (io::ErrorKind::PermissionDenied, "chown"),
-            (io::ErrorKind::StorageFull, "free disk space"),
+            (
+                io::ErrorKind::StorageFull,
+                "free disk space (df -h) or inodes",
+            ),
         ] {
             let error = OpenError::io("the log cannot be read")(kind.into());
             assert!(error.to_string().contains(remedy), "{error}");

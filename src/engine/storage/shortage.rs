@@ -18,6 +18,9 @@ use crate::backoff::Backoff;
 /// `ERROR_TOO_MANY_OPEN_FILES` on Windows. An fsync returns none of them.
 pub(super) const NO_DESCRIPTOR: &[i32] = if cfg!(unix) { &[24, 23] } else { &[4] };
 
+/// The remedy for `ENOSPC` and `EDQUOT`, which do not say what the disk lacks.
+pub(crate) const FULL_DISK_REMEDY: &str = "free disk space (df -h) or inodes (df -i), then restart";
+
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 fn lacks_descriptor(error: &io::Error) -> bool {

@@ -3,7 +3,8 @@
 use std::io::Read;
 use std::process::Command;
 
-use crate::support::once::ended;
+use crate::support::once::{Lab, ended};
+use crate::support::ports::free_addr;
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -47,4 +48,40 @@ fn voter_that_starts_on_a_full_disk_reports_it() {
     assert!(!full.err.contains("cannot be used"), "{full:?}");
     full.expect(69);
     voter.restart();
+}
+
+/// Each start gets one more inode, so it fails at every file and directory that a voter creates.
+#[apply(test_case!)]
+#[requires(MOUNT_NAMESPACES)]
+fn voter_without_inodes_names_them_and_starts_once_it_has_enough() {
+    let lab = Lab::new();
+    lab.once("secret --out secret").expect(0);
+
+    let voters = format!("--voters a={} --secret-file secret", free_addr());
+    let script = format!(
+        "set -e
+        once ticket --may admin {voters} >ticket; chmod 600 ticket
+        mkdir disk; mount -t tmpfs -o nr_inodes=1 none disk
+        for inodes in $(seq 2 40); do
+            rm -f exited
+            (once serve --voter a {voters} --data-dir disk/data 2>log & echo $! >pid
+                wait $! || true; touch exited) &
+            until [ -e exited ]; do
+                if ONCE_TICKET_FILE=ticket once cell seed 1 --answer-within 1s >/dev/null 2>&1; then
+                    kill $(cat pid); wait; exit 0
+                fi
+            done
+            tail -n 1 log
+            mount -o remount,nr_inodes=$inodes disk
+        done
+        exit 1"
+    );
+    lab.write_private("starts", &script);
+
+    let errors = lab.script("unshare --map-root-user --mount sh starts");
+    let errors = errors.expect(0);
+    assert!(errors.lines().count() > 2, "{errors}");
+    for error in errors.lines() {
+        assert!(error.contains("inodes (df -i)"), "{errors}");
+    }
 }
