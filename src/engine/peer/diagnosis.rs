@@ -122,7 +122,9 @@ impl Diagnosis {
         });
         let absent = absent.collect::<Vec<_>>().join(", ");
 
-        if self.is_quorum(|presence| presence != Presence::Unreachable) {
+        if self.is_quorum(|presence| matches!(presence, Presence::Linked | Presence::Rejecting)) {
+            format!("too few voters admit this node: {absent}")
+        } else if self.is_quorum(|presence| presence != Presence::Unreachable) {
             format!("too few voters can vote: {absent}")
         } else {
             format!("no quorum (a majority of the voters) responds: {absent}")

@@ -54,7 +54,7 @@ pub(crate) enum Refusal {
     /// The refusing voter has reached its limit of observer links.
     #[error(
         "the voter has reached its limit of {links_max} observers; let fewer observers run, or \
-         raise observer_links_max"
+         raise observer_links_max (for `once serve`, --observer-links-max)"
     )]
     TooManyObservers { links_max: u32 },
     /// One of the nodes is temporarily unable to complete the handshake.

@@ -25,6 +25,9 @@ const OTHER_CLUSTER: &str = "belong to different clusters";
 /// Begins the report of a voter that runs without its data.
 pub(super) const NO_DATA: &str = "its data directory is empty";
 
+/// Begins the message of `LinkError::Refused`.
+const REFUSED: &str = "refused: ";
+
 /// Part of the message of `LinkError::Unresponsive`.
 const NO_ANSWER: &str = "no answer";
 
@@ -40,6 +43,8 @@ pub enum ReportedFault {
     RefusedDisk,
     /// The voter runs with an empty data directory.
     NoData,
+    /// The voter runs, but refuses the reporting node for a reason other than a disk.
+    Rejecting,
     /// No packet has come back from the voter.
     NoAnswer,
     Other,
@@ -57,6 +62,8 @@ impl ReportedFault {
             Self::RefusedDisk
         } else if text.starts_with(NO_DATA) {
             Self::NoData
+        } else if text.starts_with(REFUSED) {
+            Self::Rejecting
         } else if text.contains(NO_ANSWER) {
             Self::NoAnswer
         } else {
@@ -82,6 +89,9 @@ mod tests {
             parse(LinkError::Retired(Retirement::Diverged)),
             ReportedFault::Diverged
         );
+
+        let full = Refusal::TooManyObservers { links_max: 1 };
+        assert_eq!(parse(full.into()), ReportedFault::Rejecting);
 
         let (actual, expected) = (1, 2);
         let (theirs, ours) = (NetworkId([1; 16]), NetworkId([2; 16]));

@@ -294,6 +294,29 @@ fn leader_does_not_take_an_empty_twin_for_the_voter_at_its_address() {
 
 #[apply(test_case!)]
 #[requires(SHARED_MEMORY_DIR)]
+fn status_leads_to_the_missing_volume_of_a_voter_on_tmpfs() {
+    let mut cluster = cluster_then("--empty-disk rejoin");
+    lose_disk(&mut cluster, 2);
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    std::os::unix::fs::symlink(memory.path(), cluster.lab.path("data-c")).unwrap();
+    cluster.serve(2);
+
+    until("the status points to the log", || {
+        let status = cluster.lab.once("status").out;
+        status.contains("next: read the log of c, and first repair")
+    });
+    until("the log names the fault", || {
+        cluster.has_logged(2, "give it a persistent volume instead")
+    });
+
+    cluster.kill(2);
+    cluster.lab.script("rm data-c && mv old-c data-c").expect(0);
+    cluster.serve(2);
+    until_all_are_up(&cluster);
+}
+
+#[apply(test_case!)]
+#[requires(SHARED_MEMORY_DIR)]
 fn voter_on_tmpfs_says_that_it_does_not_rejoin() {
     let mut cluster = cluster_then("--empty-disk rejoin");
     lose_disk(&mut cluster, 2);

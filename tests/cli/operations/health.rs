@@ -166,3 +166,32 @@ fn every_metric_of_the_example_alerts_and_dashboard_is_exported() {
         );
     }
 }
+
+#[apply(test_case!)]
+fn status_at_the_limit_of_observers_advises_to_raise_it() {
+    let mut cluster = Cluster::start_with("--observer-links-max 0");
+
+    // Only admin tickets have reserved connections.
+    let line = format!(
+        "ticket --may read --voters {} --secret-file secret",
+        cluster.voters
+    );
+    let ticket = cluster.lab.once(&line).expect(0);
+    cluster.lab.write_private("ticket", &ticket);
+
+    let status = until("all voters refuse the client", || {
+        let status = cluster.lab.once("status").expect(69);
+        (status.matches("--observer-links-max").count() == 3).then_some(status)
+    });
+    assert!(status.contains("too few voters admit this"), "{status}");
+    let step =
+        "next: follow the advice in the row of a, which is running but refuses this client\n";
+    assert!(status.ends_with(step), "{status}");
+
+    cluster.kill(0);
+    cluster.more = "--observer-links-max 8";
+    cluster.serve(0);
+    until("the status shows the leader", || {
+        cluster.lab.once("status").out.contains("all voters are up")
+    });
+}

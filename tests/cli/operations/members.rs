@@ -113,7 +113,7 @@ fn cluster_grows_from_one_voter_loses_a_disk_and_shrinks() {
     voters.until_status(1, "1 of 3 voters down: the next loss stops all writes");
     std::fs::remove_dir_all(voters.lab.path("data-c")).unwrap();
     voters.serve_listed(2);
-    voters.until_status(1, "next: run `once members replace c`");
+    voters.until_status(1, "is lost, run `once members replace c`");
     voters.lab.once("members replace c").expect(0);
     voters.until_status(0, "all voters are up");
     let members = voters.lab.json("members --json");

@@ -16,7 +16,7 @@ use raft_once::internal::{ALL_EMPTY_ADVICE, Diagnosis, ReportedFault};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::next_step::Condition;
+use self::next_step::{Cause, Condition};
 use super::members::{is_blocked, members_json, require_cluster, role};
 use super::outdated_ticket;
 use crate::args::CommonArgs;
@@ -88,7 +88,7 @@ pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult
         summary = cause.trim_end_matches([':', ' ']).into();
         Some(ALL_EMPTY_ADVICE.into())
     } else {
-        choose_next_step(members.as_deref(), &status)
+        choose_next_step(members.as_deref(), &status, &broken)
     };
     let next = match next {
         Some(step) if !summary.ends_with(&step) => format!("next: {}\n", console::escape(&step)),
@@ -143,7 +143,11 @@ fn warnings(
 }
 
 /// Returns what the operator should do next, if a voter needs attention.
-fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) -> Option<String> {
+fn choose_next_step(
+    members: Option<&[MemberStatus]>,
+    status: &NetworkStatus,
+    broken: &[BrokenLink],
+) -> Option<String> {
     match members {
         Some(members) => {
             let voters = members.iter().filter(is_voter);
@@ -162,9 +166,21 @@ fn choose_next_step(members: Option<&[MemberStatus]>, status: &NetworkStatus) ->
         None => {
             let voters = status.voters.iter();
             let voters = voters.map(|voter| (&*voter.name, observed_condition(voter)));
-            let is_bootstrapping = !status.waiting_for.is_empty();
-            next_step::without_leader(&voters.collect::<Vec<_>>(), is_bootstrapping)
+            let cause = cause_without_leader(status, broken);
+            next_step::without_leader(&voters.collect::<Vec<_>>(), cause)
         }
+    }
+}
+
+fn cause_without_leader(status: &NetworkStatus, broken: &[BrokenLink]) -> Cause {
+    let mut reports = status.voters.iter().filter_map(|voter| voter.health);
+
+    if !status.waiting_for.is_empty() {
+        Cause::Bootstrapping
+    } else if !broken.is_empty() || reports.any(|health| health.is_disk_stalled) {
+        Cause::Shown
+    } else {
+        Cause::Unknown
     }
 }
 
@@ -227,8 +243,11 @@ fn observed<'a>(member: &MemberStatus, status: &'a NetworkStatus) -> Option<&'a 
 
 fn observed_condition(voter: &VoterStatus) -> Condition {
     if !voter.linked {
-        let condition = voter.error.as_deref().and_then(Condition::of_data_error);
-        condition.unwrap_or(Condition::Unreachable)
+        let error = voter.error.as_deref().unwrap_or_default();
+        match ReportedFault::parse(error) {
+            ReportedFault::Rejecting => Condition::Rejecting,
+            _ => Condition::of_data_error(error).unwrap_or(Condition::Unreachable),
+        }
     } else if voter.health.is_some_and(|health| health.is_state_corrupt) {
         Condition::Corrupt
     } else {

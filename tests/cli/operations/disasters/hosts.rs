@@ -145,7 +145,7 @@ impl Hosts {
         self.processes[at] = None;
     }
 
-    fn signal(&self, at: usize, sent: Signal) -> Pid {
+    pub fn signal(&self, at: usize, sent: Signal) -> Pid {
         let process = self.processes[at].as_ref().unwrap();
         signal(process, sent);
         Pid::from_raw(process.id() as i32)

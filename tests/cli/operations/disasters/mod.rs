@@ -10,13 +10,14 @@ mod script;
 
 use std::fs;
 
+use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use self::hosts::{ALL, DATA_DIR, Hosts};
 use self::operator::Operator;
-use crate::support::once::NAMES;
+use crate::support::once::{KillOnDrop, NAMES};
 use crate::support::wait::until;
 
 /// Calls `test` with each seed, and with the voters in a random order.
@@ -155,6 +156,95 @@ fn all_disks_lost_with_rejoin() {
     });
 
     script::recover(&mut hosts);
+    hosts.wait_until_healthy();
+    assert_all_served(&hosts);
+}
+
+/// Waits for the step that `once status` advises if a quorum answers but elects no leader.
+fn until_status_suspects_missing_votes(hosts: &Hosts) {
+    let step = until("the status has a next step", || {
+        let status = hosts.lab.once("status").out;
+        let step = status.lines().last()?.strip_prefix("next: wait a minute")?;
+        Some(step.to_owned())
+    });
+
+    assert!(step.contains("the directory with which it last voted"));
+    assert!(step.ends_with("follow docs/recovery.md#disaster-recovery"));
+}
+
+#[apply(test_case!)]
+fn second_disk_lost_beside_a_learner() {
+    let mut hosts = Hosts::running();
+    hosts.lose_disk(2);
+
+    // A frozen voter stays connected for a moment, so it can be added but not promoted.
+    hosts.start(2);
+    until("c is a learner", || {
+        hosts.signal(2, Signal::SIGCONT);
+        if !hosts.lab.once("members").out.contains("is empty") {
+            return false;
+        }
+
+        hosts.signal(2, Signal::SIGSTOP);
+        let replace = KillOnDrop(hosts.lab.start_line("members replace c"));
+        until("the command has added c, or has failed", || {
+            let members = hosts.lab.once("members").out;
+            members.contains("learner") || !members.contains("is empty")
+        });
+        drop(replace);
+
+        // This changes nothing, and returns only after the leader has ended the earlier request.
+        let same_voters = format!("members set {}", hosts.voters.join(","));
+        hosts.lab.once(&same_voters).expect(0).contains("learner")
+    });
+    hosts.signal(2, Signal::SIGCONT);
+    until("c has joined", || {
+        let members = hosts.lab.json("members --json");
+        members[3]["role"] == "learner" && members[3]["up"] == true
+    });
+
+    hosts.lose_disk(1);
+    hosts.start(1);
+    until_status_suspects_missing_votes(&hosts);
+
+    script::recover(&mut hosts);
+    hosts.wait_until_healthy();
+    assert_all_served(&hosts);
+}
+
+#[apply(test_case!)]
+fn all_voters_start_on_retired_directories() {
+    let mut hosts = Hosts::running();
+    let rename = |hosts: &Hosts, at, from, to| {
+        fs::rename(hosts.path(at, from), hosts.path(at, to)).unwrap();
+    };
+
+    for at in ALL {
+        hosts.stop(at);
+        rename(&hosts, at, DATA_DIR, "retired");
+        hosts.start(at);
+        let replace = format!("members replace {}", NAMES[at]);
+        until("the voter is replaced", || {
+            hosts.lab.once(&replace).code == Some(0)
+        });
+        hosts.wait_until_healthy();
+    }
+    hosts.write(1);
+
+    ALL.into_iter().for_each(|at| hosts.kill(at));
+    for at in ALL {
+        rename(&hosts, at, DATA_DIR, "current");
+        rename(&hosts, at, "retired", DATA_DIR);
+        hosts.start(at);
+    }
+    until_status_suspects_missing_votes(&hosts);
+
+    ALL.into_iter().for_each(|at| hosts.kill(at));
+    for at in ALL {
+        rename(&hosts, at, DATA_DIR, "retired");
+        rename(&hosts, at, "current", DATA_DIR);
+        hosts.start(at);
+    }
     hosts.wait_until_healthy();
     assert_all_served(&hosts);
 }

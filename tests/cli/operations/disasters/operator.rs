@@ -71,7 +71,10 @@ impl<'a> Operator<'a> {
 
         match verb {
             "keep" => script::recover(self.hosts),
-            "run" => self.run_quoted_command(step),
+            // These disks are really lost, so their logs name nothing to repair.
+            "read" | "run" => self.run_quoted_command(step),
+            // An election is under way.
+            "wait" => {}
             "stop" => self.replace(Cluster::at(object), step),
             "start" => self.start(object.split(" and ").map(Cluster::at), step),
             _ => panic!("the operator does not understand: {step}"),

@@ -22,6 +22,8 @@ pub(super) enum Condition {
     Unreachable,
     /// It still votes, but its state is corrupt.
     Corrupt,
+    /// It runs, but does not admit this client, for example at its limit of observers.
+    Rejecting,
     /// It votes, although it may be slow or behind.
     Voting,
 }
@@ -59,21 +61,34 @@ pub(super) fn with_leader(voters: &[Voter<'_>]) -> Option<String> {
         // No other voter has the data.
         Condition::Corrupt if voters.len() == 1 => Some(RECOVERY_ADVICE.into()),
         Condition::Refused | Condition::Corrupt => Some(format!("stop {name}, {replace}")),
+        // Only that voter knows whether it runs on temporary storage, in place of a disk that the
+        // command would retire.
         Condition::NoData => Some(format!(
-            "{confirm}, unless you can put back the original disk of {name}"
+            "read the log of {name}, and first repair any fault that it names, such as a missing \
+             volume. If the original disk of {name} is lost, {confirm}"
         )),
         Condition::Unreachable => Some(format!(
             "start {name}, or repair its connection. If other voters were restored from copies, \
              first save its data with `once backup --data-dir`. If it cannot start with its data, \
              {replace}"
         )),
-        Condition::Voting => None,
+        Condition::Rejecting | Condition::Voting => None,
     }
 }
 
-/// Returns the next step in a cluster in which no leader responds, if the voters' conditions
-/// explain that. If `is_bootstrapping`, the voters that respond have no data.
-pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Option<String> {
+/// What else is known about a cluster in which no leader responds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The voters that respond have no data.
+    Bootstrapping,
+    /// The status shows a broken link or a stalled disk.
+    Shown,
+    Unknown,
+}
+
+/// Returns the next step in a cluster in which no leader responds, unless the status has already
+/// said what to repair.
+pub(super) fn without_leader(voters: &[Voter<'_>], cause: Cause) -> Option<String> {
     let names_of = |matches: fn(Condition) -> bool| -> Vec<&str> {
         let matching = voters.iter().filter(|(_, condition)| matches(*condition));
         matching.map(|(name, _)| *name).collect()
@@ -82,9 +97,13 @@ pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Op
     let empty = names_of(|condition| condition == Condition::NoData);
     let unreachable = names_of(|condition| condition == Condition::Unreachable);
 
+    let rejecting = names_of(|condition| condition == Condition::Rejecting);
+    let connected =
+        names_of(|condition| matches!(condition, Condition::Voting | Condition::Corrupt));
+
     // A refused disk proves that the cluster has existed, so voters that wait to bootstrap it have
     // lost their data.
-    let may_have_data = if is_bootstrapping && !refused.is_empty() {
+    let may_have_data = if cause == Cause::Bootstrapping && !refused.is_empty() {
         unreachable.len()
     } else {
         voters.len() - refused.len() - empty.len()
@@ -93,8 +112,23 @@ pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Op
     let quorum = voters.len() / 2 + 1;
     if may_have_data < quorum {
         Some(RECOVERY_ADVICE.into())
+    } else if let Some(name) = rejecting.first()
+        && connected.is_empty()
+    {
+        Some(format!(
+            "follow the advice in the row of {name}, which is running but refuses this client"
+        ))
     } else if unreachable.is_empty() {
-        None
+        // A learner and a retired disk answer under a voter's name, and only a leader could tell
+        // them from that voter.
+        (cause == Cause::Unknown).then(|| {
+            format!(
+                "wait a minute, and run `once status` again. If there is still no leader, some \
+                 voters may have no vote, because their replacement is unfinished or they run on \
+                 directories that were replaced. Start each voter on the directory with which it \
+                 last voted; if most of those are lost, {RECOVERY_ADVICE}"
+            )
+        })
     } else {
         // Any voter that responds would have named the current members.
         let ticket = if unreachable.len() == voters.len() {
@@ -113,7 +147,7 @@ pub(super) fn without_leader(voters: &[Voter<'_>], is_bootstrapping: bool) -> Op
 
 #[cfg(test)]
 mod tests {
-    use super::Condition::{Corrupt, Diverged, NoData, Refused, Unreachable, Voting};
+    use super::Condition::{Corrupt, Diverged, NoData, Refused, Rejecting, Unreachable, Voting};
     use super::*;
 
     fn named(conditions: &[Condition]) -> Vec<Voter<'static>> {
@@ -128,7 +162,7 @@ mod tests {
             (&[Diverged, Voting, Voting], "stop a, move its data"),
             (&[Voting, Corrupt, Voting], "stop b, move its data"),
             (&[Voting, Corrupt, Unreachable], "start c"),
-            (&[Voting, Corrupt, NoData], "run `once members replace c`"),
+            (&[Voting, Corrupt, NoData], "read the log of c"),
             (&[Corrupt], RECOVERY_ADVICE),
         ] {
             let step = with_leader(&named(conditions)).unwrap();
@@ -139,19 +173,30 @@ mod tests {
 
     #[test]
     fn recovery_is_advised_only_if_no_quorum_can_have_its_data() {
-        for (conditions, is_bootstrapping, start) in [
-            ([Refused, Refused, Voting], false, RECOVERY_ADVICE),
-            ([Diverged, NoData, Unreachable], false, RECOVERY_ADVICE),
-            ([Voting, Refused, Unreachable], false, "start c,"),
-            ([Voting, Unreachable, Unreachable], false, "start b and c,"),
-            ([Voting, Voting, Unreachable], true, "start c,"),
-            ([Voting, Voting, Refused], true, RECOVERY_ADVICE),
+        use Cause::{Bootstrapping, Shown, Unknown};
+
+        for (conditions, cause, start) in [
+            ([Refused, Refused, Voting], Unknown, RECOVERY_ADVICE),
+            ([Diverged, NoData, Unreachable], Unknown, RECOVERY_ADVICE),
+            ([Voting, Refused, Unreachable], Unknown, "start c,"),
+            (
+                [Voting, Unreachable, Unreachable],
+                Unknown,
+                "start b and c,",
+            ),
+            ([Voting, Voting, Unreachable], Bootstrapping, "start c,"),
+            ([Voting, Voting, Refused], Bootstrapping, RECOVERY_ADVICE),
+            ([Voting, Voting, Refused], Unknown, "wait a minute"),
+            ([Voting, Rejecting, Unreachable], Unknown, "start c,"),
+            ([Unreachable, Rejecting, Rejecting], Unknown, "follow"),
         ] {
-            let step = without_leader(&named(&conditions), is_bootstrapping).unwrap();
+            let step = without_leader(&named(&conditions), cause).unwrap();
             assert!(step.starts_with(start), "{conditions:?}: {step}");
-            assert!(!step.contains("replace"), "{conditions:?}: {step}");
+            assert!(!step.contains("members replace"), "{conditions:?}: {step}");
         }
-        let electing = named(&[Voting, Voting, Refused]);
-        assert_eq!(without_leader(&electing, false), None);
+
+        for cause in [Bootstrapping, Shown] {
+            assert_eq!(without_leader(&named(&[Voting; 3]), cause), None);
+        }
     }
 }
