@@ -16,7 +16,7 @@ use crate::engine::raft::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRI
 use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::state_store::persist;
 use crate::engine::raft::{OpenRaft, Raft};
-use crate::engine::storage::{DiskSpace, HIGH_WATER_PERCENT, VoterState};
+use crate::engine::storage::{DiskSpace, HIGH_WATER_PERCENT, LogPosition, VoterState};
 use crate::id::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +35,10 @@ const CATCH_UP_LOG_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// How much of that log one check may release after a catch-up. It is released in steps because
 /// deleting segments delays writes to the log.
 const RELEASE_STEP_BYTES: u64 = 16 * 1024 * 1024;
+
+/// The log that a voter keeps while its disk is full. On a small disk, the usual amount can take so
+/// much that no expiry would make room again.
+const FULL_DISK_LOG_BYTES_KEPT: u64 = 4 * 1024 * 1024;
 
 /// The width of the range from which a voter draws its thresholds. See [`has_many_changes`].
 const JITTER_PERCENT_MAX: u64 = 25;
@@ -77,6 +81,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     let mut applied = None;
     let mut last_applied_at = Instant::now();
     let mut last_triggered_at = Instant::now();
+    let mut full_disk = FullDiskPurge::default();
     let mut catch_up_bytes: u64 = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -104,7 +109,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         } else {
             catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
         };
-        let kept_bytes = LOG_BYTES_KEPT + catch_up_bytes;
+        let kept_bytes = catch_up_bytes + full_disk.log_bytes_kept(&raft);
 
         // Purge by size, but never beyond the last snapshot. The gate makes a follower that is
         // further behind take a snapshot, because openraft would otherwise keep its entries.
@@ -139,6 +144,38 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         if has_unsaved_entries && (is_idle || is_due || is_first || may_free_pages) {
             last_triggered_at = Instant::now();
             trigger_snapshot(&raft).await;
+        }
+    }
+}
+
+/// Shortens the log while the disk is full, and sees to it that the purged segments are deleted.
+#[derive(Default)]
+struct FullDiskPurge {
+    /// Where the log ended at the first check.
+    first_end: Option<Option<LogPosition>>,
+    /// Set if the last check has found the disk full, to where the log was purged up to then.
+    purged_before: Option<Option<LogPosition>>,
+}
+
+impl FullDiskPurge {
+    /// Returns how much log to keep. Call it at each check.
+    fn log_bytes_kept(&mut self, raft: &Raft) -> u64 {
+        // Segments are deleted after the next write, which a full cluster may never make.
+        let purged = raft.log.purged();
+        if self.purged_before.is_some_and(|before| before != purged) {
+            raft.log.flush(drop);
+        }
+
+        // A flush raises the count by which peers recognize a restored disk, so wait until they
+        // have admitted this one.
+        let has_advanced = *self.first_end.get_or_insert(raft.log.last()) != raft.log.last();
+        let is_full = has_advanced && raft.disk_space().is_some_and(|space| space.room() == 0);
+        self.purged_before = is_full.then_some(purged);
+
+        if is_full {
+            FULL_DISK_LOG_BYTES_KEPT
+        } else {
+            LOG_BYTES_KEPT
         }
     }
 }

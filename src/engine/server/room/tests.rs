@@ -4,6 +4,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::engine::peer::TicketScope;
+use crate::engine::storage::Disk;
 use crate::lease::Leases;
 use crate::node::tests::tuned::TunedCluster;
 use crate::task::{TaskError, Tasks};
@@ -147,9 +148,9 @@ async fn pages_of_expired_entries_count_as_room_although_the_cluster_is_never_id
     assert!(last.claim("x".repeat(900_000)).await.unwrap().is_won());
     sleep(ttl / 3).await;
 
-    // This is less than the log, which stays, and more than half of it.
-    let log_bytes = voters.server('a').raft().unwrap().log_bytes();
-    voters.disk('a').set_free_bytes(log_bytes * 9 / 10);
+    // This is less than the reserve that remains after the expiry, and more than a quarter of the
+    // reserve before it.
+    voters.disk('a').set_free_bytes(19 * MIB / 4);
     let before = voters.server('a').state.file_bytes();
     let locks = Leases::new(node, "tests");
     for _ in 0..ttl.as_secs() {
@@ -159,4 +160,33 @@ async fn pages_of_expired_entries_count_as_room_although_the_cluster_is_never_id
 
     assert!(voters.server('a').state.file_bytes() > before / 2);
     assert_eq!(claim(&voters, 'a', "new").await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_voter_deletes_the_log_that_its_state_covers() {
+    let voters = TunedCluster::voters("a").await;
+    let map = OnceMap::<u8, String>::writer(voters.node('a'), "map");
+    for key in 0..75 {
+        assert!(
+            map.claim(key, "x".repeat(1_000_000))
+                .await
+                .unwrap()
+                .is_won()
+        );
+    }
+    let segments = || {
+        voters
+            .disk('a')
+            .list()
+            .unwrap()
+            .into_iter()
+            .filter(|name| name.starts_with("log/"))
+            .count()
+    };
+    sleep(15 * INTERVAL_MAX).await;
+    assert_eq!(segments(), 2);
+
+    voters.disk('a').set_free_bytes(0);
+    sleep(5 * INTERVAL_MAX).await;
+    assert_eq!(segments(), 1);
 }
