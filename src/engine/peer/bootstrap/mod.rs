@@ -72,7 +72,10 @@ pub(crate) struct InitialMembership {
 pub(crate) enum BootstrapError {
     #[error("the data directory has a log but no voter identity; restore the whole directory")]
     NoIdentity,
-    #[error("cannot save this voter's identity: {0}")]
+    #[error(
+        "cannot save this voter's identity: {0}; check the disk, its free space (df -h) and its \
+         free inodes (df -i), then restart"
+    )]
     SaveFailed(#[from] io::Error),
 }
 
