@@ -79,7 +79,7 @@ async fn measure(raft: &Raft, free_pages: FreePages) -> Option<DiskSpace> {
     let queued = 2 * raft.queued_bytes() as u64;
 
     let state = raft.state.clone();
-    let measured = raft.blocking.run(move || state.disk_space(free_pages));
+    let measured = raft.blocking.run(move || free_pages.disk_space(&state));
     let space = measured.await.ok()??;
 
     Some(DiskSpace {
@@ -100,14 +100,14 @@ struct Scanner {
 impl Scanner {
     fn start_if_due(&mut self, raft: &Raft) {
         let is_paused = self.running.is_some() || Instant::now() < self.resumes_at;
-        if is_paused || !raft.state.has_flushed_since(self.result) {
+        if is_paused || !self.result.is_outdated(&raft.state) {
             return;
         }
 
         let (state, blocking) = (raft.state.clone(), raft.blocking.clone());
         let scan = async move {
             // An error means that the state is closed or has failed.
-            let scanned = blocking.run(move || state.scan_free_pages()).await;
+            let scanned = blocking.run(move || FreePages::scan(&state)).await;
             scanned.ok()?.ok()
         };
         self.running = Some((scan.boxed(), Instant::now()));

@@ -21,38 +21,38 @@ pub(crate) struct FreePages {
     flushed_bytes: Option<u64>,
 }
 
-impl VoterState {
+impl FreePages {
     /// Reads all rows to find how much of the file is free.
-    pub(crate) fn scan_free_pages(&self) -> Result<FreePages, StorageError> {
-        let flushed_bytes = Some(self.flushed_bytes());
-        let allocated = self.shared.file.allocated_bytes();
-        let used = self.read_flushed()?.with_stored(StoredRows::used_bytes)?;
+    pub(crate) fn scan(state: &VoterState) -> Result<Self, StorageError> {
+        let flushed = Some(flushed_bytes(state));
+        let allocated = state.shared.file.allocated_bytes();
+        let used = state.read_flushed()?.with_stored(StoredRows::used_bytes)?;
 
-        Ok(FreePages {
+        Ok(Self {
             bytes: allocated.saturating_sub(used),
-            flushed_bytes,
+            flushed_bytes: flushed,
         })
     }
 
     /// Returns whether another scan could have a different result.
-    pub(crate) fn has_flushed_since(&self, scan: FreePages) -> bool {
-        scan.flushed_bytes != Some(self.flushed_bytes())
+    pub(crate) fn is_outdated(self, state: &VoterState) -> bool {
+        self.flushed_bytes != Some(flushed_bytes(state))
     }
 
     /// Measures the disk, as far as the state is concerned. Returns `None` if its free space is
     /// unknown.
-    pub(crate) fn disk_space(&self, scan: FreePages) -> Option<DiskSpace> {
+    pub(crate) fn disk_space(self, state: &VoterState) -> Option<DiskSpace> {
         // Read this first: a flush that ends in between then counts twice, and never not at all.
-        let unflushed = self.pressure().bytes();
-        let free = self.disk.free_bytes()?;
+        let unflushed = state.pressure().bytes();
+        let free = state.disk.free_bytes()?;
 
-        let flushed_since = self.flushed_bytes() - scan.flushed_bytes.unwrap_or(0);
-        let reusable = scan
+        let flushed_since = flushed_bytes(state) - self.flushed_bytes.unwrap_or(0);
+        let reusable = self
             .bytes
             .saturating_sub(PAGE_BYTES_PER_ROW_BYTE * flushed_since);
 
         // redb truncates a file whose end is free.
-        let allocated = self.shared.file.allocated_bytes();
+        let allocated = state.shared.file.allocated_bytes();
         let reusable = reusable.min(allocated);
         Some(DiskSpace {
             free,
@@ -61,8 +61,8 @@ impl VoterState {
             unflushed,
         })
     }
+}
 
-    fn flushed_bytes(&self) -> u64 {
-        self.shared.flushed_bytes.load(Ordering::Relaxed)
-    }
+fn flushed_bytes(state: &VoterState) -> u64 {
+    state.shared.flushed_bytes.load(Ordering::Relaxed)
 }
