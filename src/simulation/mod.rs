@@ -19,6 +19,27 @@
 //!
 //! Start reading at `run::run`.
 //!
+//! # What is simulated
+//!
+//! A run has 1, 3 or 5 voters and up to 2 observers. Each workload's file states what it checks.
+//! Meanwhile:
+//!
+//! - Messages are lost, duplicated, delayed and reordered. Connections fail in one or both
+//!   directions.
+//! - Processes are paused, or killed at any poll. Power fails at any disk write, and unsynced data
+//!   is lost or torn.
+//! - Disks are slow, hang, fail, fill up, are swapped for an empty disk, or are rolled back to a
+//!   copy.
+//! - An fsync fails as on Linux: the error is reported once, and the unwritten pages stay readable
+//!   until a power cut. New blocks can also stay unwritten, as on ext4. The voter must stop.
+//! - Opening a file fails for lack of a descriptor. The voter must keep running.
+//! - Clocks jump by up to two days, and operators add, remove and replace voters.
+//! - Round trips and fsyncs take up to 400 ms, and the cluster must make progress with its default
+//!   settings.
+//!
+//! Finally, every node must be serving, and must learn every decision and write. The test also
+//! fails if too few faults were injected.
+//!
 //! # What is not simulated
 //!
 //! - QUIC and threads. A slow link is simply kept full, without congestion control, and background

@@ -3,6 +3,10 @@
 //! Such a download shows that a large value is crossing a slow link, where lookups would fetch
 //! further copies of it. It is quicker to wait until the download resumes, or until the
 //! subscription moves and repeats it.
+//!
+//! A response counts as such a download if it is still incomplete after 250 ms, and until it
+//! finishes or has made no progress for 10 s. It can thus end an outage, which cancels the lookups.
+//! If a second outage begins before any download has finished, downloads no longer end it.
 
 use std::time::Duration;
 

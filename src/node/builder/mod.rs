@@ -270,6 +270,10 @@ impl NetworkBuilder {
     /// The connection trusts Mozilla's and the machine's CA certificates (`SSL_CERT_FILE`), and
     /// honors `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. [`start`](Self::start) reports an invalid
     /// URL; an unreachable relay is logged and retried.
+    ///
+    /// A proxy must allow `CONNECT` to the relay's port. A node cannot send a relay's access token,
+    /// and does not discover its public address, so traffic between two NATs stays on the relay.
+    /// During a rotation of the secret, connecting through the relay can take 10 s longer.
     pub fn relay(mut self, url: impl AsRef<str>) -> Self {
         self.relay = Some(url.as_ref().parse());
         self

@@ -11,6 +11,10 @@ use raft_once::internal::duration::parse as duration;
 /// The first write wins permanently. `once` prints the winning value verbatim, without a trailing
 /// newline.
 ///
+/// A write exits with 0 even if an earlier value has won, so compare the output with yours. After
+/// exit code 69 it may still win, and is safe to repeat. A value from standard input includes its
+/// final newline.
+///
 /// Cells are not namespaced. A Rust program reads the same cell as `Once::<String>`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -29,7 +33,8 @@ pub(crate) struct CellArgs {
     /// Wait until the cell has a value.
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Wait at most this long, then exit with 75.
+    /// Wait at most this long, then exit with 75, or with 69 if no quorum confirms that the cell is
+    /// empty.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
 }

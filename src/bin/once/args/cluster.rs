@@ -99,6 +99,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "ID", value_parser = parse_bootstrap_id, env = "ONCE_BOOTSTRAP")]
     pub(crate) bootstrap: Option<NodeId>,
     /// The address to bind, if it differs from this voter's address in --voters.
+    ///
+    /// Bind 0.0.0.0 if the voter's address can change while it runs. Connections then move to any
+    /// faster pair of interfaces, and writes pause for a few seconds when that path fails. To
+    /// prevent this, block the port on the other interfaces before the voters start.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_BIND")]
     pub(crate) bind: Option<SocketAddr>,
     /// A hint of the round-trip time between voters. The timers adapt without it; a higher value
@@ -172,6 +176,11 @@ pub(crate) struct ServeArgs {
     pub(crate) http_token_file: Option<PathBuf>,
     /// Serve HTTPS with the certificate chain in this PEM file, instead of a self-signed
     /// certificate. The voter reloads the chain and the key when they change.
+    ///
+    /// The chain starts with the voter's certificate, which needs a subjectAltName. While the files
+    /// are unusable, or would replace a valid chain with one that is expired or not yet valid, the
+    /// voter keeps the previous chain and logs why. If it has no valid chain, it serves this one
+    /// with a warning.
     #[arg(
         long,
         value_name = "FILE",
@@ -180,6 +189,9 @@ pub(crate) struct ServeArgs {
     )]
     pub(crate) http_cert_file: Option<PathBuf>,
     /// The PEM file with the private key of --http-cert-file.
+    ///
+    /// The key is unencrypted RSA (2,048 to 4,096 bits), ECDSA (P-256 or P-384) or Ed25519, and
+    /// other users must not be able to read it.
     #[arg(
         long,
         value_name = "FILE",
@@ -409,6 +421,10 @@ pub(crate) struct UpgradeArgs {
 /// Save all decided values, tasks and jobs to a file.
 ///
 /// The file is not encrypted: anyone who can read it can read all values.
+///
+/// The voter that sends the data first verifies its rows. If they are corrupt, this names that
+/// voter on standard error and uses another. With --data-dir, the directory is not changed, and may
+/// be read-only.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -446,6 +462,8 @@ pub(crate) struct RestoreArgs {
 }
 
 /// List the decided cells, or show one cell.
+///
+/// The entries of maps are omitted. `once inspect --entries` lists those of a backup.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -22,6 +22,22 @@ use clap::Args;
 ///
 /// A `once` in the daemon waits for the surrounding task or lock like any other caller, so the
 /// surrounding command must not wait for that `once`.
+///
+/// The exemption is a value of the soft limit on file locks (`ulimit -x`), which Linux does not
+/// enforce. It never applies to the command of the task, lock or job itself, and it does not work
+/// in these cases:
+///
+/// The daemon stays in the foreground of `sudo`, `su` or `runuser`, which pass on their own
+/// SIGTERM. Let it detach, as with `sudo once exempt -- setsid -f DAEMON`.
+///
+/// In a job, the daemon is started by a `sudo once run` or `sudo once lock` that has exited since.
+/// Let it detach with `setsid -f` too.
+///
+/// `hidepid` hides the daemon from the surrounding `once` or worker. Run both as the same user, or
+/// use a service manager.
+///
+/// A service manager stops the whole container or cgroup. Give the daemon a unit or container of
+/// its own.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples, in the script of a task, lock or job:

@@ -10,6 +10,10 @@ use clap::Args;
 /// would lose. No source is changed, and no cluster, ticket or secret is needed. Exit with 0 if the
 /// sources could be compared, even if they conflict.
 ///
+/// This takes up to 32 sources, and exits with 1 if one is missing, corrupt, without data or in
+/// use. A directory may be retired or read-only, and its voter cannot start while it is being
+/// inspected.
+///
 /// Cells, entries of maps, tasks and jobs are compared; leases, tickets, failure notifications and
 /// the audit history are not. A source loses an entry of another unless it has the same value or
 /// state, has changed or deleted the entry later, or the entry has expired. A directory may hold

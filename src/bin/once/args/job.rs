@@ -62,6 +62,9 @@ Examples:
     /// Show a job.
     Get(JobRef),
     /// Show the executions of a job, latest first. `once` keeps at least the last 100.
+    ///
+    /// Each failure and the last 100 successes have the last 256 bytes of their output. The worker
+    /// logs up to 4 KiB of a failure.
     #[command(after_help = "Example:\n  once jobs history report --limit 100")]
     History {
         #[command(flatten)]
@@ -83,8 +86,19 @@ Examples:
     ///
     /// A command gets SIGTERM, and SIGKILL after 10 s. A stopped execution is not retried. The
     /// schedule continues unless you pause the job first.
+    ///
+    /// Exit with 75 if an execution has not ended after 20 s, or if a paused job waits for a retry,
+    /// which is dropped when the job resumes.
+    ///
+    /// If a worker is down, wait until its execution is ABANDONED and exit with 79, because the
+    /// command may still be running. Restart that worker, which ends what it left, or end the
+    /// command on its machine. For a worker in an observer, only the first `stop` reports this, and
+    /// only before a retry begins.
     Stop(JobRef),
     /// Stop a job's executions, and delete it with its history.
+    ///
+    /// The job is deleted even if stopping takes more than 20 s, its worker is unresponsive or you
+    /// interrupt `once`.
     Delete(JobRef),
     /// Show the namespace's failure notification, or set it with -f.
     ///

@@ -18,6 +18,14 @@ use raft_once::internal::duration::parse as duration;
 ///
 /// If `once` cannot renew the lock or is killed, another process may acquire it. Before that can
 /// happen, the command gets SIGTERM, then SIGKILL.
+///
+/// A waiter has its place in the queue once it prints "waiting until it is free". In a cluster, a
+/// killed waiter delays those behind it by the TTL, and one that is partitioned for 80% of the TTL
+/// rejoins at the back. If a wait ends without a quorum, the exit code is 69.
+///
+/// With local state, the command and its background processes inherit a file lock, as with `flock`,
+/// and hold it until all have ended. On Linux, `once locks` names them. A command that closes
+/// inherited files, as `ssh` does, loses the lock when `once` is killed.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -145,6 +145,20 @@ impl SpecArgs {
 /// The command receives ONCE_KEY, ONCE_CLAIM_ID, ONCE_ATTEMPT and ONCE_VERSION. `once` forwards
 /// signals to it. After SIGTERM or SIGINT, the task fails even if the command exits with 0, because
 /// it may have stopped halfway.
+///
+/// If the command exits first, a log filter or another descendant gets time to end before SIGTERM:
+/// 2 s after a failure, and 250 ms after an interruption. After a success, a `once` that is PID 1
+/// waits up to 2 s too, as a job does. Under an init process, or for a slower filter, the script
+/// must `wait` itself. A stop has no such delay, so let a cleanup handler write to a file instead
+/// of a filter.
+///
+/// If the task has already succeeded, `once` drains its input pipe, so that
+/// `dump | once run restore -- load` works with `set -o pipefail`. This needs Linux, and `once`
+/// must be a direct member of the pipeline, not under `sudo` or inside `{ }`. In
+/// `once run a -- dump | head`, SIGPIPE ends `dump` and fails the task.
+///
+/// With local state, a task whose `once` has died counts as running until the command and its
+/// background processes have ended.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -226,6 +240,8 @@ impl RunArgs {
 /// another code, such as 1, 69, 75 or 79. `once` cannot detect that a script has died, so in a
 /// cluster the task shows as abandoned 15 seconds after the claim, even if the script is still
 /// working. This is harmless.
+///
+/// With local state, the task stays running until `once finish`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
@@ -292,6 +308,10 @@ pub(crate) struct CreateArgs {
 }
 
 /// List the tasks in the namespace.
+///
+/// `-o name` prints `once/NAME`, which other subcommands accept for an existing task, unless a task
+/// really has that name. `run`, `claim`, `create` and `wait --for-creation` take it literally,
+/// because their task need not exist yet.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -375,6 +395,13 @@ pub(crate) struct WatchArgs {
 }
 
 /// Create or update the tasks in a manifest.
+///
+/// This also accepts several documents in one file, and the output of `once get` or
+/// `kubectl get once` with `-o yaml`. It lists and skips other kinds, and creates nothing if a
+/// document is invalid or conflicts with an existing spec.
+///
+/// It adds labels and annotations, and sets or removes the TTL of a task that has run. For a task
+/// that has never run, another TTL is a conflict: delete the task and apply again.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  once apply -f once.yaml")]
 pub(crate) struct ApplyArgs {
