@@ -121,7 +121,7 @@ spec:
         image: once:latest
         args: ["serve"]
         # Add what the commands of jobs need. One that exceeds the limit kills the voter too: see
-        # docs/sizing.md#memory-of-jobs.
+        # docs/operations.md#memory-of-jobs.
         resources: {requests: {memory: 256Mi}, limits: {memory: 1Gi}}
         # By then, the Service sends it no new requests.
         lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
@@ -130,7 +130,7 @@ spec:
         - name: ONCE_VOTER
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - {name: ONCE_VOTERS, value: "once-0=once-0:7400,once-1=once-1:7400,once-2=once-2:7400"}
-        # For volumes that die with their nodes, consider this: see docs/membership.md#empty-disks.
+        # For volumes that die with their nodes, consider this: see docs/operations.md#empty-disks.
         # - {name: ONCE_EMPTY_DISK, value: rejoin}
         - {name: ONCE_SECRET_FILE, value: /etc/once/secret}
         - {name: ONCE_DATA_DIR, value: /state/voter}
@@ -156,7 +156,7 @@ spec:
     spec:
       accessModes: [ReadWriteOnce]
       # This holds about 250,000 small cells. Choose the size before you apply the file: see
-      # docs/sizing.md#disk-space.
+      # docs/operations.md#disk-space.
       resources: {requests: {storage: 1Gi}}
 ---
 apiVersion: apps/v1

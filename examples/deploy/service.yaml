@@ -123,7 +123,7 @@ spec:
         - name: RAFT_ONCE_NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - {name: RAFT_ONCE_VOTERS, value: "orders-0=orders-0:7400,orders-1=orders-1:7400,orders-2=orders-2:7400"}
-        # For volumes that die with their nodes, consider this: see docs/membership.md#empty-disks.
+        # For volumes that die with their nodes, consider this: see docs/operations.md#empty-disks.
         # - {name: RAFT_ONCE_EMPTY_DISK, value: rejoin}
         - {name: RAFT_ONCE_SECRET_FILE, value: /etc/orders/secret}
         - {name: RAFT_ONCE_DATA_DIR, value: /data/raft-once}
@@ -149,5 +149,5 @@ spec:
     spec:
       accessModes: [ReadWriteOnce]
       # This holds about 400,000 responses of idempotency.rs, which keeps them for a day: four
-      # payments a second. Choose the size before you apply the file: see docs/sizing.md#disk-space.
+      # payments a second. Choose the size before you apply the file: see docs/operations.md#disk-space.
       resources: {requests: {storage: 1Gi}}

@@ -17,26 +17,19 @@ use crate::support::once::{Cluster, Lab, NAMES, kill, signal};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
-const PAGES: [&str; 19] = [
+const PAGES: [&str; 12] = [
     "README.md",
-    "docs/authorization.md",
+    "docs/alternatives.md",
     "docs/deploy.md",
     "docs/http.md",
     "docs/jobs.md",
     "docs/kubectl.md",
     "docs/library.md",
-    "docs/membership.md",
-    "docs/migrating.md",
     "docs/monitoring.md",
     "docs/once.md",
     "docs/operations.md",
-    "docs/processes.md",
-    "docs/quick-start.md",
     "docs/recovery.md",
-    "docs/requirements.md",
-    "docs/shutdown.md",
-    "docs/sizing.md",
-    "docs/upgrading.md",
+    "docs/reference.md",
 ];
 
 /// The programs that a reader supplies. Each appends its name to the file `ran`.
@@ -53,9 +46,9 @@ pub(super) fn text(page: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).expect("a page")
 }
 
-/// Returns the page's code blocks, with continued lines joined.
-fn blocks(page: &str) -> Vec<String> {
-    let text = text(page).replace("\\\n", "");
+/// Returns the code blocks of a text, with continued lines joined.
+fn blocks(markdown: &str) -> Vec<String> {
+    let text = markdown.replace("\\\n", "");
     let fenced = text.split("```").skip(1).step_by(2);
     let code = |block: &str| block.split_once('\n').expect("a language").1.into();
     fenced.map(code).collect()
@@ -64,7 +57,8 @@ fn blocks(page: &str) -> Vec<String> {
 /// Returns the first code block that contains `part`.
 #[track_caller]
 pub(super) fn block(page: &str, part: &str) -> String {
-    let found = blocks(page).into_iter().find(|block| block.contains(part));
+    let blocks = blocks(&text(page));
+    let found = blocks.into_iter().find(|block| block.contains(part));
     found.unwrap_or_else(|| panic!("no block of {page} contains {part:?}"))
 }
 
@@ -175,16 +169,20 @@ fn recipes_run_each_program_once() {
 
     symlink("bin/publish", shell.lab.path("deploy.sh")).unwrap();
     once("once lock deploy");
-    shell.run(&block("docs/migrating.md", "ln -s"));
-    shell.run(&block("docs/migrating.md", "koncli once check"));
+    shell.run(&block("docs/alternatives.md", "ln -s"));
+    shell.run(&block("docs/alternatives.md", "koncli once check"));
     assert_eq!(shell.lab.lines("ran").join(" "), format!("{ran} publish"));
 }
 
 #[apply(test_case!)]
 fn quick_start_survives_a_killed_voter() {
     let shell = Shell::new();
+    let page = text("docs/once.md");
+    let (_, steps) = page.split_once("## Quick start").expect("a heading");
+    let (steps, _) = steps.split_once("\n## ").expect("another section");
+
     // The status exits with 1 while a voter is down. The trap stops the voters after a failure.
-    let code = blocks("docs/quick-start.md").concat();
+    let code = blocks(steps).concat();
     let code = code.replace("once status", "once status || true");
     let output = shell.run(&format!("trap 'kill $a $b $c' EXIT\n{code}trap - EXIT"));
     let count = |text| output.lines().filter(|line| *line == text).count();
@@ -198,7 +196,7 @@ fn quick_start_survives_a_killed_voter() {
 #[apply(test_case!)]
 fn three_voters_start_and_run_a_task() {
     let mut shell = Shell::new();
-    let code = block("docs/once.md", "once secret --out");
+    let code = block("docs/operations.md", "once secret --out");
     let (before, rest) = code.split_at(code.find("once serve").expect("a voter"));
     let (serve, after) = rest.split_once('\n').expect("more lines");
     shell.run(before);
@@ -242,10 +240,7 @@ fn http_recipes_decide_each_value_once() {
     shell.lab.script(&shell.localize(&delivery)).expect(1);
     assert_eq!(shell.run(&delivery), "receipt\n");
     assert_eq!(shell.run(&delivery), "");
-
-    symlink("bin/publish", shell.lab.path("deploy.sh")).unwrap();
-    shell.run(&recipe("lock deploy"));
-    assert_eq!(shell.lab.lines("ran"), ["handled", "handled", "publish"]);
+    assert_eq!(shell.lab.lines("ran"), ["handled", "handled"]);
 }
 
 #[apply(test_case!)]

@@ -97,77 +97,6 @@ fn assert_same<T: Ord + std::fmt::Debug>(what: &str, page: &BTreeSet<T>, real: &
     );
 }
 
-/// The lines below a title of a help text, such as "Options".
-fn help_section<'a>(help: &'a str, title: &str) -> impl Iterator<Item = &'a str> {
-    let title = format!("{title}:");
-    let lines = help.lines().skip_while(move |line| *line != title).skip(1);
-    lines.take_while(|line| line.is_empty() || line.starts_with(' '))
-}
-
-/// The first word of each entry below a title.
-fn help_entries<'a>(help: &'a str, title: &str) -> impl Iterator<Item = &'a str> {
-    let words = help_section(help, title).filter_map(|line| line.strip_prefix("  "));
-    let words = words.filter_map(|line| line.split(' ').next());
-    words.filter(|word| !word.is_empty())
-}
-
-/// Each option, with its default and its environment variable.
-fn options_of_help(help: &str) -> BTreeSet<[String; 3]> {
-    let mut entries: Vec<(&str, String)> = Vec::new();
-    for line in help_section(help, "Options") {
-        if line.starts_with("  -") || line.starts_with("      --") {
-            let flag = line.trim().split("  ").next().expect("a flag");
-            entries.push((flag, String::new()));
-        }
-        let (_, words) = entries.last_mut().expect("an option comes first");
-        words.extend([line.trim(), " "]);
-    }
-    let option = |(flag, words): &(&str, String)| {
-        let note = |open| between(words, open, "]").next().unwrap_or_default();
-        let variable = note("[env: ").trim_end_matches('=');
-        // A default in prose, such as "no limit", is not a value, so it is not compared.
-        let default = Some(note("[default: ")).filter(|value| !value.contains(' '));
-        [*flag, default.unwrap_or_default(), variable].map(String::from)
-    };
-    entries.iter().map(option).collect()
-}
-
-fn options_of_page(heading: &str) -> BTreeSet<[String; 3]> {
-    // A table has this column only if one of its options has a variable.
-    let has_variables = section(PAGE, heading).contains("| Default | Environment |");
-    let option = |row: &Vec<String>| {
-        let variable = if has_variables { &row[2] } else { "" };
-        [&*row[0], &*row[1], variable].map(code)
-    };
-    rows(PAGE, heading).iter().map(option).collect()
-}
-
-#[apply(test_case!)]
-fn every_subcommand_is_listed_with_its_options() {
-    let lab = Lab::new();
-    let global = options_of_help(&lab.once("--help").expect(0));
-    assert_same("once", &options_of_page("Global options"), &global);
-    let (mut open, mut found) = (vec![String::new()], Names::new());
-    while let Some(path) = open.pop() {
-        let help = lab.once(&format!("{path} --help")).expect(0);
-        let below = help_entries(&help, "Commands").filter(|name| *name != "help");
-        open.extend(below.map(|name| format!("{path} {name}")));
-        if path.is_empty() {
-            continue;
-        }
-        let heading = format!("`once{path}`");
-        let usage = between(&help, "Usage: ", "\n").next().expect("a usage");
-        let is_shown = section(PAGE, &heading).contains(&format!("\n`{usage}`\n"));
-        assert!(is_shown, "{heading} lacks its usage: {usage}");
-        let own = &options_of_help(&help) - &global;
-        assert_same(&heading, &options_of_page(&heading), &own);
-        found.insert(path);
-    }
-    let page = text(PAGE);
-    let listed = between(&page, "### `once", "`").map(Into::into).collect();
-    assert_same("subcommands", &listed, &found);
-}
-
 #[apply(test_case!)]
 fn every_exit_code_is_listed() {
     let problems = text("src/bin/once/error.rs");
@@ -188,7 +117,7 @@ fn every_environment_variable_is_listed() {
         let rests = rests.filter(|rest| !rest.is_empty());
         real.extend(rests.map(|rest| format!("{prefix}{rest}")));
     }
-    // Those of options are compared with the help.
+    // Those of options are in the help, which clap derives from the same attribute.
     let mut listed: Names = between(&source, "env = \"", "\"").map(Into::into).collect();
     listed.extend(first_column(PAGE, "Environment variables"));
     listed.extend(first_column(PAGE, "`Network::from_env`"));

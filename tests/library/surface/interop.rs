@@ -67,7 +67,7 @@ async fn uuid_keys_are_ordered() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Has the import and the match arm that docs/migrating.md names.
+/// Has the import and the match arm that docs/alternatives.md#from-mosaik names.
 #[tokio::test]
 async fn program_for_mosaik_needs_another_import_and_one_match_arm() {
     let network = network().await;

@@ -179,8 +179,11 @@ fn three_hosts_run_the_archiver_once() {
         engine.sh(&line).expect(0).trim().to_owned()
     });
     let mut settings = page::block("HOST_ADDRESS=");
+    let mut credentials = page::block("--voters a=");
     for (at, address) in addresses.iter().enumerate() {
-        settings = replaced(&settings, &format!("{}.internal", NAMES[at]), address);
+        let host = format!("{}.internal", NAMES[at]);
+        settings = replaced(&settings, &host, address);
+        credentials = replaced(&credentials, &host, address);
     }
     let mut hosts = Vec::new();
     for (name, address) in NAMES.into_iter().zip(&addresses) {
@@ -191,10 +194,13 @@ fn three_hosts_run_the_archiver_once() {
         engine.write(&format!("{dir}/.env"), &settings);
         hosts.push(host);
     }
-    let make = images.named(&page::block("sh\numask 077"));
-    engine.write("make", &format!("set -e\ncd host-a\n{make}"));
+    let once = env!("CARGO_BIN_EXE_once");
+    let make = format!("set -e; cd host-a; once() {{ '{once}' \"$@\"; }}\n{credentials}");
+    engine.sh(&make).expect(0);
+    let share = page::block("chown 0:65532");
+    engine.write("share", &format!("set -e\ncd host-a\n{share}"));
     let copy = "for host in host-b host-c; do cp -p host-a/secret host-a/ticket $host; done";
-    as_root(&engine, &format!("sh make && {copy}"));
+    as_root(&engine, &format!("sh share && {copy}"));
     for host in &hosts {
         host.sh("docker compose up -d").expect(0);
     }

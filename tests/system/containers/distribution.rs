@@ -134,8 +134,9 @@ fn archive_is_small_and_has_licenses_completions_and_man_pages() {
 #[requires(DOCKER)]
 fn archive_runs_the_quick_start_beside_only_busybox() {
     let engine = Engine::new();
-    let page = page::text("docs/quick-start.md");
-    let (_, steps) = page.split_once("## Start three voters").expect("a heading");
+    let page = page::text("docs/once.md");
+    let (_, steps) = page.split_once("## Quick start").expect("a heading");
+    let (steps, _) = steps.split_once("\n## ").expect("another section");
     let blocks = steps.split("```").filter_map(|it| it.strip_prefix("sh\n"));
 
     // `once status` fails while a voter is down, which does not stop a reader.

@@ -22,7 +22,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 #[apply(test_case!)]
 fn manual_and_examples_give_the_tested_figures() {
-    let manual = page::text("docs/sizing.md");
+    let manual = page::text("docs/operations.md");
     assert!(manual.contains(&format!("memory limit of {LIMIT_GIB} GiB")));
     assert!(manual.contains(&format!("at most {OWN_MIB} MiB, half of that")));
 

@@ -45,7 +45,7 @@ impl Table {
     }
 }
 
-/// A row of the summary, which is the first table of docs/benchmarks.md.
+/// A row of the summary, which is the table of docs/alternatives.md#compared-with-etcd.
 #[derive(Debug, Clone)]
 pub struct Headline {
     pub what: String,

@@ -86,7 +86,7 @@ impl fmt::Display for FirstStart {
             return write!(
                 f,
                 ". First give this voter a persistent volume, because its data is on temporary \
-                 storage ({kind}): see docs/membership.md#empty-disks"
+                 storage ({kind}): see docs/operations.md#empty-disks"
             );
         }
 
