@@ -3,7 +3,8 @@
 use std::io::Read;
 use std::process::Command;
 
-use crate::support::once::{Cluster, ended};
+use crate::support::once::{Cluster, Lab, ended};
+use crate::support::ports::free_addr;
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -54,7 +55,7 @@ fn advice_for_a_deleted_directory_saves_the_data() {
     let voter = Voter::start(":", "2> log");
     let lab = &voter.lab;
     until("the voter has finished its start", || {
-        lab.json("status")["voters"][0]["stateCorrupt"].as_bool()
+        lab.json("status --json")["voters"][0]["stateCorrupt"].as_bool()
     });
     lab.once("cell seed 42").expect(0);
     std::fs::remove_dir_all(lab.path("data")).unwrap();
@@ -89,4 +90,40 @@ fn voter_whose_directory_is_deleted_is_replaced_as_advised() {
     });
     lab.once("members replace c").expect(0);
     until("all is well", || lab.once("status").code == Some(0));
+}
+
+/// Each start gets one more inode, so it fails at every file and directory that a voter creates.
+#[apply(test_case!)]
+#[requires(MOUNT_NAMESPACES)]
+fn voter_without_inodes_names_them_and_starts_once_it_has_enough() {
+    let lab = Lab::new();
+    lab.once("secret --out secret").expect(0);
+
+    let voters = format!("--voters a={} --secret-file secret", free_addr());
+    let script = format!(
+        "set -e
+        once ticket --may admin {voters} >ticket; chmod 600 ticket
+        mkdir disk; mount -t tmpfs -o nr_inodes=1 none disk
+        for inodes in $(seq 2 40); do
+            rm -f exited
+            (once serve --voter a {voters} --data-dir disk/data 2>log & echo $! >pid
+                wait $! || true; touch exited) &
+            until [ -e exited ]; do
+                if ONCE_TICKET_FILE=ticket once cell seed 1 --answer-within 1s >/dev/null 2>&1; then
+                    kill $(cat pid); wait; exit 0
+                fi
+            done
+            tail -n 1 log
+            mount -o remount,nr_inodes=$inodes disk
+        done
+        exit 1"
+    );
+    lab.write_private("starts", &script);
+
+    let errors = lab.script("unshare --map-root-user --mount sh starts");
+    let errors = errors.expect(0);
+    assert!(errors.lines().count() > 2, "{errors}");
+    for error in errors.lines() {
+        assert!(error.contains("inodes (df -i)"), "{errors}");
+    }
 }
