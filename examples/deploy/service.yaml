@@ -149,5 +149,6 @@ spec:
     spec:
       accessModes: [ReadWriteOnce]
       # This holds about 400,000 responses of idempotency.rs, which keeps them for a day: four
-      # payments a second. Choose the size before you apply the file: see docs/operations.md#disk-space.
+      # payments a second. Choose the size before you apply the file: see
+      # docs/operations.md#disk-space.
       resources: {requests: {storage: 1Gi}}
