@@ -60,7 +60,7 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
-          path: target/dist
+          path: target/archives
           if-no-files-found: error
 
   images:
@@ -93,12 +93,12 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
-          path: target/dist
+          path: target/archives
           merge-multiple: true
       - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
       - run: .ci/dist/image join "$IMAGE" "$GITHUB_REF_NAME" amd64 arm64
       - run: >-
-          gh release create "$GITHUB_REF_NAME" target/dist/* --verify-tag --notes
+          gh release create "$GITHUB_REF_NAME" target/archives/* --verify-tag --notes
           "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
 
   # This comes last, because a version on crates.io can never be replaced.

@@ -15,7 +15,7 @@ ARG PROFILE=release
 RUN .ci/dist/archive "$PROFILE"
 # The image must include the licenses of everything in the binary.
 RUN mkdir -p /out/state \
-    && tar -xzf target/dist/*.tar.gz -C /out --strip-components 1 \
+    && tar -xzf target/archives/*.tar.gz -C /out --strip-components 1 \
     && tar -czf /out/licences.tar.gz -C /out LICENSE-APACHE LICENSE-MIT licenses
 
 FROM busybox:1.37-musl

@@ -1,10 +1,13 @@
 //! What a release ships: the image and the archive from one real build of the Dockerfile.
 //!
-//! That build takes as long as `cargo install`, so these tests have their own stage, `dist`. Only
-//! the two base images are replaced, by images with the same programs from this machine.
+//! That build has the release workflow's profile and takes longer than `cargo install`, so these
+//! tests have their own stage, `dist`. Only the two base images are replaced, by images with the
+//! same programs from this machine.
 
 use std::fs;
 use std::path::Path;
+
+use serde_json::Value;
 
 use crate::support::container::engine::{Engine, Shared, copy_program, fill_with_busybox};
 use crate::support::container::images::{example, replaced};
@@ -15,7 +18,21 @@ const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
 const IMAGE_BYTES_MAX: u64 = 40_000_000;
 const ARCHIVE_BYTES_MAX: u64 = 20_000_000;
 
-/// Returns the image that the guide's command builds. Its first stage has `-build` appended.
+fn release_workflow() -> Value {
+    serde_saphyr::from_str(&page::text(".github/workflows/release.yml")).expect("YAML")
+}
+
+/// Returns the directory that the release workflow's `job` passes to `action`.
+fn artifact_dir(job: &str, action: &str) -> String {
+    let workflow = release_workflow();
+    let steps = workflow["jobs"][job]["steps"].as_array().expect("steps");
+    let uses_action = |step: &&Value| step["uses"].as_str().is_some_and(|it| it.contains(action));
+    let step = steps.iter().find(uses_action).expect("a step");
+    step["with"]["path"].as_str().expect("a path").into()
+}
+
+/// Returns the image that the guide's command builds with the release workflow's profile. Its first
+/// stage has `-build` appended.
 fn built_image(engine: &Engine) -> String {
     static IMAGE: Shared = Shared::new();
     engine.share(&IMAGE, |name| {
@@ -33,8 +50,11 @@ fn built_image(engine: &Engine) -> String {
             "examples/deploy/Dockerfile",
             &dockerfile.display().to_string(),
         );
+        let workflow = release_workflow();
+        let profile = workflow["env"]["PROFILE"].as_str().expect("a profile");
         for tag in [format!("{name}-build --target build"), name.into()] {
-            let build = replaced(&build, "once:latest", &tag);
+            let arguments = format!("{tag} --build-arg PROFILE={profile}");
+            let build = replaced(&build, "once:latest", &arguments);
             engine.sh(&format!("cd '{CHECKOUT}' && {build}")).expect(0);
         }
     })
@@ -51,12 +71,13 @@ fn busybox(engine: &Engine) -> String {
     })
 }
 
-/// Copies the archive and its checksum into the test's directory `dist`, and returns the name of
-/// the directory in the archive.
+/// Copies what the release workflow uploads into the test's directory `dist`, and returns the name
+/// of the directory in the archive.
 fn fetch_archive(engine: &Engine) -> String {
     let image = built_image(engine);
     let create = format!("docker create --name $P-build {image}-build true");
-    let copy = format!("{create} && docker cp $P-build:/src/target/dist dist");
+    let upload = artifact_dir("archives", "upload-artifact");
+    let copy = format!("{create} && docker cp $P-build:/src/{upload} dist");
     engine.sh(&copy).expect(0);
 
     let (architecture, version) = (std::env::consts::ARCH, env!("CARGO_PKG_VERSION"));
@@ -99,6 +120,21 @@ fn image_runs_a_command_and_has_licenses_and_certificates() {
     let size = format!("docker image inspect -f '{{{{.Size}}}}' {image}");
     let bytes: u64 = engine.sh(&size).expect(0).trim().parse().unwrap();
     assert!(bytes <= IMAGE_BYTES_MAX, "the image has {bytes} bytes");
+}
+
+/// `gh release create` fails on a directory, and by then the image has been pushed.
+#[apply(test_case!)]
+#[requires(DOCKER)]
+fn release_uploads_only_the_archive_and_its_checksum() {
+    let engine = Engine::new();
+    let name = fetch_archive(&engine);
+
+    let uploaded = engine.sh("ls -A dist").expect(0);
+    assert_eq!(uploaded, format!("{name}.tar.gz\n{name}.tar.gz.sha256\n"));
+
+    let assets = format!(" {}/* ", artifact_dir("release", "download-artifact"));
+    let job = release_workflow()["jobs"]["release"].to_string();
+    assert!(job.contains(&assets), "{assets:?} is not in {job}");
 }
 
 #[apply(test_case!)]
