@@ -3,6 +3,7 @@
 use crate::support::once::Lab;
 use crate::support::output::Finished;
 use crate::support::ports::free_addr;
+use crate::support::prerequisites::unshare_mounts;
 use crate::voter::Voter;
 
 /// Runs `script` with its home on an overlay, as in a container without a volume.
@@ -12,7 +13,7 @@ fn in_container(lab: &Lab, script: &str) -> Finished {
         mount -t overlay -o lowerdir=layers/image,upperdir=layers/upper,workdir=layers/work x home
         export HOME=$PWD/home; unset ONCE_STATE_DIR XDG_STATE_HOME";
     lab.write_private("container", &format!("set -e\n{setup}\n{script}"));
-    lab.script("unshare --map-root-user --mount sh container")
+    lab.script(&format!("{} sh container", unshare_mounts()))
 }
 
 #[apply(test_case!)]

@@ -12,9 +12,9 @@ fn once_with_hanging_dns(lab: &Lab, voters: &str, line: &str) -> Finished {
         mount --bind hosts /etc/hosts &&
         { [ ! -e /etc/nsswitch.conf ] || mount --bind nsswitch /etc/nsswitch.conf; } &&
         exec "$@""#;
-    let mut command = lab.command("unshare");
+    let mut command = lab.command_with_own_mounts("sh");
     command
-        .args(["--map-root-user", "--mount", "sh", "-c", script, "sh"])
+        .args(["-c", script, "sh"])
         .arg(env!("CARGO_BIN_EXE_once"))
         .args(line.split(' '));
     ended(command.spawn().unwrap())

@@ -1,6 +1,7 @@
 //! The time zone of `--every`.
 
 use crate::support::once::Lab;
+use crate::support::prerequisites::unshare_mounts;
 
 #[apply(test_case!)]
 fn calendar_period_needs_a_zone_unless_the_machine_has_utc() {
@@ -41,11 +42,12 @@ fn explicit_utc_continues_the_tasks_that_ran_without_a_zone() {
 #[apply(test_case!)]
 #[requires(MOUNTED_ZONE)]
 fn zone_that_is_mounted_over_localtime_counts() {
-    let refused = Lab::new().script(
-        "unset TZ; unshare --map-root-user --mount sh -c '
+    let refused = Lab::new().script(&format!(
+        "unset TZ; {} sh -c '
             mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime
             once run a --every day -- echo ran'",
-    );
+        unshare_mounts()
+    ));
 
     assert!(refused.err.contains("--timezone UTC"), "{refused:?}");
     assert_eq!(refused.expect(64), "");

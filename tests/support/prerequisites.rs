@@ -1,7 +1,7 @@
 //! What tests need from the machine, each with a shell command that probes for it.
 
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 /// The skips that CI accepts, by operating system. Any other missing prerequisite fails there.
 const ACCEPTED_IN_CI: &[(&str, &str)] = &[
@@ -32,6 +32,7 @@ impl Prerequisite {
             let mut probe = Command::new("sh");
             probe.args(["-c", self.probe]);
             probe.env("TARGET", concat!(env!("CARGO_TARGET_TMPDIR"), "/.."));
+            probe.env("UNSHARE_MOUNTS", unshare_mounts());
             probe.output().is_ok_and(|output| output.status.success())
         })
     }
@@ -39,6 +40,24 @@ impl Prerequisite {
     pub fn may_be_missing(&self) -> bool {
         std::env::var_os("CI").is_none()
             || ACCEPTED_IN_CI.contains(&(std::env::consts::OS, self.name))
+    }
+}
+
+/// Returns a shell command that runs its arguments in a new mount namespace, where they may mount.
+///
+/// Only a process that lacks the privilege gets a user namespace too. In one, root loses its access
+/// to the files of other users, so under `sudo` it could not start a `once` that was built below a
+/// private home directory.
+pub fn unshare_mounts() -> &'static str {
+    static IS_PRIVILEGED: LazyLock<bool> = LazyLock::new(|| {
+        let probe = Command::new("unshare").args(["--mount", "true"]).output();
+        probe.is_ok_and(|output| output.status.success())
+    });
+
+    if *IS_PRIVILEGED {
+        "unshare --mount"
+    } else {
+        "unshare --map-root-user --mount"
     }
 }
 
@@ -67,11 +86,11 @@ prerequisites! {
     IMMUTABLE_FILES: "root, chattr and temporary files on ext4, to make a disk image refuse writes",
         "f=$(mktemp); chattr +i $f && chattr -i $f; set -- $? $(stat -f -c %t $f); rm $f; [ \"$*\" = '0 ef53' ]";
     XFS_IO: "xfs_io (Debian: xfsprogs)", "xfs_io -V";
-    MOUNT_NAMESPACES: "unprivileged mount namespaces", "unshare --map-root-user --mount true";
-    OVERLAY: "overlayfs in an unprivileged mount namespace (Linux 5.11)",
-        "unshare --map-root-user --mount mount -t overlay -o lowerdir=/etc:/usr none /tmp";
-    MOUNTED_ZONE: "tzdata, and a mount over /etc/localtime in an unprivileged namespace",
-        "unshare --map-root-user --mount mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime";
+    MOUNT_NAMESPACES: "root or user namespaces, to create mount namespaces", "$UNSHARE_MOUNTS true";
+    OVERLAY: "overlayfs in a mount namespace (Linux 5.11)",
+        "$UNSHARE_MOUNTS mount -t overlay -o lowerdir=/etc:/usr none /tmp";
+    MOUNTED_ZONE: "tzdata, and a mount over /etc/localtime in a mount namespace",
+        "$UNSHARE_MOUNTS mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime";
     PID_NAMESPACES: "root, to create PID namespaces", "unshare -pf --mount-proc true";
     IPV6: "IPv6 on loopback", "[ $(uname) != Linux ] || grep -q ' lo$' /proc/net/if_inet6";
     SHARED_MEMORY_DIR: "a writable /dev/shm", "[ -w /dev/shm ]";

@@ -16,10 +16,10 @@ fn once_with_hosts(lab: &Lab, lines: &[&str]) -> Command {
     if !hosts.exists() {
         std::fs::write(&hosts, lines.concat()).unwrap();
     }
-    let mut command = lab.command("unshare");
+    let mut command = lab.command_with_own_mounts("sh");
     let mount = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
     command
-        .args(["--map-root-user", "--mount", "sh", "-c", mount])
+        .args(["-c", mount])
         .arg(hosts)
         .arg(env!("CARGO_BIN_EXE_once"));
     command

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use crate::http_voter::HttpVoter;
+use crate::support::prerequisites::unshare_mounts;
 use crate::support::wait::until;
 use crate::web::request;
 
@@ -27,8 +28,8 @@ fn leave_free(voter: &HttpVoter, free_bytes: u64) {
 #[apply(test_case!)]
 #[requires(MOUNT_NAMESPACES)]
 fn operator_is_warned_before_new_data_is_refused_and_a_reservation_still_commits() {
-    let wrapper = "unshare --map-root-user --mount sh mounted";
-    let voter = HttpVoter::start_under(wrapper, ON_SMALL_DISK, "");
+    let wrapper = format!("{} sh mounted", unshare_mounts());
+    let voter = HttpVoter::start_under(&wrapper, ON_SMALL_DISK, "");
     let lab = voter.lab();
     let send = |method, path, body| request(voter.api, method, path, &[], body);
     let value = "x".repeat(1_000_000);

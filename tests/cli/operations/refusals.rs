@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use crate::support::once::{Lab, ended, kill};
+use crate::support::prerequisites::unshare_mounts;
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -202,9 +203,11 @@ fn backup_and_restore_leave_a_stopped_voter_unchanged() {
 #[requires(MOUNT_NAMESPACES)]
 fn backup_reads_a_read_only_file_system_and_changes_no_mode() {
     let voter = stopped_voter();
-    let read_only = "unshare --map-root-user --mount sh -c \
-                     'mount --bind -o ro data data && once backup copy --data-dir data'";
-    voter.lab.script(read_only).expect(0);
+    let read_only = format!(
+        "{} sh -c 'mount --bind -o ro data data && once backup copy --data-dir data'",
+        unshare_mounts()
+    );
+    voter.lab.script(&read_only).expect(0);
     let script = "rm data/lock; chmod -R g+rX data; ls -lR data > before; \
                   once backup copy --data-dir data && ls -lR data | diff before -";
     voter.lab.script(script).expect(0);

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use super::build::Build;
 use crate::support::output::Finished;
 use crate::support::ports::free_addr;
+use crate::support::prerequisites::unshare_mounts;
 use crate::support::wait::{HANG_TIMEOUT, Polling, REAL_TIME, until};
 
 /// A shell function that waits for the file `go`. It times out, so that a failed test leaves no
@@ -103,6 +104,14 @@ impl Lab {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+        command
+    }
+
+    /// Returns a command like [`Self::command`] that runs in a new mount namespace.
+    pub fn command_with_own_mounts(&self, program: &str) -> Command {
+        let mut words = unshare_mounts().split(' ');
+        let mut command = self.command(words.next().expect("a program"));
+        command.args(words).arg(program);
         command
     }
 
