@@ -13,9 +13,11 @@ COPY tests tests
 # The binary is static, so that it runs in any Linux image. It resolves names by /etc/hosts and DNS.
 ARG PROFILE=release
 RUN .ci/dist/archive "$PROFILE"
-# The image must include the licenses of everything in the binary.
+# The image must include the licenses of everything in the binary, and that of the next stage's base.
+COPY --from=busybox:1.37-musl /bin/busybox /tmp/busybox
 RUN mkdir -p /out/state \
     && tar -xzf target/archives/*.tar.gz -C /out --strip-components 1 \
+    && .ci/dist/busybox-license /tmp/busybox /out/licenses/busybox \
     && tar -czf /out/licences.tar.gz -C /out LICENSE-APACHE LICENSE-MIT licenses
 
 FROM busybox:1.37-musl

@@ -19,7 +19,8 @@ files() {
         sed -nE 's,^/(bin|sbin|lib|lib64)/,/usr/\1/,; /^\//p'
 
     # No package lists the files that its installation makes.
-    printf '%s\n' /etc/alternatives/cc /usr/bin/cc /etc/ssl/certs/ca-certificates.crt
+    printf '%s\n' /etc/alternatives/cc /usr/bin/cc /etc/ssl/certs/ca-certificates.crt \
+        /var/lib/dpkg/status /var/lib/dpkg/info/format
 
     find "$sysroot/bin" "$sysroot/lib" "$sysroot/share/doc/rust/COPYRIGHT-library.html"
     find "$cargo_home/registry/cache" "$cargo_home/registry/index"

@@ -14,9 +14,11 @@ use crate::support::output::Finished;
 const CHECKOUT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// What cargo or the script of the build reads if it exists, although no source file names it.
-const IMPLICIT_INPUTS: [&str; 6] = [
+const IMPLICIT_INPUTS: [&str; 8] = [
     ".cargo/config.toml",
     ".ci/dist/archive",
+    ".ci/dist/busybox-license",
+    ".ci/dist/source-offer.txt",
     ".ci/dist/static-nss.c",
     "LICENSE-APACHE",
     "LICENSE-MIT",

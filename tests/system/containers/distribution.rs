@@ -110,8 +110,20 @@ fn image_runs_a_command_and_has_licenses_and_certificates() {
     assert_eq!(user, "65532\n");
 
     let licenses = run(&format!("--entrypoint tar {image} -tzf /licences.tar.gz")).expect(0);
-    for name in ["LICENSE-MIT", "glibc/LGPL-2.1", "crates/tokio-1"] {
+    for name in [
+        "LICENSE-MIT",
+        "glibc/LGPL-2.1",
+        "glibc/SOURCE",
+        "busybox/GPL-2",
+        "crates/tokio-1",
+    ] {
         assert!(licenses.contains(name), "{name} is not in {licenses}");
+    }
+
+    let unpack = "-xzOf /licences.tar.gz licenses/busybox/SOURCE";
+    let offer = run(&format!("--entrypoint tar {image} {unpack}")).expect(0);
+    for text in ["BusyBox v1.", "downloads/busybox-1.", "three years"] {
+        assert!(offer.contains(text), "{text:?} is not in {offer}");
     }
 
     let roots = "'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt";
@@ -154,6 +166,8 @@ fn archive_is_small_and_has_licenses_completions_and_man_pages() {
         ("licenses/crates.txt", "^openraft v.*: MIT OR Apache-2.0"),
         ("licenses/crates/tokio-1*/LICENSE", "Tokio Contributors"),
         ("licenses/glibc/LGPL-2.1", "LESSER GENERAL PUBLIC LICENSE"),
+        ("licenses/glibc/SOURCE", "https://.*/glibc/2[.][0-9]*-"),
+        ("licenses/glibc/SOURCE", "three years"),
         ("licenses/rust/COPYRIGHT-library.html", "Rust"),
         ("completions/once.bash", "run-now"),
         ("completions/once.fish", "run-now"),
