@@ -24,6 +24,15 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: .ci/dist/check-tag "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+      # Otherwise, the last job would fail after the image and the archives have been published.
+      - name: Require the token of crates.io
+        env:
+          HAS_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN != '' }}
+        run: |
+          if [ "$HAS_TOKEN" != true ]; then
+            echo "the Actions secret CARGO_REGISTRY_TOKEN is missing: add it, and rerun this job" >&2
+            exit 1
+          fi
 
   checks:
     name: ${{ matrix.stage }}
