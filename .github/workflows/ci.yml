@@ -32,7 +32,7 @@ jobs:
           && '["gate", "slow", "bugs", "seeds", "features", "newest", "platforms", "releases", "system", "package", "dist", "benches"]'
           || '["gate"]') }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The latest release's programs and samples come from the history.
           fetch-depth: 0
@@ -40,7 +40,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny,cargo-nextest
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         if: matrix.stage == 'system' || matrix.stage == 'dist'
       - uses: Swatinem/rust-cache@v2
         with:
@@ -56,7 +56,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked --example cluster
@@ -70,7 +70,7 @@ jobs:
     steps:
       # Tests compare files with their expected bytes.
       - run: git config --global core.autocrlf false
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install $env:RUSTUP_TOOLCHAIN --profile minimal
       - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked --no-fail-fast
@@ -95,6 +95,6 @@ jobs:
               RAFT_ONCE_SIM_FIRST=$((GITHUB_RUN_NUMBER * 10000)) RAFT_ONCE_SIM_SEEDS=10000
               cargo test --locked --profile bench --lib no_mix_of_faults
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: ${{ matrix.run }}
