@@ -106,7 +106,7 @@ fn image_runs_a_command_and_has_licenses_and_certificates() {
     let image = built_image(&engine);
     let run = |line: &str| engine.sh(&format!("docker run --rm --network none {line}"));
 
-    let user = run(&format!("{image} run user -- id -u")).expect(0);
+    let user = run(&format!("-v /state {image} run user -- id -u")).expect(0);
     assert_eq!(user, "65532\n");
 
     let licenses = run(&format!("--entrypoint tar {image} -tzf /licences.tar.gz")).expect(0);
