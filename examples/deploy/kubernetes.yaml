@@ -155,7 +155,7 @@ spec:
       name: data
     spec:
       accessModes: [ReadWriteOnce]
-      # This holds about 250,000 small cells. Choose the size before you apply the file: see
+      # This holds about 130,000 small cells. Choose the size before you apply the file: see
       # docs/operations.md#disk-space.
       resources: {requests: {storage: 1Gi}}
 ---

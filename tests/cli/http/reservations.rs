@@ -184,10 +184,12 @@ async fn rust_and_http_callers_exclude_each_other() {
     let maps = [
         None,
         Some(OnceMap::<String, String>::writer(&network, "m")),
-        Some(OnceMap::expiring(&network, "m", hour)),
+        Some(OnceMap::expiring(&network, "e", hour)),
     ];
     let cell = Once::<String>::writer(&network, "k");
-    for (kind, map) in KINDS.into_iter().zip(maps) {
+    // In Rust, a store ID has only one map.
+    let kinds = [KINDS[0], KINDS[1], "/api/expiring-maps/e/"];
+    for (kind, map) in kinds.into_iter().zip(maps) {
         let client = Client::new(node.addr, TOKEN, kind, "k");
         let try_reserve = async || match &map {
             Some(map) => map.try_reserve("k".into()).await.unwrap(),

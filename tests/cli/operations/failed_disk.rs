@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::support::once::{Cluster, Lab, ended};
 use crate::support::ports::free_addr;
+use crate::support::prerequisites::unshare_mounts;
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -120,7 +121,7 @@ fn voter_without_inodes_names_them_and_starts_once_it_has_enough() {
     );
     lab.write_private("starts", &script);
 
-    let errors = lab.script("unshare --map-root-user --mount sh starts");
+    let errors = lab.script(&format!("{} sh starts", unshare_mounts()));
     let errors = errors.expect(0);
     assert!(errors.lines().count() > 2, "{errors}");
     for error in errors.lines() {

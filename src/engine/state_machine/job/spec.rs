@@ -24,6 +24,7 @@ pub(crate) const TIMEOUT_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1_000;
 pub(crate) const NO_TIMEOUT_MS: u64 = u64::MAX;
 
 /// Precedes the name of a file on the workers, in place of the URL of a failure webhook.
+#[cfg(feature = "jobs")]
 pub(crate) const URL_FROM_FILE: &str = "file:";
 
 /// A job's specification. Its encoding starts with the length of the schedule, which is never 0, as
