@@ -117,7 +117,7 @@ async fn queued_tasks_fail_without_a_quorum_although_stale_reads_succeed() {
     };
     let reads = async {
         loop {
-            assert_eq!(map.get(&0).await, Ok(None));
+            assert_eq!(map.get_local(&0).await, Ok(None));
             sleep(ms(100)).await;
         }
     };
