@@ -78,7 +78,8 @@ fn process_1_reaps_orphans() {
     let engine = Engine::with_image();
     let script = engine.write("orphan", LEAVE_ORPHAN);
     let mount = format!("-v {}:/orphan:ro", script.display());
-    let line = format!("docker run --rm {mount} $IMAGE once run t -- sh /orphan");
+    let line =
+        format!("docker run --rm {mount} -e ONCE_STATE_DIR=/state $IMAGE once run t -- sh /orphan");
     engine.sh(&line).expect(0);
 }
 

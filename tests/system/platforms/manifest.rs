@@ -79,6 +79,7 @@ fn voters_keep_their_quorum_through_rollouts_and_evictions() {
     for (file, name) in [("kubernetes.yaml", "once"), ("service.yaml", "orders")] {
         let manifest = Manifest::read(file);
         let set = format!("StatefulSet/{name}/spec");
+        let grace = if name == "once" { "65" } else { "75" };
         let pod = format!("{set}/template/spec");
         let budget = format!("PodDisruptionBudget/{name}/spec");
         let spread = format!(
@@ -87,7 +88,7 @@ fn voters_keep_their_quorum_through_rollouts_and_evictions() {
 
         for (path, expected) in [
             (format!("{set}/template/metadata/labels/app"), name),
-            (format!("{pod}/terminationGracePeriodSeconds"), "60"),
+            (format!("{pod}/terminationGracePeriodSeconds"), grace),
             (format!("{budget}/maxUnavailable"), "1"),
             (format!("{budget}/selector/matchLabels/app"), name),
             (format!("{spread}/topologyKey"), "kubernetes.io/hostname"),

@@ -261,6 +261,10 @@ fn timer_keeps_seven_backups_and_records_only_a_success() {
     let modes = in_backups(&format!("stat -c %a {} {SUCCESS_FILE}", names[6]));
     assert_eq!(modes.expect(0), "600\n644\n");
 
+    until("a voter has recorded the ticket's use", || {
+        let listed = in_backups("once --ticket-file /files/admin tickets");
+        listed.out.contains("backup")
+    });
     let revoke = "once --ticket-file /files/admin tickets revoke backup";
     in_backups(&format!("{revoke} && rm {SUCCESS_FILE}")).expect(0);
     in_backups("systemctl start once-backup").expect(1);
