@@ -171,6 +171,7 @@ fn assert_refusals(lab: &Lab) {
     for line in ["cell new 1", "run new -- echo ran", "create new"] {
         let refused = lab.once(line);
         assert!(refused.err.contains("nearly full"), "{line}: {refused:?}");
+        assert!(!refused.err.contains("not connected"), "{refused:?}");
         assert_eq!(refused.expect(69), "");
     }
 

@@ -69,7 +69,9 @@ impl CliError {
     /// If the node has failed, its failure replaces the message. A permanent refusal also replaces
     /// the message of a request that got no response, which would wrongly blame the quorum.
     pub(super) fn with_reason(mut self, network: &Network) -> Self {
-        if self.code != UNAVAILABLE {
+        // A quorum has refused new data, so the voters that are not dialed yet are beside the point.
+        let is_disk_full = self.message.contains(&OnceError::DiskFull.to_string());
+        if self.code != UNAVAILABLE || is_disk_full {
             return self;
         }
         if let Some(failure) = network.status().failure {

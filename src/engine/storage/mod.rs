@@ -41,8 +41,8 @@ pub(crate) use files::{DataDir, forbid_fsync_on_this_thread};
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;
 pub(crate) use log::{
-    ENTRY_BYTES_MAX, HANG_TIMEOUT, Log, LogConfig, LogSummary, LogWriterMode, SLOW_FSYNC_THRESHOLD,
-    STALL_TIMEOUT,
+    DEFAULT_SEGMENT_BYTES, ENTRY_BYTES_MAX, HANG_TIMEOUT, Log, LogConfig, LogSummary,
+    LogWriterMode, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT,
 };
 pub(crate) use memory::MemoryDisk;
 pub(crate) use overlay::Overlay;

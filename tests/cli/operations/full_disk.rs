@@ -44,7 +44,7 @@ fn operator_is_warned_before_new_data_is_refused_and_a_reservation_still_commits
 
     // An idle voter flushes, after which its data no longer changes.
     let data_bytes = until("the values are flushed", || {
-        Some(voter.metric("raft_once_disk_data_bytes", "")).filter(|bytes| *bytes > 6_000_000)
+        Some(voter.metric("raft_once_disk_data_bytes", "")).filter(|bytes| *bytes > 9_000_000)
     });
     leave_free(&voter, data_bytes + MIB);
     let warned = lab.once("status").expect(0);

@@ -11,6 +11,7 @@
 //! ```
 
 mod pipeline;
+mod staging_room;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use pipeline::{SpooledPages, TransferError, send_pages};
+use staging_room::StagingRoom;
 
 use crate::engine::peer::Links;
 use crate::engine::raft::blocking::BlockingPool;
@@ -36,6 +38,7 @@ use crate::engine::storage::{
     Log, LogPosition, PageRequest, SnapshotComparison, StatePage, Vote, VoterState,
 };
 use crate::id::NodeId;
+use crate::sync::lock;
 
 /// The timeout of each request, not of the whole transfer, so that a large state can take as long
 /// as it needs.
@@ -151,6 +154,14 @@ pub(crate) struct IncomingPages {
     stored: Notify,
     /// Set if the last comparison was inconclusive, so that the next transfer includes all rows.
     needs_all_rows: AtomicBool,
+    room: std::sync::Mutex<StagingRoom>,
+}
+
+/// Returns whether this voter's disk can take more of the transfer in progress.
+fn has_room(raft: &Raft) -> bool {
+    let free = raft.state.free_bytes().unwrap_or(u64::MAX);
+    let reusable = raft.disk_space().map_or(0, |space| space.reusable);
+    lock(&raft.incoming_pages.room).check(free.saturating_add(reusable))
 }
 
 /// Stages a page once its predecessors have arrived, and returns the page that the follower needs
@@ -177,6 +188,7 @@ async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
         let page_request = raft.blocking.run_on_writer(store).await.ok()?.ok()?;
 
         if !page.is_ahead_of(&page_request) {
+            lock(&incoming.room).on_staged(&page);
             incoming.stored.notify_waiters();
             return Some(page_request);
         }
@@ -194,6 +206,7 @@ pub(crate) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
     let state = raft.state.clone();
     let transfer_lock = raft.incoming_pages.transfer_lock.clone();
     let page_request = match request {
+        RaftRequest::NextPage | RaftRequest::Page(_) if !has_room(raft) => None,
         RaftRequest::NextPage => {
             let _guard = transfer_lock.lock().await;
             let needs_all_rows = raft.incoming_pages.needs_all_rows.load(Ordering::Relaxed);
@@ -239,6 +252,7 @@ pub(crate) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
                     .await
             };
             let installed = raft.runtime.spawn(raft.log_filter.run(install)).await;
+            *lock(&raft.incoming_pages.room) = StagingRoom::default();
 
             // A follower that has already committed that far installs nothing, and the leader then
             // relies on its log entries, which must therefore be durable. As of 0.10.2, openraft

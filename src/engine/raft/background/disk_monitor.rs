@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::engine::raft::Raft;
-use crate::engine::storage::{DiskSpace, FreePages};
+use crate::engine::storage::{DEFAULT_SEGMENT_BYTES, DiskSpace, FreePages};
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -82,8 +82,12 @@ async fn measure(raft: &Raft, free_pages: FreePages) -> Option<DiskSpace> {
     let measured = raft.blocking.run(move || free_pages.disk_space(&state));
     let space = measured.await.ok()??;
 
+    // Segments are deleted whole, so the log's files can take one more than its entries.
+    let entries = raft.log_bytes();
+    let log = entries + entries.min(DEFAULT_SEGMENT_BYTES);
+
     Some(DiskSpace {
-        data: space.data + raft.log_bytes(),
+        data: space.data + log,
         unflushed: space.unflushed + queued,
         ..space
     })

@@ -150,7 +150,7 @@ async fn pages_of_expired_entries_count_as_room_although_the_cluster_is_never_id
 
     // This is less than the reserve that remains after the expiry, and more than a quarter of the
     // reserve before it.
-    voters.disk('a').set_free_bytes(19 * MIB / 4);
+    voters.disk('a').set_free_bytes(6 * MIB);
     let before = voters.server('a').state.file_bytes();
     let locks = Leases::new(node, "tests");
     for _ in 0..ttl.as_secs() {

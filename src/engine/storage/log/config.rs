@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use crate::metrics::NodeMetrics;
 
+pub(crate) const DEFAULT_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
+
 #[derive(Clone, Debug)]
 pub(crate) struct LogConfig {
     /// The log rotates to a new segment once the current one reaches this size.
@@ -18,7 +20,7 @@ pub(crate) struct LogConfig {
 impl Default for LogConfig {
     fn default() -> Self {
         Self {
-            segment_bytes_max: 64 * 1024 * 1024,
+            segment_bytes_max: DEFAULT_SEGMENT_BYTES,
             cache_bytes_max: 8 * 1024 * 1024,
             metrics: Arc::default(),
         }

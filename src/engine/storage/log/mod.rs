@@ -42,7 +42,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use config::{LogConfig, LogWriterMode};
+pub(crate) use config::{DEFAULT_SEGMENT_BYTES, LogConfig, LogWriterMode};
 pub(crate) use fsync_latency::{HANG_TIMEOUT, SLOW_FSYNC_THRESHOLD, STALL_TIMEOUT};
 pub(crate) use record::ENTRY_BYTES_MAX;
 pub(crate) use recovery::LogSummary;

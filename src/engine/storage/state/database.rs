@@ -44,7 +44,7 @@ pub(super) struct StateDatabase {
     pub(super) disk: Arc<dyn Disk>,
     /// The size of the file at the last free-space check.
     pub(super) last_checked_bytes: AtomicU64,
-    /// The size of all memtables that this process has flushed.
+    /// About how many bytes of rows this process has written to redb.
     pub(super) flushed_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
 

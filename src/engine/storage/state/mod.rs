@@ -339,7 +339,12 @@ impl VoterState {
     /// Stages a snapshot page and returns the request for the next one. An unexpected page is
     /// ignored.
     pub(crate) fn stage_page(&self, page: &StatePage) -> Result<PageRequest, StorageError> {
-        self.count_received(page);
+        self.received_bytes
+            .fetch_add(page.row_bytes(), Ordering::Relaxed);
+        self.shared
+            .flushed_bytes
+            .fetch_add(page.row_bytes(), Ordering::Relaxed);
+
         self.shared.write(Durability::None, |transaction, writer| {
             for (key, _) in &page.rows {
                 writer.key_filters.insert(key);
@@ -360,6 +365,11 @@ impl VoterState {
                 pages::install(transaction, &self.shared.file, at, membership)
             })?;
 
+        // Any page may have changed.
+        self.shared
+            .flushed_bytes
+            .fetch_add(self.file_bytes(), Ordering::Relaxed);
+
         if is_installed {
             Ok(())
         } else {
@@ -367,13 +377,6 @@ impl VoterState {
                 "pages of the snapshot are missing".into(),
             ))
         }
-    }
-
-    fn count_received(&self, page: &StatePage) {
-        let rows = page.rows.iter();
-        let bytes: usize = rows.map(|(key, value)| key.len() + value.len()).sum();
-        self.received_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns the bytes of all pages that have arrived since the state was opened.

@@ -111,6 +111,21 @@ impl StatePage {
         !self.is_first && next.is_some_and(|next| *next < self.from)
     }
 
+    pub(crate) fn is_first(&self) -> bool {
+        self.is_first
+    }
+
+    /// Returns whether the transfer has all rows, and not only those that have changed.
+    pub(crate) fn is_full(&self) -> bool {
+        self.snapshot.is_full
+    }
+
+    pub(crate) fn row_bytes(&self) -> u64 {
+        let rows = self.rows.iter();
+        rows.map(|(key, value)| (key.len() + value.len()) as u64)
+            .sum()
+    }
+
     /// Returns the keys and values, without their version prefix.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<(&[u8], &[u8]), MalformedError>> {
         self.rows.iter().map(|(key, stored)| {

@@ -148,6 +148,11 @@ impl StoredRows {
             tables.extend([compact.index.stats()?, compact.heap.stats()?]);
         }
 
+        match self.transaction.open_table(INCOMING) {
+            Err(redb::TableError::TableDoesNotExist(_)) => {}
+            staged => tables.push(staged?.stats()?),
+        }
+
         let sizes = tables
             .iter()
             .map(|table| table.stored_bytes() + table.metadata_bytes() + table.fragmented_bytes());

@@ -9,7 +9,6 @@ use crate::engine::peer::Retirement;
 use crate::engine::raft::tests::voters::{applied, set, voter, voters};
 use crate::engine::storage::{Disk, MemoryDisk, StateConfig};
 use crate::node::tests::machines::{SimCluster, addr_of};
-use crate::sync::lock;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -166,6 +165,27 @@ async fn leader_without_disk_space_sends_its_state() {
 
     let members = machines.node(leader).members().await.unwrap();
     assert!(members.iter().all(|member| member.error.is_none()));
+    assert!(voter(&machines, behind).log.purged().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_without_room_keeps_running_and_catches_up_when_it_has_some() {
+    let (mut machines, [leader, behind, _]) = voters().await;
+    outrun(&mut machines, leader, behind).await;
+
+    // This is more than the free pages of a new state.
+    let raft = voter(&machines, leader);
+    write_values(raft, 16).await;
+    raft.core.trigger().snapshot().await.unwrap();
+    sleep(SECOND).await;
+    machines.disks[&behind].set_free_bytes(0);
+
+    machines.start(behind, "abc").await;
+    sleep(100 * SECOND).await;
+    assert_eq!(voter(&machines, behind).log.purged(), None);
+
+    machines.disks[&behind].set_free_bytes(1 << 40);
+    sleep(10 * SECOND).await;
     assert!(voter(&machines, behind).log.purged().is_some());
 }
 
