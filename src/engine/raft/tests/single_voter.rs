@@ -14,6 +14,7 @@ use super::super::config::{
 use super::super::{Raft, RaftParts, Timing, begin_first_election, write_first_entry};
 use super::voters::{applied, durable, set, voter, voters};
 use super::*;
+use crate::engine::raft::background::snapshots::catch_up_log_bytes;
 use crate::engine::state_machine::level::Raise;
 use crate::engine::state_machine::{Command, Op};
 use crate::id::GroupId;
@@ -190,8 +191,12 @@ async fn log_grows_with_the_state_while_a_follower_receives_a_snapshot() {
 
     disk.set_free_bytes(5 * MB);
     assert!(raft.log_exceeds(LOG_BYTES_KEPT));
+    assert_eq!(catch_up_log_bytes(&raft.state), 5 * MB / 2);
+
+    // A full disk would shorten the log further.
+    disk.set_free_bytes(1 << 40);
     sleep(2 * SECOND).await;
-    assert!(keeps_extra(5 * MB / 2) && !keeps_extra(0));
+    assert!(!keeps_extra(0));
     sleep(600 * SECOND).await;
     assert!(keeps_extra(0));
 }
