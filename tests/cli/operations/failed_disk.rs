@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::process::Command;
+use std::time::Duration;
 
 use crate::support::once::{Cluster, Lab, ended};
 use crate::support::ports::free_addr;
@@ -52,13 +53,14 @@ fn voter_that_starts_on_a_full_disk_reports_it() {
 }
 
 #[apply(test_case!)]
-fn advice_for_a_deleted_directory_saves_the_data() {
+fn advice_for_the_deleted_directory_of_an_idle_voter_saves_the_data() {
     let voter = Voter::start(":", "2> log");
     let lab = &voter.lab;
-    until("the voter has finished its start", || {
-        lab.json("status --json")["voters"][0]["stateCorrupt"].as_bool()
-    });
     lab.once("cell seed 42").expect(0);
+
+    // A voter flushes after ten idle seconds, and a backup waits for that flush to end.
+    std::thread::sleep(Duration::from_secs(13));
+    lab.once("backup earlier").expect(0);
     std::fs::remove_dir_all(lab.path("data")).unwrap();
 
     let status = until("the status shows the fault", || {
@@ -66,8 +68,6 @@ fn advice_for_a_deleted_directory_saves_the_data() {
     });
     assert!(status.out.contains("run `once backup` now"), "{status:?}");
 
-    // The operator takes longer than a voter waits before it flushes.
-    std::thread::sleep(std::time::Duration::from_secs(12));
     lab.once("backup saved").expect(0);
     let inspected = lab.once("inspect saved").expect(0);
     assert!(inspected.contains("1 cell"), "{inspected}");
