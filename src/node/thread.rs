@@ -26,7 +26,7 @@
 //! | **Every node: calls** (`engine/client`, `node/monitor.rs`) | | |
 //! | `requests` | An admitted request, or its response | The set of running requests |
 //! | `subscriber` | An update from a voter, or a change of the watched keys | The watch stream |
-//! | `trial_reads`, `lookups` and, on a voter, `reloads`, in the subscriber's task | A timer, while the subscription has no quorum | - |
+//! | `trial_reads`, in the subscriber's task | A timer, while the subscription has no quorum | - |
 //! | `monitor` | A change of the links, which it reports to the node's state; an outage, which it logs | - |
 //! | **An observer** (`node/start.rs`) | | |
 //! | `observer` | A cluster that turns out to be replaced or split, for which it stops the node | - |

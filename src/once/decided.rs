@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::stream::{BoxStream, StreamExt, unfold};
 use tokio::time::Instant;
 
-use crate::engine::client::{CellsResponse, FromResponse};
+use crate::engine::client::{CellsResponse, FromResponse, read_key};
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{CellName, NamedCell, WatchKey};
 use crate::error::OnceError;
 use crate::id::{GroupId, NodeId, StoreId, Version};
@@ -93,16 +93,16 @@ impl DecidedCells {
     }
 }
 
-async fn read_linearizable<R: FromResponse>(
-    network: &Network,
-    query: StateQuery,
-) -> Result<R, OnceError> {
-    let deadline = Instant::now() + network.write_timeout();
-    let request = network.client().read(AsOf::Now, query, deadline);
-    let Some(response) = network.stop_token().run_until_cancelled(request).await else {
-        return fail_cooperatively(OnceError::NetworkDown).await;
-    };
-    Ok(R::from_response(response?)?)
+/// Runs the read that `start` returns for a deadline, unless the node stops first.
+async fn read<R, F>(network: &Network, start: impl FnOnce(Instant) -> F) -> Result<R, OnceError>
+where
+    F: Future<Output = Result<R, RequestError>>,
+{
+    let request = start(Instant::now() + network.write_timeout());
+    match network.stop_token().run_until_cancelled(request).await {
+        Some(response) => Ok(response?),
+        None => fail_cooperatively(OnceError::NetworkDown).await,
+    }
 }
 
 impl CellPages {
@@ -119,8 +119,11 @@ impl CellPages {
             let Some(from) = self.cursor.clone() else {
                 return Ok(None);
             };
-            let CellsResponse { cells, next } =
-                read_linearizable(&self.network, StateQuery::Cells { from }).await?;
+            let (client, query) = (self.network.client(), StateQuery::Cells { from });
+            let page = read(&self.network, |deadline| {
+                client.read(AsOf::Now, query, deadline)
+            });
+            let CellsResponse { cells, next } = CellsResponse::from_response(page.await?)?;
             self.page = cells.into();
             self.cursor = next;
         }
@@ -144,14 +147,13 @@ impl DecidedCell {
     /// This method is cancel safe because it only reads.
     pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, OnceError> {
         let key = WatchKey::for_group(self.group);
-        let record = tokio::select! {
-            biased;
-            state = read_linearizable::<KeyState>(network, StateQuery::Key(key.clone())) => {
-                // Decisions are permanent, so a linearizable read must find the record.
-                state?.record.ok_or(RequestError::NO_RESPONSE)?
-            }
-            record = network.client().find_without_quorum(&key, None) => record,
-        };
+        let client = network.client();
+        let state = read(network, |deadline| {
+            read_key(client, &key, None, AsOf::Now, deadline)
+        });
+
+        // Decisions are permanent, so a linearizable read must find the record.
+        let record = state.await?.record.ok_or(RequestError::NO_RESPONSE)?;
         Ok(record.proposal.value.to_vec())
     }
 }

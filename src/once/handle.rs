@@ -67,9 +67,9 @@ use super::{OnceReader, READER, WRITER, reserve};
 /// # Without a quorum
 ///
 /// Reading, awaiting, initializing or reserving a decided cell needs only one reachable voter that
-/// has applied the decision. A node that lacks the value requests it from each connected voter, one
-/// second after it has noticed the outage or made the connection. It also does so after waiting
-/// for 1.5 seconds in which no quorum has responded, as when another voter is in a crash loop.
+/// has applied the decision. That voter serves the value immediately if it knows that it has no
+/// quorum, and otherwise after waiting a second for one, as when another voter is in a crash loop.
+/// Each voter that the node tries in vain before it adds up to two seconds.
 ///
 /// Only a quorum can confirm that a cell is empty. Without one, no initializer starts, no
 /// reservation is granted, and [`read_linearizable`](Self::read_linearizable) never returns `None`.

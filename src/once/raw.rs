@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use super::claim::BoundProposal;
 use super::expiring::ExpiringSlots;
 use super::{Intent, MapTypes, OnceConfig, SlotMap, SlotWriter};
-use crate::engine::client::FromResponse;
+use crate::engine::client::read_key;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::error::OnceError;
 use crate::id::{GroupId, ProposalId, StoreId, Version};
@@ -132,14 +132,8 @@ impl RawSlot {
             Some(expiring) => expiring.read(self.key.slot.clone(), as_of).await?,
             None => {
                 let client = self.network.client();
-                let query = StateQuery::Key(self.key.clone());
-                tokio::select! {
-                    biased;
-                    response = client.read(as_of, query, self.deadline()) => {
-                        KeyState::from_response(response?)?.record
-                    }
-                    record = client.find_without_quorum(&self.key, self.name()) => Some(record),
-                }
+                let read = read_key(client, &self.key, self.name(), as_of, self.deadline());
+                read.await?.record
             }
         };
         Ok(record.map(RawValue))

@@ -28,7 +28,7 @@ use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
 use super::map_types::Intent;
 use super::slot::{OwnedSlot, SlotWriter};
-use crate::engine::client::{Call, LineFor};
+use crate::engine::client::{Call, LineFor, watch_if_overdue};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, RESERVATION_NAMESPACE, reservation_name};
 use crate::engine::state_machine::Record;
@@ -77,7 +77,7 @@ pub(crate) async fn reserve(
             record = decision => Ok(Break(record)),
             locked = lock(&slot, &pool, &on_wait) => locked,
             refusal = network.state_cell().wait_for_refusal() => Err(refusal.into()),
-            never = network.client().count_wait(view) => match never {},
+            record = watch_if_overdue(network.client(), view) => Ok(Break(record)),
         };
 
         let locked = read_if_turned_away(&slot, locked).await;
@@ -100,10 +100,7 @@ pub(crate) async fn try_reserve(
         };
 
         let pool = LeasePool::of(network, RESERVATION_NAMESPACE);
-        let view = slot.subscription.view();
-        let found = network
-            .client()
-            .find_without_quorum(&view.key, view.name.as_ref());
+        let found = watch_if_overdue(network.client(), slot.subscription.view());
         let locked = tokio::select! {
             biased;
             locked = try_lock(&slot, &pool) => locked.transpose(),
@@ -284,8 +281,7 @@ async fn lock_as_first(
 }
 
 /// Makes a stale read if the slot is a cell and this node an observer, which does not have the
-/// value of a cell that it has just opened. That needs no lease, and in an outage is faster than a
-/// lookup.
+/// value of a cell that it has just opened. That needs neither a lease nor a quorum.
 async fn read_cell_on_observer(slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
     let view = slot.subscription.view();
     if !view.key.group.is_cell() || slot.subscription.network().client().is_voter() {

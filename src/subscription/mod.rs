@@ -13,7 +13,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::engine::client::{
-    CommitResponse, FromResponse, Interest, Permit, TypeChecks, View, ViewGuard,
+    self, CommitResponse, FromResponse, Interest, Permit, TypeChecks, View, ViewGuard,
 };
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
@@ -153,22 +153,15 @@ impl Subscription {
         self.request(RequestBody::Read { as_of, query }).await
     }
 
-    /// Reads one key of this group with the consistency that `as_of` requires. A decided slot
-    /// satisfies every such level, so without a quorum its record may come from any voter.
+    /// Reads one key of this group within the write timeout: see `client::read_key`.
     pub(crate) async fn read_key(
         &self,
         key: &WatchKey,
         as_of: AsOf,
     ) -> Result<KeyState, RequestError> {
-        let client = self.network.client();
-        tokio::select! {
-            biased;
-            state = self.read(as_of, StateQuery::Key(key.clone())) => state,
-            record = client.find_without_quorum(key, self.view().name.as_ref()) => Ok(KeyState {
-                version: record.version,
-                record: Some(record),
-            }),
-        }
+        let name = self.view().name.as_ref();
+        let read = client::read_key(self.network.client(), key, name, as_of, self.deadline());
+        self.run_request(pin!(read)).await
     }
 
     /// Reads state that is at least as new as this node's view of the key (a monotonic read).

@@ -15,28 +15,24 @@
 
 mod abandoned_claims;
 mod admission;
-mod awaited_download;
 mod contention;
 mod hedge;
 mod known_level;
-mod lookup;
-mod lookup_queues;
-mod outage;
 mod own_writes;
 mod pending_loads;
 mod recent_cells;
-mod reload;
 mod response;
+mod source;
 mod subscriber;
 mod trial_read;
 mod type_warnings;
 mod view;
 mod views;
+mod without_quorum;
 mod write;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
-use std::future::{pending, ready};
+use std::future::ready;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -59,10 +55,10 @@ pub(crate) use response::{
 pub(crate) use type_warnings::TypeChecks;
 pub(crate) use view::View;
 pub(crate) use views::{Interest, ViewGuard};
+pub(crate) use without_quorum::{read_key, watch_if_overdue};
 
 use admission::{Admission, Demand, Lane};
 use hedge::Hedging;
-use lookup_queues::is_permanent_slot;
 use subscriber::Subscriber;
 use view::ViewContext;
 use views::Views;
@@ -70,7 +66,9 @@ use write::FirstAttempt;
 
 use crate::backoff::Backoff;
 use crate::engine::node_state::{DISK_FULL, RequestError, State, StateCell};
-use crate::engine::peer::{Denied, FrameStream, Links, Permission, wait_for_voter_link};
+use crate::engine::peer::{
+    Denied, FrameStream, Links, Permission, knows_other_cluster, wait_for_voter_link,
+};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, KeyState, LEVEL_TOO_LOW, MembersRequest, Request, RequestBody, Response,
     StateQuery,
@@ -79,7 +77,7 @@ use crate::engine::raft::StreamKind;
 use crate::engine::server::{
     BackupPages, RequestQueue, STEP_TIMEOUT, Server, authorize_key, authorize_request,
 };
-use crate::engine::state_machine::{CellName, Command, Op, Record, WatchKey};
+use crate::engine::state_machine::{CellName, Command, Op, WatchKey};
 use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
@@ -169,12 +167,9 @@ impl Client {
             client: client.clone(),
             failed_rounds: 0,
         };
-        let outages = outage::run_outage_detection(client.clone());
-        let reloading = reload::run_reloads(client.clone());
-        let lookups = lookup::run_lookups(client.clone());
         let trial_reads = trial_read::run_trial_reads(client.clone());
         (client, async {
-            tokio::join!(subscriber.run(), trial_reads, outages, reloading, lookups);
+            tokio::join!(subscriber.run(), trial_reads);
         })
     }
 
@@ -308,53 +303,6 @@ impl Client {
     ) -> Result<Response, RequestError> {
         self.request(RequestBody::Read { as_of, query }, deadline)
             .await
-    }
-
-    /// Waits until the quorum is lost or has stalled, and the record of `key` has arrived anyway.
-    /// Race it against a request that a single voter may be unable to serve. `name` is set for
-    /// cells.
-    ///
-    /// This never returns for an empty slot, or for a key that is not a permanent slot. It is
-    /// cancel safe.
-    pub(crate) async fn find_without_quorum(
-        &self,
-        key: &WatchKey,
-        name: Option<&CellName>,
-    ) -> Arc<Record> {
-        if !is_permanent_slot(key) {
-            return pending().await;
-        }
-
-        let outage = self.views.outage();
-        let find = async {
-            tokio::select! {
-                biased;
-                _ = self.state.wait_until(|state| !state.has_subscription()) => {}
-                () = outage.wait_for_start() => {}
-            }
-
-            let guard = self.open_view(key.clone(), name.cloned(), Interest::Local);
-            guard.view().look_up().await.clone()
-        };
-
-        tokio::select! {
-            biased;
-            record = find => record,
-            never = outage.count_call() => match never {},
-        }
-    }
-
-    /// Counts a call as waiting for the slot of `view` until that is online, so that the view gets
-    /// lookups if the quorum stalls. Race it against a call that may not subscribe to its slot.
-    pub(crate) async fn count_wait(&self, view: &View) -> Infallible {
-        if view.needs_lookup() {
-            tokio::select! {
-                biased;
-                () = view.wait_until_online() => {}
-                never = self.views.outage().count_call() => match never {},
-            }
-        }
-        pending().await
     }
 
     /// Sends a request, retrying until a voter serves it or the deadline passes.
@@ -497,9 +445,31 @@ impl Client {
         deadline: Instant,
         is_abandoned: impl Fn() -> bool + Send,
     ) -> Result<Response, RequestError> {
-        let retrying = self.request_with_retry(body, first, deadline, is_abandoned);
-        let response = timeout_at(deadline, retrying.boxed()).await;
+        let confirmed = async {
+            let response = self
+                .request_with_retry(body, first, deadline, is_abandoned)
+                .await?;
+            if self.needs_barrier(body, &response) {
+                let barrier = &RequestBody::ReadIndex;
+                (self
+                    .request_with_retry(barrier, None, deadline, || false)
+                    .boxed())
+                .await?;
+            }
+            Ok(response)
+        };
+
+        let response = timeout_at(deadline, confirmed.boxed()).await;
         response.unwrap_or_else(|_| Err(self.timeout_error()))
+    }
+
+    /// Returns whether `response` counts only once a read barrier has passed. Its voter may have
+    /// served it without a quorum, and without knowing of the other cluster that this node has met.
+    fn needs_barrier(&self, body: &RequestBody, response: &Response) -> bool {
+        let RequestBody::Read { as_of, .. } = body else {
+            return false;
+        };
+        *as_of == AsOf::Now && response.has_record() && knows_other_cluster(&self.links)
     }
 
     /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
@@ -612,22 +582,12 @@ impl Client {
                     return Err(RequestError::Refused(reason.into()));
                 }
                 response => {
-                    self.record_response(voter, body, &response);
+                    if let RequestBody::Commit(_) = body {
+                        self.record_commit(voter, &response);
+                    }
                     return Ok(response);
                 }
             }
-        }
-    }
-
-    /// Records that `voter` has served a request.
-    fn record_response(&self, voter: NodeId, body: &RequestBody, response: &Response) {
-        let has_passed_read_barrier = match body {
-            RequestBody::Commit(_) => return self.record_commit(voter, response),
-            RequestBody::Read { as_of, .. } => *as_of == AsOf::Now,
-            _ => matches!(body, RequestBody::ReadIndex),
-        };
-        if has_passed_read_barrier {
-            self.views.outage().record_success();
         }
     }
 
@@ -635,7 +595,6 @@ impl Client {
     fn record_commit(&self, voter: NodeId, response: &Response) {
         if let Response::Committed { leader, .. } = response {
             *lock(&self.leader) = Some(*leader);
-            self.views.outage().record_success();
         }
         self.hedging.record_commit(voter);
     }

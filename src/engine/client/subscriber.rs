@@ -1,20 +1,23 @@
 //! Keeps this node's views up to date. A voter subscribes to its own server. An observer, or a
 //! voter that cannot reach the leader, keeps one watch stream to one voter and fails over to the
 //! next.
+//!
+//! Without a quorum, each voter sends the decided values that it has, so the node visits them in
+//! turn. It asks only for the keys whose value it lacks, and never leaves in the middle of an
+//! update, which on a slow link takes longer than a visit.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::source::{Source, Visit};
 use super::{Client, type_warnings};
-use crate::codec::AtMost;
 use crate::engine::node_state::{Event, Reach};
-use crate::engine::peer::{FrameStream, Purpose, confirm_members, wait_for_voter_link};
-use crate::engine::protocol::{FRAME_KEYS_MAX, WatchRequest, WatchUpdate};
+use crate::engine::peer::{Purpose, confirm_members, knows_other_cluster, wait_for_voter_link};
+use crate::engine::protocol::WatchUpdate;
 use crate::engine::raft::StreamKind;
 use crate::engine::server::{Server, WatchSession};
-use crate::engine::state_machine::WatchKey;
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -45,51 +48,6 @@ pub(super) struct Subscriber {
     pub(super) failed_rounds: u32,
 }
 
-/// The source of watch updates.
-enum Source {
-    Local(WatchSession),
-    Remote(FrameStream),
-}
-
-impl Source {
-    /// Waits for the next update. Returns `None` if the source has ended.
-    async fn next(&mut self) -> Option<WatchUpdate> {
-        match self {
-            Self::Local(session) => session.next().await,
-            Self::Remote(stream) => {
-                let frame = stream.recv().await.ok()??;
-                WatchUpdate::decode(&frame).ok()
-            }
-        }
-    }
-
-    /// Changes the subscribed keys. Returns `None` if the source has ended.
-    async fn update_subscriptions(
-        &mut self,
-        added: Vec<WatchKey>,
-        removed: Vec<WatchKey>,
-    ) -> Option<()> {
-        match self {
-            Self::Local(session) => {
-                session.remove(removed);
-                session.add(added);
-            }
-            Self::Remote(stream) => {
-                // A key that was closed and reopened may be in both lists, so remove first.
-                for chunk in removed.chunks(FRAME_KEYS_MAX) {
-                    let request = WatchRequest::Remove(AtMost::new(chunk.to_vec()));
-                    stream.send(request.encode()).await.ok()?;
-                }
-                for chunk in added.chunks(FRAME_KEYS_MAX) {
-                    let request = WatchRequest::Add(AtMost::new(chunk.to_vec()));
-                    stream.send(request.encode()).await.ok()?;
-                }
-            }
-        }
-        Some(())
-    }
-}
-
 impl Subscriber {
     /// Subscribes to one source after another for the lifetime of the node.
     pub(super) async fn run(mut self) {
@@ -110,7 +68,7 @@ impl Subscriber {
                     && stream.send(StreamKind::Watch.encode()).await.is_ok()
                 {
                     tracing::debug!(%voter, "subscribed to another voter");
-                    self.subscribe(Source::Remote(stream)).await;
+                    self.subscribe(Source::Remote(voter, stream)).await;
                 }
             }
 
@@ -131,86 +89,69 @@ impl Subscriber {
     }
 
     /// Subscribes to one source until it ends or stays without a leader for too long.
-    async fn subscribe(&mut self, mut source: Source) {
-        let keys = self.client.views.reset_subscriptions();
-        type_warnings::check_empty_cells(&self.client, &keys);
-        let key_count = u32::try_from(keys.len()).unwrap_or(u32::MAX);
+    async fn subscribe(&mut self, source: Source) {
+        let client = self.client.clone();
+        let keys = client.views.reset_subscriptions();
+        type_warnings::check_empty_cells(&client, &keys);
 
-        if source
-            .update_subscriptions(keys, Vec::new())
-            .await
-            .is_some()
-        {
-            self.receive_updates(&mut source, key_count).await;
+        let mut visit = Visit::new(source);
+        let key_count = keys.len();
+        let subscribed = visit.update_subscriptions(&client.views, keys, Vec::new());
+        if subscribed.await.is_some() {
+            let sent_count = u32::try_from(key_count - visit.deferred_count()).unwrap_or(u32::MAX);
+            self.receive_updates(&mut visit, sent_count).await;
         }
 
-        if let Source::Remote(..) = source {
-            self.client.views.set_all_offline();
-            self.client.state.report(Event::Subscription(None));
+        if let Source::Remote(..) = visit.source {
+            client.views.set_all_offline();
+            client.state.report(Event::Subscription(None));
         }
     }
 
     /// Applies the source's updates to the views and sends it subscription changes. Returns when
     /// the source ends or another one should be used.
-    async fn receive_updates(&mut self, source: &mut Source, key_count: u32) -> Option<()> {
+    async fn receive_updates(&mut self, visit: &mut Visit, key_count: u32) -> Option<()> {
+        let client = self.client.clone();
+        let views = &*client.views;
+        let remote_voter = visit.source.remote_voter();
+
         let mut failover_at = None;
+        let mut is_leaving = false;
         let mut has_warned = false;
         let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
 
-        let is_local = matches!(source, Source::Local(..));
-        let reach = if is_local {
-            Reach::Direct
-        } else {
-            Reach::Subscription
-        };
-
         // A voter returns to its own server as soon as that has caught up.
-        let local_server = if is_local {
-            None
-        } else {
-            self.client.server.clone()
-        };
+        let local_server = client.server.clone().filter(|_| remote_voter.is_some());
         let local_recovered = wait_for_local_server(local_server);
         tokio::pin!(local_recovered);
 
         loop {
-            let sleep_until_set = async |at: Option<Instant>| match at {
-                Some(at) => tokio::time::sleep_until(at).await,
-                None => std::future::pending().await,
+            let failover = async {
+                sleep_until_set(failover_at).await;
+                wait_for_other_source(&client, remote_voter).await;
             };
+
             tokio::select! {
-                update = source.next() => {
+                update = visit.source.next() => {
                     let update = update?;
-
-                    // A voter learns the membership from its own log instead.
-                    let is_observer = self.client.server.is_none();
-                    if is_observer && !confirm_members(&self.client.links, &update.voters).await {
-                        return None;
-                    }
-
-                    if !update.reaches_quorum {
-                        self.client.views.set_all_offline();
-                    }
-                    let has_quorum = update.reaches_quorum && update.leader.is_some();
-                    self.client.state.report(Event::Subscription(has_quorum.then_some(reach)));
-
-                    // A local source is usable as long as it reaches the leader, even without a
-                    // quorum.
-                    let is_usable = has_quorum || (is_local && update.leader.is_some());
-                    if is_usable {
+                    visit.is_usable = self.apply_update(&update, remote_voter.is_none()).await?;
+                    if visit.is_usable {
                         self.failed_rounds = 0;
                         failover_at = None;
+                        is_leaving = false;
+                    } else if is_leaving {
+                        return None;
                     } else if failover_at.is_none() {
                         failover_at = Some(Instant::now() + self.failover_timeout(key_count));
                     }
 
+                    // This sends the deferred keys if the source has become usable.
+                    visit.update_subscriptions(views, Vec::new(), Vec::new()).await?;
+
                     if update.refused > 0 {
-                        let at = resubscribe_at.get_or_insert(Instant::now() + RESUBSCRIBE_BACKOFF);
-                        // The rejected keys wait for capacity, which is no sign of an outage.
-                        self.client.views.count_waits_from(*at);
-                        if !has_warned {
-                            has_warned = true;
+                        resubscribe_at.get_or_insert(Instant::now() + RESUBSCRIBE_BACKOFF);
+                        if !std::mem::replace(&mut has_warned, true) {
                             tracing::warn!(
                                 "subscription limit reached: drop some handles, or raise \
                                  `subscriptions_per_observer_max` and `subscriptions_max` on all \
@@ -218,25 +159,56 @@ impl Subscriber {
                             );
                         }
                     }
-
-                    *lock(&self.client.leader) = update.leader;
-                    self.client.views.apply_update(&update);
                 }
-                () = self.client.views.wait_for_changes(next_change_at) => {
-                    let (added, removed) = self.client.views.take_changes();
-                    type_warnings::check_empty_cells(&self.client, &added);
-                    source.update_subscriptions(added, removed).await?;
+                () = views.wait_for_changes(next_change_at) => {
+                    let (added, removed) = views.take_changes();
+                    type_warnings::check_empty_cells(&client, &added);
+                    visit.update_subscriptions(views, added, removed).await?;
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
                 () = sleep_until_set(resubscribe_at) => {
-                    let offline = self.client.views.offline_keys();
-                    source.update_subscriptions(offline, Vec::new()).await?;
+                    visit.update_subscriptions(views, views.offline_keys(), Vec::new()).await?;
                     resubscribe_at = None;
                 }
                 () = &mut local_recovered => return None,
-                () = sleep_until_set(failover_at) => return None,
+                () = failover, if !is_leaving => {
+                    if !visit.source.is_mid_update() {
+                        return None;
+                    }
+                    is_leaving = true;
+                }
             }
         }
+    }
+
+    /// Applies an update to the node's state and views. Returns whether its source is usable, or
+    /// `None` if that is still starting.
+    async fn apply_update(&self, update: &WatchUpdate, is_local: bool) -> Option<bool> {
+        let client = &self.client;
+
+        // A voter learns the membership from its own log instead.
+        if !client.is_voter() && !confirm_members(&client.links, &update.voters).await {
+            return None;
+        }
+
+        if !update.reaches_quorum {
+            client.views.set_all_offline();
+        }
+        let has_quorum = update.reaches_quorum && update.leader.is_some();
+        let reach = if is_local {
+            Reach::Direct
+        } else {
+            Reach::Subscription
+        };
+        (client.state).report(Event::Subscription(has_quorum.then_some(reach)));
+        *lock(&client.leader) = update.leader;
+
+        // The voter may not know of the other cluster that this node has met.
+        let needs_barrier = !is_local && knows_other_cluster(&client.links);
+        client.views.apply_update(update, needs_barrier);
+
+        // A local source is usable as long as it reaches the leader, even without a quorum.
+        Some(has_quorum || (is_local && update.leader.is_some()))
     }
 
     /// Returns how long to stay with a source that is not usable.
@@ -245,6 +217,26 @@ impl Subscriber {
         // that all voters have failed.
         let keys = if self.failed_rounds > 1 { key_count } else { 0 };
         (FAILOVER_TIMEOUT + keys * FAILOVER_TIMEOUT_PER_KEY).min(FAILOVER_TIMEOUT_MAX)
+    }
+}
+
+async fn sleep_until_set(at: Option<Instant>) {
+    match at {
+        Some(at) => tokio::time::sleep_until(at).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits until this node has a source besides the `current` remote voter, or besides its own server
+/// if that is `None`. Until then, leaving would only repeat the subscriptions.
+async fn wait_for_other_source(client: &Client, current: Option<NodeId>) {
+    let has_own_server = client.is_voter() && current.is_some();
+    let is_other = |voter: NodeId| Some(voter) != current;
+
+    let mut changes = client.links.changes();
+    while !has_own_server && !client.links.linked_voters().into_iter().any(is_other) {
+        // This cannot fail, because the client keeps the links alive.
+        let _ = changes.changed().await;
     }
 }
 

@@ -9,8 +9,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::admission::Admission;
 use super::contention::Contention;
-use super::lookup_queues::{LookupQueues, Urgency, is_permanent_slot};
-use super::outage::Outage;
 use super::pending_loads::{LoadFlag, PendingLoads};
 use crate::engine::peer::Denied;
 use crate::engine::protocol::KeyState;
@@ -31,8 +29,6 @@ pub(crate) struct ViewContext {
     /// The keys that have become awaited since the subscriber last checked.
     pub(super) newly_awaited: std::sync::Mutex<BTreeSet<WatchKey>>,
     pub(super) pending_loads: Arc<PendingLoads>,
-    pub(super) lookups: LookupQueues,
-    pub(super) outage: Outage,
     /// Shows whether calls wait for admission, which delays new subscriptions.
     pub(super) admission: Option<Arc<Admission>>,
 }
@@ -61,8 +57,6 @@ pub struct View {
 
     /// Whether a caller has waited for updates of this key.
     is_awaited: AtomicBool,
-    /// Whether a caller has waited for this key, either for its updates or for a lookup.
-    is_needed: AtomicBool,
     /// Set if this node's ticket does not permit watching the key, in which case no update ever
     /// arrives.
     pub(crate) denied: Option<Denied>,
@@ -93,7 +87,6 @@ impl View {
             online: watch::Sender::new(false),
             other_types: OnceLock::new(),
             is_awaited: AtomicBool::new(false),
-            is_needed: AtomicBool::new(false),
             denied,
             initializing: LazyLock::default(),
             contention: LazyLock::default(),
@@ -138,7 +131,7 @@ impl View {
     }
 
     /// Merges this voter's current state into the view. Call it on a thread that may block.
-    pub(super) fn load_from_disk(&self) {
+    fn load_from_disk(&self) {
         if let Some(server) = &self.context.server
             && let Ok(state) = server.key_state_blocking(&self.key)
         {
@@ -173,49 +166,6 @@ impl View {
         }
     }
 
-    /// Waits until the record is known, without making this node subscribe to it any sooner. If
-    /// lookups are running, each voter gets a new one, because it may have applied more entries
-    /// since the last.
-    pub(super) async fn look_up(&self) -> &Arc<Record> {
-        self.initial_load.call_once(|| self.start_load());
-        self.mark_needed();
-
-        // Subscribe before checking, so that no update is missed in between.
-        let mut versions = self.version.subscribe();
-        loop {
-            if let Some(record) = self.record.get() {
-                return record;
-            }
-            // This cannot fail, because the view owns the sender.
-            let _ = versions.changed().await;
-        }
-    }
-
-    /// Returns whether a single voter could add a record to this view.
-    pub(super) fn needs_lookup(&self) -> bool {
-        is_permanent_slot(&self.key) && !self.has_record() && self.denied.is_none()
-    }
-
-    pub(super) fn urgency(&self) -> Urgency {
-        if self.is_needed.load(Ordering::Relaxed) {
-            Urgency::Needed
-        } else {
-            Urgency::Idle
-        }
-    }
-
-    fn mark_needed(&self) {
-        self.is_needed.store(true, Ordering::Relaxed);
-        self.queue_lookup();
-    }
-
-    /// Queues a lookup at each voter that gets lookups, which none does outside an outage.
-    pub(super) fn queue_lookup(&self) {
-        if self.needs_lookup() {
-            self.context.lookups.push(&self.key, self.urgency());
-        }
-    }
-
     /// Waits until the key has been written, without making this node subscribe to it any sooner.
     pub(crate) async fn wait_for_any_version(&self) {
         let mut versions = self.version.subscribe();
@@ -247,7 +197,6 @@ impl View {
         if !was_awaited {
             lock(&self.context.newly_awaited).insert(self.key.clone());
             self.context.wake_subscriber.notify_one();
-            self.mark_needed();
         }
     }
 
@@ -279,13 +228,6 @@ impl View {
     pub(crate) fn online(&self) -> watch::Receiver<bool> {
         self.mark_awaited();
         self.online.subscribe()
-    }
-
-    /// Waits until the view is online, without making this node subscribe to it any sooner.
-    pub(super) async fn wait_until_online(&self) {
-        let mut online = self.online.subscribe();
-        // This cannot fail, because the view owns the sender.
-        let _ = online.wait_for(|is_online| *is_online).await;
     }
 
     pub(crate) fn is_online(&self) -> bool {

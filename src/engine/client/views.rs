@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::lookup_queues::LookupQueues;
-use super::outage::{OFFLINE_HEAD_START, Outage};
 use super::own_writes::OwnWrites;
 use super::view::{View, ViewContext};
 use crate::engine::peer::Denied;
@@ -44,9 +42,6 @@ struct ViewTable {
     /// When the subscriber next checks for changes on its own. `None` if it waits to be woken.
     wake_at: Option<Instant>,
 
-    /// A view that is not online counts as waiting for a quorum from this time at the earliest.
-    waits_count_from: Option<Instant>,
-
     own_writes: OwnWrites,
 }
 
@@ -60,8 +55,6 @@ struct ViewEntry {
     /// How many of those guards want updates.
     subscribers: usize,
     opening: Opening,
-    /// When the view began to wait: at its opening, or as it last went offline.
-    waits_since: Instant,
     /// Whether the key has been handed to the `Subscriber`.
     is_subscribed: bool,
 }
@@ -154,15 +147,12 @@ impl Views {
             if let Some(written) = own_writes.get(&view.key) {
                 view.observe(written);
             }
-            view.queue_lookup();
 
-            let now = Instant::now();
             ViewEntry {
                 view,
                 ref_count: 0,
                 subscribers: 0,
-                opening: (now, 0),
-                waits_since: now,
+                opening: (Instant::now(), 0),
                 is_subscribed: false,
             }
         });
@@ -176,9 +166,7 @@ impl Views {
         if wants_updates && entry.subscribers == 0 {
             *openings += 1;
             entry.opening = (Instant::now(), *openings);
-            entry.waits_since = entry.opening.0;
             view.reset_subscription();
-            self.context.outage.resume_checks();
             if !view.is_subscribed_only_if_awaited() {
                 delayed.insert(entry.opening, view.key.clone());
             }
@@ -236,7 +224,6 @@ impl Views {
         }
         if entry.ref_count == 0 {
             table.views.remove(key);
-            self.context.lookups.remove(key);
         }
 
         table.delayed.remove(&opening);
@@ -249,7 +236,7 @@ impl Views {
 
     fn subscribe_delay(&self) -> Duration {
         match &self.context.admission {
-            Some(admission) if admission.has_backlog() => SUBSCRIBE_DELAY_UNDER_LOAD,
+            Some(admission) if admission.is_under_load() => SUBSCRIBE_DELAY_UNDER_LOAD,
             _ => SUBSCRIBE_DELAY,
         }
     }
@@ -332,32 +319,6 @@ impl Views {
         table.views.get(key).map(|entry| entry.view.clone())
     }
 
-    pub(super) fn lookups(&self) -> &LookupQueues {
-        &self.context.lookups
-    }
-
-    pub(super) fn outage(&self) -> &Outage {
-        &self.context.outage
-    }
-
-    /// Returns since when a handle has waited for a slot that is not online and has no known value.
-    pub(super) fn oldest_wait(&self) -> Option<Instant> {
-        let table = self.table();
-        let is_waiting = |entry: &&ViewEntry| {
-            entry.subscribers > 0 && entry.view.needs_lookup() && !entry.view.is_online()
-        };
-
-        let waiting = table.views.values().filter(is_waiting);
-        let since = waiting.map(|entry| entry.waits_since).min()?;
-        Some(since).max(table.waits_count_from)
-    }
-
-    /// Makes [`oldest_wait`](Self::oldest_wait) ignore the time before `at`.
-    pub(super) fn count_waits_from(&self, at: Instant) {
-        let mut table = self.table();
-        table.waits_count_from = table.waits_count_from.max(Some(at));
-    }
-
     pub(super) fn for_each(&self, mut visit: impl FnMut(&View)) {
         // Copy the views first, because `visit` may open or drop handles.
         let views: Vec<_> = self
@@ -380,48 +341,24 @@ impl Views {
         offline.map(|(key, _)| key.clone()).collect()
     }
 
-    /// Returns the keys whose views have no record.
-    pub(super) fn undecided_keys(&self) -> Vec<WatchKey> {
-        let table = self.table();
-        let undecided = table.views.iter().filter(|(_, it)| !it.view.has_record());
-        undecided.map(|(key, _)| key.clone()).collect()
-    }
-
     pub(super) fn set_all_offline(&self) {
-        // Only the views that were online begin to wait now. A voter that keeps losing its quorum
-        // cannot restart their wait again, because they stay offline until a read barrier passes.
-        let now = Instant::now();
-        let since = now.checked_sub(OFFLINE_HEAD_START).unwrap_or(now);
-        for entry in self.table().views.values_mut() {
-            if entry.view.is_online() {
-                entry.waits_since = since;
-            }
-        }
-
-        let mut was_any_online = false;
-        self.for_each(|view| {
-            if view.is_online() {
-                was_any_online = true;
-                view.set_online(false);
-                view.queue_lookup();
-            }
-        });
-
-        if was_any_online {
-            self.context.outage.resume_checks();
-        }
+        self.for_each(|view| view.set_online(false));
     }
 
     /// Merges an update from the watch into the views that still exist.
-    pub(super) fn apply_update(&self, update: &WatchUpdate) {
-        if update.keys.iter().any(|key_update| key_update.is_current) {
-            self.context.outage.record_success();
-        }
-
+    ///
+    /// With `needs_barrier`, a view that is offline ignores a state that is not current, because
+    /// its voter may have sent it without a quorum.
+    pub(super) fn apply_update(&self, update: &WatchUpdate, needs_barrier: bool) {
         for key_update in update.keys.iter() {
             let Some(view) = self.get(&key_update.key) else {
                 continue;
             };
+
+            let is_confirmed = key_update.is_current || view.is_online();
+            if needs_barrier && !is_confirmed {
+                continue;
+            }
             view.observe(&key_update.state);
 
             if key_update.is_current && update.reaches_quorum {

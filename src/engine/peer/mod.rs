@@ -74,8 +74,8 @@ pub(crate) use refusal::Refusal;
 pub(crate) use retirement::Retirement;
 pub(crate) use rollback::vet_own_disk;
 pub(crate) use split_brain::{
-    confirm_members, set_closed_to_observers, wait_for_network_mismatch, wait_for_split_brain,
-    wait_for_split_brain_resolution,
+    confirm_members, knows_other_cluster, set_closed_to_observers, wait_for_network_mismatch,
+    wait_for_split_brain, wait_for_split_brain_resolution,
 };
 pub(crate) use work::{Audience, WorkReports};
 

@@ -31,6 +31,11 @@ pub(super) fn describe_network_mismatch(links: &Links) -> String {
     network_mismatch(links).unwrap_or_else(|| split_brain_message(links.outages.foreign_voters()))
 }
 
+/// Returns whether a configured voter is known to belong to another cluster.
+pub(crate) fn knows_other_cluster(links: &Links) -> bool {
+    !links.foreign_voters().is_empty()
+}
+
 /// Waits until a configured voter is found in another cluster, and returns all such voters.
 pub(crate) async fn wait_for_split_brain(links: &Links) -> Vec<String> {
     let mut outages = links.outages.by_voter.subscribe();

@@ -148,6 +148,12 @@ fn validate_command(bytes: &[u8]) -> Result<Command, &'static str> {
     Ok(command)
 }
 
+impl StateQuery {
+    pub(crate) fn is_of_permanent_slot(&self) -> bool {
+        matches!(self, Self::Key(key) if key.is_permanent_slot())
+    }
+}
+
 /// The consistency that a read requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum AsOf {
@@ -245,6 +251,11 @@ impl Response {
     pub(crate) fn refused(reason: impl ToString) -> Self {
         let reason = reason.to_string();
         Self::Refused { reason }
+    }
+
+    /// Returns whether this is the state of a key that is decided permanently.
+    pub(crate) fn has_record(&self) -> bool {
+        matches!(self, Self::Key(state) if state.record.is_some())
     }
 }
 

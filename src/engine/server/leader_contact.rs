@@ -33,6 +33,11 @@ impl LeaderContact {
             is_stalled,
         }
     }
+
+    /// Returns whether a read barrier can start.
+    pub(super) fn has_quorum(&self) -> bool {
+        self.leader.is_some() && self.reaches_quorum
+    }
 }
 
 /// Updates `contact_tx` and logs leader changes until Raft or the connections shut down.

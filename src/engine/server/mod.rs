@@ -35,6 +35,7 @@ mod stall;
 mod tests;
 pub(crate) mod tickets;
 mod watch;
+mod without_quorum;
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -361,7 +362,8 @@ impl Server {
     }
 
     /// Catches up as far as `as_of` requires, and then executes the query. If either step fails or
-    /// misses the deadline, the client is redirected to another voter.
+    /// misses the deadline, the client is redirected to another voter, unless this one has the
+    /// decided value that it asks for.
     async fn read(
         &self,
         voter: &RunningVoter,
@@ -369,20 +371,30 @@ impl Server {
         query: StateQuery,
         deadline: Instant,
     ) -> Response {
-        let redirect = Response::Redirect { leader: None };
         let caught_up = async {
             match as_of {
                 AsOf::Now => self.read_barrier().await,
                 AsOf::AtLeast(version) => voter.raft.wait_until_applied(version.as_u64()).await,
             }
         };
-        if !matches!(timeout_at(deadline, caught_up).await, Ok(Some(()))) {
-            return redirect;
-        }
 
-        // A voter whose disk fails is about to stop.
-        let response = timeout_at(deadline, self.disk_reads.execute(query)).await;
-        response.ok().flatten().unwrap_or(redirect)
+        let read = async {
+            let overdue_at = Instant::now() + without_quorum::BARRIER_DELAY_MAX;
+            let overdue = without_quorum::read_decided_if_overdue(self, &query, overdue_at);
+            let caught_up = tokio::select! {
+                biased;
+                caught_up = caught_up => caught_up,
+                response = overdue => return Some(response),
+            };
+            match caught_up {
+                // A voter whose disk fails is about to stop.
+                Some(()) => self.disk_reads.execute(query).await,
+                None => without_quorum::read_decided(self, &query, overdue_at).await,
+            }
+        };
+
+        let response = timeout_at(deadline, read).await.ok().flatten();
+        response.unwrap_or(Response::Redirect { leader: None })
     }
 
     /// Starts a backup of this voter's state. Returns `None` if it has no state or no quorum

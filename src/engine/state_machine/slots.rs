@@ -39,6 +39,11 @@ impl WatchKey {
         Self::new(group, name.into())
     }
 
+    /// Returns whether this is a cell or a key of a permanent map. Nothing else keeps its value.
+    pub(crate) fn is_permanent_slot(&self) -> bool {
+        self.group.is_cell() || (self.group.is_map() && !self.slot.is_empty())
+    }
+
     /// Returns the name, if this is a single lease or task.
     pub(crate) fn name(&self) -> Option<&str> {
         let is_named = (self.group.is_leases() || self.group.is_tasks()) && !self.slot.is_empty();

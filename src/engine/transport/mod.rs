@@ -32,7 +32,6 @@ mod relay_resolver;
 pub(crate) mod sim;
 #[cfg(any(test, feature = "testing"))]
 mod sim_wire;
-mod slow_frames;
 mod spans;
 mod spare_ports;
 mod stream;
@@ -51,7 +50,6 @@ pub(crate) use multi::MultiTransport;
 #[cfg(test)]
 pub(crate) use quic::IrohTransport;
 pub use relay::RelayUrl;
-pub(crate) use slow_frames::Download;
 pub(crate) use spans::without_spans;
 pub(crate) use stream::{Incoming, WireReceiver, WireSender, WireStream};
 #[cfg(feature = "testing")]
@@ -242,27 +240,11 @@ pub(crate) trait Connection: Send + Sync + 'static {
         reply_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>>;
 
-    /// Like [`request`](Self::request), but the reply counts for
-    /// [`slow_download`](Self::slow_download).
-    fn request_for_client(
-        &self,
-        frame: Vec<u8>,
-        reply_bytes_max: usize,
-    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>>;
-
     /// Opens a long-lived stream. The peer sees it only when the first frame arrives.
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>>;
 
     /// Waits for the peer's next request or long-lived stream. Cancel safe.
     fn incoming(&self) -> BoxFuture<'_, Result<Incoming, TransportError>>;
-
-    /// Returns a download for which the link, and not the peer, keeps this side waiting: a client's
-    /// reply or a frame on a stream that this side opened is slow, as `slow_frames` defines it, and
-    /// packets have arrived since the previous call.
-    ///
-    /// Packets count, and not the frame's own bytes, because one lost packet holds those back for
-    /// as long as its retransmission waits in a router's queue.
-    fn slow_download(&self) -> Option<Download>;
 
     /// Raises the peer's flow-control limits. They must not be lower than before.
     fn set_allowance(&self, allowance: Allowance);

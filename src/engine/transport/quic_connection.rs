@@ -1,21 +1,19 @@
 //! The QUIC implementation of `Connection`.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use futures::future::BoxFuture;
 use iroh::endpoint::{ConnectionError, VarInt};
-use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 use super::quic_stream::{
     QuicIncoming, QuicReceiver, QuicSender, closed_with_transport, to_closed,
 };
-use super::slow_frames::PartialFrames;
 use super::stream::{Incoming, WireReceiver, WireSender, WireStream};
-use super::{Allowance, Closed, Connection, Download, PeerKey, TransportError};
+use super::{Allowance, Closed, Connection, PeerKey, TransportError};
 
-use crate::sync::{lock, read, write};
+use crate::sync::{read, write};
 
 const BINDING_LABEL: &[u8] = b"raft-once admission v1";
 
@@ -28,9 +26,6 @@ pub(super) struct QuicConnection {
     remote_addr: Option<SocketAddr>,
     /// The code and reason of a local close, which QUIC does not report to the closing side.
     local_close: OnceLock<Closed>,
-    partial_frames: PartialFrames,
-    /// The time of the last call of `slow_download`, and the number of packets received until then.
-    last_sample: Mutex<(Instant, u64)>,
     /// Keeps the endpoint open, if this connection has one to itself.
     _own_endpoint: Option<DropGuard>,
 }
@@ -46,8 +41,6 @@ impl QuicConnection {
             connection: RwLock::new(Ok(Arc::new(connection))),
             remote_addr,
             local_close: OnceLock::new(),
-            partial_frames: PartialFrames::default(),
-            last_sample: Mutex::new((Instant::now(), 0)),
             _own_endpoint: own_endpoint,
         }
     }
@@ -70,16 +63,10 @@ impl QuicConnection {
         self.prefer_local_reason(to_closed(err))
     }
 
-    async fn open_stream(
-        &self,
-        partial_frames: Option<PartialFrames>,
-    ) -> Result<(QuicSender, QuicReceiver), TransportError> {
+    async fn open_stream(&self) -> Result<(QuicSender, QuicReceiver), TransportError> {
         let opened = self.connection()?.open_bi().await;
         let (send, recv) = opened.map_err(|err| self.close_reason(err))?;
-        Ok((
-            QuicSender::new(send),
-            QuicReceiver::new(recv, partial_frames),
-        ))
+        Ok((QuicSender::new(send), QuicReceiver::new(recv)))
     }
 
     /// Sends a request on a new stream, and reads its reply.
@@ -87,10 +74,9 @@ impl QuicConnection {
         &self,
         frame: Vec<u8>,
         reply_bytes_max: usize,
-        partial_frames: Option<PartialFrames>,
     ) -> Result<Vec<u8>, TransportError> {
         // Dropping this future before the reply arrives resets the stream.
-        let (mut sender, mut receiver) = self.open_stream(partial_frames).await?;
+        let (mut sender, mut receiver) = self.open_stream().await?;
 
         let exchange = async {
             sender.send(frame).await?;
@@ -141,20 +127,12 @@ impl Connection for QuicConnection {
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        Box::pin(self.exchange(frame, reply_bytes_max, None))
-    }
-
-    fn request_for_client(
-        &self,
-        frame: Vec<u8>,
-        reply_bytes_max: usize,
-    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        Box::pin(self.exchange(frame, reply_bytes_max, Some(self.partial_frames.clone())))
+        Box::pin(self.exchange(frame, reply_bytes_max))
     }
 
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>> {
         Box::pin(async {
-            let (sender, receiver) = self.open_stream(Some(self.partial_frames.clone())).await?;
+            let (sender, receiver) = self.open_stream().await?;
             Ok(WireStream {
                 sender: WireSender::Quic(sender),
                 receiver: WireReceiver::Quic(receiver),
@@ -168,19 +146,9 @@ impl Connection for QuicConnection {
             let (send, recv) = accepted.map_err(|err| self.close_reason(err))?;
             Ok(Incoming::Quic(QuicIncoming {
                 sender: QuicSender::new(send),
-                receiver: QuicReceiver::new(recv, None),
+                receiver: QuicReceiver::new(recv),
             }))
         })
-    }
-
-    fn slow_download(&self) -> Option<Download> {
-        let received = self.connection().ok()?.stats().udp_rx.datagrams;
-        let (sampled_at, received_before) =
-            std::mem::replace(&mut *lock(&self.last_sample), (Instant::now(), received));
-
-        // The previous sample must lie within the frame, or the packets may be from before a crash.
-        let download = self.partial_frames.slow_download(sampled_at);
-        download.filter(|_| received > received_before)
     }
 
     fn set_allowance(&self, allowance: Allowance) {

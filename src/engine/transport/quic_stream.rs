@@ -2,8 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::poll;
 use iroh::endpoint::{
@@ -11,7 +10,6 @@ use iroh::endpoint::{
 };
 
 use super::frame::{Frame, FrameReader, prefix};
-use super::slow_frames::{PartialFrame, PartialFrames};
 use super::{Budget, Closed, TransportError};
 
 /// The error code for resetting a stream. Receivers ignore its value.
@@ -114,19 +112,16 @@ impl Drop for QuicSender {
 pub(crate) struct QuicReceiver {
     recv: RecvStream,
     reader: FrameReader,
-    /// Where to list a frame whose rest has yet to arrive, if anywhere.
-    partial_frames: Option<PartialFrames>,
-    partial_frame: Option<Arc<PartialFrame>>,
 }
 
 impl QuicReceiver {
-    pub(super) fn new(recv: RecvStream, partial_frames: Option<PartialFrames>) -> Self {
-        Self {
-            recv,
-            reader: FrameReader::default(),
-            partial_frames,
-            partial_frame: None,
-        }
+    pub(super) fn new(recv: RecvStream) -> Self {
+        let reader = FrameReader::default();
+        Self { recv, reader }
+    }
+
+    pub(super) fn is_mid_frame(&self) -> bool {
+        self.reader.is_mid_frame()
     }
 
     pub(super) fn poll_recv(
@@ -136,13 +131,7 @@ impl QuicReceiver {
         budget: Option<&Budget>,
     ) -> Poll<Result<Option<Frame>, TransportError>> {
         loop {
-            let Poll::Ready(read) = self.recv.poll_read(cx, self.reader.unfilled()) else {
-                if self.reader.is_mid_frame() && self.partial_frame.is_none() {
-                    self.partial_frame = self.partial_frames.as_ref().map(PartialFrames::add);
-                }
-                return Poll::Pending;
-            };
-
+            let read = ready!(self.recv.poll_read(cx, self.reader.unfilled()));
             let frame = match read.map_err(read_error)? {
                 0 if self.reader.is_mid_frame() => {
                     return Poll::Ready(Err(TransportError::Malformed("half a frame")));
@@ -152,9 +141,6 @@ impl QuicReceiver {
             };
 
             if frame.is_some() {
-                if let Some(finished) = self.partial_frame.take() {
-                    finished.download.finish();
-                }
                 return Poll::Ready(Ok(frame));
             }
         }

@@ -82,6 +82,15 @@ impl WireReceiver {
         }
     }
 
+    /// Returns whether the last poll has left a frame that has arrived in part.
+    pub(crate) fn is_mid_frame(&self) -> bool {
+        match self {
+            Self::Quic(receiver) => receiver.is_mid_frame(),
+            #[cfg(any(test, feature = "testing"))]
+            Self::Sim(receiver) => receiver.is_mid_frame(),
+        }
+    }
+
     /// Waits for the next frame, with the limits of [`poll_recv`](Self::poll_recv). Cancel safe.
     #[cfg(test)]
     pub(crate) async fn recv(

@@ -9,7 +9,7 @@ use futures::future::{join_all, try_join_all};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::faults::Fault;
 use super::scenario::Scenario;
@@ -20,7 +20,10 @@ use crate::{Network, Once, OnceMap, Reserve};
 /// How long a decided value may take on fast links, even if the call begins with the outage.
 const VALUE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the calls on empty slots run. It outlasts their lookups and the write timeout.
+/// What each voter adds that a node tries in vain.
+const VAIN_VOTER_DELAY: Duration = Duration::from_secs(2);
+
+/// How long the calls on empty slots run. It outlasts the write timeout.
 const EMPTY_SLOT_TIME: Duration = Duration::from_secs(6);
 
 /// The slots below this number are decided, and as many above it stay empty. Each number stands for
@@ -64,8 +67,9 @@ pub(super) async fn check(
 
 /// Returns how long a decided value may take in this scenario.
 pub(super) fn value_timeout(scenario: &Scenario, voters: usize) -> Duration {
+    let search_timeout = VALUE_TIMEOUT + (voters as u32 - 1) * VAIN_VOTER_DELAY;
     if scenario.slow_link.is_some() {
-        return VALUE_TIMEOUT + scenario.progress_timeout(voters);
+        return search_timeout + scenario.progress_timeout(voters);
     }
 
     // An observer that subscribes to a paused voter learns of the outage that much later.
@@ -73,7 +77,7 @@ pub(super) fn value_timeout(scenario: &Scenario, voters: usize) -> Duration {
         Fault::Pauses { paused, .. } => *paused,
         _ => Duration::ZERO,
     });
-    VALUE_TIMEOUT + pauses.sum::<Duration>()
+    search_timeout + pauses.sum::<Duration>()
 }
 
 /// Decides each slot with its own number, and waits until `survivor` has applied them all.
@@ -127,7 +131,10 @@ pub(super) async fn require(node: &Network, slot: u32, limit: Duration) -> Resul
         (EMPTY_SLOT_TIME, None)
     };
 
+    let started_at = Instant::now();
     let found = timeout(limit, call(node, slot)).await.ok();
+    let (millis, limit_ms) = (started_at.elapsed().as_millis(), limit.as_millis());
+    tracing::debug!(target: "one_voter", slot, millis, limit_ms, "a call has ended");
     if found == expected {
         return Ok(());
     }

@@ -7,12 +7,15 @@ use futures::future::join_all;
 use raft_once::testing::Cluster;
 use raft_once::{DecidedCells, Network, OfflineCause, Once, OnceError, OnceMap, Reserve};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::simulated::{WRITE_TIMEOUT, eventually, ms};
 
 /// How long a decided value may take, even from the moment at which the voters die.
 const VALUE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What each voter adds that a node tries in vain.
+const VAIN_VOTER_DELAY: Duration = Duration::from_secs(2);
 
 /// Long enough for every node to apply a write, or to notice an outage.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -177,6 +180,78 @@ async fn every_node_gets_decided_values_from_the_last_voter() {
     }
 }
 
+/// An observer dials a voter every 250 ms, so it reaches the survivor within half a second.
+#[tokio::test(start_paused = true)]
+async fn new_observer_gets_a_value_from_the_last_voter_without_waiting() {
+    for survivor in 0..3 {
+        let mut cluster = Cluster::start(3).await.unwrap();
+        decide_all(cluster.voter(survivor)).await;
+        kill_all_but(&mut cluster, &[survivor]);
+        sleep(SETTLE_TIME).await;
+
+        for _ in 0..5 {
+            let started_at = Instant::now();
+            let observer = cluster.observer().await.unwrap();
+            let linked = async {
+                while !observer.status().voters.iter().any(|voter| voter.linked) {
+                    sleep(ms(1)).await;
+                }
+            };
+            timeout(ms(550), linked).await.unwrap();
+
+            let late = other_than(Outcome::Value(VALUE), &observer, ms(50)).await;
+            // A handle on which no call waits is subscribed after 100 ms.
+            assert_eq!(late, [(Call::Read, Outcome::Unavailable)]);
+            assert!(started_at.elapsed() <= ms(600));
+        }
+    }
+}
+
+/// The two voters that have missed the decisions may be tried first.
+#[tokio::test(start_paused = true)]
+async fn one_of_five_separated_voters_provides_its_values_within_the_write_timeout() {
+    for informed in 0..5 {
+        let mut cluster = Cluster::start(5).await.unwrap();
+        let running = running_observer(&cluster).await;
+        let lagging = [(informed + 1) % 5, (informed + 2) % 5];
+        let net = cluster.net().clone();
+        let addrs = Vec::from_iter(cluster.voters().iter().map(Network::local_addr));
+        for (voter, other) in lagging
+            .iter()
+            .flat_map(|n| addrs.iter().map(|it| (*n, *it)))
+        {
+            net.cut(addrs[voter], other);
+        }
+        sleep(SETTLE_TIME).await;
+        decide_all(cluster.voter(informed)).await;
+
+        kill_all_but(&mut cluster, &[informed, lagging[0], lagging[1]]);
+        let new = cluster.observer().await.unwrap();
+
+        let calls = [&running, &new].map(|it| other_than(Outcome::Value(VALUE), it, WRITE_TIMEOUT));
+        assert_eq!(join_all(calls).await, [[]; 2], "voter {informed}");
+    }
+}
+
+/// Each download takes longer than the observer stays with a voter that has no quorum.
+#[tokio::test(start_paused = true)]
+async fn observer_that_visits_two_survivors_finishes_its_slow_downloads() {
+    const TRANSFER_TIME: Duration = Duration::from_secs(6);
+
+    let mut cluster = Cluster::start(5).await.unwrap();
+    let value = vec![7_u8; 600_000];
+    let cell = Once::<Vec<u8>>::writer(cluster.voter(0), "large");
+    cell.write(value.clone()).await.unwrap();
+    let observer = running_observer(&cluster).await;
+    kill_all_but(&mut cluster, &[0, 1]);
+    sleep(SETTLE_TIME).await;
+
+    cluster.net().set_bytes_per_ms(100);
+    let cell = Once::<Vec<u8>>::reader(&observer, "large");
+    let found = timeout(TRANSFER_TIME + VAIN_VOTER_DELAY, cell.wait()).await;
+    assert!(found == Ok(Ok(&value)));
+}
+
 /// How a voter keeps failing. It runs for this long each time, which may suffice to connect but not
 /// to confirm a read.
 #[derive(Debug, Clone, Copy)]
@@ -251,9 +326,9 @@ async fn observers_get_decided_values_while_the_quorum_flaps() {
     assert!(failures.is_empty(), "{failures:?}");
 }
 
-/// A slow download ends a stall, but that of a lookup must not, which would cancel the lookup.
+/// The voter keeps reporting that it has lost its quorum, which must not cancel the download.
 #[tokio::test(start_paused = true)]
-async fn slow_lookup_finishes_while_the_quorum_flaps() {
+async fn slow_download_finishes_while_the_quorum_flaps() {
     const TRANSFER_TIME: Duration = Duration::from_secs(2);
 
     let mut cluster = Cluster::start(3).await.unwrap();
@@ -279,9 +354,9 @@ async fn slow_lookup_finishes_while_the_quorum_flaps() {
 }
 
 /// Only one voter can serve the observer's subscription, and its link never lasts for the whole
-/// value. Each new attempt is a slow download, which must not cancel the lookup again.
+/// value. The observer must stay with the voter without a quorum until that has sent it.
 #[tokio::test(start_paused = true)]
-async fn slow_lookup_finishes_while_downloads_keep_failing() {
+async fn slow_download_finishes_while_those_from_the_quorum_keep_failing() {
     const TRANSFER_TIME: Duration = Duration::from_secs(6);
     const UPTIME: Duration = Duration::from_secs(2);
     const DOWNTIME: Duration = Duration::from_secs(3);
@@ -313,7 +388,7 @@ async fn slow_lookup_finishes_while_downloads_keep_failing() {
         }
     };
 
-    // The lookup of the first outage is canceled, and that of the second finishes.
+    // The observer may try the flapper first.
     let limit = 2 * (UPTIME + DOWNTIME) + TRANSFER_TIME;
     let cell = Once::<Vec<u8>>::reader(&observer, "large");
     tokio::select! {
@@ -323,10 +398,10 @@ async fn slow_lookup_finishes_while_downloads_keep_failing() {
     }
 }
 
-/// Writes get through in the flapper's short runs, so a new handle has to wait long. An observer
-/// that has subscribed to the dead voter takes its other handle offline in the middle of that wait.
+/// The flapper's pauses are too short to end its links, and writes get through between them. An
+/// observer that has subscribed to the dead voter may try the flapper next.
 #[tokio::test(start_paused = true)]
-async fn handle_that_goes_offline_does_not_restart_the_wait_of_another() {
+async fn observers_get_decided_values_while_a_voter_runs_only_for_moments() {
     for (dead, flapper) in [(1, 2), (2, 1)] {
         let mut cluster = Cluster::start(3).await.unwrap();
         let leader = cluster.leader().await;
@@ -367,7 +442,8 @@ async fn handle_that_goes_offline_does_not_restart_the_wait_of_another() {
         };
         let waits = join_all(observers.iter().map(async |observer| {
             let cell = Call::Wait.cell(observer);
-            assert_eq!(timeout(VALUE_TIMEOUT, cell.wait()).await, Ok(Ok(&VALUE)));
+            let limit = VALUE_TIMEOUT + VAIN_VOTER_DELAY;
+            assert_eq!(timeout(limit, cell.wait()).await, Ok(Ok(&VALUE)));
         }));
         tokio::select! {
             biased;
@@ -494,7 +570,6 @@ async fn unused_handles_do_not_delay_decided_values() {
     kill_all_but(&mut cluster, &[0]);
     cluster.net().set_delay(ms(10), ms(10));
 
-    // Looking up all of these takes ten seconds.
     let observer = cluster.observer().await.unwrap();
     let unused = (0..2_000).map(|n| Once::<u32>::reader(&observer, format!("unused {n}")));
     let _unused = Vec::from_iter(unused);

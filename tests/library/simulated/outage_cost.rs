@@ -1,5 +1,5 @@
-//! Reading decided values from a single voter costs nothing until an outage, and then one request
-//! for each open slot.
+//! Reading decided values from a single voter costs a healthy cluster nothing, and causes no
+//! request for each open slot in an outage.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const CELLS: u64 = 50;
 /// A request and its response.
 const MESSAGES_PER_REQUEST: u64 = 2;
 
-/// Longer than a node needs to notice a dead voter and to look up its cells.
+/// Longer than a node needs to notice a dead voter and to subscribe to another.
 const PHASE: Duration = Duration::from_secs(6);
 
 /// Returns how many messages are delivered in the next `duration`.
@@ -65,31 +65,47 @@ async fn measure(observers: u64, cells: u64, later: Duration) -> [u64; 3] {
     [election, outage, messages(&cluster, later).await]
 }
 
-/// Asserts that the cells have caused this many `requests` each. Heartbeats and redials vary by far
-/// less than the half request that this tolerates.
+/// Asserts that the cells have caused no request each. Heartbeats and redials vary by far less than
+/// the half request that this tolerates.
 #[track_caller]
-fn assert_requests_per_cell(with_cells: u64, with_one_cell: u64, requests: u64) {
+fn assert_no_request_per_cell(with_cells: u64, with_one_cell: u64) {
     let one_request_each = OBSERVERS * (CELLS - 1) * MESSAGES_PER_REQUEST;
-    let expected = with_one_cell + requests * one_request_each;
     assert!(
-        with_cells.abs_diff(expected) < one_request_each / 2,
-        "{with_cells} messages instead of {expected}"
+        with_cells.abs_diff(with_one_cell) < one_request_each / 2,
+        "{with_cells} messages instead of {with_one_cell}"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn empty_cell_costs_no_request_in_an_election_and_one_in_an_outage() {
+async fn empty_cell_costs_no_request_in_an_election_or_an_outage() {
     let with_one_cell = measure(OBSERVERS, 1, 10 * PHASE).await;
     let with_cells = measure(OBSERVERS, CELLS, 10 * PHASE).await;
 
-    assert_requests_per_cell(with_cells[0], with_one_cell[0], 0);
-    assert_requests_per_cell(with_cells[1], with_one_cell[1], 1);
-    assert_requests_per_cell(with_cells[2], with_one_cell[2], 0);
+    for (with_cells, with_one_cell) in with_cells.into_iter().zip(with_one_cell) {
+        assert_no_request_per_cell(with_cells, with_one_cell);
+    }
 }
 
-/// Such cells never come online, and the observer's writes are too rare to show a quorum throughout.
+/// The observer visits the two survivors in turn, each of which would send the values again.
 #[tokio::test(start_paused = true)]
-async fn cell_above_the_subscription_limit_is_not_looked_up() {
+async fn known_values_are_not_downloaded_again_in_an_outage() {
+    let mut cluster = Cluster::start(5).await.unwrap();
+    decide_cells(&cluster).await;
+    let _waiting = start_waiting(&cluster, 1, CELLS).await;
+    sleep(PHASE).await;
+
+    (2..5).for_each(|voter| cluster.kill(voter));
+    sleep(PHASE).await;
+
+    let pushed = || [0, 1].map(|voter| cluster.voter(voter).status().metrics.updates_pushed);
+    let before = pushed();
+    sleep(PHASE).await;
+    assert_eq!(pushed(), before);
+}
+
+/// Such cells never come online, which is no outage.
+#[tokio::test(start_paused = true)]
+async fn cell_above_the_subscription_limit_is_not_fetched() {
     let net = SimNet::new(1);
     let limits = Limits::default().subscriptions_per_observer_max(1);
     let builder = voter(&net, "a").voters(voter_list(1)).limits(limits);
@@ -123,7 +139,7 @@ async fn known_value_costs_no_request_in_an_outage() {
         cluster.kill(1);
         messages(&cluster, PHASE).await
     };
-    assert_requests_per_cell(outage(CELLS).await, outage(1).await, 0);
+    assert_no_request_per_cell(outage(CELLS).await, outage(1).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,14 +154,14 @@ async fn observer_that_joins_a_healthy_cluster_sends_no_request_for_a_cell() {
         sleep(PHASE).await;
         cluster.net().counts().delivered - before
     };
-    assert_requests_per_cell(joining(CELLS).await, joining(1).await, 0);
+    assert_no_request_per_cell(joining(CELLS).await, joining(1).await);
 }
 
-/// Each step of a read takes the longest supported round trip, so the responses are more than a
-/// second apart, and a handle waits for two of them.
+/// A read barrier takes two round trips, and a handle waits for the barrier in flight and its own.
+/// Together they take longer than a voter lets a value wait for one.
 #[tokio::test(start_paused = true)]
-async fn healthy_cluster_on_the_slowest_links_gets_no_lookups() {
-    const LATENCY: Duration = Duration::from_millis(200);
+async fn healthy_cluster_on_slow_links_sends_each_value_once() {
+    const LATENCY: Duration = Duration::from_millis(150);
 
     let cluster = Cluster::start(3).await.unwrap();
     let observer = cluster.observer().await.unwrap();
@@ -158,21 +174,21 @@ async fn healthy_cluster_on_the_slowest_links_gets_no_lookups() {
     decide_cells(&cluster).await;
     sleep(PHASE).await;
 
-    // Only a lookup gives a handle its value before it is online.
+    // A value that arrives before its handle is online is sent again.
     let reads = (0..CELLS).map(async |n| {
         sleep(n as u32 * LATENCY).await;
         let cell = Once::<u32>::reader(&observer, format!("cell {n}"));
         cell.wait().await.unwrap();
         let online = cell.when().online().now_or_never();
-        assert!(online.is_some(), "cell {n} was looked up");
+        assert!(online.is_some(), "cell {n} was sent twice");
     });
     join_all(reads).await;
 }
 
-/// Each update of the watch takes over three seconds. Lookups would fetch the same values again
-/// from every voter, over the same link.
+/// Each update of the watch takes over three seconds. That is the link's delay, and no sign of an
+/// overdue barrier.
 #[tokio::test(start_paused = true)]
-async fn long_download_from_a_healthy_cluster_causes_no_lookups() {
+async fn long_download_from_a_healthy_cluster_sends_each_value_once() {
     let cluster = Cluster::start(3).await.unwrap();
     let observer = cluster.observer().await.unwrap();
     let value = vec![7_u8; 100_000];
@@ -187,7 +203,7 @@ async fn long_download_from_a_healthy_cluster_causes_no_lookups() {
         let cell = Once::<Vec<u8>>::reader(&observer, format!("cell {n}"));
         assert_eq!(cell.wait().await, Ok(&value));
         let online = cell.when().online().now_or_never();
-        assert!(online.is_some(), "cell {n} was looked up");
+        assert!(online.is_some(), "cell {n} was sent twice");
     });
     join_all(reads).await;
 }
@@ -195,7 +211,7 @@ async fn long_download_from_a_healthy_cluster_causes_no_lookups() {
 /// The observer's subscription moves to another voter, which sends the value again. Meanwhile it
 /// must not fetch further copies. Each voter dies once, so that of the subscription does too.
 #[tokio::test(start_paused = true)]
-async fn interrupted_download_causes_no_lookups() {
+async fn interrupted_download_is_repeated_only_once() {
     for dead in 0..3 {
         let mut cluster = Cluster::start(3).await.unwrap();
         let observer = cluster.observer().await.unwrap();
@@ -209,10 +225,10 @@ async fn interrupted_download_causes_no_lookups() {
         sleep(Duration::from_secs(3)).await;
         cluster.kill(dead);
 
-        // A lookup would now overtake the subscription, which is how it shows.
+        // A further copy would now overtake the subscription, which is how it shows.
         cluster.net().set_bytes_per_ms(100_000);
         assert!(cell.wait().await == Ok(&value));
         let online = cell.when().online().now_or_never();
-        assert!(online.is_some(), "a lookup after voter {dead} died");
+        assert!(online.is_some(), "a further copy after voter {dead} died");
     }
 }

@@ -466,17 +466,18 @@ impl Admission {
         lock(&self.state).scheduler.queued() > 0
     }
 
+    /// Returns whether requests wait for admission because of load, rather than behind requests
+    /// that an outage has stalled.
+    pub(super) fn is_under_load(&self) -> bool {
+        let has_quorum = self.node_state.get().has_quorum();
+        let scheduler = &lock(&self.state).scheduler;
+        let is_moving = || !scheduler.longest_wait(Instant::now()).is_zero();
+        scheduler.queued() > 0 && (has_quorum || is_moving())
+    }
+
     /// Returns whether the commands in flight would fill the smallest window.
     pub(super) fn has_many_commands_in_flight(&self) -> bool {
         lock(&self.state).scheduler.in_flight(Lane::Commit) >= window::MIN as usize
-    }
-
-    /// Returns whether a request waits for admission in a lane that still gets responses.
-    pub(super) fn has_moving_backlog(&self) -> bool {
-        !lock(&self.state)
-            .scheduler
-            .longest_wait(Instant::now())
-            .is_zero()
     }
 
     /// Returns when a command last got a response.

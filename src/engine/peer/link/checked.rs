@@ -43,7 +43,7 @@ impl CheckedLink {
             permit = self.0.client_permits.acquire() => permit,
             permit = self.0.heartbeat_permits.acquire(), if is_heartbeat => permit,
         };
-        Ok(self.0.request_for_client(frame).await?)
+        self.call(frame).await
     }
 
     /// Opens a long-lived stream.

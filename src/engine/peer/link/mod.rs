@@ -18,7 +18,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
@@ -161,13 +160,6 @@ pub(super) struct Link {
     pub(super) heartbeat_permits: Semaphore,
 }
 
-/// One of the methods with which a `Connection` sends a request.
-type SendRequest = for<'a> fn(
-    &'a (dyn Connection + 'static),
-    Vec<u8>,
-    usize,
-) -> BoxFuture<'a, Result<Vec<u8>, TransportError>>;
-
 impl Link {
     /// Returns whether both ends have joined the cluster. Until they have, the link carries only
     /// control requests and pings. An observer always counts as joined.
@@ -200,25 +192,7 @@ impl Link {
     pub(super) async fn request(
         &self,
         kind: u8,
-        frame: Vec<u8>,
-    ) -> Result<Vec<u8>, TransportError> {
-        self.exchange(kind, frame, Connection::request).await
-    }
-
-    /// Like `request`, but a slow reply counts as a download.
-    pub(super) async fn request_for_client(
-        &self,
-        frame: Vec<u8>,
-    ) -> Result<Vec<u8>, TransportError> {
-        self.exchange(kind::REQUEST, frame, Connection::request_for_client)
-            .await
-    }
-
-    async fn exchange(
-        &self,
-        kind: u8,
         mut frame: Vec<u8>,
-        send: SendRequest,
     ) -> Result<Vec<u8>, TransportError> {
         self.sync_tracker.append_trailer(&mut frame);
         frame.push(kind);
@@ -228,7 +202,8 @@ impl Link {
         } else {
             OBSERVER_REPLY_BYTES_MAX
         };
-        let mut reply = send(&*self.connection, frame, reply_bytes_max + SYNCED_BYTES).await?;
+        let exchange = (self.connection).request(frame, reply_bytes_max + SYNCED_BYTES);
+        let mut reply = exchange.await?;
 
         self.sync_tracker.strip_trailer(&mut reply)?;
         Ok(reply)

@@ -25,7 +25,7 @@ use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::limits::{OBSERVER_POOL_BYTES_MAX, OPERATOR_LINKS_MAX};
 use crate::engine::peer::refusal::Refusal;
 use crate::engine::peer::{Access, Config, Handler, Retirement, Standing, Work, WorkSource};
-use crate::engine::transport::{BytePool, Download, HandshakePool, PeerKey, TransportError};
+use crate::engine::transport::{BytePool, HandshakePool, PeerKey, TransportError};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -237,20 +237,6 @@ impl Links {
         let links = table.values().filter(|link| link.peer.is_voter());
         let joined = links.filter(|link| link.are_both_joined(self.local.is_voter()));
         joined.map(|link| link.peer.id).collect()
-    }
-
-    /// Returns a slow download from any voter: see `Connection::slow_download`.
-    pub(crate) fn slow_download(&self) -> Option<Download> {
-        let links: Vec<_> = self
-            .table()
-            .values()
-            .filter(|link| link.peer.is_voter())
-            .cloned()
-            .collect();
-
-        // Ask each link, because it compares with its previous call.
-        let downloads = links.iter().map(|link| link.connection.slow_download());
-        downloads.fold(None, Option::or)
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {

@@ -135,6 +135,11 @@ impl FrameStream {
         self.receiver.recv().await
     }
 
+    /// Returns whether the last `recv` has left a frame that has arrived in part.
+    pub(crate) fn is_mid_frame(&self) -> bool {
+        self.receiver.receiver.is_mid_frame()
+    }
+
     /// See [`FrameSender::finish`].
     pub(crate) fn finish(self) {
         self.sender.finish();

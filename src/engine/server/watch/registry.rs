@@ -43,6 +43,8 @@ struct FeedState {
     current: BTreeSet<WatchKey>,
     /// Keys that still need a read barrier.
     unconfirmed: BTreeSet<WatchKey>,
+    /// The unconfirmed permanent slots that have not been read since they were added.
+    unread: BTreeSet<WatchKey>,
     /// The total `weight` of all keys.
     weight: usize,
     /// Keys that changed since they were last sent.
@@ -94,6 +96,9 @@ impl Watches {
             }
 
             state.unconfirmed.insert(key.clone());
+            if key.is_permanent_slot() {
+                state.unread.insert(key.clone());
+            }
             if is_new {
                 state.weight += weight;
                 drop(state);
@@ -117,6 +122,7 @@ impl Watches {
             }
 
             state.changed.remove(&key);
+            state.unread.remove(&key);
             state.weight -= weight(&key);
             drop(state);
 
@@ -229,10 +235,24 @@ impl Feed {
         }
 
         for key in keys {
+            state.unread.remove(key);
             if let Some(key) = state.unconfirmed.take(key) {
                 state.current.insert(key);
             }
         }
+    }
+
+    /// Returns up to `max` permanent slots that have not been read since they were added.
+    pub(super) fn unread(&self, max: usize) -> Vec<WatchKey> {
+        lock(&self.state).unread.iter().take(max).cloned().collect()
+    }
+
+    pub(super) fn mark_read(&self, key: &WatchKey) {
+        lock(&self.state).unread.remove(key);
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !lock(&self.state).changed.is_empty()
     }
 
     /// Removes and returns up to `max` changed keys.

@@ -3,28 +3,26 @@
 //!
 //! Invariant: a key is reported as current only after a read barrier that began after the key was
 //! added.
+//!
+//! While no barrier can start, or one is overdue, the session sends changes and the records of added
+//! keys without it: see `without_quorum`. The later confirmation repeats such a record, because the
+//! subscriber may have replaced its view meanwhile.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use tokio::task::yield_now;
+use tokio::time::sleep_until;
 
+use super::barrier::{Outcome, PendingBarrier};
 use super::registry::Feed;
 use crate::codec::AtMost;
-use crate::engine::protocol::{FRAME_KEYS_MAX, KeyUpdate, WatchUpdate};
+use crate::engine::peer::knows_other_cluster;
+use crate::engine::protocol::{FRAME_KEYS_MAX, KeyState, KeyUpdate, WatchUpdate};
 use crate::engine::server::leader_contact::LeaderContact;
-use crate::engine::server::{QUORUM_TIMEOUT, STEP_TIMEOUT, Server, reads};
+use crate::engine::server::without_quorum::is_in_service;
+use crate::engine::server::{Server, reads};
 use crate::engine::state_machine::WatchKey;
-use crate::engine::storage::{StateReader, StorageError};
-
-/// The backoff after a failed read barrier.
-const CONFIRM_BACKOFF: Duration = Duration::from_millis(50);
-
-/// After this many consecutive read barriers that time out while applying, the session ends so that
-/// the subscriber moves to another voter.
-const APPLY_TIMEOUTS_MAX: u32 = 3;
+use crate::engine::storage::StorageError;
 
 /// No further key is added to an update once its values reach this size.
 pub(crate) const UPDATE_BYTES: usize = 1024 * 1024;
@@ -38,20 +36,8 @@ pub(crate) struct WatchSession {
     /// The leader contact that was last sent to the subscriber.
     last_contact: Option<LeaderContact>,
     barrier: Option<PendingBarrier>,
-    /// The number of consecutive read barriers that timed out while applying.
-    apply_timeouts: u32,
-}
-
-/// A read barrier in progress. It survives the cancellation of `WatchSession::next`; otherwise no
-/// update would ever arrive while handles are opened and dropped faster than the leader responds.
-struct PendingBarrier {
-    /// The keys that were unconfirmed when the barrier began.
-    keys: Vec<WatchKey>,
-    /// The feed's epoch at that time.
-    epoch: u64,
-    /// Resolves to whether this voter applied the read index in time, or to `None` if no leader
-    /// confirmed one.
-    is_up_to_date: BoxFuture<'static, Option<bool>>,
+    /// Whether the last barrier has found no quorum, although one may look connected.
+    has_barrier_failed: bool,
 }
 
 impl WatchSession {
@@ -63,7 +49,7 @@ impl WatchSession {
             refused: 0,
             last_contact: None,
             barrier: None,
-            apply_timeouts: 0,
+            has_barrier_failed: false,
         }
     }
 
@@ -80,8 +66,8 @@ impl WatchSession {
         self.server.watches.remove(&self.feed, keys);
     }
 
-    /// Waits for the next update. Returns `None` if this voter lags too far, in which case the
-    /// subscriber should use another one.
+    /// Waits for the next update. Returns `None` if this voter lags too far or cannot read its
+    /// state, in which case the subscriber should use another one.
     ///
     /// # Cancel safety
     ///
@@ -90,7 +76,16 @@ impl WatchSession {
     pub(crate) async fn next(&mut self) -> Option<WatchUpdate> {
         let mut contact_rx = self.server.leader_contact();
         loop {
-            let contact = *contact_rx.borrow_and_update();
+            let mut contact = *contact_rx.borrow_and_update();
+            let may_confirm = contact.has_quorum();
+            if !may_confirm {
+                self.barrier = None;
+            }
+            if self.has_barrier_failed {
+                contact.leader = None;
+                contact.reaches_quorum = false;
+            }
+
             let had_quorum = self
                 .last_contact
                 .is_some_and(|previous| previous.reaches_quorum);
@@ -99,120 +94,106 @@ impl WatchSession {
                 self.feed.invalidate();
             }
 
-            let may_confirm = contact.leader.is_some() && contact.reaches_quorum;
-            if !may_confirm {
-                self.barrier = None;
-            }
-
-            // Report a changed contact before starting a barrier, so that the subscriber can move
-            // to another voter. A barrier without a quorum would only delay that report.
+            // Report a changed contact without waiting for a barrier, so that the subscriber can
+            // move to another voter.
             let has_contact_changed = self.last_contact != Some(contact);
             if contact.is_stalled && !has_contact_changed {
                 return None;
             }
 
             let mut batch = UpdateBatch::default();
-            let has_barrier_failed = if may_confirm && !has_contact_changed {
-                // A leader that has lost its quorum fails a barrier only after `QUORUM_TIMEOUT`, so
-                // report a changed contact without waiting for that.
+            if !has_contact_changed {
                 tokio::select! {
                     biased;
-                    confirmed = self.confirm(&mut batch) => confirmed.is_none(),
+                    is_usable = self.wait_for_keys(may_confirm, &mut batch) => is_usable?,
                     // This cannot fail, because the server owns the sender.
                     _ = contact_rx.changed() => continue,
                 }
-            } else {
-                false
-            };
-
-            if self.apply_timeouts >= APPLY_TIMEOUTS_MAX {
-                return None;
             }
-
-            // A voter that cannot read its state is about to stop.
-            let _ = self.add_changes(&mut batch);
+            self.add_changes(&mut batch).ok()?;
 
             if !batch.keys.is_empty() || self.refused > 0 || has_contact_changed {
-                // The voters are sent only in the first update and after a membership change.
-                let previous = self.last_contact.replace(contact);
-                let has_same_members =
-                    previous.is_some_and(|previous| previous.members_at == contact.members_at);
-                let voters = if has_same_members {
-                    Vec::new()
-                } else {
-                    self.server.voters()
-                };
-
-                return Some(WatchUpdate {
-                    leader: contact.leader,
-                    reaches_quorum: contact.reaches_quorum,
-                    refused: std::mem::take(&mut self.refused) as u64,
-                    voters: AtMost::new(voters),
-                    keys: AtMost::new(batch.keys),
-                });
-            }
-
-            tokio::select! {
-                () = self.feed.changed() => {}
-                // This cannot fail, because the server owns the sender.
-                _ = contact_rx.changed() => {}
-                () = sleep(CONFIRM_BACKOFF), if has_barrier_failed => {}
+                return Some(self.finish_update(contact, batch));
             }
         }
     }
 
-    /// Passes a read barrier, then adds unconfirmed keys to `batch` as current. Returns `None` if
-    /// the barrier failed.
-    async fn confirm(&mut self, batch: &mut UpdateBatch) -> Option<()> {
-        // Continue the barrier of a canceled call, or start one for the keys that need it.
-        let barrier = match &mut self.barrier {
-            Some(barrier) => barrier,
-            empty => {
-                let (keys, epoch) = self.feed.unconfirmed(FRAME_KEYS_MAX);
-                if keys.is_empty() {
-                    return Some(());
-                }
-
-                let server = self.server.clone();
-                let to_prefetch = keys.clone();
-                let is_up_to_date = async move {
-                    let index = timeout(QUORUM_TIMEOUT, server.read_index()).await.ok()??;
-                    let applied = timeout(STEP_TIMEOUT, server.wait_until_applied(index)).await;
-                    server.disk_reads.prefetch_keys(to_prefetch).await;
-                    Some(matches!(applied, Ok(Some(()))))
-                };
-                empty.insert(PendingBarrier {
-                    keys,
-                    epoch,
-                    is_up_to_date: is_up_to_date.boxed(),
-                })
-            }
+    fn finish_update(&mut self, contact: LeaderContact, batch: UpdateBatch) -> WatchUpdate {
+        // The voters are sent only in the first update and after a membership change.
+        let previous = self.last_contact.replace(contact);
+        let has_same_members =
+            previous.is_some_and(|previous| previous.members_at == contact.members_at);
+        let voters = if has_same_members {
+            Vec::new()
+        } else {
+            self.server.voters()
         };
 
-        let is_up_to_date = (&mut barrier.is_up_to_date).await;
-        let PendingBarrier {
-            keys: unconfirmed,
-            epoch,
-            ..
-        } = self.barrier.take()?;
-
-        if !is_up_to_date? {
-            self.apply_timeouts += 1;
-            return None;
+        WatchUpdate {
+            leader: contact.leader,
+            reaches_quorum: contact.reaches_quorum,
+            refused: std::mem::take(&mut self.refused) as u64,
+            voters: AtMost::new(voters),
+            keys: AtMost::new(batch.keys),
         }
-        self.apply_timeouts = 0;
+    }
 
-        let rows = self.server.state.read().ok()?;
-        let mut keys = unconfirmed.iter();
-        while !batch.is_full()
-            && let Some(key) = keys.next()
-        {
-            batch.add(&rows, key.clone(), true).ok()?;
+    /// Waits until there may be something to send, and puts the added keys that are due into
+    /// `batch`. Returns `None` if the session must end.
+    async fn wait_for_keys(&mut self, may_confirm: bool, batch: &mut UpdateBatch) -> Option<()> {
+        // Continue the barrier of an earlier call, or start one for the keys that need it.
+        if may_confirm && self.barrier.is_none() {
+            let (keys, epoch) = self.feed.unconfirmed(FRAME_KEYS_MAX);
+            if !keys.is_empty() || self.has_barrier_failed {
+                self.barrier = Some(PendingBarrier::start(self.server.clone(), keys, epoch));
+            }
         }
 
-        // The batch was empty, so it holds a prefix of the keys. The others need another barrier.
-        self.feed.confirm(&unconfirmed[..batch.keys.len()], epoch);
+        let (server, feed) = (&self.server, &self.feed);
+        let Some(barrier) = &mut self.barrier else {
+            return wait_without_barrier(server, feed, batch).await;
+        };
+        let overdue = async {
+            sleep_until(barrier.overdue_at).await;
+            wait_without_barrier(server, feed, batch).await
+        };
+
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut barrier.outcome => outcome,
+            is_usable = overdue => return is_usable,
+        };
+        let PendingBarrier { keys, epoch, .. } = self.barrier.take()?;
+
+        match outcome {
+            Outcome::Lagging => return None,
+            Outcome::NoQuorum => self.has_barrier_failed = true,
+            // The subscriber must hear of the quorum first, because it keeps a key offline that
+            // arrives without one. The keys get another barrier.
+            Outcome::Passed if self.has_barrier_failed => self.has_barrier_failed = false,
+            Outcome::Passed => self.confirm(&keys, epoch, batch).ok()?,
+        }
         Some(())
+    }
+
+    /// Adds as many of the `keys` that have passed a barrier to the empty `batch` as fit.
+    fn confirm(
+        &self,
+        keys: &[WatchKey],
+        epoch: u64,
+        batch: &mut UpdateBatch,
+    ) -> Result<(), StorageError> {
+        let rows = self.server.state.read()?;
+        let mut remaining = keys.iter();
+        while !batch.is_full()
+            && let Some(key) = remaining.next()
+        {
+            batch.add(key.clone(), reads::key_state(&rows, key)?, true);
+        }
+
+        // The batch holds a prefix of the keys. The others need another barrier.
+        self.feed.confirm(&keys[..batch.keys.len()], epoch);
+        Ok(())
     }
 
     /// Adds as many changed keys to `batch` as fit.
@@ -228,7 +209,8 @@ impl WatchSession {
         while !batch.is_full()
             && let Some(key) = changed.next()
         {
-            batch.add(&rows, key, false)?;
+            let state = reads::key_state(&rows, &key)?;
+            batch.add(key, state, false);
         }
 
         // Keys that did not fit stay pending for the next update.
@@ -237,6 +219,35 @@ impl WatchSession {
         }
         Ok(())
     }
+}
+
+/// Adds the records of some added keys to `batch`, or waits for a change if none is left to read.
+/// Returns `None` if the state cannot be read.
+async fn wait_without_barrier(server: &Server, feed: &Feed, batch: &mut UpdateBatch) -> Option<()> {
+    let keys = feed.unread(FRAME_KEYS_MAX);
+    if keys.is_empty() || !is_in_service(server) || knows_other_cluster(&server.links) {
+        if !feed.has_changes() {
+            feed.changed().await;
+        }
+        return Some(());
+    }
+
+    // Empty slots cause no update, so many of them would otherwise occupy the Raft thread.
+    yield_now().await;
+    server.disk_reads.prefetch_keys(keys.clone()).await;
+
+    let rows = server.state.read().ok()?;
+    let mut keys = keys.into_iter();
+    while !batch.is_full()
+        && let Some(key) = keys.next()
+    {
+        feed.mark_read(&key);
+        let state = reads::key_state(&rows, &key).ok()?;
+        if state.record.is_some() {
+            batch.add(key, state, false);
+        }
+    }
+    Some(())
 }
 
 /// The key updates of one frame.
@@ -251,13 +262,7 @@ impl UpdateBatch {
         self.keys.len() == FRAME_KEYS_MAX || self.bytes >= UPDATE_BYTES
     }
 
-    fn add(
-        &mut self,
-        rows: &StateReader,
-        key: WatchKey,
-        is_current: bool,
-    ) -> Result<(), StorageError> {
-        let state = reads::key_state(rows, &key)?;
+    fn add(&mut self, key: WatchKey, state: KeyState, is_current: bool) {
         let record = state.record.as_ref();
         self.bytes += record.map_or(0, |record| record.proposal.value.len());
         self.keys.push(KeyUpdate {
@@ -265,7 +270,6 @@ impl UpdateBatch {
             state,
             is_current,
         });
-        Ok(())
     }
 }
 

@@ -13,8 +13,7 @@ use super::super::sim_wire::{
     SimSender, StreamId, Wire, link_removed,
 };
 use super::super::{
-    Allowance, Closed, Connection, Download, Incoming, PeerKey, Transport, TransportError,
-    WireStream,
+    Allowance, Closed, Connection, Incoming, PeerKey, Transport, TransportError, WireStream,
 };
 
 /// The maximum number of concurrent requests from one end of a connection.
@@ -192,7 +191,6 @@ impl SimConnection {
         &self,
         frame: Vec<u8>,
         reply_bytes_max: usize,
-        is_for_client: bool,
     ) -> Result<Vec<u8>, TransportError> {
         // The semaphore is never closed, so this fails only if the connection is.
         let _stream = tokio::select! {
@@ -207,7 +205,7 @@ impl SimConnection {
             let end = entry
                 .ok_or_else(|| TransportError::Closed(link_removed()))?
                 .end_mut(*side);
-            let (stream, reply_rx) = end.start_request(is_for_client)?;
+            let (stream, reply_rx) = end.start_request()?;
             let message = Message::Request { stream, frame };
             wire.send(&mut state, *link, side.other(), message);
             (stream, reply_rx)
@@ -247,15 +245,7 @@ impl Connection for SimConnection {
         frame: Vec<u8>,
         reply_bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        Box::pin(self.exchange(frame, reply_bytes_max, false))
-    }
-
-    fn request_for_client(
-        &self,
-        frame: Vec<u8>,
-        reply_bytes_max: usize,
-    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        Box::pin(self.exchange(frame, reply_bytes_max, true))
+        Box::pin(self.exchange(frame, reply_bytes_max))
     }
 
     fn open(&self) -> BoxFuture<'_, Result<WireStream, TransportError>> {
@@ -291,12 +281,6 @@ impl Connection for SimConnection {
         })
     }
 
-    fn slow_download(&self) -> Option<Download> {
-        let Handle { wire, link, side } = &*self.handle;
-        let state = wire.lock();
-        state.links.get(link)?.slow_download(*side)
-    }
-
     /// Does nothing: simulated peers are trusted, and have the same limits from the start.
     fn set_allowance(&self, _: Allowance) {}
 
@@ -317,7 +301,7 @@ fn stream_halves(
     pieces: mpsc::UnboundedReceiver<Piece>,
 ) -> (SimSender, SimReceiver) {
     let sender = SimSender::new(Arc::clone(handle), stream);
-    (sender, SimReceiver::new(Arc::clone(handle), pieces))
+    (sender, SimReceiver::new(Arc::clone(handle), stream, pieces))
 }
 
 /// Cancels a request if it is dropped before the reply arrives.

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::super::slow_frames::SLOW_FRAME_DELAY;
-use super::super::{Closed, Download, TransportError};
+use super::super::{Closed, TransportError};
 use super::reorder::{Piece, ReorderBuffer};
 
 /// The side that opened a stream, and the number that it assigned.
@@ -129,15 +128,6 @@ pub(crate) enum Inbound {
     },
 }
 
-/// A response of several packets that is on its way.
-struct LongResponse {
-    /// When its first packet arrives. A wait in front of the bottleneck counts as part of the rest.
-    begins_at: Instant,
-    /// The request that it answers, unless it belongs to a long-lived stream.
-    request: Option<u64>,
-    download: Download,
-}
-
 type ReplyResult = Result<Vec<u8>, TransportError>;
 
 /// One end of a connection. Invariant: once `closed` is set it never changes, `inbox` is `None`,
@@ -152,10 +142,10 @@ pub(crate) struct End {
     inbox: Option<mpsc::UnboundedSender<Inbound>>,
     /// Outbound requests that await a reply.
     pub(crate) pending: BTreeMap<u64, oneshot::Sender<ReplyResult>>,
-    /// Those of `pending` that are for a client, and some that have ended.
-    client_requests: BTreeSet<u64>,
-    /// By the number of their message.
-    long_responses: BTreeMap<u64, LongResponse>,
+    /// The frames of several packets that are on their way to this end, by the number of their
+    /// message: the stream of each, and when its first packet arrives. A wait in front of the
+    /// bottleneck counts as part of the rest.
+    pub(super) long_frames: BTreeMap<u64, (StreamId, Instant)>,
     /// Inbound requests that the peer has canceled, and that this side may still try to reply to.
     pub(crate) abandoned: BTreeSet<u64>,
     /// Long-lived streams, including finished ones, whose pieces may still be in flight.
@@ -182,8 +172,7 @@ impl End {
             on_closed: Arc::default(),
             inbox: Some(inbox),
             pending: BTreeMap::new(),
-            client_requests: BTreeSet::new(),
-            long_responses: BTreeMap::new(),
+            long_frames: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             reorder_buffers: BTreeMap::new(),
             last_stream_id: 0,
@@ -207,42 +196,18 @@ impl End {
     /// Registers an outbound request, and returns its stream ID and the receiver for its reply.
     pub(crate) fn start_request(
         &mut self,
-        is_for_client: bool,
     ) -> Result<(u64, oneshot::Receiver<ReplyResult>), TransportError> {
         let stream = self.next_stream()?;
         let (reply_tx, reply_rx) = oneshot::channel();
         self.pending.insert(stream, reply_tx);
-
-        if is_for_client {
-            self.client_requests
-                .retain(|it| self.pending.contains_key(it));
-            self.client_requests.insert(stream);
-        }
         Ok((stream, reply_rx))
     }
 
-    /// Records that a response is on its way to this end, as the message with this `number`.
-    pub(super) fn start_download(&mut self, number: u64, message: &Message, begins_at: Instant) {
-        let request = match message {
-            Message::Reply { stream, .. } if !self.client_requests.contains(stream) => return,
-            Message::Reply { stream, .. } => Some(*stream),
-            _ => None,
-        };
-        let response = LongResponse {
-            begins_at,
-            request,
-            download: Download::default(),
-        };
-        self.long_responses.insert(number, response);
-    }
-
-    /// Records that the message with this `number` is no longer on its way.
-    pub(super) fn end_download(&mut self, number: u64, has_arrived: bool) {
-        if let Some(response) = self.long_responses.remove(&number)
-            && has_arrived
-        {
-            response.download.finish();
-        }
+    /// Returns whether a frame of `stream` has begun to arrive. A message is delivered whole, so its
+    /// packets are taken to arrive steadily until then.
+    pub(super) fn is_mid_frame(&self, stream: StreamId) -> bool {
+        let mut frames = self.long_frames.values();
+        frames.any(|(of, begins_at)| *of == stream && *begins_at <= Instant::now())
     }
 
     /// Opens a long-lived stream from this end, which is on `side`.
@@ -340,23 +305,6 @@ impl Link {
 
     pub(crate) fn end(&self, side: Side) -> &End {
         &self.ends[side as usize]
-    }
-
-    /// Implements `Connection::slow_download`. A message is delivered whole, so its packets are
-    /// taken to arrive steadily until then, except in a partition.
-    pub(crate) fn slow_download(&self, side: Side) -> Option<Download> {
-        if self.is_partitioned {
-            return None;
-        }
-
-        let end = self.end(side);
-        let slow = end.long_responses.values().find(|response| {
-            let is_awaited = response
-                .request
-                .is_none_or(|it| end.pending.contains_key(&it));
-            is_awaited && response.begins_at.elapsed() >= SLOW_FRAME_DELAY
-        });
-        slow.map(|response| response.download.clone())
     }
 
     pub(crate) fn end_mut(&mut self, side: Side) -> &mut End {

@@ -75,6 +75,7 @@ impl Drop for SimSender {
 /// The receiving half of one end of a stream.
 pub(crate) struct SimReceiver {
     handle: Arc<Handle>,
+    stream: StreamId,
     pieces: mpsc::UnboundedReceiver<Piece>,
     /// Delivered pieces. Reading one returns its credit to the sender.
     unread: VecDeque<Piece>,
@@ -83,14 +84,25 @@ pub(crate) struct SimReceiver {
 }
 
 impl SimReceiver {
-    pub(crate) fn new(handle: Arc<Handle>, pieces: mpsc::UnboundedReceiver<Piece>) -> Self {
+    pub(crate) fn new(
+        handle: Arc<Handle>,
+        stream: StreamId,
+        pieces: mpsc::UnboundedReceiver<Piece>,
+    ) -> Self {
         Self {
             handle,
+            stream,
             pieces,
             unread: VecDeque::new(),
             has_ended: false,
             is_broken: false,
         }
+    }
+
+    pub(crate) fn is_mid_frame(&self) -> bool {
+        let net = self.handle.wire.lock();
+        let link = net.links.get(&self.handle.link);
+        link.is_some_and(|link| link.end(self.handle.side).is_mid_frame(self.stream))
     }
 
     pub(crate) fn poll_recv(

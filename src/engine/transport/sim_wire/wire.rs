@@ -216,13 +216,12 @@ impl Wire {
         let delay = delay + net.latency(sender, receiver);
 
         if message.bytes() > PACKET_BYTES
-            && message.is_reply(to)
+            && let Message::Piece { stream, .. } = message
             && let Some(awaiting) = net.links.get_mut(&id)
         {
             let begins_at = Instant::now() + delay - net.conditions.transfer_time(message.bytes());
-            awaiting
-                .end_mut(to)
-                .start_download(number, &message, begins_at);
+            let frames = &mut awaiting.end_mut(to).long_frames;
+            frames.insert(number, (stream, begins_at));
         }
 
         let bottleneck = net.bottleneck.clone();
@@ -394,7 +393,7 @@ impl Net {
             return;
         };
         let end = link.end_mut(to);
-        end.end_download(number, end.closed.is_none() && !is_cut);
+        end.long_frames.remove(&number);
 
         if end.closed.is_some() {
             self.counts.dropped += 1;

@@ -15,7 +15,6 @@ use iroh::endpoint::presets;
 use iroh::{Endpoint, EndpointAddr, PublicKey, RelayMode, TransportAddr};
 
 use super::sim::SimNet;
-use super::slow_frames::SLOW_FRAME_DELAY;
 use super::*;
 
 const FRAME_MAX: usize = 1 << 20;
@@ -493,71 +492,31 @@ async fn large_reply_ends_when_its_request_is_canceled() {
 }
 
 #[tokio::test]
-async fn only_a_partial_reply_for_a_client_is_a_download() {
+async fn stream_is_mid_frame_only_while_the_rest_of_a_frame_is_missing() {
     let b = quic(2).await;
     let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
-    let accepted = accepted.unwrap();
+    let mut stream = accepted.unwrap().open().await.unwrap();
+    stream.sender.send(vec![1]).await.unwrap();
+    let (mut send, _recv) = raw.accept_bi().await.unwrap();
+    assert!(!stream.receiver.is_mid_frame());
 
-    for is_for_client in [true, false] {
-        let reply = if is_for_client {
-            accepted.request_for_client(vec![1], FRAME_MAX)
-        } else {
-            accepted.request(vec![1], FRAME_MAX)
-        };
-        let responder = async {
-            let (mut send, _recv) = raw.accept_bi().await.unwrap();
-            send.write_all(&[100, 0, 0, 0]).await.unwrap();
+    // These bytes share a packet: a whole frame, and half of the next.
+    let first = [1, 0, 0, 0, 7, 2, 0, 0, 0, 8];
+    send.write_all(&first).await.unwrap();
+    stream.receiver.recv(FRAME_MAX, None).await.unwrap();
+    assert!(
+        stream
+            .receiver
+            .recv(FRAME_MAX, None)
+            .now_or_never()
+            .is_none()
+    );
+    assert!(stream.receiver.is_mid_frame());
 
-            // The first check may come too soon, and a check may come before its packet.
-            let mut download = None;
-            for _ in 0..10 {
-                send.write_all(&[7; 10]).await.unwrap();
-                tokio::time::sleep(SLOW_FRAME_DELAY / 2).await;
-                download = accepted.slow_download().or(download);
-            }
-            send.finish().unwrap();
-            download
-        };
-
-        let (reply, download) = tokio::join!(reply, responder);
-        assert_eq!(reply, Ok(vec![7; 100]));
-        assert_eq!(download.is_some(), is_for_client);
-        assert!(download.as_ref().is_none_or(Download::has_finished));
-        assert!(accepted.slow_download().is_none());
-    }
-
-    endpoint.close().await;
-    b.close().await;
-}
-
-#[tokio::test]
-async fn silent_peer_is_no_download() {
-    let b = quic(2).await;
-    let ((endpoint, raw), accepted) = tokio::join!(connect_raw(&*b), b.accept());
-    let accepted = accepted.unwrap();
-
-    let responder = async {
-        let (mut send, _recv) = raw.accept_bi().await.unwrap();
-        send.write_all(&[100, 0, 0, 0, 7]).await.unwrap();
-        tokio::time::sleep(2 * SLOW_FRAME_DELAY).await;
-        assert!(accepted.slow_download().is_none());
-
-        let download = loop {
-            if let Some(download) = accepted.slow_download() {
-                break download;
-            }
-            tokio::time::sleep(SLOW_FRAME_DELAY).await;
-        };
-
-        // Keep-alives arrive twice a second, so most of these calls follow no packet.
-        assert!((0..100).any(|_| accepted.slow_download().is_none()));
-        download
-    };
-    let abandoned = tokio::select! {
-        reply = accepted.request_for_client(vec![1], FRAME_MAX) => panic!("{reply:?}"),
-        download = responder => download,
-    };
-    assert!(!abandoned.has_finished());
+    send.write_all(&[9]).await.unwrap();
+    let received = stream.receiver.recv(FRAME_MAX, None).await.unwrap();
+    assert_eq!(received.unwrap().0, [8, 9]);
+    assert!(!stream.receiver.is_mid_frame());
 
     endpoint.close().await;
     b.close().await;

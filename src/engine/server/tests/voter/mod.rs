@@ -8,6 +8,7 @@ mod leader;
 mod requests;
 mod serving;
 mod subscriptions;
+mod without_quorum;
 
 use std::io;
 use std::net::SocketAddr;

@@ -8,21 +8,21 @@ use crate::engine::state_machine::SLOT_BYTES_MAX;
 use crate::engine::state_machine::tests::expiring;
 
 /// Starts a caught-up voter with a fake leader.
-async fn caught_up_voter() -> (Voter, Arc<FakeVoter>) {
+pub(super) async fn caught_up_voter() -> (Voter, Arc<FakeVoter>) {
     let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
     leader.respond_with(read_index(0));
     (voter, leader)
 }
 
 /// Opens a session and consumes its first update, which names the leader but no keys.
-async fn subscribe(voter: &Voter, keys: &[WatchKey]) -> WatchSession {
+pub(super) async fn subscribe(voter: &Voter, keys: &[WatchKey]) -> WatchSession {
     let mut session = WatchSession::new(voter.server.clone(), None);
     session.add(keys.to_vec());
     assert_eq!(next_keys(&mut session).await, []);
     session
 }
 
-async fn next_update(session: &mut WatchSession) -> WatchUpdate {
+pub(super) async fn next_update(session: &mut WatchSession) -> WatchUpdate {
     let update = timeout(TEST_TIMEOUT, session.next()).await;
     update
         .expect("an update arrives")
@@ -30,12 +30,12 @@ async fn next_update(session: &mut WatchSession) -> WatchUpdate {
 }
 
 /// Returns the keys of the next update.
-async fn next_keys(session: &mut WatchSession) -> Vec<WatchKey> {
+pub(super) async fn next_keys(session: &mut WatchSession) -> Vec<WatchKey> {
     let keys = next_update(session).await.keys.into_vec();
     keys.into_iter().map(|update| update.key).collect()
 }
 
-async fn has_no_update(session: &mut WatchSession) -> bool {
+pub(super) async fn has_no_update(session: &mut WatchSession) -> bool {
     timeout(TEST_TIMEOUT, session.next()).await.is_err()
 }
 
