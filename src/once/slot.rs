@@ -189,7 +189,7 @@ impl SlotWriter<'_> {
     /// Claims the slot for a caller that cannot retry `bound` itself.
     ///
     /// This continues an abandoned claim of the same bytes. If it ends without a result too, it is
-    /// abandoned in turn: see `client::abandoned_claims`.
+    /// abandoned in turn: see `client::requests::abandoned_claims`.
     pub(crate) async fn claim_or_continue(
         &self,
         mut bound: BoundProposal,

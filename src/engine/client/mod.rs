@@ -3,9 +3,8 @@
 //! voters. Retries are safe because commands are idempotent.
 //!
 //! ```text
-//! Once, OnceMap, Tasks, Jobs -> Client -> admission -> the local server, on a voter
-//!                                                   -> a remote voter, on an observer
-//! Subscriber -> Views -> View: the cached state of each key that has a handle
+//! Once, OnceMap, Tasks, Jobs -> Client -> requests -> the local server, or a remote voter
+//!                                      -> views    <- the watch of one voter
 //! ```
 //!
 //! Start reading at `Client::propose` for writes, and at `Client::request` for everything else.
@@ -13,91 +12,50 @@
 //! Both return a boxed future. The body of an `async fn` is compiled in the crate that awaits it,
 //! so every service would otherwise compile the client, and through it the server, a second time.
 
-mod abandoned_claims;
-mod admission;
-mod contention;
-mod hedge;
-mod known_level;
-mod own_writes;
-mod pending_loads;
-mod recent_cells;
-mod response;
-mod source;
-mod subscriber;
-mod trial_read;
-mod type_warnings;
-mod view;
+mod requests;
 mod views;
 mod without_quorum;
-mod write;
 
-use std::collections::BTreeSet;
-use std::future::ready;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, Stream, StreamExt};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
-pub(crate) use abandoned_claims::AbandonedClaims;
-pub(crate) use admission::{Call, Permit};
-pub(crate) use contention::{Contention, LineFor, PendingRelease};
-pub(crate) use known_level::KnownLevel;
+pub(crate) use requests::abandoned_claims::AbandonedClaims;
+pub(crate) use requests::admission::{Call, Permit};
+pub(crate) use requests::known_level::KnownLevel;
 #[cfg(feature = "jobs")]
-pub(crate) use response::JobStepResponse;
-pub(crate) use response::{
+pub(crate) use requests::response::JobStepResponse;
+pub(crate) use requests::response::{
     AcquireResponse, CellsResponse, CommitResponse, CountResponse, FromResponse, LeasePageResponse,
     MembersResponse, OtherTypesResponse, ReadIndexResponse, RenewResponse, SlotsResponse,
 };
-pub(crate) use type_warnings::TypeChecks;
-pub(crate) use view::View;
-pub(crate) use views::{Interest, ViewGuard};
+pub(crate) use views::contention::{Contention, LineFor, PendingRelease};
+pub(crate) use views::table::{Interest, ViewGuard};
+pub(crate) use views::type_warnings::TypeChecks;
+pub(crate) use views::view::View;
 pub(crate) use without_quorum::{read_key, watch_if_overdue};
 
-use admission::{Admission, Demand, Lane};
-use hedge::Hedging;
-use subscriber::Subscriber;
-use view::ViewContext;
-use views::Views;
-use write::FirstAttempt;
+use requests::admission::{Admission, Demand, Lane};
+use requests::recent_cells::RecentCells;
+use requests::sender::{FIRST_ATTEMPT_TIMEOUT, Sender};
+use requests::{trial_read, write};
+use views::subscriber::Subscriber;
+use views::table::Views;
+use views::view::ViewContext;
 
-use crate::backoff::Backoff;
-use crate::engine::node_state::{DISK_FULL, RequestError, State, StateCell};
-use crate::engine::peer::{
-    Denied, FrameStream, Links, Permission, knows_other_cluster, wait_for_voter_link,
-};
-use crate::engine::protocol::{
-    AsOf, HOPS_MAX, KeyState, LEVEL_TOO_LOW, MembersRequest, Request, RequestBody, Response,
-    StateQuery,
-};
+use crate::engine::node_state::{RequestError, StateCell};
+use crate::engine::peer::{Denied, FrameStream, Links, Permission};
+use crate::engine::protocol::{AsOf, KeyState, MembersRequest, RequestBody, Response, StateQuery};
 use crate::engine::raft::StreamKind;
-use crate::engine::server::{
-    BackupPages, RequestQueue, STEP_TIMEOUT, Server, authorize_key, authorize_request,
-};
+use crate::engine::server::{BackupPages, STEP_TIMEOUT, Server, authorize_key};
 use crate::engine::state_machine::{CellName, Command, Op, WatchKey};
 use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
 use crate::metrics::NodeMetrics;
-use crate::sync::lock;
-
-/// The backoff between rounds over all voters. A new connection cuts it short.
-const ROUND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
-
-/// The factor by which `ROUND_BACKOFF` grows while this node has no quorum and requests wait for
-/// admission.
-const OUTAGE_BACKOFF_FACTOR: u32 = 8;
-
-/// The timeout of a request's first attempt. It doubles after each attempt that runs into it, so
-/// that a slow cluster completes the request eventually.
-const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a command is retried while the cluster's feature level is too low for it. A new cluster
-/// raises its level shortly after its first election, and a leader of 0.1.8 refuses until then.
-const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The client of one node, which all of its handles share.
 pub struct Client {
@@ -105,23 +63,18 @@ pub struct Client {
     state: Arc<StateCell>,
 
     admission: Arc<Admission>,
-    requests: Arc<RequestQueue>,
-    hedging: Hedging,
+    sender: Sender,
 
     /// The local server, if this node is a voter.
     server: Option<Arc<Server>>,
     views: Arc<Views>,
 
-    /// The last known leader.
-    leader: Mutex<Option<NodeId>>,
-    /// Why a voter last refused a request of this node.
-    last_refusal: Mutex<Option<String>>,
     known_level: KnownLevel,
 
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) abandoned_claims: AbandonedClaims,
     pub(crate) type_checks: TypeChecks,
-    pub(crate) recent_cells: recent_cells::RecentCells,
+    pub(crate) recent_cells: RecentCells,
 }
 
 impl Client {
@@ -133,7 +86,6 @@ impl Client {
         server: Option<Arc<Server>>,
         metrics: Arc<NodeMetrics>,
     ) -> (Arc<Self>, impl Future<Output = ()> + Send) {
-        let requests = server.as_ref().map(|server| server.requests().clone());
         let admission = Admission::new(
             links.context.clone(),
             state.clone(),
@@ -142,8 +94,12 @@ impl Client {
         );
 
         let client = Arc::new(Self {
-            hedging: Hedging::new(links.clone()),
-            requests: requests.unwrap_or_else(|| RequestQueue::new(links.clone())),
+            sender: Sender::new(
+                links.clone(),
+                state.clone(),
+                server.clone(),
+                admission.clone(),
+            ),
             views: Views::new(ViewContext {
                 server: server.clone(),
                 shutdown: links.context.shutdown_token().clone(),
@@ -154,8 +110,6 @@ impl Client {
             links,
             state,
             server,
-            leader: Mutex::default(),
-            last_refusal: Mutex::default(),
             known_level: Default::default(),
             metrics,
             abandoned_claims: AbandonedClaims::default(),
@@ -269,7 +223,7 @@ impl Client {
             String::new()
         };
 
-        let response = write::write(self, command, &permit).await;
+        let response = write::write(&self.sender, command, &permit).await;
         permit.record(&response);
 
         match &response {
@@ -327,7 +281,7 @@ impl Client {
         } else {
             None
         };
-        self.authorize(&body, command.as_ref())?;
+        self.sender.authorize(&body, command.as_ref())?;
 
         if let Some(server) = &self.server
             && let Some(response) = server.read_in_memory(&body)
@@ -337,13 +291,18 @@ impl Client {
 
         let client = self.clone();
         let Some(lane) = self.lane_of(&body) else {
-            let send = async move { client.send_until(&body, None, deadline, || false).await };
+            let send = async move {
+                client
+                    .sender
+                    .send_until(&body, None, deadline, || false)
+                    .await
+            };
             return boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
         };
 
         let demand = Demand::of_query(&body);
         let send = move |mut permit: Permit| async move {
-            let response = client.send(&body, None, &permit).await;
+            let response = client.sender.send(&body, None, &permit).await;
             permit.record(&response);
             response
         };
@@ -419,251 +378,9 @@ impl Client {
         }
     }
 
-    /// Checks a request against this node's ticket. `command` is the decoded command of a commit.
-    fn authorize(&self, body: &RequestBody, command: Option<&Command>) -> Result<(), RequestError> {
-        match self.links.access().scope() {
-            Some(scope) => authorize_request(body, command, scope).map_err(RequestError::Denied),
-            None => Ok(()),
-        }
-    }
-
-    /// Sends an authorized and admitted request, whose `first` attempt may have begun.
-    fn send<'a>(
-        &'a self,
-        body: &'a RequestBody,
-        first: Option<FirstAttempt<'a>>,
-        permit: &'a Permit,
-    ) -> impl Future<Output = Result<Response, RequestError>> {
-        self.send_until(body, first, permit.deadline, || permit.is_abandoned())
-    }
-
-    /// Sends a request with retries, and fails it at `deadline`.
-    async fn send_until(
-        &self,
-        body: &RequestBody,
-        first: Option<FirstAttempt<'_>>,
-        deadline: Instant,
-        is_abandoned: impl Fn() -> bool + Send,
-    ) -> Result<Response, RequestError> {
-        let confirmed = async {
-            let response = self
-                .request_with_retry(body, first, deadline, is_abandoned)
-                .await?;
-            if self.needs_barrier(body, &response) {
-                let barrier = &RequestBody::ReadIndex;
-                (self
-                    .request_with_retry(barrier, None, deadline, || false)
-                    .boxed())
-                .await?;
-            }
-            Ok(response)
-        };
-
-        let response = timeout_at(deadline, confirmed.boxed()).await;
-        response.unwrap_or_else(|_| Err(self.timeout_error()))
-    }
-
-    /// Returns whether `response` counts only once a read barrier has passed. Its voter may have
-    /// served it without a quorum, and without knowing of the other cluster that this node has met.
-    fn needs_barrier(&self, body: &RequestBody, response: &Response) -> bool {
-        let RequestBody::Read { as_of, .. } = body else {
-            return false;
-        };
-        *as_of == AsOf::Now && response.has_record() && knows_other_cluster(&self.links)
-    }
-
-    /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
-    async fn wait_for_next_round(&self, body: &RequestBody, backoff: Duration) {
-        // A membership change makes the leader dial voters. If those connections cut the backoff
-        // short, two concurrent changes would keep each other retrying in a busy loop.
-        if matches!(body, RequestBody::Members(MembersRequest::Set(_))) {
-            sleep(backoff).await;
-        } else if !self.state.get().has_quorum() && self.admission.has_backlog() {
-            // A whole window of requests is retrying through an outage, so each retries less
-            // often until the quorum is back.
-            let recovered = self.state.wait_until(State::has_quorum);
-            let _ = timeout(OUTAGE_BACKOFF_FACTOR * backoff, recovered).await;
-        } else {
-            let _ = timeout(backoff, self.links.changes().changed()).await;
-        }
-    }
-
-    /// Tries the voters in rounds. If one is unresponsive, the request is hedged to the next while
-    /// the first stays in flight. Every attempt carries the same command, which takes effect at
-    /// most once. No attempt starts once the caller has abandoned the request.
-    async fn request_with_retry(
-        &self,
-        body: &RequestBody,
-        first: Option<FirstAttempt<'_>>,
-        deadline: Instant,
-        is_abandoned: impl Fn() -> bool,
-    ) -> Result<Response, RequestError> {
-        let mut in_flight = FuturesUnordered::new();
-        let mut pending_voters = BTreeSet::new();
-        let mut backoff = ROUND_BACKOFF;
-        let mut attempt_timeout = first_attempt_timeout(body);
-        let mut level_too_low_since = None;
-
-        // An attempt that `write` has already sent becomes the first of the first round.
-        let (round, mut already_sent) = match first {
-            Some(attempt) => (attempt.round, Some((attempt.sent_at, attempt.response))),
-            None => (self.candidate_voters(body).await, None),
-        };
-        let mut round = round.into_iter();
-
-        loop {
-            if already_sent.is_none() && is_abandoned() {
-                return Err(RequestError::NO_RESPONSE);
-            }
-
-            // Skip voters that still have an attempt in flight. `None` ends the round.
-            let next = round.find(|voter| pending_voters.insert(*voter));
-            let (sent_at, sent_response) = already_sent.take().unzip();
-            let sent_at = sent_at.unwrap_or_else(Instant::now);
-            if let Some(voter) = next {
-                in_flight.push(async move {
-                    let deadline = deadline.min(sent_at + attempt_timeout);
-                    let response = match sent_response {
-                        Some(pending) => response_by(deadline, pending).await,
-                        None => {
-                            response_by(deadline, self.send_to_voter(voter, body, None, deadline))
-                                .await
-                        }
-                    };
-                    let exceeded_timeout = (Instant::now() >= deadline).then_some(attempt_timeout);
-                    (voter, response, exceeded_timeout)
-                });
-            }
-
-            // Wait until any attempt ends or another is due. Within a round, that is when this
-            // voter is late. After its last voter, it is when the backoff has passed.
-            let next_attempt_due = async {
-                match next {
-                    Some(voter) => self.hedging.wait(voter, body, sent_at, deadline).await,
-                    None => {
-                        let delay = self.links.context.next_jittered(&mut backoff);
-                        self.wait_for_next_round(body, delay).await;
-                    }
-                }
-            };
-            let (voter, response) = tokio::select! {
-                Some((voter, response, exceeded_timeout)) = in_flight.next() => {
-                    pending_voters.remove(&voter);
-                    if let Some(exceeded) = exceeded_timeout {
-                        attempt_timeout = attempt_timeout.max(2 * exceeded);
-                    }
-                    (voter, response)
-                }
-                () = next_attempt_due => {
-                    if next.is_none() {
-                        round = self.candidate_voters(body).await.into_iter();
-                    }
-                    continue;
-                }
-            };
-
-            match response {
-                Response::Redirect { leader } => *lock(&self.leader) = leader,
-                Response::Indeterminate => {
-                    backoff = ROUND_BACKOFF;
-                    // The leader may have changed. End this round, whose next voter may be the dead
-                    // leader.
-                    if self.forwards_to_leader(body) {
-                        round = Vec::new().into_iter();
-                    }
-                }
-                Response::Refused { reason } if awaits_raise(&reason, &mut level_too_low_since) => {
-                }
-                Response::Refused { reason } if reason == DISK_FULL => {
-                    return first_admitted(in_flight.map(|(_, other, _)| other)).await;
-                }
-                Response::Refused { reason } => {
-                    self.report_refusal(reason.clone());
-                    return Err(RequestError::Refused(reason.into()));
-                }
-                response => {
-                    if let RequestBody::Commit(_) = body {
-                        self.record_commit(voter, &response);
-                    }
-                    return Ok(response);
-                }
-            }
-        }
-    }
-
-    /// Records that `voter` has served a command.
-    fn record_commit(&self, voter: NodeId, response: &Response) {
-        if let Response::Committed { leader, .. } = response {
-            *lock(&self.leader) = Some(*leader);
-        }
-        self.hedging.record_commit(voter);
-    }
-
-    /// Records a refusal for the status, and logs it unless it repeats the last one.
-    fn report_refusal(&self, reason: String) {
-        let previous = lock(&self.last_refusal).replace(reason.clone());
-        if previous.as_ref() != Some(&reason) {
-            tracing::warn!(reason, "a voter refused a request; retrying will not help");
-        }
-    }
-
     /// Returns why a voter last refused a request of this node.
     pub(crate) fn last_refusal(&self) -> Option<String> {
-        lock(&self.last_refusal).clone()
-    }
-
-    /// Returns whether this node is a voter that can take `body` to the leader itself. That
-    /// excludes reads: they use its own state, which may lag, for example while its disk is
-    /// stalled.
-    fn forwards_to_leader(&self, body: &RequestBody) -> bool {
-        let has_leader = |server: &Arc<Server>| server.leader_contact().borrow().leader.is_some();
-        !matches!(body, RequestBody::Read { .. }) && self.server.as_ref().is_some_and(has_leader)
-    }
-
-    /// Returns the voters to try in one round: the local one, then the leader, then the others.
-    async fn candidate_voters(&self, body: &RequestBody) -> Vec<NodeId> {
-        let local_id = self.links.local.id();
-        if self.forwards_to_leader(body) {
-            return vec![local_id];
-        }
-
-        if self.server.is_none() {
-            wait_for_voter_link(&self.links).await;
-        }
-
-        let mut voters = self.links.linked_voters();
-        let leader = *lock(&self.leader);
-        voters.sort_by_key(|voter| Some(*voter) != leader);
-        if self.server.is_some() {
-            voters.insert(0, local_id);
-        }
-
-        voters
-    }
-
-    /// Makes one attempt, whose `deadline` the caller enforces. `command` is the decoded `body`.
-    async fn send_to_voter(
-        &self,
-        voter: NodeId,
-        body: &RequestBody,
-        command: Option<Command>,
-        deadline: Instant,
-    ) -> Response {
-        let is_local = self.is_voter() && voter == self.links.local.id();
-        match (&self.server, command) {
-            (Some(server), Some(decoded)) if is_local => {
-                server
-                    .handle_command(body.clone(), decoded, deadline)
-                    .boxed()
-                    .await
-            }
-            (Some(server), None) if is_local => server.handle(body.clone(), deadline).boxed().await,
-            (_, decoded) => {
-                let request = Request::new(body.clone(), HOPS_MAX, deadline);
-                let proposal = decoded.as_ref().and_then(|it| it.op.proposal());
-                self.requests.send(voter, &request, proposal).await
-            }
-        }
+        self.sender.last_refusal()
     }
 
     /// Waits until the node's thread has run a task, or has ended.
@@ -734,59 +451,6 @@ impl Client {
         if self.is_voter() {
             return None;
         }
-        *lock(&self.leader)
-    }
-}
-
-fn first_attempt_timeout(body: &RequestBody) -> Duration {
-    FIRST_ATTEMPT_TIMEOUT + hedge::slow_link_time(body)
-}
-
-/// Waits for the other attempts of a command that a full cluster has refused, because a hedged one
-/// may have been admitted.
-async fn first_admitted(responses: impl Stream<Item = Response>) -> Result<Response, RequestError> {
-    let is_admitted =
-        |it: &Response| matches!(it, Response::Committed { .. } | Response::Leases(_));
-    let mut admitted = pin!(responses.filter(|it| ready(is_admitted(it))));
-    admitted.next().await.ok_or(RequestError::DiskFull)
-}
-
-/// Returns whether a refusal is for a feature level that may be about to rise. `since` keeps the
-/// time of the request's first such refusal.
-fn awaits_raise(reason: &str, since: &mut Option<Instant>) -> bool {
-    reason == LEVEL_TOO_LOW
-        && since.get_or_insert_with(Instant::now).elapsed() < LEVEL_RAISE_TIMEOUT
-}
-
-/// Waits for an attempt's response. If `deadline` passes first, the outcome is unknown.
-async fn response_by(deadline: Instant, response: impl Future<Output = Response>) -> Response {
-    let response = timeout_at(deadline, response).await;
-    response.unwrap_or(Response::Indeterminate)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec::AtMost;
-    use crate::node::tests::machines::SimCluster;
-
-    #[tokio::test(start_paused = true)]
-    async fn new_connection_ends_the_backoff_except_for_a_membership_change() {
-        const BACKOFF: Duration = Duration::from_secs(60);
-        let mut cluster = SimCluster::voters(1, "abc").await;
-        let node = cluster.nodes[&'a'].clone();
-        let wait = async |request| {
-            let start = Instant::now();
-            let body = RequestBody::Members(request);
-            node.client().wait_for_next_round(&body, BACKOFF).await;
-            start.elapsed()
-        };
-        let (list, change, _) = tokio::join!(
-            wait(MembersRequest::List),
-            wait(MembersRequest::Set(AtMost::new(Vec::new()))),
-            cluster.start('d', "abd")
-        );
-        assert!(list < BACKOFF, "{list:?}");
-        assert_eq!(change, BACKOFF);
+        self.sender.leader()
     }
 }

@@ -40,7 +40,8 @@
 //!   the node has not noticed yet.
 //! - `Overloaded`: a request has waited a second for admission, or one was turned away in the last
 //!   ten seconds. Waiting calls, `get_or_init` and `Task::run` stay in the queue for as long as it
-//!   moves, and get `QueueFull` if 100,000 are ahead of them. See `client::admission`.
+//!   moves, and get `QueueFull` if 100,000 are ahead of them. See
+//!   `client::requests::admission`.
 //! - `Denied`: the node's ticket does not cover the call, so nothing is sent.
 //! - `Refused`: a voter refuses this one request.
 
@@ -96,7 +97,7 @@ pub(crate) enum Reach {
     /// The voter to which this node subscribes is connected to the leader and to a quorum.
     Subscription,
     /// Neither of the other ways works, but some voter has forwarded the last trial read to the
-    /// leader: see `client::trial_read`.
+    /// leader: see `client::requests::trial_read`.
     TrialRead,
 }
 

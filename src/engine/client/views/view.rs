@@ -7,9 +7,9 @@ use std::sync::{Arc, LazyLock, Once, OnceLock, Weak};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::admission::Admission;
 use super::contention::Contention;
 use super::pending_loads::{LoadFlag, PendingLoads};
+use crate::engine::client::requests::admission::Admission;
 use crate::engine::peer::Denied;
 use crate::engine::protocol::KeyState;
 use crate::engine::server::Server;
@@ -21,16 +21,16 @@ use crate::sync::lock;
 #[derive(Default)]
 pub(crate) struct ViewContext {
     /// The local server, if this node is a voter. A view loads its initial state from it.
-    pub(super) server: Option<Arc<Server>>,
+    pub(crate) server: Option<Arc<Server>>,
     /// Canceled when the node shuts down.
-    pub(super) shutdown: CancellationToken,
+    pub(crate) shutdown: CancellationToken,
     /// Wakes this node's `Subscriber`.
-    pub(super) wake_subscriber: Notify,
+    pub(crate) wake_subscriber: Notify,
     /// The keys that have become awaited since the subscriber last checked.
-    pub(super) newly_awaited: std::sync::Mutex<BTreeSet<WatchKey>>,
-    pub(super) pending_loads: Arc<PendingLoads>,
+    pub(crate) newly_awaited: std::sync::Mutex<BTreeSet<WatchKey>>,
+    pub(crate) pending_loads: Arc<PendingLoads>,
     /// Shows whether calls wait for admission, which delays new subscriptions.
-    pub(super) admission: Option<Arc<Admission>>,
+    pub(in crate::engine::client) admission: Option<Arc<Admission>>,
 }
 
 /// The cached state of one key.

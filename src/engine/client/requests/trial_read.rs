@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Client;
 use crate::backoff::Backoff;
+use crate::engine::client::Client;
 use crate::engine::node_state::{Event, State};
 use crate::engine::protocol::RequestBody;
 use crate::engine::server::QUORUM_TIMEOUT;
@@ -17,7 +17,7 @@ const TRIAL_READ_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 
 /// Makes trial reads whenever the subscription has no quorum, for the lifetime of the node.
-pub(super) async fn run_trial_reads(client: Arc<Client>) {
+pub(crate) async fn run_trial_reads(client: Arc<Client>) {
     let state = &client.state;
     loop {
         state.wait_until(|state| !state.has_subscription()).await;

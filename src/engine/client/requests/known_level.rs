@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Client, FromResponse};
+use super::response::FromResponse;
+use crate::engine::client::Client;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{Levels, MembersRequest, RequestBody};
 use crate::sync::lock;

@@ -22,7 +22,7 @@ const SUBSCRIBE_DELAY: Duration = Duration::from_millis(100);
 /// cost the voters a subscription, however few calls they can serve.
 const SUBSCRIBE_DELAY_UNDER_LOAD: Duration = Duration::from_secs(10);
 
-pub(super) struct Views {
+pub(crate) struct Views {
     table: Mutex<ViewTable>,
     /// Its `wake_subscriber` can wake the subscriber before `ViewTable::wake_at`.
     context: Arc<ViewContext>,
@@ -111,7 +111,7 @@ impl Drop for ViewGuard {
 }
 
 impl Views {
-    pub(super) fn new(context: ViewContext) -> Arc<Self> {
+    pub(crate) fn new(context: ViewContext) -> Arc<Self> {
         Arc::new(Self {
             table: Mutex::default(),
             context: Arc::new(context),
@@ -126,7 +126,7 @@ impl Views {
 
     /// Returns a guard for the view of `key`, creating the view if necessary. `denied` is set if
     /// this node's ticket does not permit watching it.
-    pub(super) fn open(
+    pub(crate) fn open(
         self: &Arc<Self>,
         key: WatchKey,
         name: Option<CellName>,
@@ -190,7 +190,7 @@ impl Views {
     }
 
     /// Makes the result of a write visible through every handle, including those opened later.
-    pub(super) fn remember_write(&self, key: WatchKey, state: KeyState) {
+    pub(crate) fn remember_write(&self, key: WatchKey, state: KeyState) {
         let mut table = self.table();
         let view = table.views.get(&key).map(|entry| entry.view.clone());
         table.own_writes.insert(key, state.clone());
@@ -242,7 +242,7 @@ impl Views {
     }
 
     /// Waits until a subscription change is due, but at least until `at`.
-    pub(super) async fn wait_for_changes(&self, at: Instant) {
+    pub(crate) async fn wait_for_changes(&self, at: Instant) {
         if Instant::now() < at {
             sleep_until(at).await;
         }
@@ -276,7 +276,7 @@ impl Views {
 
     /// Removes and returns the keys that are due to be subscribed, and those to unsubscribe. A
     /// reopened key may be in both lists, so unsubscribe first.
-    pub(super) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
+    pub(crate) fn take_changes(&self) -> (Vec<WatchKey>, Vec<WatchKey>) {
         let delay = self.subscribe_delay();
         let mut table = self.table();
 
@@ -296,7 +296,7 @@ impl Views {
 
     /// Returns all keys to subscribe to at a new source, and clears the pending changes that this
     /// covers.
-    pub(super) fn reset_subscriptions(&self) -> Vec<WatchKey> {
+    pub(crate) fn reset_subscriptions(&self) -> Vec<WatchKey> {
         let mut table = self.table();
         table.delayed.clear();
         table.removed.clear();
@@ -314,12 +314,12 @@ impl Views {
         keys
     }
 
-    pub(super) fn get(&self, key: &WatchKey) -> Option<Arc<View>> {
+    pub(crate) fn get(&self, key: &WatchKey) -> Option<Arc<View>> {
         let table = self.table();
         table.views.get(key).map(|entry| entry.view.clone())
     }
 
-    pub(super) fn for_each(&self, mut visit: impl FnMut(&View)) {
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&View)) {
         // Copy the views first, because `visit` may open or drop handles.
         let views: Vec<_> = self
             .table()
@@ -332,7 +332,7 @@ impl Views {
 
     /// Returns the subscribed keys that are not online: those that the voter rejected, and those
     /// that it has not confirmed yet.
-    pub(super) fn offline_keys(&self) -> Vec<WatchKey> {
+    pub(crate) fn offline_keys(&self) -> Vec<WatchKey> {
         let table = self.table();
         let views = table.views.iter();
         let offline = views.filter(|(_, entry)| {
@@ -341,7 +341,7 @@ impl Views {
         offline.map(|(key, _)| key.clone()).collect()
     }
 
-    pub(super) fn set_all_offline(&self) {
+    pub(crate) fn set_all_offline(&self) {
         self.for_each(|view| view.set_online(false));
     }
 
@@ -349,7 +349,7 @@ impl Views {
     ///
     /// With `needs_barrier`, a view that is offline ignores a state that is not current, because
     /// its voter may have sent it without a quorum.
-    pub(super) fn apply_update(&self, update: &WatchUpdate, needs_barrier: bool) {
+    pub(crate) fn apply_update(&self, update: &WatchUpdate, needs_barrier: bool) {
         for key_update in update.keys.iter() {
             let Some(view) = self.get(&key_update.key) else {
                 continue;

@@ -11,44 +11,35 @@ use std::future::ready;
 use std::pin::pin;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
+use super::admission::Permit;
 use super::hedge::PING_DELAY;
-use super::{Client, Permit, first_attempt_timeout};
+use super::sender::{FirstAttempt, Sender, first_attempt_timeout};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{RequestBody, Response};
 use crate::engine::state_machine::Command;
-use crate::id::NodeId;
-
-/// An attempt that the retry loop continues.
-pub(super) struct FirstAttempt<'a> {
-    /// The voters of the first round. The request went to the first of them.
-    pub(super) round: Vec<NodeId>,
-    pub(super) sent_at: Instant,
-    pub(super) response: BoxFuture<'a, Response>,
-}
 
 /// Commits an admitted command. It must be polled in a runtime context.
-pub(super) async fn write(
-    client: &Client,
+pub(crate) async fn write(
+    sender: &Sender,
     command: Command,
     permit: &Permit,
 ) -> Result<Response, RequestError> {
     let body = &RequestBody::Commit(command.encode());
     let deadline = permit.deadline;
-    client.authorize(body, Some(&command))?;
+    sender.authorize(body, Some(&command))?;
 
     // `candidate_voters` is pending until a voter is connected. Leave that wait to the retry loop.
-    let round = client.candidate_voters(body).now_or_never();
+    let round = sender.candidate_voters(body).now_or_never();
     let round = round.unwrap_or_default();
     let Some(&voter) = round.first() else {
-        return client.send(body, None, permit).await;
+        return sender.send(body, None, permit).await;
     };
 
     let sent_at = Instant::now();
     let attempt_deadline = deadline.min(sent_at + first_attempt_timeout(body));
-    let mut in_flight = pin!(client.send_to_voter(voter, body, Some(command), attempt_deadline));
+    let mut in_flight = pin!(sender.send_to_voter(voter, body, Some(command), attempt_deadline));
 
     // Wait only until the retry loop would ping the voter. That loop takes over an attempt that
     // has failed or is still in flight.
@@ -59,7 +50,7 @@ pub(super) async fn write(
             | Response::Refused { .. }),
         ) => ready(failed).boxed(),
         Ok(served) => {
-            client.record_commit(voter, &served);
+            sender.record_commit(voter, &served);
             return Ok(served);
         }
         Err(_) => in_flight.boxed(),
@@ -70,5 +61,5 @@ pub(super) async fn write(
         sent_at,
         response,
     };
-    client.send(body, Some(attempt), permit).await
+    sender.send(body, Some(attempt), permit).await
 }

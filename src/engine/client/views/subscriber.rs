@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::source::{Source, Visit};
-use super::{Client, type_warnings};
+use super::type_warnings;
+use crate::engine::client::Client;
 use crate::engine::node_state::{Event, Reach};
 use crate::engine::peer::{Purpose, confirm_members, knows_other_cluster, wait_for_voter_link};
 use crate::engine::protocol::WatchUpdate;
 use crate::engine::raft::StreamKind;
 use crate::engine::server::{Server, WatchSession};
 use crate::id::NodeId;
-use crate::sync::lock;
 
 /// The backoff before all voters are tried again.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
@@ -42,15 +42,15 @@ const SUBSCRIBE_INTERVAL: Duration = Duration::from_millis(5);
 const RESUBSCRIBE_BACKOFF: Duration = Duration::from_millis(5_000);
 
 /// The background task that holds this node's subscriptions.
-pub(super) struct Subscriber {
-    pub(super) client: Arc<Client>,
+pub(crate) struct Subscriber {
+    pub(crate) client: Arc<Client>,
     /// The rounds over all voters that have ended since a source was last usable.
-    pub(super) failed_rounds: u32,
+    pub(crate) failed_rounds: u32,
 }
 
 impl Subscriber {
     /// Subscribes to one source after another for the lifetime of the node.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             if let Some(server) = &self.client.server {
                 self.subscribe(Source::Local(WatchSession::new(server.clone(), None)))
@@ -201,7 +201,7 @@ impl Subscriber {
             Reach::Subscription
         };
         (client.state).report(Event::Subscription(has_quorum.then_some(reach)));
-        *lock(&client.leader) = update.leader;
+        client.sender.set_leader(update.leader);
 
         // The voter may not know of the other cluster that this node has met.
         let needs_barrier = !is_local && knows_other_cluster(&client.links);

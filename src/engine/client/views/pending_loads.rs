@@ -44,7 +44,7 @@ impl LoadFlag {
 }
 
 #[derive(Default)]
-pub(super) struct PendingLoads {
+pub(crate) struct PendingLoads {
     queue: Mutex<LoadQueue>,
     /// Set when a wait has timed out and no load has finished since. Later callers then skip the
     /// wait.

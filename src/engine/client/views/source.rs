@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::views::Views;
+use super::table::Views;
 use crate::codec::AtMost;
 use crate::engine::peer::FrameStream;
 use crate::engine::protocol::{FRAME_KEYS_MAX, WatchRequest, WatchUpdate};

@@ -35,8 +35,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{Instrument, Span};
 
 pub(crate) use call::Call;
-pub(super) use call::Demand;
-pub(super) use scheduler::Lane;
+pub(in crate::engine::client) use call::Demand;
+pub(in crate::engine::client) use scheduler::Lane;
 
 use queue::Position;
 use runner::Runner;
@@ -64,7 +64,7 @@ const OVERLOAD_WAIT: Duration = Duration::from_secs(1);
 /// How long a refusal shows in the status, and how often one is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) struct Admission {
+pub(in crate::engine::client) struct Admission {
     state: Mutex<State>,
     runner: Runner,
     context: Arc<Context>,
@@ -102,7 +102,7 @@ pub(crate) struct Permit {
 
     queued_at: Instant,
     admitted_at: Instant,
-    pub(super) deadline: Instant,
+    pub(in crate::engine::client) deadline: Instant,
 
     caller_has_left: Arc<AtomicBool>,
     has_response: bool,
@@ -110,12 +110,12 @@ pub(crate) struct Permit {
 
 impl Permit {
     /// Records how the request has ended.
-    pub(super) fn record<T>(&mut self, result: &Result<T, RequestError>) {
+    pub(in crate::engine::client) fn record<T>(&mut self, result: &Result<T, RequestError>) {
         self.has_response = result.is_ok();
     }
 
     /// Returns whether the caller has been canceled, so that no further attempt should start.
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(in crate::engine::client) fn is_abandoned(&self) -> bool {
         self.caller_has_left.load(Ordering::Relaxed)
     }
 }
@@ -149,7 +149,7 @@ impl Drop for Permit {
 }
 
 impl Admission {
-    pub(super) fn new(
+    pub(in crate::engine::client) fn new(
         context: Arc<Context>,
         node_state: Arc<StateCell>,
         is_voter: bool,
@@ -179,7 +179,7 @@ impl Admission {
     ///
     /// An error means that `send` was not called, or that the node's runtime has stopped. If this
     /// future is dropped after `send` was called, the request continues and its output is dropped.
-    pub(super) async fn run<T, F>(
+    pub(in crate::engine::client) async fn run<T, F>(
         self: &Arc<Self>,
         lane: Lane,
         demand: Demand,
@@ -241,7 +241,7 @@ impl Admission {
     /// Runs a request that needs no admission on the node's thread, until this future is dropped.
     /// The request does not outlive its caller, because it may hold one of a link's streams or one
     /// of the disk threads, which other callers need.
-    pub(super) async fn run_exempt<T: Send + 'static>(
+    pub(in crate::engine::client) async fn run_exempt<T: Send + 'static>(
         &self,
         deadline: Instant,
         request: impl Future<Output = T> + Send + 'static,
@@ -462,13 +462,13 @@ impl Admission {
     }
 
     /// Returns whether any request waits for admission.
-    pub(super) fn has_backlog(&self) -> bool {
+    pub(in crate::engine::client) fn has_backlog(&self) -> bool {
         lock(&self.state).scheduler.queued() > 0
     }
 
     /// Returns whether requests wait for admission because of load, rather than behind requests
     /// that an outage has stalled.
-    pub(super) fn is_under_load(&self) -> bool {
+    pub(in crate::engine::client) fn is_under_load(&self) -> bool {
         let has_quorum = self.node_state.get().has_quorum();
         let scheduler = &lock(&self.state).scheduler;
         let is_moving = || !scheduler.longest_wait(Instant::now()).is_zero();
@@ -476,23 +476,23 @@ impl Admission {
     }
 
     /// Returns whether the commands in flight would fill the smallest window.
-    pub(super) fn has_many_commands_in_flight(&self) -> bool {
+    pub(in crate::engine::client) fn has_many_commands_in_flight(&self) -> bool {
         lock(&self.state).scheduler.in_flight(Lane::Commit) >= window::MIN as usize
     }
 
     /// Returns when a command last got a response.
-    pub(super) fn last_commit_at(&self) -> Option<Instant> {
+    pub(in crate::engine::client) fn last_commit_at(&self) -> Option<Instant> {
         lock(&self.state).scheduler.last_response_at(Lane::Commit)
     }
 
     /// Returns the error of a request that runs out of time at this moment.
-    pub(super) fn timeout_error(&self) -> RequestError {
+    pub(in crate::engine::client) fn timeout_error(&self) -> RequestError {
         let is_overloaded = self.overload().is_some();
         self.node_state.timeout_error(is_overloaded)
     }
 
     /// Describes the overload, if there is one.
-    pub(super) fn overload(&self) -> Option<String> {
+    pub(in crate::engine::client) fn overload(&self) -> Option<String> {
         let state = lock(&self.state);
         let longest_wait = state.scheduler.longest_wait(Instant::now());
         let has_refused = is_recent(state.last_refusal_at);
@@ -512,7 +512,7 @@ impl Admission {
     }
 
     #[cfg(test)]
-    pub(super) fn set_queued_max(&self, queued_max: usize) {
+    pub(in crate::engine::client) fn set_queued_max(&self, queued_max: usize) {
         lock(&self.state).queued_max = queued_max;
     }
 }

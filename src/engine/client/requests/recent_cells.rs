@@ -27,7 +27,7 @@ impl RecentCells {
         let _ = self.remaining.try_update(Relaxed, Relaxed, decrement);
     }
 
-    pub(super) fn has_empty(&self) -> bool {
+    pub(crate) fn has_empty(&self) -> bool {
         self.remaining.load(Relaxed) > 0
     }
 }

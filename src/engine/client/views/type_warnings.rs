@@ -12,7 +12,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Client, View};
+use super::view::View;
+use crate::engine::client::Client;
 use crate::engine::node_state::State;
 use crate::engine::protocol::{AsOf, Response, StateQuery};
 use crate::engine::server::QUORUM_TIMEOUT;
