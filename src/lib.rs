@@ -144,7 +144,14 @@ pub mod fuzzing;
 mod id;
 #[cfg(all(feature = "cli", unix))]
 #[doc(hidden)]
+#[allow(missing_docs)]
 pub mod internal;
+/// The simulator calls slots as an HTTP client does, whatever the features.
+#[cfg(all(test, not(all(feature = "cli", unix))))]
+#[allow(dead_code)]
+mod internal {
+    pub(crate) mod slots;
+}
 #[cfg(feature = "jobs")]
 pub mod job;
 pub mod lease;

@@ -20,8 +20,8 @@ use crate::id::GroupId;
 const MAGIC: &[u8; 8] = b"oncebak1";
 
 /// A summary of a backup, computed by decoding every row.
-pub(super) struct BackupContents {
-    pub(super) head: BackupHead,
+pub(crate) struct BackupContents {
+    pub(crate) head: BackupHead,
     pub(super) decided: u64,
     pub(super) tasks: u64,
     pub(super) jobs: u64,
@@ -75,7 +75,7 @@ impl BackupWriter {
     }
 }
 
-pub(super) fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
+pub(crate) fn corrupt(reason: &dyn std::fmt::Display) -> BackupError {
     BackupError::Damaged(reason.to_string())
 }
 
@@ -89,7 +89,7 @@ fn read_error(error: io::Error) -> BackupError {
 }
 
 /// Reads and verifies the next frame. Returns its piece and its size in the file.
-pub(super) fn read_frame(file: &mut impl Read) -> Result<(BackupPiece, u64), BackupError> {
+pub(crate) fn read_frame(file: &mut impl Read) -> Result<(BackupPiece, u64), BackupError> {
     let mut header = [0; 8];
     file.read_exact(&mut header).map_err(read_error)?;
     let [l0, l1, l2, l3, c0, c1, c2, c3] = header;
@@ -109,7 +109,7 @@ pub(super) fn read_frame(file: &mut impl Read) -> Result<(BackupPiece, u64), Bac
 }
 
 /// Reads and verifies a whole backup, passing each frame and its offset in the file to `visit`.
-pub(super) fn read(
+pub(crate) fn read(
     file: &File,
     mut visit: impl FnMut(u64, &BackupPiece) -> Result<(), BackupError>,
 ) -> Result<BackupContents, BackupError> {

@@ -28,10 +28,7 @@
 //! returning old voters would take over and revoked tickets would work again. Then add other
 //! voters, with empty data directories, using [`Network::set_voters`].
 
-mod format;
-#[cfg(all(feature = "cli", unix))]
-#[allow(missing_docs, reason = "only `internal` exports it")]
-pub(crate) mod inspect;
+pub(crate) mod format;
 
 use std::fs::File;
 use std::io;

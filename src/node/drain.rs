@@ -94,13 +94,13 @@ const WORK: [Activity; 5] = [
 ];
 
 /// How long a shutdown waits. Nothing else differs between a service and `once serve`.
-pub(super) struct DrainLimits {
+pub(crate) struct DrainLimits {
     /// The limit of step 2.
-    pub(super) grace: Duration,
+    pub(crate) grace: Duration,
     /// The limits of step 6, which is skipped if the grace period is zero.
-    pub(super) stay: StayLimits,
+    pub(crate) stay: StayLimits,
     /// Ends steps 2 and 6 early.
-    pub(super) hurry: CancellationToken,
+    pub(crate) hurry: CancellationToken,
 }
 
 impl DrainLimits {
@@ -199,7 +199,7 @@ impl Drain {
 
     /// Makes this node report at least [`Work::Holding`] until its shutdown.
     #[cfg(feature = "cli")]
-    pub(super) fn mark_holding(&self) {
+    pub(crate) fn mark_holding(&self) {
         self.is_holding.store(true, Ordering::Relaxed);
     }
 
@@ -253,13 +253,13 @@ impl Drain {
     }
 
     /// Takes step 1, from which on the node is `Draining` and not ready.
-    pub(super) fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.state.report(Event::Drain(DrainStep::Grace));
     }
 
     /// Runs the whole sequence, unless an earlier call has. It ends early if the node fails, which
     /// leaves nothing to drain.
-    pub(super) async fn run(&self, limits: &DrainLimits) {
+    pub(crate) async fn run(&self, limits: &DrainLimits) {
         self.begin();
 
         let steps = self.has_run.get_or_init(|| self.run_steps(limits));

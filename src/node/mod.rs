@@ -9,7 +9,7 @@
 
 mod addresses;
 mod admin_error;
-mod builder;
+pub(crate) mod builder;
 pub(crate) mod checked_maps;
 pub(crate) mod drain;
 mod error;
@@ -18,8 +18,6 @@ mod health;
 pub(crate) mod init;
 #[cfg(all(feature = "cli", unix))]
 pub(crate) mod join;
-#[cfg(all(feature = "cli", unix))]
-pub(crate) mod joint_stop;
 mod members;
 mod monitor;
 mod readiness;
@@ -30,7 +28,7 @@ mod split_brain;
 mod start;
 mod state;
 mod status;
-mod stay;
+pub(crate) mod stay;
 pub(crate) mod stopped;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -42,18 +42,18 @@ use crate::id::NodeId;
 
 /// How long a voter that is needed stays for nodes that are not stopping. It outlasts an ordinary
 /// request, and ends within the 10 s that Docker allows by default.
-pub(super) const STAY_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const STAY_TIMEOUT: Duration = Duration::from_secs(8);
 
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
 /// For how long after the start of its shutdown a voter that is needed stays. The shutdown's own
 /// deadline limits the stay for a stopping voter.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct StayLimits {
+pub(crate) struct StayLimits {
     /// The limit for nodes that are not stopping.
-    pub(super) running: Duration,
+    pub(crate) running: Duration,
     /// The limit for observers that are stopping.
-    pub(super) stopping_observers: Duration,
+    pub(crate) stopping_observers: Duration,
 }
 
 /// Transfers the leadership, if this voter has it, to the first voter that reports being ready.

@@ -91,7 +91,7 @@ pub(crate) struct BoundProposal {
 }
 
 impl BoundProposal {
-    pub(super) fn new(key: WatchKey, proposal: Proposal) -> Self {
+    pub(crate) fn new(key: WatchKey, proposal: Proposal) -> Self {
         Self { key, proposal }
     }
 
@@ -101,7 +101,7 @@ impl BoundProposal {
 
     /// Returns whether `record` is this proposal's. Only the nonce counts, because the rest of the
     /// ID changes if the value is encoded again, or if an HTTP client retries at another voter.
-    pub(super) fn has_won(&self, record: &Record) -> bool {
+    pub(crate) fn has_won(&self, record: &Record) -> bool {
         record.proposal.id.random == self.id().random
     }
 

@@ -99,7 +99,7 @@ impl ExpiringSlots {
 
     /// Reads an entry from this voter's own state, and treats an overdue one as absent.
     #[cfg(any(test, all(feature = "cli", unix)))]
-    pub(super) async fn read_local(
+    pub(crate) async fn read_local(
         &self,
         key: &WatchKey,
     ) -> Result<Option<Arc<Record>>, RequestError> {

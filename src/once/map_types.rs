@@ -47,7 +47,7 @@ pub(crate) enum Intent {
 pub(crate) struct MapTypes {
     pub(super) store_id: StoreId,
     pub(super) type_name: String,
-    pub(super) group: GroupId,
+    pub(crate) group: GroupId,
     /// The name of the key type, unless the handle has none.
     key_type: Option<&'static str>,
     /// Returns whether a slot could be a key of that type.
@@ -77,7 +77,7 @@ impl MapTypes {
 
     /// Makes every [`check`](Self::check) pass.
     #[cfg(any(test, all(feature = "cli", unix)))]
-    pub(super) fn unrefused(self) -> Self {
+    pub(crate) fn unrefused(self) -> Self {
         self.has_passed[Intent::Write as usize].store(true, Ordering::Relaxed);
         self
     }
@@ -138,7 +138,7 @@ impl MapTypes {
     }
 
     /// Starts the check on the node, or joins the one that is running or has passed.
-    pub(super) fn start(
+    pub(crate) fn start(
         self: &Arc<Self>,
         network: &Network,
         intent: Intent,

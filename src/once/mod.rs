@@ -13,7 +13,7 @@
 
 mod cell;
 mod cell_types;
-mod claim;
+pub(crate) mod claim;
 mod commit;
 mod config;
 mod decided;
@@ -24,14 +24,6 @@ mod grant;
 mod handle;
 pub(crate) mod init;
 mod map_types;
-#[cfg(any(test, all(feature = "cli", unix)))]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
-#[allow(missing_docs)]
-pub(crate) mod raw;
-#[cfg(any(test, all(feature = "cli", unix)))]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
-#[allow(missing_docs)]
-pub(crate) mod remote;
 mod reservation;
 pub(crate) mod reserve;
 mod slot;

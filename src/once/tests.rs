@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::id::Version;
+use crate::internal::slots::raw::RawSlot;
 use crate::node::Network;
 
 use super::*;
@@ -129,7 +130,7 @@ async fn status_reports_store_id_decided_with_other_type() {
 #[tokio::test]
 async fn raw_cell_is_listed_even_if_a_request_waits_for_it() {
     let network = network().await;
-    let slot = raw::RawSlot::cell(&network, "seed".into(), "u8");
+    let slot = RawSlot::cell(&network, "seed".into(), "u8");
     let (waited, claimed) = tokio::join!(biased; slot.wait(), slot.claim(&[7], None));
     assert!(waited.is_ok() && claimed.is_ok());
 

@@ -129,9 +129,6 @@ mod error;
 mod handle;
 mod run;
 mod status;
-#[cfg(all(feature = "cli", unix))]
-#[allow(missing_docs)]
-pub(crate) mod voter_tasks;
 pub(crate) mod watch;
 
 use std::fmt;

@@ -31,7 +31,7 @@ const _: () = assert!(
 );
 
 /// A year is as good as any longer grace period, and cannot overflow a deadline.
-pub(super) const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub(crate) const SHUTDOWN_GRACE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// Configures and starts a node. Created by [`Network::builder`], [`from_env`](Self::from_env) or
 /// [`from_ticket`](Self::from_ticket).

@@ -1,5 +1,6 @@
 //! The HTTP endpoints that reserve and release a cell or a map key. The `PUT` that ends a
-//! reservation is in `cells.rs` and `expiring_maps.rs`, and the protocol in `once/remote.rs`.
+//! reservation is in `cells.rs` and `expiring_maps.rs`, and the protocol in
+//! `internal/slots/remote.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Reservations for clients that run no node, and send each request to any voter.
 //!
-//! Such a client holds the same lease as a [`Reservation`](super::Reservation), as a
+//! Such a client holds the same lease as a [`Reservation`](crate::Reservation), as a
 //! [`RemoteHolder`], so the two exclude each other and no voter keeps state for it. As in
-//! `reserve`, the holder reads the slot as of its fencing token, and the lease ends only after the
+//! `once::reserve`, the holder reads the slot as of its fencing token, and the lease ends only after the
 //! decision.
 //!
 //! An ID names one attempt. A late copy of its release or its write therefore cannot end another
@@ -82,7 +82,7 @@ impl<'a> RemoteReservation<'a> {
         }
 
         // The previous holder may have committed a value, which then precedes the fencing token in
-        // the log: see `read_under` in `reserve`.
+        // the log: see `read_under` in `once::reserve`.
         let Some(value) = self.slot.read_as_of(AsOf::AtLeast(token)).await? else {
             return Ok(RemoteReserve::Granted(token));
         };

@@ -28,5 +28,7 @@ pub use listing::{Content, Entry, Holding, JobSummary, for_each_entry};
 pub use merge::Progress;
 pub use source::{Counts, Retired, Source, SourceSummary, VoterSummary};
 
+pub use crate::engine::state_machine::entries::EntryKind;
+
 /// The most sources in one comparison. Each takes memory, and each pair takes time.
 pub const SOURCES_MAX: usize = 32;

@@ -1,14 +1,14 @@
-//! The `once` command's entry points to the shutdown sequence: see `drain`.
+//! The `once` command's entry points to the shutdown sequence: see `node::drain`.
 
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::Network;
-use super::builder::SHUTDOWN_GRACE_MAX;
-use super::drain::{Activity, DrainLimits};
-use super::stay::{STAY_TIMEOUT, StayLimits};
+use crate::node::Network;
+use crate::node::builder::SHUTDOWN_GRACE_MAX;
+use crate::node::drain::{Activity, DrainLimits};
+use crate::node::stay::{STAY_TIMEOUT, StayLimits};
 
 /// Tells stopping voters about a command that this node runs. `once` must report that itself,
 /// because the library knows nothing of a child process.

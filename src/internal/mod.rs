@@ -4,17 +4,21 @@
 //! Where the public API is not enough, prefer one narrow handle that keeps its logic in the library
 //! to exporting the engine's parts.
 
+pub mod inspect;
+mod joint_stop;
 mod local;
+pub(crate) mod slots;
+mod voter_tasks;
 
 // Cells and maps for clients that run no node.
 pub use crate::codec::{VALUE_BYTES_CAP, decode_value, encode_value, is_self_describing};
-pub use crate::once::raw::{RawClaim, RawSlot, RawValue};
-pub use crate::once::remote::{RemoteReservation, RemoteReserve};
+pub use slots::raw::{RawClaim, RawSlot, RawValue};
+pub use slots::remote::{RemoteReservation, RemoteReserve};
 
 // Tasks, in a cluster or in the local database.
 pub use crate::engine::state_machine::task::{AttemptRow, TaskMetadata, TaskSpec};
 pub use crate::task::client::{TaskClaim, TaskClient, history, page_at};
-pub use crate::task::voter_tasks::{TasksDelta, VoterTasks};
+pub use voter_tasks::{TasksDelta, VoterTasks};
 
 // What the local database implements, and the messages that it passes on.
 pub use crate::codec::MalformedError;
@@ -38,16 +42,6 @@ pub use crate::job::action::command::{BEFORE_SPAWN, OUTER_CLUSTER, describe_exec
 pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name, explain_waiting_run};
 pub use crate::job::new_job::NewJob;
 pub use crate::job::view::{ExecutionView, JobView};
-
-// Stopped data directories and backups.
-pub mod inspect {
-    pub use crate::backup::inspect::{
-        Comparison, Content, Counts, Entry, Holding, InspectError, JobSummary, KnownNames, Loss,
-        Progress, Retired, SOURCES_MAX, Source, SourceSummary, VoterSummary, compare,
-        for_each_entry,
-    };
-    pub use crate::engine::state_machine::entries::EntryKind;
-}
 
 // Limits and constants on which the command must agree with the voters.
 pub use crate::engine::server::{
@@ -74,7 +68,7 @@ pub use crate::lease::queue::LeaseQueue;
 pub use crate::node::join::briefly as join_briefly;
 
 // Stopping voters and their clients together.
-pub use crate::node::joint_stop::{CommandGuard, drain_voter};
+pub use joint_stop::{CommandGuard, drain_voter};
 
 // Utilities.
 pub use crate::backoff::Backoff;

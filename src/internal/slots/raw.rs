@@ -9,9 +9,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::claim::BoundProposal;
-use super::expiring::ExpiringSlots;
-use super::{Intent, MapTypes, OnceConfig, SlotMap, SlotWriter};
 use crate::engine::client::read_key;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
@@ -19,6 +16,9 @@ use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::error::OnceError;
 use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::node::Network;
+use crate::once::claim::BoundProposal;
+use crate::once::expiring::ExpiringSlots;
+use crate::once::{Intent, MapTypes, OnceConfig, SlotMap, SlotWriter};
 use crate::subscription::Subscription;
 
 /// A cell, a key of a map, or a key of an expiring map.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Status, TaskError};
 use crate::engine::protocol::{ObservedTask, RequestBody, Response, TasksQuery, TasksResponse};
 use crate::engine::server::{Server, local_tasks};
 use crate::engine::state_machine::Rows;
 use crate::engine::state_machine::task::listing;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
+use crate::task::{Status, TaskError};
 
 /// Reads tasks by group ID, because a voter does not know the names of its namespaces. A read of
 /// the copy returns `None` if the storage has failed or is closed.
