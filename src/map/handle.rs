@@ -21,8 +21,8 @@ use crate::node::Network;
 use crate::node::drain::Activity;
 use crate::once::init::{self, InOutage};
 use crate::once::{
-    Claim, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, SlotMap,
-    SlotWriter, WRITER, When, reserve,
+    Claim, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, SlotKind,
+    SlotMap, SlotWriter, WRITER, When, reserve,
 };
 use crate::subscription::Subscription;
 
@@ -108,6 +108,7 @@ pub struct OnceMap<K, V, const IS_WRITER: bool = WRITER> {
 /// The state that all clones of a handle share.
 struct SharedMap {
     map: Arc<SlotMap>,
+    kind: SlotKind,
     when: When,
     config: OnceConfig,
 }
@@ -266,7 +267,12 @@ where
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());
         Self {
             decode: config.decoder(),
-            shared: Arc::new(SharedMap { map, when, config }),
+            shared: Arc::new(SharedMap {
+                kind: SlotKind::of_map(&map),
+                map,
+                when,
+                config,
+            }),
             types: PhantomData,
         }
     }
@@ -667,8 +673,7 @@ where
             subscription: self.subscription(),
             slot,
             config: &self.shared.config,
-            map: Some(&self.shared.map),
-            cell_types: None,
+            kind: &self.shared.kind,
         }
     }
 }

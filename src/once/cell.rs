@@ -17,7 +17,7 @@ use crate::node::Network;
 use super::cell_types::CellTypes;
 use super::config::OnceConfig;
 use super::map_types::Intent;
-use super::slot::SlotWriter;
+use super::slot::{SlotKind, SlotWriter};
 use super::when::When;
 use crate::subscription::Subscription;
 
@@ -33,7 +33,7 @@ pub(super) struct Cell<T> {
     subscription: Arc<Subscription>,
     pub(super) when: When,
     config: OnceConfig,
-    types: Option<Arc<CellTypes>>,
+    kind: SlotKind,
 }
 
 impl<T> Cell<T> {
@@ -55,7 +55,8 @@ impl<T> Cell<T> {
         }
 
         Self {
-            types: CellTypes::of(store_id, type_name, &config),
+            kind: CellTypes::of(store_id, type_name, &config)
+                .map_or(SlotKind::Unchecked, SlotKind::Cell),
             value: OnceLock::new(),
             decoded: OnceLock::new(),
             decode: config.decoder(),
@@ -71,8 +72,7 @@ impl<T> Cell<T> {
             // A cell is a group with one slot, whose key is empty.
             slot: SlotKey::new(),
             config: &self.config,
-            map: None,
-            cell_types: self.types.as_ref(),
+            kind: &self.kind,
         }
     }
 
@@ -153,9 +153,9 @@ impl<T> Cell<T> {
     /// Waits until this node has the decision, and decodes it.
     pub(super) async fn wait_for_value(&self) -> Result<&T, OnceError> {
         let conflict = async {
-            match &self.types {
-                Some(types) => types.wait_for_conflict(&self.subscription).boxed().await,
-                None => std::future::pending().await,
+            match &self.kind {
+                SlotKind::Cell(types) => types.wait_for_conflict(&self.subscription).boxed().await,
+                _ => std::future::pending().await,
             }
         };
         let record = tokio::select! {

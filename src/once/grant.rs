@@ -67,7 +67,7 @@ impl Grant {
         // The pool frees leases in batches, up to `RELEASE_DELAY` later. That is harmless while the
         // slot has a value, because no caller then needs the lease. An entry with a shorter TTL
         // would be vacant but still locked, so its lease is released immediately.
-        let expiring = self.slot.expiring();
+        let expiring = self.slot.kind.expiring();
         let value_outlasts_lease = expiring.is_none_or(|slots| slots.ttl() >= RELEASE_DELAY);
         let Locks {
             lease,

@@ -45,7 +45,7 @@ pub use when::{Observed, When};
 #[cfg(all(feature = "cli", unix))]
 pub(crate) use map_types::KEY_TYPE_SUFFIX;
 pub(crate) use map_types::{Intent, MapTypes};
-pub(crate) use slot::SlotWriter;
+pub(crate) use slot::{SlotKind, SlotWriter};
 pub(crate) use slot_map::SlotMap;
 
 /// Selects a read-write [`Once`].

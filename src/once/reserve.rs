@@ -126,7 +126,7 @@ pub(crate) async fn try_reserve(
 /// Reads the slot without a quorum, and opens its view if it is undecided.
 async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
     // If this read fails, the next step reports the error.
-    if let Some(map) = writer.map
+    if let Some(map) = writer.kind.map()
         && let Ok(Some(record)) = map.read(writer.slot.clone(), map.monotonic()).await
     {
         return Break(record);
@@ -376,7 +376,7 @@ async fn try_lock_as_first(
 /// no values, so the read must also reflect the latest version of the map that this node has seen.
 async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record>>, OnceError> {
     let writer = slot.writer();
-    let version = writer.expiring().map(ExpiringSlots::version);
+    let version = writer.kind.expiring().map(ExpiringSlots::version);
     let as_of = AsOf::AtLeast(lease.token().max(version.unwrap_or_default()));
     match writer.read_checked(as_of, Intent::Write).await? {
         None if !lease.is_held() => Err(RequestError::NO_RESPONSE.into()),

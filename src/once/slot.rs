@@ -34,10 +34,42 @@ pub(crate) struct SlotWriter<'a> {
     pub(crate) subscription: &'a Arc<Subscription>,
     pub(crate) slot: SlotKey,
     pub(crate) config: &'a OnceConfig,
-    /// The map that the slot belongs to, or `None` for a cell, whose name is in its view.
-    pub(crate) map: Option<&'a Arc<SlotMap>>,
-    /// Set for a cell whose type name is not standard.
-    pub(crate) cell_types: Option<&'a Arc<CellTypes>>,
+    pub(crate) kind: &'a SlotKind,
+}
+
+/// What a slot belongs to.
+#[derive(Clone)]
+pub(crate) enum SlotKind {
+    /// A permanent slot whose type is never refused: a cell with a standard type name, or any that
+    /// an HTTP client writes. The name of a cell is in its view.
+    Unchecked,
+    /// A cell whose type name is not standard.
+    Cell(Arc<CellTypes>),
+    Map(Arc<SlotMap>),
+    ExpiringMap(Arc<SlotMap>, ExpiringSlots),
+}
+
+impl SlotKind {
+    pub(crate) fn of_map(map: &Arc<SlotMap>) -> Self {
+        match &map.expiring {
+            Some(expiring) => Self::ExpiringMap(map.clone(), expiring.clone()),
+            None => Self::Map(map.clone()),
+        }
+    }
+
+    pub(super) fn map(&self) -> Option<&SlotMap> {
+        match self {
+            Self::Map(map) | Self::ExpiringMap(map, _) => Some(map),
+            Self::Unchecked | Self::Cell(_) => None,
+        }
+    }
+
+    pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
+        match self {
+            Self::ExpiringMap(_, expiring) => Some(expiring),
+            Self::Unchecked | Self::Cell(_) | Self::Map(_) => None,
+        }
+    }
 }
 
 /// What a [`SlotWriter`] borrows, for work that outlives the call on a handle.
@@ -45,8 +77,7 @@ pub(super) struct OwnedSlot {
     /// The view of the slot itself rather than of its map. It gets no updates from the voters.
     pub(super) subscription: Arc<Subscription>,
     config: OnceConfig,
-    map: Option<Arc<SlotMap>>,
-    cell_types: Option<Arc<CellTypes>>,
+    pub(super) kind: SlotKind,
 }
 
 impl OwnedSlot {
@@ -57,8 +88,7 @@ impl OwnedSlot {
         Self {
             subscription: Arc::new(Subscription::local(network, key, view.name.clone())),
             config: writer.config.clone(),
-            map: writer.map.cloned(),
-            cell_types: writer.cell_types.cloned(),
+            kind: writer.kind.clone(),
         }
     }
 
@@ -67,18 +97,13 @@ impl OwnedSlot {
             subscription: &self.subscription,
             slot: self.subscription.view().key.slot.clone(),
             config: &self.config,
-            map: self.map.as_ref(),
-            cell_types: self.cell_types.as_ref(),
+            kind: &self.kind,
         }
-    }
-
-    pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
-        self.map.as_ref()?.expiring.as_ref()
     }
 
     /// Advances the map's version, so that later reads include `record`. Returns the record.
     pub(super) fn observe(&self, record: &Arc<Record>) -> Arc<Record> {
-        if let Some(map) = &self.map {
+        if let Some(map) = self.kind.map() {
             map.subscription.observe_version(record.version, None);
         }
         record.clone()
@@ -288,7 +313,7 @@ impl SlotWriter<'_> {
 
     /// Returns the store ID of the cell or map, for the log.
     pub(super) fn store_id(&self) -> String {
-        match (self.map, &self.subscription.view().name) {
+        match (self.kind.map(), &self.subscription.view().name) {
             (Some(map), _) => map.types.store_id.to_string(),
             (None, Some(name)) => name.store().into(),
             (None, None) => self.subscription.group().to_string(),
@@ -315,10 +340,10 @@ impl SlotWriter<'_> {
         let deadline = subscription.deadline();
 
         let committing = async {
-            if let Some(map) = self.map {
+            if let Some(map) = self.kind.map() {
                 map.check_types(Intent::Write).await?;
             }
-            if let Some(expiring) = self.expiring() {
+            if let Some(expiring) = self.kind.expiring() {
                 let claiming = expiring.claim(self.slot.clone(), proposal, deadline);
                 return Ok(claiming.await?);
             }
@@ -343,7 +368,7 @@ impl SlotWriter<'_> {
     /// Returns the operation that writes `proposal` to a permanent slot.
     async fn write_op(&self, proposal: &Proposal, deadline: Instant) -> Result<Op, OnceError> {
         let cell = self.subscription;
-        if let Some(types) = self.cell_types {
+        if let SlotKind::Cell(types) = self.kind {
             if let Some(op) = types.checked_write(cell, proposal) {
                 return Ok(op);
             }
@@ -366,7 +391,7 @@ impl SlotWriter<'_> {
     /// its store ID has another.
     fn after_decision(&self, record: &Record) {
         if let Some(name) = &self.subscription.view().name
-            && self.cell_types.is_none()
+            && matches!(self.kind, SlotKind::Unchecked)
             && self.config.siblings().is_empty()
         {
             self.subscription.warn_of_other_types(name, record.version);
@@ -376,10 +401,10 @@ impl SlotWriter<'_> {
     /// Fails if this slot is empty because its store ID belongs to another type as of `as_of`.
     async fn check_types(&self, as_of: AsOf, intent: Intent) -> Result<(), OnceError> {
         let cell = self.subscription;
-        match (self.map, self.cell_types) {
-            (Some(map), _) => map.check_types(intent).await,
-            (None, Some(types)) => types.check(cell, as_of, cell.deadline()).boxed().await,
-            (None, None) => Ok(()),
+        match self.kind {
+            SlotKind::Unchecked => Ok(()),
+            SlotKind::Cell(types) => types.check(cell, as_of, cell.deadline()).boxed().await,
+            SlotKind::Map(map) | SlotKind::ExpiringMap(map, _) => map.check_types(intent).await,
         }
     }
 
@@ -398,17 +423,13 @@ impl SlotWriter<'_> {
         Ok(self.cached_record().cloned())
     }
 
-    pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
-        self.map?.expiring.as_ref()
-    }
-
     /// Returns the slot's decision, or `None` if there is none as of `as_of`. The subscription must
     /// be to the slot itself.
     pub(super) async fn read_decision(
         &self,
         as_of: AsOf,
     ) -> Result<Option<Arc<Record>>, RequestError> {
-        if let Some(expiring) = self.expiring() {
+        if let Some(expiring) = self.kind.expiring() {
             return expiring.read(self.slot.clone(), as_of).await;
         }
 
@@ -431,7 +452,7 @@ impl SlotWriter<'_> {
     /// Waits until the slot is decided, which never ends if the node is down. The subscription must
     /// be to the slot itself.
     pub(super) async fn wait_for_decision(&self) -> Arc<Record> {
-        match self.expiring() {
+        match self.kind.expiring() {
             None => self.subscription.view().wait_for_record().await.clone(),
             Some(expiring) => match expiring.wait(self.subscription).await {
                 Ok(record) => record,

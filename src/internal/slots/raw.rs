@@ -18,7 +18,7 @@ use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::node::Network;
 use crate::once::claim::BoundProposal;
 use crate::once::expiring::ExpiringSlots;
-use crate::once::{Intent, MapTypes, OnceConfig, SlotMap, SlotWriter};
+use crate::once::{Intent, MapTypes, OnceConfig, SlotKind, SlotMap, SlotWriter};
 use crate::subscription::Subscription;
 
 /// A cell, a key of a map, or a key of an expiring map.
@@ -168,12 +168,12 @@ impl RawSlot {
             drop(types.start(&self.network, Intent::Write, self.deadline()));
         }
 
-        let (subscription, map) = match &self.kind {
-            Kind::Expiring(map) => (map.subscription.clone(), Some(map)),
+        let (subscription, kind) = match &self.kind {
+            Kind::Expiring(map) => (map.subscription.clone(), SlotKind::of_map(map)),
             Kind::Cell(_) | Kind::Map(_) => {
                 let name = self.name().cloned();
                 let slot = Subscription::local(&self.network, self.key.clone(), name);
-                (Arc::new(slot), None)
+                (Arc::new(slot), SlotKind::Unchecked)
             }
         };
 
@@ -186,8 +186,7 @@ impl RawSlot {
             subscription: &subscription,
             slot: self.key.slot.clone(),
             config: &OnceConfig::new(),
-            map,
-            cell_types: None,
+            kind: &kind,
         };
         let bound = BoundProposal::new(self.key.clone(), proposal);
         let record = writer.claim(&bound).await?.record;
