@@ -2,13 +2,14 @@
 //! (read-your-writes).
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::engine::client::{CommitResponse, FromResponse};
+use crate::engine::client::{CommitResponse, FromResponse, View};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::KeyState;
-use crate::engine::state_machine::{Op, Reply, WatchKey};
+use crate::engine::state_machine::{Op, Record, Reply, WatchKey};
 use crate::subscription::Subscription;
 
 /// Commits one command before `deadline`, and makes its effect visible on this node.
@@ -46,4 +47,20 @@ pub(super) async fn commit_slot(
     }
 
     Ok(reply)
+}
+
+/// Replaces an error with the slot's decision if `view` has that. A watch or another caller can
+/// deliver it although this caller's request has failed.
+pub(super) fn or_decision<T, E>(view: &View, result: Result<T, E>) -> Result<T, E>
+where
+    T: From<Arc<Record>>,
+{
+    // Any other view never has a record, so it is not worth loading.
+    if result.is_err()
+        && view.key.is_permanent_slot()
+        && let Some(record) = view.record()
+    {
+        return Ok(record.clone().into());
+    }
+    result
 }

@@ -8,6 +8,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
+use super::commit::or_decision;
 use super::slot::{OwnedSlot, SlotWriter};
 use crate::backoff::Backoff;
 use crate::engine::client::Call;
@@ -48,8 +49,7 @@ impl Grant {
 
         async move {
             let committed = rx.await.unwrap_or(Err(OnceError::NetworkDown));
-            // The decision may have reached the view although the commit failed.
-            committed.or_else(|error| subscription.view().record().cloned().ok_or(error))
+            or_decision(subscription.view(), committed)
         }
     }
 
@@ -87,22 +87,16 @@ impl Grant {
 /// Proposes until the slot is decided. This continues after the lease has expired, because the
 /// value may still win.
 async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, OnceError> {
-    let subscription = writer.subscription;
-    let network = subscription.network();
+    let network = writer.subscription.network();
 
     let retry = async {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            let result = writer.commit(&proposal).await;
-
-            // The decision may have reached the view although the request failed.
-            let cached = subscription.view().record().cloned();
-            match (cached, result.map(|reply| reply.record)) {
-                (Some(record), _) | (None, Ok(Some(record))) => return Ok(record),
+            match writer.decide(&proposal).await {
                 // The leader has forgotten a reservation that expired long ago.
-                (None, Err(OnceError::DiskFull)) => network.back_off(&mut backoff).await,
-                (None, Err(error)) if !error.is_retryable() => return Err(error),
-                (None, _) => network.back_off(&mut backoff).await,
+                Err(OnceError::DiskFull) => network.back_off(&mut backoff).await,
+                Err(error) if error.is_retryable() => network.back_off(&mut backoff).await,
+                decided => return decided,
             }
         }
     };

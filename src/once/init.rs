@@ -60,7 +60,7 @@ where
             encoded.map_err(OnceError::Encoding)?
         }
         // `init` may have failed because a call that needs no reservation was faster.
-        Err(error) => return grant.slot.cached_decision().ok_or(error),
+        Err(error) => return grant.slot.decision_or(error),
     };
 
     // After an error, the commit continues under the lease, so no other initializer starts.

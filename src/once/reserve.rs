@@ -191,10 +191,7 @@ fn grant(
         Err(error) => error,
     };
 
-    match slot.cached_decision() {
-        Some(record) => Ok(Break(record)),
-        None => Err(error),
-    }
+    slot.decision_or(error).map(Break)
 }
 
 fn target(slot: &OwnedSlot) -> Target {

@@ -21,7 +21,7 @@ use crate::id::Version;
 
 use super::cell_types::CellTypes;
 use super::claim::{BoundProposal, Claim, Pending};
-use super::commit::commit_slot;
+use super::commit::{commit_slot, or_decision};
 use super::config::OnceConfig;
 use super::error::Error;
 use super::expiring::ExpiringSlots;
@@ -112,6 +112,11 @@ impl OwnedSlot {
     /// Returns the slot's decision if this node's view has it.
     pub(super) fn cached_decision(&self) -> Option<Arc<Record>> {
         Some(self.observe(self.subscription.view().record()?))
+    }
+
+    /// Returns the slot's decision if this node's view has it, and otherwise `error`.
+    pub(super) fn decision_or<E>(&self, error: E) -> Result<Arc<Record>, E> {
+        self.cached_decision().ok_or(error)
     }
 }
 
@@ -289,22 +294,22 @@ impl SlotWriter<'_> {
         }
 
         self.load_view().await;
-        let result = match self.cached_record() {
-            Some(record) => Ok(Some(record.clone())),
-            None => self.commit(&bound.proposal).await.map(|reply| reply.record),
+        let record = match self.cached_record() {
+            Some(record) => record.clone(),
+            None => self.decide(&bound.proposal).await?,
         };
 
-        // The decision may have reached the view although the request failed.
-        match (self.cached_record().cloned(), result) {
-            (Some(record), _) | (None, Ok(Some(record))) => {
-                let is_won = bound.has_won(&record);
-                Ok(ProposalOutcome { record, is_won })
-            }
-            // The state machine always replies with a record, so treat its absence as an unknown
-            // outcome.
-            (None, Ok(None)) => Err(RequestError::NO_RESPONSE.into()),
-            (None, Err(error)) => Err(error),
-        }
+        let is_won = bound.has_won(&record);
+        Ok(ProposalOutcome { record, is_won })
+    }
+
+    /// Commits a proposal within the write timeout, and returns the slot's decision.
+    pub(super) async fn decide(&self, proposal: &Proposal) -> Result<Arc<Record>, OnceError> {
+        // The state machine always replies with a record, so treat its absence as an unknown
+        // outcome.
+        let reply = self.commit(proposal).await;
+        let record = reply.and_then(|reply| Ok(reply.record.ok_or(RequestError::NO_RESPONSE)?));
+        or_decision(self.subscription.view(), record)
     }
 
     fn key(&self) -> WatchKey {
@@ -335,7 +340,7 @@ impl SlotWriter<'_> {
 
     /// Commits a proposal within the write timeout, unless its type has a conflict. Later reads on
     /// this node observe its effect.
-    pub(super) async fn commit(&self, proposal: &Proposal) -> Result<Reply, OnceError> {
+    async fn commit(&self, proposal: &Proposal) -> Result<Reply, OnceError> {
         let subscription = self.subscription;
         let deadline = subscription.deadline();
 
@@ -434,19 +439,16 @@ impl SlotWriter<'_> {
         }
 
         let view = self.subscription.view();
-        let caught_up = match view.record() {
-            Some(_) => Ok(()),
-            None => {
-                let reading = self.subscription.read_key(&view.key, as_of);
-                reading.await.map(|state| view.observe(&state))
-            }
-        };
-
-        // The decision may have arrived although the request failed.
-        match view.record() {
-            Some(record) => Ok(Some(record.clone())),
-            None => caught_up.map(|()| None),
+        if let Some(record) = view.record() {
+            return Ok(Some(record.clone()));
         }
+
+        let state = self.subscription.read_key(&view.key, as_of).await;
+        let record = state.map(|state| {
+            view.observe(&state);
+            view.record().cloned()
+        });
+        or_decision(view, record)
     }
 
     /// Waits until the slot is decided, which never ends if the node is down. The subscription must
