@@ -108,6 +108,18 @@ pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
     tokio::time::timeout(duration, future)
 }
 
+/// Yields once. Unlike tokio's `yield_now`, it needs no help from the thread's scheduler.
+pub(crate) fn yield_now() -> impl Future<Output = ()> {
+    let mut has_yielded = false;
+    poll_fn(move |cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
 /// Reports the end of a stream, and spends the task's cooperative budget on it. A loop that ignores
 /// the end would otherwise never yield, and keep its runtime from shutting down.
 pub(crate) fn poll_end_of_stream<T>(cx: &mut Context<'_>) -> Poll<Option<T>> {

@@ -49,8 +49,8 @@
 //!   reservation when its slot is decided.
 //!
 //! A caller that is no longer polled is not canceled. It keeps its unconfirmed claim, and a lease
-//! that its request acquires stays Granted and is renewed. It is overtaken in its line, but not in
-//! a FIFO queue, where its entry is renewed and blocks the later waiters on every node.
+//! that its request acquires stays Granted and is renewed. It is overtaken in its line, but its
+//! entry in a FIFO queue, once it has one, is renewed and blocks the later waiters on every node.
 //!
 //! # Transitions
 //!
@@ -88,9 +88,9 @@
 //! Releasing --> end: committed, or given up
 //! ```
 //!
-//! - Only waiting locks, a share's membership and reservations form lines. When the first caller
-//!   leaves a line, the next skips AfterRelease, so it may find the lease held by this node's own
-//!   claim.
+//! - Only waiting locks, a share's membership, reservations and the callers that join a FIFO queue
+//!   form lines. When the first caller leaves the line for a lease, the next skips AfterRelease, so
+//!   it may find the lease held by this node's own claim.
 //! - A call that tries once returns instead of entering HeldElsewhere or BackingOff. The head of a
 //!   FIFO queue makes such a call for each attempt, so it releases an unconfirmed claim instead of
 //!   sending it again.

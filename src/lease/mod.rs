@@ -108,6 +108,7 @@ mod held;
 pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod queue;
+mod queue_copy;
 mod remote;
 mod session;
 mod share;
@@ -255,6 +256,11 @@ impl Leases {
     /// Returns a handle to the same namespace that acquires leases in FIFO order. It waits until
     /// every earlier FIFO waiter has had the lease or has given up.
     ///
+    /// The calls of one node keep the order in which they were first polled, whichever handles they
+    /// use. They join the queue one at a time, with one commit each, so a call on another node can
+    /// overtake the part of a burst that has not joined yet. A waiter that is partitioned for 80%
+    /// of its TTL loses its place, and rejoins at the back.
+    ///
     /// Other handles bypass the queue and may acquire the lease first.
     #[must_use]
     pub fn in_order(&self) -> Self {
@@ -287,8 +293,9 @@ impl Leases {
     /// for earlier turns.
     ///
     /// A future that you keep but no longer poll may still acquire the lease, which then stays held
-    /// until you drop the future. With [`in_order`](Self::in_order), it also keeps its place in the
-    /// queue, and so blocks the later waiters on every node.
+    /// until you drop the future. With [`in_order`](Self::in_order), one that has joined the queue
+    /// keeps its place, and so blocks the later waiters on every node: [`queues`](Self::queues)
+    /// names it. One that has not joined yet is overtaken after a few seconds.
     pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, OnceError> {
         Ok(self.wait_for(name.into()).await?.into_guard())
     }
@@ -528,8 +535,8 @@ impl Leases {
         watch::next_holder(self, name, last_token).await
     }
 
-    /// Returns every held lease with its holder and its [FIFO](Self::in_order) waiters, ordered by
-    /// lease name.
+    /// Returns every lease that is held or has [FIFO](Self::in_order) waiters, ordered by lease
+    /// name.
     ///
     /// # Errors
     ///

@@ -2,37 +2,57 @@
 //!
 //! Each waiter holds a queue entry, which is itself a lease: it expires with its process, and
 //! voters of all releases support it. Entries are ordered by their fencing tokens, not by their
-//! names, and only the waiter with the oldest entry tries to acquire the lease. That waiter watches
-//! the lease, and every other one watches the entry before its own, so a release wakes one waiter.
+//! names, and only the waiter with the oldest entry tries to acquire the lease.
 //!
 //! Waiters of different releases share one queue, so the entry prefix and this order must not
 //! change.
+//!
+//! The waiters of one node cooperate, whichever handles they use:
+//!
+//! - They join one at a time, so their entries have the order in which the calls were first polled.
+//! - They share one [copy](QueueCopy) of the queue, and one session for each TTL.
+//! - Only the node's first waiter makes requests. It watches the entry before its own, or the lease
+//!   if there is none. Every other waiter sleeps until the node's earlier ones have left.
+//!
+//! A handover therefore wakes one waiter for the lease and one for each entry that leaves, and its
+//! cost depends on the number of nodes but not on the number of their waiters.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use futures::future::try_join_all;
+
+use super::queue_copy::{Entry, QueueCopy};
 use super::{Holder, Lease, Leases, RECHECK_INTERVAL, acquire, watch};
 use crate::backoff::Backoff;
-use crate::engine::client::Call;
+use crate::engine::client::{Call, LineFor};
 use crate::engine::node_state::{MaybeOffline, RequestError};
-use crate::engine::protocol::AsOf;
-use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
+use crate::engine::protocol::{AsOf, KeyState, StateQuery};
+use crate::engine::state_machine::WatchKey;
+use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX};
 use crate::engine::state_machine::task::ClaimId;
 use crate::error::OnceError;
+use crate::executor::yield_now;
 use crate::id::Version;
 use crate::subscription::NameWatcher;
+use crate::sync::lock;
 
-/// A held lease and its waiters. Returned by [`Leases::queues`].
+/// A lease that is held or has waiters. Returned by [`Leases::queues`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Queue {
-    /// The current holder.
-    pub holder: Holder,
+    /// The name of the lease. It is `None` if the lease is free and only other nodes wait for it,
+    /// because a queue is stored under a hash of the name.
+    pub lease: Option<String>,
+    /// The current holder. If the lease stays free, the first waiter blocks the others: its call is
+    /// no longer polled, or its process has died and the TTL has not passed.
+    pub holder: Option<Holder>,
     /// The identities of the [FIFO](Leases::in_order) waiters, next in line first.
     pub waiting: Vec<String>,
 }
 
-/// Lists the held leases with their waiters, for `Leases::queues`.
+/// Lists the leases that are held or have waiters, for `Leases::queues`.
 pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
     let (_, rows) = leases.read(AsOf::Now, None).await?;
     let (mut entries, named): (Vec<_>, Vec<_>) = rows
@@ -40,6 +60,7 @@ pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
         .partition(|(name, _)| name.starts_with(INTERNAL_PREFIX));
 
     // Group the waiters by the prefix of their entries, in the order of their fencing tokens.
+    entries.retain(|(name, _)| name[1..].starts_with(ENTRY_KIND));
     entries.sort_by_key(|(_, row)| row.changed);
     let mut waiters = BTreeMap::<String, Vec<String>>::new();
     for (name, row) in entries {
@@ -51,19 +72,37 @@ pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
         }
     }
 
-    let queues = watch::holders(named).into_iter().map(|holder| Queue {
+    let held = watch::holders(named).into_iter().map(|holder| Queue {
         waiting: waiters
             .remove(&entry_prefix(&holder.lease))
             .unwrap_or_default(),
-        holder,
+        lease: Some(holder.lease.clone()),
+        holder: Some(holder),
     });
-    Ok(queues.collect())
+    let mut queues: Vec<Queue> = held.collect();
+
+    // The remaining waiters are at free leases.
+    let contention = &leases.subscription().view().contention;
+    for (prefix, waiting) in waiters {
+        let copy = contention.find_queue::<Mutex<QueueCopy>>(&prefix);
+        queues.push(Queue {
+            lease: copy.map(|copy| lock(&copy).lease.clone()),
+            holder: None,
+            waiting,
+        });
+    }
+
+    queues.sort_by(|a, b| a.lease.cmp(&b.lease));
+    Ok(queues)
 }
+
+/// Distinguishes the names of queue entries from other internal names.
+const ENTRY_KIND: &str = "queue ";
 
 /// Returns the common prefix of the names of a lease's queue entries. It ends at the first slash.
 fn entry_prefix(lease: &str) -> String {
     let hash = blake3::hash(lease.as_bytes()).to_hex();
-    format!("{INTERNAL_PREFIX}queue {}/", &hash[..32])
+    format!("{INTERNAL_PREFIX}{ENTRY_KIND}{}/", &hash[..32])
 }
 
 /// Bounds of the range from which a waiter draws the number in its entry's name. Voters keep a row
@@ -72,28 +111,51 @@ fn entry_prefix(lease: &str) -> String {
 const ENTRY_NAMES_MIN: u128 = 16;
 const ENTRY_NAMES_MAX: u128 = ENTRY_NAMES_MIN + 2 * HELD_MAX as u128;
 
+/// Checking a single entry costs about as much as listing this many.
+const ROWS_PER_CHECK: usize = 32;
+
 /// The queue for one lease.
 pub struct LeaseQueue<'a> {
     leases: &'a Leases,
     name: &'a str,
     /// The common prefix of the names of its entries.
     prefix: String,
+    copy: Arc<Mutex<QueueCopy>>,
+}
+
+/// A waiter's entry. Dropping it leaves the queue.
+pub struct OwnEntry {
+    lease: Lease,
+    copy: Arc<Mutex<QueueCopy>>,
+}
+
+impl Drop for OwnEntry {
+    fn drop(&mut self) {
+        lock(&self.copy).remove(self.lease.token());
+    }
 }
 
 impl<'a> LeaseQueue<'a> {
     pub fn new(leases: &'a Leases, name: &'a str) -> Self {
         let prefix = entry_prefix(name);
+        let contention = &leases.subscription().view().contention;
+        let copy = contention.open_queue(&prefix, || Mutex::new(QueueCopy::new(name)));
         Self {
             leases,
             name,
             prefix,
+            copy,
         }
+    }
+
+    fn copy(&self) -> MutexGuard<'_, QueueCopy> {
+        lock(&self.copy)
     }
 
     /// Acquires the lease if it is free and its queue is empty.
     pub async fn try_acquire(&self) -> Result<Option<Lease>, OnceError> {
-        let (_, queue) = self.read(AsOf::Now).await?;
-        if !queue.is_empty() {
+        let has_own_waiter = self.copy().has_own_entry();
+        if has_own_waiter || self.read(AsOf::Now).await? > 0 {
             return Ok(None);
         }
 
@@ -108,31 +170,44 @@ impl<'a> LeaseQueue<'a> {
         self.acquire_queued(entry, identity).await
     }
 
-    /// Joins the queue, retrying while there is no quorum. Waiters that join after this returns are
-    /// served later. Dropping the entry leaves the queue.
-    pub async fn enqueue(&self) -> Result<Lease, OnceError> {
-        let network = self.leases.subscription().network();
-        let mut backoff = Backoff::AFTER_TIMEOUT;
-        loop {
-            match Call::waiting(self.try_enqueue()).await {
-                Err(error) if error.is_offline() => network.back_off(&mut backoff).await,
-                entry => return entry,
+    /// Joins the queue after this node's earlier callers, retrying while there is no quorum.
+    /// Waiters that join after this returns are served later.
+    pub async fn enqueue(&self) -> Result<OwnEntry, OnceError> {
+        let subscription = self.leases.subscription();
+        let join = async {
+            // A call that is polled only once, as in a `select!` whose other branch is ready, must
+            // get no entry. That would block every node if the program kept the future.
+            yield_now().await;
+
+            let mut backoff = Backoff::AFTER_TIMEOUT;
+            loop {
+                match Call::waiting(self.try_enqueue()).await {
+                    Err(error) if error.is_offline() => {
+                        subscription.network().back_off(&mut backoff).await;
+                    }
+                    entry => return entry,
+                }
             }
-        }
+        };
+
+        // The callers in line must not learn of a refusal one timeout after another.
+        let contention = &subscription.view().contention;
+        let line = contention.in_line(LineFor::Lease(&self.prefix), Box::pin(join));
+        subscription.unless_refused(line).await?
     }
 
     /// Acquires the lease when `entry` reaches the head of the queue. If the entry expires first,
     /// the waiter rejoins at the back.
     pub async fn acquire_queued(
         &self,
-        mut entry: Lease,
+        mut entry: OwnEntry,
         identity: impl Fn() -> String,
     ) -> Result<Lease, OnceError> {
         loop {
             tokio::select! {
                 biased;
-                () = entry.lost() => {}
-                lease = self.acquire_at_head(entry.token(), &identity) => return lease,
+                () = entry.lease.lost() => {}
+                lease = self.acquire_at_head(entry.lease.token(), &identity) => return lease,
             }
 
             drop(entry);
@@ -141,26 +216,33 @@ impl<'a> LeaseQueue<'a> {
     }
 
     /// Acquires a queue entry under a random name that no other waiter holds.
-    async fn try_enqueue(&self) -> Result<Lease, OnceError> {
-        let (_, entries) = self.read_monotonic().await?;
-        let taken: BTreeSet<String> = entries.into_iter().map(|(name, _)| name).collect();
-        let mut range = ENTRY_NAMES_MIN + 2 * taken.len() as u128;
+    async fn try_enqueue(&self) -> Result<OwnEntry, OnceError> {
+        if self.copy().is_outgrown() {
+            self.read(self.monotonic()).await?;
+        }
 
+        // With a session for each handle, the heartbeats would grow with the number of waiters.
+        let leases = self.leases.derive(|_| {});
+        *lock(&leases.shared.session) = self.copy().session(leases.shared.options.ttl);
+
+        let mut range = ENTRY_NAMES_MIN + 2 * self.copy().len() as u128;
         loop {
             let random = u128::from_le_bytes(self.leases.subscription().network().random_id());
             let name = format!("{}{}", self.prefix, random % range);
-            if taken.contains(&name) {
+            if self.copy().is_taken(&name) {
                 continue;
             }
 
-            if let ControlFlow::Break(entry) = acquire::try_acquire(self.leases, &name).await? {
-                return Ok(entry);
+            if let ControlFlow::Break(lease) = acquire::try_acquire(&leases, &name).await? {
+                self.copy().insert_own(&lease);
+                let copy = self.copy.clone();
+                return Ok(OwnEntry { lease, copy });
             }
 
-            // A concurrent waiter took the name. Retry immediately, because later waiters overtake
+            // Another node has taken the name. Retry immediately, because later waiters overtake
             // this one until it has an entry. The range grows so that a burst settles in a few
             // rounds.
-            range = (2 * range).min(ENTRY_NAMES_MAX);
+            range = range.max((2 * range).min(ENTRY_NAMES_MAX));
         }
     }
 
@@ -170,8 +252,12 @@ impl<'a> LeaseQueue<'a> {
         token: Version,
         identity: impl Fn() -> String,
     ) -> Result<Lease, OnceError> {
-        let network = self.leases.subscription().network();
-        let mut watcher = NameWatcher::new(self.leases.subscription());
+        let subscription = self.leases.subscription();
+        subscription
+            .unless_refused(self.wait_for_own_waiters(token))
+            .await?;
+
+        let mut watcher = NameWatcher::new(subscription);
         let mut backoff = Backoff::AFTER_TIMEOUT;
         let mut rejected_claim = None;
 
@@ -184,51 +270,91 @@ impl<'a> LeaseQueue<'a> {
                         .wait_for_change(&blocker, version, RECHECK_INTERVAL)
                         .await?;
                 }
-                Err(error) if error.is_offline() => network.back_off(&mut backoff).await,
+                Err(error) if error.is_offline() => {
+                    subscription.network().back_off(&mut backoff).await;
+                }
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    /// Waits until this node has no entry before the one with this token.
+    async fn wait_for_own_waiters(&self, token: Version) {
+        loop {
+            let Some((previous, left)) = self.copy().previous_own(token) else {
+                return;
+            };
+            left.await;
+            self.copy().remove(previous);
         }
     }
 
     /// Acquires the lease if it is free and the entry with this token is the oldest. Otherwise
     /// returns `Continue` with the name of the lease or entry to wait for, and a version at which
     /// it was held.
-    ///
-    /// The queue is read again after each wait, because a predecessor that is gone may have given
-    /// up while earlier waiters remain.
     async fn try_acquire_at_head(
         &self,
         token: Version,
         identity: impl Fn() -> String,
         rejected_claim: &mut Option<ClaimId>,
     ) -> Result<ControlFlow<Lease, (String, Version)>, OnceError> {
-        let (version, mut entries) = self.read_monotonic().await?;
-        match entries.iter().position(|(_, row)| row.changed == token) {
-            Some(0) => {
-                let leases = self.leases.identity(identity());
-                let attempt =
-                    acquire::try_acquire_as_waiter(&leases, self.name, rejected_claim).await?;
-                Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
-            }
-            Some(position) => {
-                let (predecessor, _) = entries.swap_remove(position - 1);
-                Ok(ControlFlow::Continue((predecessor, version)))
-            }
-            // The entry has expired, which its session is about to report.
-            None => Ok(ControlFlow::Continue((self.name.into(), version))),
+        if let Some(predecessor) = self.find_predecessor(token).await? {
+            return Ok(ControlFlow::Continue((predecessor.name, predecessor.token)));
         }
+
+        let leases = self.leases.identity(identity());
+        let attempt = acquire::try_acquire_as_waiter(&leases, self.name, rejected_claim).await?;
+        Ok(attempt.map_continue(|held_at| (self.name.into(), held_at)))
     }
 
-    /// Reads the queue at a version that includes this node's own entries.
-    async fn read_monotonic(&self) -> Result<(Version, Vec<(String, LeaseRow)>), RequestError> {
-        let version = self.leases.subscription().view().cached_version();
-        self.read(AsOf::AtLeast(version)).await
+    /// Returns the entry that directly precedes the one with this token, if there is one.
+    async fn find_predecessor(&self, token: Version) -> Result<Option<Entry>, RequestError> {
+        if self.copy().is_complete_before(token) {
+            let Some(predecessor) = self.copy().before(token).next() else {
+                return Ok(None);
+            };
+            if self.check(&predecessor).await? {
+                return Ok(Some(predecessor));
+            }
+        }
+
+        // A predecessor that is gone may have given up while earlier waiters remain. They are
+        // usually one for each node, and otherwise a listing is cheaper.
+        let few = self.copy().few_before(token, ROWS_PER_CHECK);
+        let Some(entries) = few else {
+            self.read(self.monotonic()).await?;
+            return Ok(self.copy().before(token).next());
+        };
+
+        // Do not take the result from the copy, to which a concurrent listing can return an entry
+        // whose departure has already woken this waiter.
+        let held = try_join_all(entries.iter().map(|entry| self.check(entry))).await?;
+        let mut checked = entries.into_iter().zip(held);
+        Ok(checked.find_map(|(entry, is_held)| is_held.then_some(entry)))
     }
 
-    /// Reads the entries, oldest first.
-    async fn read(&self, as_of: AsOf) -> Result<(Version, Vec<(String, LeaseRow)>), RequestError> {
+    /// Returns whether `entry` is still in the queue, and otherwise removes it from the copy.
+    async fn check(&self, entry: &Entry) -> Result<bool, RequestError> {
+        let key = WatchKey::for_name(self.leases.group_id(), &entry.name);
+        let subscription = self.leases.subscription();
+        let state: KeyState = subscription.read_monotonic(StateQuery::Key(key)).await?;
+
+        let is_held = state.version == entry.token;
+        if !is_held {
+            self.copy().remove(entry.token);
+        }
+        Ok(is_held)
+    }
+
+    /// Returns the consistency that includes this node's own entries, and its copy of the queue.
+    fn monotonic(&self) -> AsOf {
+        AsOf::AtLeast(self.leases.subscription().view().cached_version())
+    }
+
+    /// Reads all entries into the copy, and returns their number.
+    async fn read(&self, as_of: AsOf) -> Result<usize, RequestError> {
         let is_entry = |name: &str| name.starts_with(&self.prefix);
-        let (version, mut entries) = self
+        let (version, rows) = self
             .leases
             .read_pages(as_of, &self.prefix, is_entry)
             .await?;
@@ -237,9 +363,11 @@ impl<'a> LeaseQueue<'a> {
         // predates the lease's last change.
         self.leases.subscription().observe_version(version, None);
 
-        entries.retain(|(name, _)| is_entry(name));
-        entries.sort_by_key(|(_, row)| row.changed);
-        Ok((version, entries))
+        let entries = rows.into_iter().filter(|(name, _)| is_entry(name));
+        let entries: BTreeMap<_, _> = entries.map(|(name, row)| (row.changed, name)).collect();
+        let count = entries.len();
+        self.copy().replace(version, entries);
+        Ok(count)
     }
 }
 

@@ -1,23 +1,24 @@
 //! Coordinates the callers of one node that contend for the same leases of a namespace.
 //!
-//! Neither mechanism affects who holds a lease, which only the leader decides. A *line* lets few of
-//! many callers contend at a time. A *pending release* keeps a caller from mistaking this node's
-//! own abandoned claim for another holder.
+//! Nothing here affects who holds a lease, which only the leader decides. A *line* lets few of many
+//! callers contend at a time. A *pending release* keeps a caller from mistaking this node's own
+//! abandoned claim for another holder. The waiters of a FIFO queue share one copy of it.
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::engine::protocol::Reserver;
-use crate::executor::sleep;
+use crate::executor::timeout;
 use crate::sync::lock;
 
 /// How often the callers in a line check whether those at its front are still polled. If a roll
-/// call has had no response for as long, they leave those behind and form a new line.
+/// call has had no response for as long, they overtake those.
 const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// While there is no capacity for a map's reservations, this many of its callers on one node keep
@@ -29,6 +30,8 @@ pub(crate) struct Contention {
     lease_lines: Mutex<WeakMap<CallerLine>>,
     capacity_lines: Mutex<BTreeMap<Reserver, Weak<CallerLine>>>,
     releases: Mutex<WeakMap<DoneGuard>>,
+    /// The copies of FIFO queues, whose type belongs to a higher layer.
+    queues: Mutex<WeakMap<dyn Any + Send + Sync>>,
 }
 
 /// What the callers of a line wait for.
@@ -40,30 +43,67 @@ pub(crate) enum LineFor<'a> {
     Capacity(Reserver),
 }
 
-/// The callers that wait for the same thing, in FIFO order.
+/// The callers that wait for the same thing, in the order in which they were first polled.
 ///
 /// A program may stop polling a future without dropping it. Such a caller would keep its place at
-/// the front indefinitely, so the callers behind it check whether it still runs.
+/// the front indefinitely, so the callers behind it check whether it still runs. If it does not,
+/// they remove it, and keep their own order.
 struct CallerLine {
-    /// Has one permit for each caller that may contend at a time.
-    front: Semaphore,
+    /// How many callers are at the front, and so may contend at a time.
+    width: usize,
+    state: Mutex<LineState>,
     /// Wakes the callers at the front, which respond by clearing `called_at`.
     roll_call: Notify,
+}
+
+#[derive(Default)]
+struct LineState {
+    /// The callers by their numbers, which ascend in the order of arrival.
+    callers: BTreeMap<u64, Caller>,
+    last_number: u64,
     /// When the oldest roll call without a response was made.
-    called_at: Mutex<Option<Instant>>,
+    called_at: Option<Instant>,
+}
+
+struct Caller {
+    /// When it last checked the line, which it does every `ROLL_CALL_INTERVAL` while it waits.
+    seen_at: Instant,
+    reached_front: Arc<Notify>,
+}
+
+/// A caller's place in a line. Dropping it leaves the line.
+struct Place {
+    line: Arc<CallerLine>,
+    number: u64,
+    reached_front: Arc<Notify>,
 }
 
 impl CallerLine {
-    fn new(width: usize) -> Self {
-        Self {
-            front: Semaphore::new(width),
+    fn new(width: usize) -> Arc<Self> {
+        Arc::new(Self {
+            width,
+            state: Mutex::default(),
             roll_call: Notify::new(),
-            called_at: Mutex::default(),
-        }
+        })
     }
 
-    fn has_stalled(&self) -> bool {
-        lock(&self.called_at).is_some_and(|at| at.elapsed() >= ROLL_CALL_INTERVAL)
+    /// Removes the callers that are no longer polled, if the front has missed a roll call.
+    fn remove_stalled(&self, state: &mut LineState) {
+        let is_missed = |at: &mut Instant| at.elapsed() >= ROLL_CALL_INTERVAL;
+        let Some(called_at) = state.called_at.take_if(is_missed) else {
+            return;
+        };
+
+        for _ in 0..self.width {
+            state.callers.pop_first();
+        }
+        // A program may have left thousands of futures, which must not cost a roll call each.
+        let is_polled = |caller: &Caller| caller.seen_at + ROLL_CALL_INTERVAL > called_at;
+        state.callers.retain(|_, caller| is_polled(caller));
+
+        for caller in state.callers.values().take(self.width) {
+            caller.reached_front.notify_one();
+        }
     }
 
     async fn run_at_front<T>(&self, contend: impl Future<Output = T>) -> T {
@@ -78,21 +118,70 @@ impl CallerLine {
     async fn respond_to_roll_calls<T>(&self) -> T {
         loop {
             let called = self.roll_call.notified();
-            *lock(&self.called_at) = None;
+            lock(&self.state).called_at = None;
             called.await;
         }
     }
 
-    /// Checks the front of the line until a roll call has had no response for `ROLL_CALL_INTERVAL`.
-    async fn wait_until_stalled(&self) {
-        loop {
-            sleep(ROLL_CALL_INTERVAL).await;
-            if self.has_stalled() {
-                return;
+    fn call_roll(&self) {
+        lock(&self.state).called_at.get_or_insert_with(Instant::now);
+        self.roll_call.notify_waiters();
+    }
+}
+
+impl Place {
+    fn new(line: Arc<CallerLine>) -> Self {
+        let mut state = lock(&line.state);
+        state.last_number += 1;
+        let number = state.last_number;
+        drop(state);
+
+        Self {
+            line,
+            number,
+            reached_front: Arc::default(),
+        }
+    }
+
+    /// Enters the line, or stays in it, and returns whether this place is at the front. A caller
+    /// that was removed gets its former place back.
+    fn check_in(&self) -> bool {
+        let caller = Caller {
+            seen_at: Instant::now(),
+            reached_front: self.reached_front.clone(),
+        };
+
+        let mut state = lock(&self.line.state);
+        self.line.remove_stalled(&mut state);
+        state.callers.insert(self.number, caller);
+
+        let mut front = state.callers.keys().take(self.line.width);
+        front.any(|number| *number == self.number)
+    }
+
+    async fn wait_for_front(&self) {
+        let mut has_waited = false;
+        while !self.check_in() {
+            if has_waited {
+                self.line.call_roll();
             }
 
-            lock(&self.called_at).get_or_insert_with(Instant::now);
-            self.roll_call.notify_waiters();
+            let reached = timeout(ROLL_CALL_INTERVAL, self.reached_front.notified());
+            has_waited = reached.await.is_err();
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut state = lock(&self.line.state);
+        state.callers.remove(&self.number);
+
+        // Only a departure from the front moves another caller there.
+        if let Some((number, caller)) = state.callers.iter().nth(self.line.width - 1)
+            && *number > self.number
+        {
+            caller.reached_front.notify_one();
         }
     }
 }
@@ -115,15 +204,9 @@ impl Contention {
         wanted: LineFor<'_>,
         contend: impl Future<Output = T>,
     ) -> T {
-        loop {
-            let line = self.line(wanted);
-            let _front = tokio::select! {
-                biased;
-                permit = line.front.acquire() => permit,
-                () = line.wait_until_stalled() => continue,
-            };
-            return line.run_at_front(contend).await;
-        }
+        let place = Place::new(self.line(wanted));
+        place.wait_for_front().await;
+        place.line.run_at_front(contend).await
     }
 
     /// Runs `contend` if no other caller is in the line for the lease `name`.
@@ -132,17 +215,18 @@ impl Contention {
         name: &str,
         contend: impl Future<Output = T>,
     ) -> Option<T> {
-        let line = self.line(LineFor::Lease(name));
-        let _front = line.front.try_acquire().ok()?;
-        Some(line.run_at_front(contend).await)
+        let place = Place::new(self.line(LineFor::Lease(name)));
+        if !place.check_in() {
+            return None;
+        }
+        Some(place.line.run_at_front(contend).await)
     }
 
-    /// Returns the current line, or a new one if there is none or it has stalled.
+    /// Returns the current line, or a new one if there is none.
     fn line(&self, wanted: LineFor<'_>) -> Arc<CallerLine> {
         match wanted {
             LineFor::Lease(name) => {
-                let mut lines = lock(&self.lease_lines);
-                lines.get_or_insert(name, |line| !line.has_stalled(), || CallerLine::new(1))
+                lock(&self.lease_lines).get_or_insert(name, || CallerLine::new(1))
             }
             LineFor::Capacity(reserver) => self.capacity_line(reserver),
         }
@@ -150,14 +234,13 @@ impl Contention {
 
     fn capacity_line(&self, reserver: Reserver) -> Arc<CallerLine> {
         let mut lines = lock(&self.capacity_lines);
-        let current = lines.get(&reserver).and_then(Weak::upgrade);
-        if let Some(line) = current.filter(|line| !line.has_stalled()) {
+        if let Some(line) = lines.get(&reserver).and_then(Weak::upgrade) {
             return line;
         }
 
         // Few allowances are exhausted at a time, so each new line removes the dead ones.
         lines.retain(|_, line| line.strong_count() > 0);
-        let line = Arc::new(CallerLine::new(CAPACITY_CONTENDERS_MAX));
+        let line = CallerLine::new(CAPACITY_CONTENDERS_MAX);
         lines.insert(reserver, Arc::downgrade(&line));
         line
     }
@@ -177,13 +260,13 @@ impl Contention {
         let new_guard = || {
             let done = CancellationToken::new();
             let _cancel_on_drop = done.clone().drop_guard();
-            DoneGuard {
+            Arc::new(DoneGuard {
                 done,
                 _cancel_on_drop,
-            }
+            })
         };
 
-        let _shared = lock(&self.releases).get_or_insert(name, |_| true, new_guard);
+        let _shared = lock(&self.releases).get_or_insert(name, new_guard);
         PendingRelease { _shared }
     }
 
@@ -192,17 +275,33 @@ impl Contention {
     pub(crate) fn pending_releases(&self, name: &str) -> Option<CancellationToken> {
         Some(lock(&self.releases).get(name)?.done.clone())
     }
+
+    /// Returns this node's copy of the FIFO queue with this `prefix`, which lasts as long as it is
+    /// used. Every caller must name the same `T`.
+    pub(crate) fn open_queue<T: Any + Send + Sync>(
+        &self,
+        prefix: &str,
+        new: impl FnOnce() -> T,
+    ) -> Arc<T> {
+        let queue = lock(&self.queues).get_or_insert(prefix, || Arc::new(new()));
+        queue.downcast().expect("all queues have one type")
+    }
+
+    /// Returns this node's copy of the FIFO queue with this `prefix`, if it has one.
+    pub(crate) fn find_queue<T: Any + Send + Sync>(&self, prefix: &str) -> Option<Arc<T>> {
+        lock(&self.queues).get(prefix)?.downcast().ok()
+    }
 }
 
 /// A map whose entries last as long as they are used. Dead entries are removed whenever the map has
 /// doubled in size.
-struct WeakMap<T> {
+struct WeakMap<T: ?Sized> {
     entries: HashMap<String, Weak<T>>,
     /// The number of entries after dead ones were last removed.
     purged_len: usize,
 }
 
-impl<T> Default for WeakMap<T> {
+impl<T: ?Sized> Default for WeakMap<T> {
     fn default() -> Self {
         Self {
             entries: HashMap::new(),
@@ -211,19 +310,14 @@ impl<T> Default for WeakMap<T> {
     }
 }
 
-impl<T> WeakMap<T> {
+impl<T: ?Sized> WeakMap<T> {
     fn get(&self, name: &str) -> Option<Arc<T>> {
         self.entries.get(name)?.upgrade()
     }
 
-    /// Returns the live entry called `name` if it `is_usable`, and otherwise inserts a new one.
-    fn get_or_insert(
-        &mut self,
-        name: &str,
-        is_usable: impl FnOnce(&T) -> bool,
-        new: impl FnOnce() -> T,
-    ) -> Arc<T> {
-        if let Some(entry) = self.get(name).filter(|entry| is_usable(entry)) {
+    /// Returns the live entry called `name`, or inserts a new one.
+    fn get_or_insert(&mut self, name: &str, new: impl FnOnce() -> Arc<T>) -> Arc<T> {
+        if let Some(entry) = self.get(name) {
             return entry;
         }
 
@@ -233,7 +327,7 @@ impl<T> WeakMap<T> {
             self.entries.shrink_to(2 * self.purged_len + 8);
         }
 
-        let entry = Arc::new(new());
+        let entry = new();
         self.entries.insert(name.into(), Arc::downgrade(&entry));
         entry
     }

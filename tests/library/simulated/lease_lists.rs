@@ -26,7 +26,7 @@ async fn queues_are_listed_across_pages_in_linear_memory() {
     let holders = leases.holders().await.unwrap();
     assert!(holders.iter().map(|holder| &holder.lease).eq(&names));
     let queues = leases.queues().await.unwrap();
-    assert!(queues.iter().map(|queue| &queue.holder).eq(&holders));
+    assert!(queues.iter().flat_map(|queue| &queue.holder).eq(&holders));
     assert_eq!(queues[0].waiting, ["c", "b", "a"]);
     assert_eq!(queues[LEASES - 1].waiting, ["d"]);
     let waiting: usize = queues.iter().map(|queue| queue.waiting.len()).sum();

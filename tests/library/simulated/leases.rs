@@ -232,7 +232,7 @@ async fn queued_leases_are_granted_in_fifo_order_and_list_their_waiters() {
     }
     let queues = open(&nodes[0]).queues().await.unwrap();
     assert_eq!(queues.len(), 1, "{queues:?}");
-    assert_eq!(queues[0].holder.token, first.token());
+    assert_eq!(queues[0].holder.as_ref().unwrap().token, first.token());
     assert_eq!(queues[0].waiting, ["one", "two", "three"]);
     // A later caller does not overtake the queue.
     let late = open(&nodes[0]).in_order();

@@ -4,9 +4,11 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use futures::{FutureExt, poll};
 use raft_once::Network;
-use raft_once::lease::Leases;
-use tokio::time::sleep;
+use raft_once::lease::{Lease, Leases};
+use tokio::time::{sleep, timeout};
 
 use crate::support::simulated::*;
 
@@ -237,4 +239,154 @@ async fn waiter_is_woken_when_the_holder_and_its_predecessor_expire() {
     sleep(ms(200)).await;
     cluster.net.isolate(dying.local_addr());
     within("it is served", PROMPTLY, waiter).await.unwrap();
+}
+
+type Call = BoxFuture<'static, Lease>;
+
+/// Returns `count` calls that have been polled once, in order. Each has its own handle, whose
+/// identity is its number.
+async fn polled_calls(node: &Network, count: usize) -> Vec<Call> {
+    let mut calls = Vec::new();
+    for number in 0..count {
+        let leases = queued(node).identity(number.to_string());
+        let mut call = async move { leases.acquire("a").await.unwrap() }.boxed();
+        assert!(poll!(&mut call).is_pending());
+        calls.push(call);
+    }
+    calls
+}
+
+/// Runs `calls`, the last one first, and checks that they are served in their order.
+async fn assert_served_in_order(calls: Vec<Call>) {
+    let spawn = |call: Call| tokio::spawn(call.map(|lease| lease.token()));
+    let served = futures::future::try_join_all(calls.into_iter().rev().map(spawn));
+    let tokens = within("all are served", PROMPTLY, served).await.unwrap();
+    assert!(tokens.iter().rev().is_sorted(), "{tokens:?}");
+}
+
+#[test]
+fn calls_of_one_node_keep_the_order_of_their_first_polls() {
+    for_seeds(0..2, async |seed| {
+        let cluster = Cluster::start(seed, 3).await;
+        let nodes = cluster.with_observer().await;
+        cluster.net.set_delay(ms(1), ms(3));
+        for node in &nodes {
+            assert_served_in_order(polled_calls(node, 20).await).await;
+        }
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_stop_before_they_have_joined_are_overtaken_in_order() {
+    let cluster = Cluster::start(7, 3).await;
+    let observer = cluster.observer(0).await;
+    cluster.net.set_delay(ms(1), ms(3));
+
+    // A roll call for each would take longer than the test allows.
+    let mut stopped = polled_calls(&observer, 60).await;
+    let running = stopped.split_off(40);
+    drop(stopped.remove(1));
+    assert_served_in_order(running).await;
+
+    let resumed = stopped.into_iter().map(|call| call.map(drop));
+    let resumed = futures::future::join_all(resumed);
+    within("the others are served too", PROMPTLY, resumed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_is_polled_once_behind_a_waiter_gets_no_entry() {
+    let cluster = Cluster::start(8, 3).await;
+    let observer = cluster.observer(0).await;
+    let held = queued(&observer).acquire("a").await.unwrap();
+
+    // The node reads the queue before some of these calls, and not before others.
+    let (mut waiters, mut stopped) = (Vec::new(), Vec::new());
+    for _ in 0..6 {
+        waiters.push(spawn_waiter(queued(&observer)));
+        sleep(ms(4_000)).await;
+        stopped.push(polled_calls(&observer, 1).await);
+    }
+
+    drop(held);
+    let served = futures::future::try_join_all(waiters);
+    within("all are served", PROMPTLY, served).await.unwrap();
+}
+
+/// Returns a call that has joined the queue, and that is not polled again.
+async fn stopped_waiter(leases: Leases) -> Call {
+    let mut call = async move { leases.acquire("a").await.unwrap() }.boxed();
+    assert!(timeout(ms(500), &mut call).await.is_err());
+    call
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopped_waiter_whose_entry_expired_blocks_no_other() {
+    let cluster = Cluster::start(9, 3).await;
+    let observer = cluster.observer(0).await;
+    let held = queued(&cluster.voters[0]).acquire("a").await.unwrap();
+    let _stopped = stopped_waiter(queued(&observer).ttl(ms(2_000))).await;
+    let second = spawn_waiter(queued(&observer));
+    sleep(ms(200)).await;
+
+    cluster.net.isolate(observer.local_addr());
+    sleep(ms(4_000)).await;
+    cluster.net.rejoin(observer.local_addr());
+    drop(held);
+    within("it is served", PROMPTLY, second).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn queues_name_the_waiter_that_blocks_a_free_lease() {
+    let cluster = Cluster::start(10, 3).await;
+    let (voter, observer) = (&cluster.voters[0], cluster.observer(0).await);
+    // A member of a share holds an internal lease too, but is no waiter.
+    let _share = queued(voter).share(0..1).await.unwrap();
+    let held = queued(voter).acquire("a").await.unwrap();
+    let blocker = stopped_waiter(queued(&observer).identity("blocker")).await;
+    let stuck = spawn_waiter(queued(&observer).identity("stuck"));
+    sleep(ms(200)).await;
+    held.release().await.unwrap();
+
+    for (node, name) in [(&observer, Some("a")), (voter, None)] {
+        let mut queues = queued(node).queues().await.unwrap();
+        queues.retain(|queue| queue.holder.is_none());
+        assert_eq!(queues.len(), 1, "{queues:?}");
+        assert_eq!(queues[0].lease.as_deref(), name);
+        assert_eq!(queues[0].waiting, ["blocker", "stuck"]);
+    }
+
+    drop(blocker);
+    within("it is served", PROMPTLY, stuck).await.unwrap();
+}
+
+#[test]
+fn waiters_of_several_nodes_keep_their_order_while_others_give_up() {
+    for_seeds(0..2, async |seed| {
+        let cluster = Cluster::start(seed, 3).await;
+        let nodes = cluster.with_observer().await;
+        cluster.net.set_delay(ms(1), ms(3));
+        let held = queued(&nodes[0]).acquire("a").await.unwrap();
+
+        // The queue is long enough that its entries are checked singly.
+        let mut waiters = Vec::new();
+        for node in nodes.iter().cycle().take(200) {
+            waiters.push(spawn_waiter(queued(node)));
+            sleep(ms(100)).await;
+        }
+
+        let mut remaining = Vec::new();
+        for (number, waiter) in (seed..).zip(waiters) {
+            if number % 3 == 0 {
+                waiter.abort();
+            } else {
+                remaining.push(waiter);
+            }
+        }
+        sleep(ms(200)).await;
+
+        drop(held);
+        let served = futures::future::try_join_all(remaining);
+        let tokens = within("all are served", PROMPTLY, served).await.unwrap();
+        assert!(tokens.is_sorted(), "{tokens:?}");
+    });
 }

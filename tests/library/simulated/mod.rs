@@ -30,6 +30,8 @@ mod leases;
 #[cfg(feature = "own-tests")]
 mod lock_contention;
 mod lock_order;
+#[cfg(feature = "own-tests")]
+mod lock_queue_cost;
 mod losses;
 mod map_misses;
 mod maps;

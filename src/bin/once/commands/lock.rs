@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use raft_once::internal::{CommandGuard, LeaseQueue, check_holder, check_lease_name};
-use raft_once::lease::{Lease, Leases, Queue};
+use raft_once::lease::{Lease, Leases};
 use raft_once::task::{Failure, Outcome};
 use raft_once::{OfflineCause, OnceError, Version};
 use serde_json::json;
@@ -451,11 +451,11 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
 /// Lists the holders and waiters of the namespace's locks.
 pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult {
     let namespace = common.namespace();
-    let users: Vec<(String, IsWaiting, String, Option<Heirs>)> = match store {
+    let users: Vec<(Option<String>, IsWaiting, String, Option<Heirs>)> = match store {
         TaskStore::Local(_) => {
             let users = lock_users(&state_dir()?, namespace)?.into_iter();
             users
-                .map(|(user, is_waiting, heirs)| (user.name, is_waiting, user.who, heirs))
+                .map(|(user, is_waiting, heirs)| (Some(user.name), is_waiting, user.who, heirs))
                 .collect()
         }
         TaskStore::Cluster(cluster) => {
@@ -468,12 +468,11 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
 
             let mut users = Vec::new();
             for queue in queues {
-                let Queue {
-                    holder, waiting, ..
-                } = queue;
-                users.push((holder.lease.clone(), false, holder.who, None));
-                for who in waiting {
-                    users.push((holder.lease.clone(), true, who, None));
+                if let Some(holder) = queue.holder {
+                    users.push((queue.lease.clone(), false, holder.who, None));
+                }
+                for who in queue.waiting {
+                    users.push((queue.lease.clone(), true, who, None));
                 }
             }
             users
@@ -499,6 +498,7 @@ pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult 
 
     let rows = users.into_iter().map(|(name, is_waiting, who, heirs)| {
         let who = heirs.map(|heirs| heirs.describe(&who)).unwrap_or(who);
+        let name = name.unwrap_or_else(|| "(a free lock)".into());
         [name, state_label(is_waiting).into(), who]
     });
     console::print(&console::escaped_table(["NAME", "STATE", "WHO"], rows))
