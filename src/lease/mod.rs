@@ -514,8 +514,10 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// See [`holders`](Self::holders).
+    /// Fails like [`holders`](Self::holders), and with [`OnceError::Invalid`] if no lease can have
+    /// this name.
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, OnceError> {
+        check_lease_name(name).map_err(OnceError::invalid)?;
         let (_, rows) = self.read(AsOf::Now, Some(name)).await?;
         Ok(watch::holders(rows).pop())
     }
@@ -526,12 +528,14 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::NetworkDown`].
+    /// [`OnceError::Invalid`], [`OnceError::Refused`], [`OnceError::Denied`],
+    /// [`OnceError::NetworkDown`].
     pub async fn next_holder(
         &self,
         name: &str,
         last_token: Option<Version>,
     ) -> Result<Option<Holder>, OnceError> {
+        check_lease_name(name).map_err(OnceError::invalid)?;
         watch::next_holder(self, name, last_token).await
     }
 
@@ -556,9 +560,13 @@ impl Leases {
     }
 
     /// Returns a stream that yields the holder of one lease now and after each change. See
-    /// [`HolderWatch`].
+    /// [`HolderWatch`]. It ends with [`OnceError::Invalid`] if no lease can have this name.
     pub fn watch_holder(&self, name: impl Into<String>) -> HolderWatch {
-        HolderWatch::new(self.clone(), name.into())
+        let name = name.into();
+        match check_lease_name(&name).map_err(OnceError::invalid) {
+            Ok(()) => HolderWatch::new(self.clone(), name),
+            Err(error) => HolderWatch(Box::pin(futures::stream::iter([Err(error)]))),
+        }
     }
 
     /// Returns the group ID of this namespace.

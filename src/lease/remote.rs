@@ -204,6 +204,7 @@ impl RemoteHolder {
         is_expected: impl FnOnce(Version) -> bool,
     ) -> Result<RemoteLease, OnceError> {
         self.check_secret()?;
+        check_lease_name(name).map_err(OnceError::invalid)?;
 
         let (_, current) = self.read_holder(AsOf::Now, name).await?;
         if let Some((holder, held)) = current {

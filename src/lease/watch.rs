@@ -49,7 +49,7 @@ impl_stream!(Watch: Result<Vec<Holder>, OnceError>);
 /// # Errors
 ///
 /// See [`Watch`].
-pub struct HolderWatch(BoxStream<'static, Result<Option<Holder>, OnceError>>);
+pub struct HolderWatch(pub(super) BoxStream<'static, Result<Option<Holder>, OnceError>>);
 
 impl_stream!(HolderWatch: Result<Option<Holder>, OnceError>);
 

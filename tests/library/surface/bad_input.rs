@@ -1,5 +1,6 @@
-//! Values that cannot be sent or read.
+//! Values that cannot be sent or read, and names that cannot be used.
 
+use raft_once::lease::{Leases, RemoteHolder};
 use raft_once::{EncodeError, Error, Network, Once, OnceConfig, OnceError, OnceMap, Version};
 use serde::{Deserialize, Serialize};
 
@@ -148,5 +149,30 @@ async fn value_that_no_node_could_read_is_refused() {
     refused(&network, Skips { first, second }).await;
     let odd = Odd::PanicsOnDecode;
     refused(&network, odd).await;
+    network.shutdown().await;
+}
+
+#[tokio::test]
+async fn lease_name_that_cannot_be_acquired_is_refused_by_every_call() {
+    let network = network().await;
+    let leases = Leases::new(&network, "tests");
+    let remote = RemoteHolder::new(&leases, "client");
+
+    for name in ["", "a\nb", "\u{1}queue", &"a".repeat(201)] {
+        let invalid = leases.acquire(name).await.unwrap_err();
+        assert!(matches!(invalid, OnceError::Invalid(_)), "{invalid}");
+
+        let mut watch = leases.watch_holder(name);
+        for error in [
+            leases.holder(name).await.unwrap_err(),
+            leases.next_holder(name, None).await.unwrap_err(),
+            watch.next().await.unwrap().unwrap_err(),
+            remote.hold(name).await.unwrap_err(),
+            remote.release_token(name, Version::ZERO).await.unwrap_err(),
+        ] {
+            assert_eq!(error, invalid);
+        }
+        assert!(watch.next().await.is_none());
+    }
     network.shutdown().await;
 }
