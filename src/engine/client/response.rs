@@ -7,7 +7,7 @@ use crate::engine::node_state::RequestError;
 #[cfg(feature = "jobs")]
 use crate::engine::protocol::JobsResponse;
 use crate::engine::protocol::{
-    KeyState, LeasesResponse, Levels, MemberStatus, Response, TasksResponse,
+    KeyState, LeasesResponse, Levels, MemberStatus, Presence, Response, TasksResponse,
 };
 use crate::engine::raft::MembersRefused;
 use crate::engine::state_machine::expiring::EntryState;
@@ -109,6 +109,7 @@ impl_from_response! {
     ReadIndexResponse { Response::ReadIndex(index) => Self(index) }
     KeyState { Response::Key(state) => state }
     EntryState { Response::Entry(state) => state }
+    Presence { Response::Presence(presence) => presence }
     SlotsResponse { Response::Page { slots, next } => Self { slots, next } }
     CountResponse { Response::Count(count) => Self(count) }
     OtherTypesResponse { Response::OtherTypes(types) => Self(types) }

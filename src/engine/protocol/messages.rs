@@ -186,6 +186,8 @@ pub enum StateQuery {
     Task { group: GroupId, name: String },
     /// Gets an entry of an expiring map, with its deadline.
     Entry(WatchKey),
+    /// Gets whether a slot of a map is decided, without its value. It needs `level::PRESENCE`.
+    Presence(WatchKey),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -239,6 +241,7 @@ pub enum Response {
         leader: NodeId,
     },
     Entry(EntryState),
+    Presence(Presence),
 }
 
 impl Response {
@@ -253,6 +256,32 @@ impl Response {
 pub struct KeyState {
     pub(crate) version: Version,
     pub record: Option<Arc<Record>>,
+}
+
+/// A [`KeyState`] or an [`EntryState`] without its record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Presence {
+    pub(crate) version: Version,
+    /// Set if the slot is decided. A permanent record has the deadline `u64::MAX`.
+    pub(crate) deadline_ms: Option<u64>,
+}
+
+impl From<KeyState> for Presence {
+    fn from(state: KeyState) -> Self {
+        Self {
+            version: state.version,
+            deadline_ms: state.record.map(|_| u64::MAX),
+        }
+    }
+}
+
+impl From<EntryState> for Presence {
+    fn from(state: EntryState) -> Self {
+        Self {
+            version: state.version,
+            deadline_ms: state.entry.map(|(_, deadline_ms)| deadline_ms),
+        }
+    }
 }
 
 /// A frame from the subscriber on a watch stream.

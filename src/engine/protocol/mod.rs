@@ -20,7 +20,7 @@ pub(crate) use leases::{
 pub(crate) use members::{Levels, MembersRequest};
 pub use messages::{AsOf, RequestBody, Response, StateQuery};
 pub(crate) use messages::{
-    FRAME, FRAME_KEYS_MAX, HOPS_MAX, KeyState, KeyUpdate, LEVEL_TOO_LOW, Request, WatchRequest,
-    WatchUpdate,
+    FRAME, FRAME_KEYS_MAX, HOPS_MAX, KeyState, KeyUpdate, LEVEL_TOO_LOW, Presence, Request,
+    WatchRequest, WatchUpdate,
 };
 pub use tasks::{ObservedTask, Process, TasksQuery, TasksResponse};

@@ -35,7 +35,9 @@ pub(crate) fn authorize_request(
         // This only hastens what the leader would do anyway, so read permission suffices.
         RequestBody::ExpireIfDue(key) => authorize_key(key, scope),
         RequestBody::Read { query, .. } => match query {
-            StateQuery::Key(key) | StateQuery::Entry(key) => authorize_key(key, scope),
+            StateQuery::Key(key) | StateQuery::Entry(key) | StateQuery::Presence(key) => {
+                authorize_key(key, scope)
+            }
             StateQuery::Page { group, .. }
             | StateQuery::Changes { group, .. }
             | StateQuery::Count(group)

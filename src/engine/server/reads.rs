@@ -15,6 +15,11 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
     Ok(match query {
         StateQuery::Key(key) => Response::Key(key_state(rows, &key)?),
         StateQuery::Entry(key) => Response::Entry(expiring::entry(rows, &key)?),
+        StateQuery::Presence(key) => Response::Presence(if key.group.is_expiring_map() {
+            expiring::entry(rows, &key)?.into()
+        } else {
+            key_state(rows, &key)?.into()
+        }),
         StateQuery::Page { group, range } => {
             let (slots, next) = slots::page(rows, group, &range)?;
             Response::Page { slots, next }

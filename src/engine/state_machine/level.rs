@@ -17,6 +17,9 @@ pub(crate) const LEVEL: u32 = 4;
 /// [`Op::SetChecked`].
 pub(crate) const CHECKED_TYPES: u32 = 4;
 
+/// The level from which every voter serves `StateQuery::Presence`.
+pub(crate) const PRESENCE: u32 = 4;
+
 /// The lowest feature level that this build works at. It refuses peers that do not support it, and
 /// as the leader it raises its cluster to it.
 ///
