@@ -323,7 +323,11 @@ where
         Q: ToOwned<Owned = K> + ?Sized,
     {
         let slot = encode_key(&key.to_owned())?;
-        let record = self.find(slot).await?;
+        let map = &self.shared.map;
+        let record = match map.read(slot.clone(), map.monotonic()).await? {
+            Some(record) => Some(record),
+            None => map.read_confirmed(slot).await?,
+        };
         Ok(record.map(|it| self.decode(&it)).transpose()?)
     }
 
@@ -359,7 +363,8 @@ where
     }
 
     /// Returns `true` if the slot is decided, even with a value that this node cannot decode. Like
-    /// [`get`](Self::get), this confirms a miss with a quorum.
+    /// [`get`](Self::get), this confirms a miss with a quorum. The value is not transferred, unless
+    /// an upgrade from 0.1.8 is still to be finalized.
     ///
     /// # Errors
     ///
@@ -369,16 +374,7 @@ where
         Q: ToOwned<Owned = K> + ?Sized,
     {
         let slot = encode_key(&key.to_owned())?;
-        Ok(self.find(slot).await?.is_some())
-    }
-
-    /// Reads a slot from one voter, and from the quorum if that has no value.
-    async fn find(&self, slot: SlotKey) -> Result<Option<Arc<Record>>, OnceError> {
-        let map = &self.shared.map;
-        match map.read(slot.clone(), map.monotonic()).await? {
-            Some(record) => Ok(Some(record)),
-            None => map.read_confirmed(slot).await,
-        }
+        self.shared.map.contains(slot).await
     }
 
     /// Returns the number of decided slots, including every write that was acknowledged on any node
@@ -494,6 +490,9 @@ where
     /// [`Once::claim`](crate::Once::claim). A claim needs a quorum even if the slot is decided, so
     /// call [`get_local`](Self::get_local) first if a replica must find its slots again during an
     /// outage.
+    ///
+    /// A value of 16 KiB or more is not sent or logged if a voter already knows the winner, except
+    /// in an expiring map, where only the log decides whether that winner has expired.
     ///
     /// The version is a fencing token: within one map, later decisions have greater versions.
     pub async fn claim(&self, key: K, value: V) -> Result<Claim<V>, OnceError> {

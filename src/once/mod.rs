@@ -24,6 +24,7 @@ mod grant;
 mod handle;
 pub(crate) mod init;
 mod map_types;
+mod presence;
 #[cfg(any(test, all(feature = "cli", unix)))]
 #[cfg_attr(not(feature = "cli"), allow(dead_code))]
 #[allow(missing_docs)]

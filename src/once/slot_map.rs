@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::expiring::ExpiringSlots;
 use super::map_types::{Intent, MapTypes};
+use super::presence;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
@@ -64,6 +65,28 @@ impl SlotMap {
         let state = self.subscription.read_key(&key, as_of).await?;
         self.subscription.observe_version(state.version, None);
         Ok(state.record)
+    }
+
+    /// Returns whether a slot is decided. A hit needs one voter, and a miss a quorum.
+    pub(crate) async fn contains(&self, slot: SlotKey) -> Result<bool, OnceError> {
+        let key = WatchKey::new(self.subscription.group(), slot);
+        for as_of in [self.monotonic(), AsOf::Now] {
+            let presence = presence::read(&self.subscription, &key, as_of).await?;
+            self.subscription.observe_version(presence.version, None);
+
+            let Some(deadline_ms) = presence.deadline_ms else {
+                continue;
+            };
+            if self.subscription.network().clock().now_ms() < deadline_ms {
+                return Ok(true);
+            }
+
+            // The leader decides whether an overdue entry has expired.
+            return Ok(self.read_confirmed(key.slot).await?.is_some());
+        }
+
+        self.check_types(Intent::Read).await?;
+        Ok(false)
     }
 
     /// Reads a slot linearizably, and checks the map's types before it confirms a miss.

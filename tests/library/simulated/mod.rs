@@ -24,6 +24,7 @@ mod init;
 mod initializer_cost;
 mod initializer_shutdown;
 mod joint_shutdown;
+mod large_values;
 mod lease_lists;
 mod lease_sessions;
 mod leases;
