@@ -73,6 +73,10 @@
 //! fencing [`token`](Lease::token) that is greater than all earlier ones. Send it with each write,
 //! and have the resource reject smaller tokens.
 //!
+//! *A lease shows that its holder's process runs, not that its work advances.* The node's own
+//! thread sends the heartbeats, so a service whose runtime is blocked or deadlocked keeps its
+//! leases. Have a supervisor kill such a process, with a liveness probe that its runtime serves.
+//!
 //! A voter that crashes and restarts on the same disk can reacquire its own leases immediately. All
 //! other processes wait for the TTL.
 //!
@@ -247,7 +251,8 @@ impl Leases {
 
     /// Returns a handle to the same namespace with this TTL, which must be between 1 second and 1
     /// hour. A lease is freed this long after its holder dies. With a short TTL, a brief network
-    /// failure can cost you the lease.
+    /// failure can cost you the lease. The TTL does not limit a holder that
+    /// [hangs](self#guarantees).
     #[must_use]
     pub fn ttl(&self, ttl: Duration) -> Self {
         self.derive(|options| options.ttl = ttl)
@@ -312,15 +317,24 @@ impl Leases {
     /// Acquires a lease if it is free, and returns `None` if it is held.
     ///
     /// This elects one holder for each number of a range, such as the worker IDs of a Snowflake
-    /// generator. Stop using the number when its lease is [lost](Lease::lost).
+    /// generator. A released number is granted again immediately, and a host whose clock lags would
+    /// repeat the previous holder's timestamps. The new holder must therefore first wait out the
+    /// greatest clock skew between your hosts. For each ID, read the clock and then check
+    /// [`is_held`](Lease::is_held), and never use a timestamp that is lower than your last.
     ///
     /// ```
+    /// use std::time::Duration;
+    ///
     /// use raft_once::OnceError;
     /// use raft_once::lease::{Lease, Leases};
+    ///
+    /// /// More than the clocks of any two hosts differ. Beyond that, IDs can repeat.
+    /// const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
     ///
     /// async fn any_free_id(workers: &Leases) -> Result<Option<(u16, Lease)>, OnceError> {
     ///     for id in 0..1024_u16 {
     ///         if let Some(lease) = workers.try_acquire(id.to_string()).await? {
+    ///             tokio::time::sleep(CLOCK_SKEW_MAX).await;
     ///             return Ok(Some((id, lease)));
     ///         }
     ///     }
@@ -366,7 +380,7 @@ impl Leases {
     /// The work is stopped by dropping its future, with a fifth of the TTL to spare. That does not
     /// stop work that blocks its thread, nor threads and tasks that it has spawned. Give those a
     /// clone of the lease and have them check [`is_held`](Lease::is_held). The lease is released
-    /// when the last clone is dropped.
+    /// when the last clone is dropped. Work that hangs [keeps the lease](self#guarantees).
     ///
     /// `work` may be called again, so its future must own a copy of what it captures. An
     /// `async move` closure does not compile if it captures a `String`, for example. Clone inside a
@@ -481,6 +495,9 @@ impl Leases {
     ///
     /// Each shard is the lease named by its number. All members must pass the same range, of at
     /// most 10,000 shards.
+    ///
+    /// Use one share for all shards. Each share is balanced by itself and its oldest members take
+    /// the remainder, so twelve shares of one shard each can all go to one process.
     ///
     /// # Errors
     ///

@@ -586,7 +586,8 @@ where
     ///
     /// The cell takes one value in every case. [`write`](Self::write) and [`claim`](Self::claim) do
     /// not wait for the lease. For an action that must never start twice, use a
-    /// [`task`](crate::task).
+    /// [`task`](crate::task), of which a namespace holds 10,000. For a stream of events, act only
+    /// after winning a claim in an [expiring map](crate::OnceMap::expiring).
     ///
     /// # Errors
     ///

@@ -50,8 +50,9 @@ pub enum TaskError {
     AlreadyStarted(Box<Status>),
     /// The namespace has reached its task limit, and none of its tasks has expired.
     #[error(
-        "the namespace is full: it holds 10,000 tasks; delete some, give tasks a TTL, or use \
-         another namespace"
+        "the namespace is full: it holds 10,000 tasks; delete some, use another namespace, or \
+         create tasks with a TTL so short that fewer remain; for a stream of events, claim keys of \
+         an expiring map instead"
     )]
     Full,
     /// The voters' disks are nearly full, so they take no new task. Nothing was started. Existing

@@ -23,9 +23,11 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Voters in this process that a test can kill, restart and partition.
 ///
 /// They use no sockets, files or threads, so tests can run in parallel. All timers and the
-/// cluster's clock follow tokio's, so with `#[tokio::test(start_paused = true)]` elections and TTLs
-/// take no real time. (Paused time stands still during `spawn_blocking`, so call the cluster from
-/// `thread::spawn` instead.) Voters are numbered from 0 and named `a`, `b`, `c` and so on.
+/// cluster's clock follow tokio's, so `#[tokio::test(start_paused = true)]` skips all waits. Every
+/// heartbeat still runs, so a debug build simulates only about 100 seconds per real second: test
+/// with TTLs of seconds, not days. (Paused time stands still during `spawn_blocking`, so call the
+/// cluster from `thread::spawn` instead.) Voters are numbered from 0 and named `a`, `b`, `c` and so
+/// on.
 ///
 /// ```
 /// use raft_once::Once;
