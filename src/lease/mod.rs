@@ -73,6 +73,10 @@
 //! fencing [`token`](Lease::token) that is greater than all earlier ones. Send it with each write,
 //! and have the resource reject smaller tokens.
 //!
+//! *A lease shows that its holder's process runs, not that its work advances.* The node's own
+//! thread sends the heartbeats, so a service whose runtime is blocked or deadlocked keeps its
+//! leases. Have a supervisor kill such a process, with a liveness probe that its runtime serves.
+//!
 //! A voter that crashes and restarts on the same disk can reacquire its own leases immediately. All
 //! other processes wait for the TTL.
 //!
@@ -108,6 +112,7 @@ mod held;
 pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod queue;
+mod queue_copy;
 mod remote;
 mod session;
 mod share;
@@ -246,7 +251,8 @@ impl Leases {
 
     /// Returns a handle to the same namespace with this TTL, which must be between 1 second and 1
     /// hour. A lease is freed this long after its holder dies. With a short TTL, a brief network
-    /// failure can cost you the lease.
+    /// failure can cost you the lease. The TTL does not limit a holder that
+    /// [hangs](self#guarantees).
     #[must_use]
     pub fn ttl(&self, ttl: Duration) -> Self {
         self.derive(|options| options.ttl = ttl)
@@ -254,6 +260,11 @@ impl Leases {
 
     /// Returns a handle to the same namespace that acquires leases in FIFO order. It waits until
     /// every earlier FIFO waiter has had the lease or has given up.
+    ///
+    /// The calls of one node keep the order in which they were first polled, whichever handles they
+    /// use. They join the queue one at a time, with one commit each, so a call on another node can
+    /// overtake the part of a burst that has not joined yet. A waiter that is partitioned for 80%
+    /// of its TTL loses its place, and rejoins at the back.
     ///
     /// Other handles bypass the queue and may acquire the lease first.
     #[must_use]
@@ -287,8 +298,9 @@ impl Leases {
     /// for earlier turns.
     ///
     /// A future that you keep but no longer poll may still acquire the lease, which then stays held
-    /// until you drop the future. With [`in_order`](Self::in_order), it also keeps its place in the
-    /// queue, and so blocks the later waiters on every node.
+    /// until you drop the future. With [`in_order`](Self::in_order), one that has joined the queue
+    /// keeps its place, and so blocks the later waiters on every node: [`queues`](Self::queues)
+    /// names it. One that has not joined yet is overtaken after a few seconds.
     pub async fn acquire(&self, name: impl Into<String>) -> Result<Lease, OnceError> {
         Ok(self.wait_for(name.into()).await?.into_guard())
     }
@@ -305,15 +317,24 @@ impl Leases {
     /// Acquires a lease if it is free, and returns `None` if it is held.
     ///
     /// This elects one holder for each number of a range, such as the worker IDs of a Snowflake
-    /// generator. Stop using the number when its lease is [lost](Lease::lost).
+    /// generator. A released number is granted again immediately, and a host whose clock lags would
+    /// repeat the previous holder's timestamps. The new holder must therefore first wait out the
+    /// greatest clock skew between your hosts. For each ID, read the clock and then check
+    /// [`is_held`](Lease::is_held), and never use a timestamp that is lower than your last.
     ///
     /// ```
+    /// use std::time::Duration;
+    ///
     /// use raft_once::OnceError;
     /// use raft_once::lease::{Lease, Leases};
+    ///
+    /// /// More than the clocks of any two hosts differ. Beyond that, IDs can repeat.
+    /// const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
     ///
     /// async fn any_free_id(workers: &Leases) -> Result<Option<(u16, Lease)>, OnceError> {
     ///     for id in 0..1024_u16 {
     ///         if let Some(lease) = workers.try_acquire(id.to_string()).await? {
+    ///             tokio::time::sleep(CLOCK_SKEW_MAX).await;
     ///             return Ok(Some((id, lease)));
     ///         }
     ///     }
@@ -359,7 +380,7 @@ impl Leases {
     /// The work is stopped by dropping its future, with a fifth of the TTL to spare. That does not
     /// stop work that blocks its thread, nor threads and tasks that it has spawned. Give those a
     /// clone of the lease and have them check [`is_held`](Lease::is_held). The lease is released
-    /// when the last clone is dropped.
+    /// when the last clone is dropped. Work that hangs [keeps the lease](self#guarantees).
     ///
     /// `work` may be called again, so its future must own a copy of what it captures. An
     /// `async move` closure does not compile if it captures a `String`, for example. Clone inside a
@@ -475,6 +496,9 @@ impl Leases {
     /// Each shard is the lease named by its number. All members must pass the same range, of at
     /// most 10,000 shards.
     ///
+    /// Use one share for all shards. Each share is balanced by itself and its oldest members take
+    /// the remainder, so twelve shares of one shard each can all go to one process.
+    ///
     /// # Errors
     ///
     /// Fails like [`acquire`](Self::acquire), and with [`OnceError::NetworkDown`] once a shutdown
@@ -507,8 +531,10 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// See [`holders`](Self::holders).
+    /// Fails like [`holders`](Self::holders), and with [`OnceError::Invalid`] if no lease can have
+    /// this name.
     pub async fn holder(&self, name: &str) -> Result<Option<Holder>, OnceError> {
+        check_lease_name(name).map_err(OnceError::invalid)?;
         let (_, rows) = self.read(AsOf::Now, Some(name)).await?;
         Ok(watch::holders(rows).pop())
     }
@@ -519,17 +545,19 @@ impl Leases {
     ///
     /// # Errors
     ///
-    /// [`OnceError::Refused`], [`OnceError::Denied`], [`OnceError::NetworkDown`].
+    /// [`OnceError::Invalid`], [`OnceError::Refused`], [`OnceError::Denied`],
+    /// [`OnceError::NetworkDown`].
     pub async fn next_holder(
         &self,
         name: &str,
         last_token: Option<Version>,
     ) -> Result<Option<Holder>, OnceError> {
+        check_lease_name(name).map_err(OnceError::invalid)?;
         watch::next_holder(self, name, last_token).await
     }
 
-    /// Returns every held lease with its holder and its [FIFO](Self::in_order) waiters, ordered by
-    /// lease name.
+    /// Returns every lease that is held or has [FIFO](Self::in_order) waiters, ordered by lease
+    /// name.
     ///
     /// # Errors
     ///
@@ -549,9 +577,13 @@ impl Leases {
     }
 
     /// Returns a stream that yields the holder of one lease now and after each change. See
-    /// [`HolderWatch`].
+    /// [`HolderWatch`]. It ends with [`OnceError::Invalid`] if no lease can have this name.
     pub fn watch_holder(&self, name: impl Into<String>) -> HolderWatch {
-        HolderWatch::new(self.clone(), name.into())
+        let name = name.into();
+        match check_lease_name(&name).map_err(OnceError::invalid) {
+            Ok(()) => HolderWatch::new(self.clone(), name),
+            Err(error) => HolderWatch(Box::pin(futures::stream::iter([Err(error)]))),
+        }
     }
 
     /// Returns the group ID of this namespace.

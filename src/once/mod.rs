@@ -24,6 +24,7 @@ mod grant;
 mod handle;
 pub(crate) mod init;
 mod map_types;
+mod presence;
 mod reservation;
 pub(crate) mod reserve;
 mod slot;

@@ -36,7 +36,7 @@ pub(crate) use views::contention::{Contention, LineFor, PendingRelease};
 pub(crate) use views::table::{Interest, ViewGuard};
 pub(crate) use views::type_warnings::TypeChecks;
 pub(crate) use views::view::View;
-pub(crate) use without_quorum::{read_key, watch_if_overdue};
+pub(crate) use without_quorum::{read_key, watch_if_overdue, watch_in_outage};
 
 use requests::admission::{Admission, Demand, Lane};
 use requests::recent_cells::RecentCells;

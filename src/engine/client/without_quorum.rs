@@ -41,7 +41,11 @@ pub(crate) async fn read_key(
 ///
 /// A read that is merely slow does not subscribe, or an overload would multiply subscriptions,
 /// and a slow link would carry the value twice.
-async fn watch_in_outage(client: &Client, key: &WatchKey, name: Option<&CellName>) -> Arc<Record> {
+pub(crate) async fn watch_in_outage(
+    client: &Client,
+    key: &WatchKey,
+    name: Option<&CellName>,
+) -> Arc<Record> {
     if !key.is_permanent_slot() {
         return pending().await;
     }

@@ -24,12 +24,15 @@ mod init;
 mod initializer_cost;
 mod initializer_shutdown;
 mod joint_shutdown;
+mod large_values;
 mod lease_lists;
 mod lease_sessions;
 mod leases;
 #[cfg(feature = "own-tests")]
 mod lock_contention;
 mod lock_order;
+#[cfg(feature = "own-tests")]
+mod lock_queue_cost;
 mod losses;
 mod map_misses;
 mod maps;
