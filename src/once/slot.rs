@@ -341,7 +341,7 @@ impl SlotWriter<'_> {
 
     /// Commits a proposal within the write timeout, unless its type has a conflict. Later reads on
     /// this node observe its effect.
-    async fn commit(&self, proposal: &Proposal) -> Result<Reply, OnceError> {
+    pub(super) async fn commit(&self, proposal: &Proposal) -> Result<Reply, OnceError> {
         let subscription = self.subscription;
         let deadline = subscription.deadline();
 
