@@ -22,7 +22,7 @@ pub(crate) use extended::Extended;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use wire::{MalformedError, Unused};
-pub(crate) use wire::{decode, encode, versioned};
+pub(crate) use wire::{decode, decode_prefix, encode, versioned};
 
 /// The upper bound on a cell's configurable value size. All commands share one log, so a large
 /// value causes head-of-line blocking.

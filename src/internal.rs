@@ -12,6 +12,7 @@ pub use crate::once::raw::{RawClaim, RawSlot, RawValue};
 pub use crate::once::remote::{RemoteReservation, RemoteReserve};
 
 // Tasks, in a cluster or in the local database.
+pub use crate::engine::state_machine::task::listing::Removals;
 pub use crate::engine::state_machine::task::{AttemptRow, TaskMetadata, TaskSpec};
 pub use crate::task::client::{TaskClaim, TaskClient, history, page_at};
 pub use crate::task::voter_tasks::{TasksDelta, VoterTasks};

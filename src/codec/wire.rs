@@ -51,6 +51,17 @@ pub(crate) fn encode<T: Encode>(version: u8, body: &T) -> Vec<u8> {
 
 /// Decodes an internal type. Another version or trailing bytes are an error.
 pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, MalformedError> {
+    match decode_prefix(version, bytes)? {
+        (value, []) => Ok(value),
+        (_, rest) => Err(MalformedError::Trailing(rest.len())),
+    }
+}
+
+/// Works like [`decode`], but returns the trailing bytes too.
+pub(crate) fn decode_prefix<T: Decode<()>>(
+    version: u8,
+    bytes: &[u8],
+) -> Result<(T, &[u8]), MalformedError> {
     let (&found, body) = bytes.split_first().ok_or(MalformedError::Empty)?;
     if found != version {
         return Err(MalformedError::Version {
@@ -61,10 +72,7 @@ pub(crate) fn decode<T: Decode<()>>(version: u8, bytes: &[u8]) -> Result<T, Malf
 
     let (value, consumed) = bincode::decode_from_slice(body, INTERNAL_CONFIG)
         .map_err(|error| MalformedError::Body(error.to_string()))?;
-    if consumed != body.len() {
-        return Err(MalformedError::Trailing(body.len() - consumed));
-    }
-    Ok(value)
+    Ok((value, &body[consumed..]))
 }
 
 /// Reserves the discriminant of a variant that no release has ever written. Decoding it is an

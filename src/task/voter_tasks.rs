@@ -1,6 +1,6 @@
 //! A voter's own copy of the tasks of all namespaces, from which the Kubernetes API serves watches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use super::{Status, TaskError};
 use crate::engine::protocol::{ObservedTask, RequestBody, Response, TasksQuery, TasksResponse};
 use crate::engine::server::{Server, local_tasks};
-use crate::engine::state_machine::Rows;
-use crate::engine::state_machine::task::listing;
+use crate::engine::state_machine::task::listing::{self, Removals};
+use crate::engine::state_machine::{RecentChanges, Rows};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 
@@ -32,8 +32,8 @@ pub struct TasksDelta {
     /// The tasks that have changed. None shows as abandoned, because only the leader detects missed
     /// heartbeats.
     pub changed: Vec<Status>,
-    /// The names of all tasks, if one may have been removed.
-    pub remaining: Option<BTreeSet<String>>,
+    /// `None` if no task was removed.
+    pub removals: Option<Removals>,
 }
 
 impl VoterTasks {
@@ -72,8 +72,9 @@ impl VoterTasks {
         known: BTreeMap<GroupId, Version>,
         reads_all: bool,
     ) -> Option<Vec<TasksDelta>> {
+        let recent = self.server.state.recent.clone();
         local_tasks::read_snapshot(&self.server, move |rows| {
-            read_deltas(rows, known, reads_all)
+            read_deltas(rows, &recent, known, reads_all)
         })
         .await
     }
@@ -95,6 +96,7 @@ impl VoterTasks {
 
 fn read_deltas<R: Rows>(
     rows: &R,
+    recent: &RecentChanges,
     mut versions: BTreeMap<GroupId, Version>,
     reads_all: bool,
 ) -> Result<Vec<TasksDelta>, R::Error> {
@@ -112,13 +114,13 @@ fn read_deltas<R: Rows>(
     let status_of = |(name, row)| Status::new(name, &ObservedTask::from_row(row));
     let mut deltas = Vec::new();
     for (group, after) in versions {
-        if let Some(delta) = listing::delta(rows, group, after)? {
+        if let Some(delta) = listing::delta(rows, recent, group, after)? {
             deltas.push(TasksDelta {
                 group,
                 version: delta.version,
                 removed: delta.removed,
                 changed: delta.changed.into_iter().map(status_of).collect(),
-                remaining: delta.remaining,
+                removals: delta.removals,
             });
         }
     }

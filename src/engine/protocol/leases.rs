@@ -48,6 +48,11 @@ pub enum LeasesResponse {
         /// The start of the next page, if there may be one.
         next: Option<LeaseName>,
     },
+    /// The leases that may have changed after a version, including those that are now free.
+    Changes {
+        version: Version,
+        leases: Vec<(LeaseName, LeaseRow)>,
+    },
 }
 
 /// A hint for the leader, encoded in the first bytes of the ID of a lease's claim.

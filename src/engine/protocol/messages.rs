@@ -17,7 +17,7 @@ use crate::engine::peer::{Member, transfer_time};
 use crate::engine::raft::MembersRefused;
 use crate::engine::state_machine::expiring::EntryState;
 use crate::engine::state_machine::{
-    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, WatchKey,
+    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, SlotKey, WatchKey, level,
 };
 use crate::engine::storage::ENTRY_BYTES_MAX;
 use crate::id::{GroupId, NodeId, Version};
@@ -89,6 +89,25 @@ impl RequestBody {
         match self {
             Self::Commit(command) => transfer_time(command.len()),
             _ => Duration::ZERO,
+        }
+    }
+
+    /// Returns the feature level that a voter must support to decode this request. The level of a
+    /// command is the cluster's concern instead.
+    pub(crate) fn required_level(&self) -> u32 {
+        match self {
+            Self::Read {
+                query:
+                    StateQuery::ChangedKeys { .. }
+                    | StateQuery::LeaseChanges { .. }
+                    | StateQuery::TaskRemovals { .. },
+                ..
+            }
+            | Self::Tasks {
+                query: TasksQuery::Time,
+                ..
+            } => level::CHANGE_QUERIES,
+            _ => level::INITIAL,
         }
     }
 
@@ -186,6 +205,12 @@ pub enum StateQuery {
     Task { group: GroupId, name: String },
     /// Gets an entry of an expiring map, with its deadline.
     Entry(WatchKey),
+    /// Lists the keys of the first slots that were decided after a version, in decision order.
+    ChangedKeys { group: GroupId, after: Version },
+    /// Lists the leases that changed after a version, if the voter still knows them.
+    LeaseChanges { group: GroupId, after: Version },
+    /// Lists the tasks that were removed after a version, if the voter still knows them.
+    TaskRemovals { group: GroupId, after: Version },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -239,6 +264,14 @@ pub enum Response {
         leader: NodeId,
     },
     Entry(EntryState),
+    ChangedKeys {
+        slots: Vec<SlotKey>,
+        /// The version up to which `slots` is complete.
+        upto: Version,
+    },
+    /// The voter is too old for the query, or no longer knows the changes that it asks for. The
+    /// sender must do without the result.
+    Unavailable,
 }
 
 impl Response {
@@ -291,7 +324,6 @@ mod tests {
     use super::*;
     use crate::engine::state_machine::job::{JobCommand, JobId, JobStep, Slot};
     use crate::engine::state_machine::lease::SessionId;
-    use crate::engine::state_machine::level;
     use crate::engine::state_machine::task::ClaimId;
 
     #[test]

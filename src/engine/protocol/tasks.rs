@@ -26,6 +26,8 @@ pub enum TasksQuery {
         claim: ClaimId,
         process: Process,
     },
+    /// Gets the time by which the leader judges TTLs.
+    Time,
 }
 
 /// The process that an executor runs, for display only.
@@ -87,6 +89,13 @@ pub enum TasksResponse {
     RetryAfter { wait_ms: u64 },
     /// The tasks that changed after a version.
     Changes(task::ChangedTasks),
+    /// The names that changed after a version and have no task now.
+    Removals(Vec<TaskName>),
+    Time {
+        now_ms: u64,
+        /// The namespace version at that time.
+        version: Version,
+    },
 }
 
 impl TasksQuery {
@@ -111,7 +120,7 @@ impl TasksQuery {
                 Err("the page cursor is too long")
             }
             Self::Page { .. } => Ok(()),
-            Self::History => Ok(()),
+            Self::History | Self::Time => Ok(()),
         }
     }
 }

@@ -21,8 +21,7 @@ use super::types::{
     position, to_snapshot_meta,
 };
 use crate::engine::state_machine::expiring::{ExpiringCommand, ExpiringStep};
-use crate::engine::state_machine::lease;
-use crate::engine::state_machine::{self, Command, Op, Record, Reply, SlotKey};
+use crate::engine::state_machine::{self, Command, Op, Record, Reply, Rows, SlotKey, lease, task};
 use crate::engine::storage::{AppliedTo, VoterState};
 use crate::id::{GroupId, Version};
 
@@ -35,7 +34,7 @@ pub(crate) struct AppliedChange {
     pub(crate) group: GroupId,
     /// The slot that the command decided, if any.
     pub(crate) decided: Option<SlotKey>,
-    /// The leases or the task that the command may have changed.
+    /// The leases or tasks that the command may have changed.
     pub(crate) names: Vec<String>,
 }
 
@@ -192,11 +191,7 @@ pub(super) fn apply(
                     break;
                 }
 
-                let names = match &command.op {
-                    Op::Lease(step) => lease::affected_by(&rows, command.group, step),
-                    Op::Task(step) => Ok(vec![step.task.clone()]),
-                    _ => Ok(Vec::new()),
-                };
+                let names = record_names(state, &rows, version, &command);
                 let names = names.map_err(io::Error::other)?;
                 let mut reply =
                     state_machine::apply(&mut rows, version, &command).map_err(io::Error::other)?;
@@ -239,6 +234,25 @@ pub(super) fn apply(
         responder.send(reply);
     }
     Ok(batch.into())
+}
+
+/// Returns the leases or tasks that `command` may change if it is applied next, and adds them to
+/// the index of recent changes.
+fn record_names<R: Rows>(
+    state: &VoterState,
+    rows: &R,
+    version: Version,
+    command: &Command,
+) -> Result<Vec<String>, R::Error> {
+    let names = match &command.op {
+        Op::Lease(step) => lease::affected_by(rows, command.group, step)?,
+        Op::Task(step) => task::affected_by(rows, command.group, step)?,
+        _ => return Ok(Vec::new()),
+    };
+
+    let previous = state_machine::version(rows, command.group)?;
+    state.recent.record(previous, version, &names);
+    Ok(names)
 }
 
 /// Describes what an applied command has changed.

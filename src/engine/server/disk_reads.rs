@@ -39,11 +39,19 @@ impl DiskReads {
     /// if the storage has failed or is closed.
     pub(super) async fn execute(&self, query: StateQuery) -> Option<Response> {
         // Most reads are of recent or missing rows, and waking a thread would take longer.
-        let in_memory = reads::execute(&RowsInMemory(&self.state.read().ok()?), query.clone());
-        match in_memory {
-            Ok(response) => Some(response),
-            Err(_) => self.run(move |rows| reads::execute(rows, query)).await,
+        if let Some(response) = self.execute_in_memory(&query) {
+            return Some(response);
         }
+
+        let recent = self.state.recent.clone();
+        self.run(move |rows| reads::execute(rows, &recent, query))
+            .await
+    }
+
+    /// Executes a query, unless it needs a row that may be only on disk.
+    pub(super) fn execute_in_memory(&self, query: &StateQuery) -> Option<Response> {
+        let rows = self.state.read().ok()?;
+        reads::execute(&RowsInMemory(&rows), &self.state.recent, query.clone()).ok()
     }
 
     /// Prefetches as many of these keys as fit into one frame of a watch stream.

@@ -35,9 +35,8 @@ pub(crate) fn requests(mut bytes: &[u8]) {
                     leader: NodeId::from_u64(1),
                 }
             }
-            RequestBody::Read { query, .. } => {
-                reads::execute(&rows, query).expect("the rows were written by this build")
-            }
+            RequestBody::Read { query, .. } => reads::execute(&rows, &Default::default(), query)
+                .expect("the rows were written by this build"),
             _ => continue,
         };
         assert_round_trip(&response, Response::encode, Response::decode);

@@ -306,7 +306,7 @@ impl Server {
 
         // Give up if this voter has not applied `version` yet, or if a row is only on disk.
         self.wait_until_applied(version.as_u64()).now_or_never()??;
-        reads::execute(&RowsInMemory(&self.state.read().ok()?), query.clone()).ok()
+        self.disk_reads.execute_in_memory(query)
     }
 
     /// Works like [`handle`](Self::handle) for a command that the caller has just encoded as

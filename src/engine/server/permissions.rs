@@ -24,9 +24,10 @@ pub(crate) fn authorize_request(
         RequestBody::Tasks { group, query } => {
             let required = match query {
                 TasksQuery::Renew { .. } | TasksQuery::Report { .. } => Permission::Run,
-                TasksQuery::Get { .. } | TasksQuery::Page { .. } | TasksQuery::History => {
-                    Permission::Read
-                }
+                TasksQuery::Get { .. }
+                | TasksQuery::Page { .. }
+                | TasksQuery::History
+                | TasksQuery::Time => Permission::Read,
             };
             scope.allows(required, *group)
         }
@@ -38,10 +39,13 @@ pub(crate) fn authorize_request(
             StateQuery::Key(key) | StateQuery::Entry(key) => authorize_key(key, scope),
             StateQuery::Page { group, .. }
             | StateQuery::Changes { group, .. }
+            | StateQuery::ChangedKeys { group, .. }
             | StateQuery::Count(group)
             | StateQuery::TaskChanges { group, .. }
+            | StateQuery::TaskRemovals { group, .. }
             | StateQuery::Task { group, .. }
             | StateQuery::Leases { group, .. }
+            | StateQuery::LeaseChanges { group, .. }
             | StateQuery::JobChanges { group, .. } => {
                 authorize_group(scope, Permission::Read, *group)
             }

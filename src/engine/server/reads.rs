@@ -7,11 +7,15 @@ use crate::engine::protocol::{
 use crate::engine::state_machine::lease::{LeaseName, LeaseRow};
 use crate::engine::state_machine::task::ClaimId;
 use crate::engine::state_machine::{
-    Rows, WatchKey, cells, expiring, job, lease, names, slots, task,
+    RecentChanges, Rows, WatchKey, cells, expiring, job, lease, names, slots, task,
 };
 use crate::id::{GroupId, Version};
 
-pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, R::Error> {
+pub(super) fn execute<R: Rows>(
+    rows: &R,
+    recent: &RecentChanges,
+    query: StateQuery,
+) -> Result<Response, R::Error> {
     Ok(match query {
         StateQuery::Key(key) => Response::Key(key_state(rows, &key)?),
         StateQuery::Entry(key) => Response::Entry(expiring::entry(rows, &key)?),
@@ -27,6 +31,10 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
             let (slots, upto) = slots::changes(rows, group, after, &range)?;
             Response::Changes { slots, upto }
         }
+        StateQuery::ChangedKeys { group, after } => {
+            let (slots, upto) = slots::changed_keys(rows, group, after)?;
+            Response::ChangedKeys { slots, upto }
+        }
         StateQuery::Count(group) => Response::Count(slots::count(rows, group)?),
         StateQuery::OtherTypes(name) => Response::OtherTypes(names::other_types(rows, &name)?),
         StateQuery::Cells { from } => {
@@ -36,6 +44,12 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
         StateQuery::TaskChanges { group, after } => {
             let changes = task::changes(rows, group, after)?;
             Response::Tasks(TasksResponse::Changes(changes))
+        }
+        StateQuery::TaskRemovals { group, after } => {
+            match task::removals(rows, recent, group, after)? {
+                Some(names) => Response::Tasks(TasksResponse::Removals(names)),
+                None => Response::Unavailable,
+            }
         }
         StateQuery::Task { group, name } => {
             let task = task::get(rows, group, &name)?;
@@ -49,23 +63,34 @@ pub(super) fn execute<R: Rows>(rows: &R, query: StateQuery) -> Result<Response, 
             Response::Jobs(JobsResponse::Changes(changes))
         }
         StateQuery::Leases { group, from } => {
-            let (mut leases, next) = lease_page(rows, group, from)?;
-
-            // Redact the claim IDs, because anyone who knows one can release its lease.
-            for held in leases
-                .iter_mut()
-                .filter_map(|(_, lease)| lease.held.as_mut())
-            {
-                held.claim = ClaimId::default();
-            }
-
+            let (leases, next) = lease_page(rows, group, from)?;
             Response::Leases(LeasesResponse::Page {
                 version: slots::version(rows, group)?,
-                leases,
+                leases: redacted(leases),
                 next,
             })
         }
+        StateQuery::LeaseChanges { group, after } => {
+            let version = slots::version(rows, group)?;
+            let Some(names) = recent.names(after, version) else {
+                return Ok(Response::Unavailable);
+            };
+
+            let leases = redacted(lease::get_all(rows, group, names)?);
+            Response::Leases(LeasesResponse::Changes { version, leases })
+        }
     })
+}
+
+/// Removes the claim IDs, because anyone who knows one can release its lease.
+fn redacted(mut leases: Vec<(LeaseName, LeaseRow)>) -> Vec<(LeaseName, LeaseRow)> {
+    for held in leases
+        .iter_mut()
+        .filter_map(|(_, lease)| lease.held.as_mut())
+    {
+        held.claim = ClaimId::default();
+    }
+    leases
 }
 
 /// Held leases, and the cursor of the next page.

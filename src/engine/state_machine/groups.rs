@@ -77,6 +77,39 @@ fn change_key(group: GroupId, version: Version) -> Vec<u8> {
 /// Changed rows with their names, and the version up to which the list is complete.
 pub(super) type ChangedRows<T> = (Vec<(Vec<u8>, T)>, Version);
 
+/// The names of changed slots, tasks or jobs, each after the version of its change, and the version
+/// up to which the list is complete.
+type ChangedNames = (Vec<(Version, Vec<u8>)>, Version);
+
+/// Returns a page of the change index after version `after`.
+pub(super) fn changed_names<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    after: Version,
+) -> Result<ChangedNames, R::Error> {
+    let mut keys = rows::group_keys(CHANGE, group);
+    // Appending a zero byte gives the first key after the entry for `after`.
+    keys.start = [&change_key(group, after)[..], &[0]].concat();
+    let (entries, next) = rows::page(rows, &keys)?;
+
+    let mut names = Vec::with_capacity(entries.len());
+    let mut upto = after;
+    for (key, name) in entries {
+        let version = rows::key_suffix(&key)
+            .try_into()
+            .map_err(|_| MalformedError::Body("a change index key has no version".into()))?;
+        upto = Version::new(u64::from_be_bytes(version));
+        names.push((upto, name));
+    }
+
+    // On the last page, the list is complete up to the group's version, even if the latest commands
+    // left no index entry.
+    if next.is_none() {
+        upto = head(rows, group)?.version.max(upto);
+    }
+    Ok((names, upto))
+}
+
 /// Returns a page of the rows of `table` that changed after `after` and match `filter`, in version
 /// order.
 pub(super) fn changes<T: Decode<()>, R: Rows>(
@@ -86,40 +119,25 @@ pub(super) fn changes<T: Decode<()>, R: Rows>(
     table: u8,
     filter: impl Fn(&[u8]) -> bool,
 ) -> Result<ChangedRows<T>, R::Error> {
-    let malformed = |message: &str| MalformedError::Body(message.into());
-
-    let mut keys = rows::group_keys(CHANGE, group);
-    // Appending a zero byte gives the first key after the entry for `after`.
-    keys.start = [&change_key(group, after)[..], &[0]].concat();
-    let (entries, next) = rows::page(rows, &keys)?;
+    let (names, page_end) = changed_names(rows, group, after)?;
 
     let mut changes = Vec::new();
     let mut bytes = 0;
     let mut upto = after;
-    for (key, name) in entries {
-        let version = rows::key_suffix(&key)
-            .try_into()
-            .map(u64::from_be_bytes)
-            .map_err(|_| malformed("a change index key has no version"))?;
-
+    for (version, name) in names {
         if filter(&name) {
             if bytes >= PAGE_BYTES {
                 return Ok((changes, upto));
             }
 
-            let value = rows
-                .get(&rows::key(table, group, &name))?
-                .ok_or(malformed("the change index refers to a missing row"))?;
+            let value = rows.get(&rows::key(table, group, &name))?;
+            let missing =
+                || MalformedError::Body("the change index refers to a missing row".into());
+            let value = value.ok_or_else(missing)?;
             bytes += name.len() + value.len();
             changes.push((name, rows::unpack(&value)?));
         }
-        upto = Version::new(version);
+        upto = version;
     }
-
-    // On the last page, the list is complete up to the group's version, even if the latest commands
-    // left no index entry.
-    if next.is_none() {
-        upto = head(rows, group)?.version.max(upto);
-    }
-    Ok((changes, upto))
+    Ok((changes, page_end))
 }

@@ -17,6 +17,10 @@ pub(crate) const LEVEL: u32 = 4;
 /// [`Op::SetChecked`].
 pub(crate) const CHECKED_TYPES: u32 = 4;
 
+/// The feature level of the builds that answer the queries with which a watch reads only what has
+/// changed. They store nothing, so a voter gets them whatever the cluster's level is.
+pub(crate) const CHANGE_QUERIES: u32 = 4;
+
 /// The lowest feature level that this build works at. It refuses peers that do not support it, and
 /// as the leader it raises its cluster to it.
 ///

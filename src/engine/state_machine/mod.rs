@@ -27,6 +27,7 @@ pub(crate) mod job;
 pub(crate) mod lease;
 pub(crate) mod level;
 pub(crate) mod names;
+mod recent;
 mod rows;
 pub(crate) mod slots;
 pub(crate) mod task;
@@ -41,6 +42,7 @@ use crate::id::{GroupId, GroupKind, ProposalId, Version};
 
 pub(crate) use cells::NamedCell;
 pub use names::CellName;
+pub(crate) use recent::RecentChanges;
 pub(crate) use rows::filter_key;
 pub use rows::{KeyRange, Rows, RowsMut};
 pub(crate) use slots::{Decided, Range, SLOT_BYTES_MAX};

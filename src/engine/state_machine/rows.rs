@@ -225,6 +225,11 @@ pub(super) fn unpack<T: Decode<()>>(bytes: &[u8]) -> Result<T, MalformedError> {
     codec::decode(VALUE_VERSION, bytes)
 }
 
+/// Decodes the value with which `bytes` begin, and returns it with the remaining bytes.
+pub(super) fn unpack_prefix<T: Decode<()>>(bytes: &[u8]) -> Result<(T, &[u8]), MalformedError> {
+    codec::decode_prefix(VALUE_VERSION, bytes)
+}
+
 /// Reads and decodes the row with this key.
 pub(super) fn find<T: Decode<()>, R: Rows>(rows: &R, key: &[u8]) -> Result<Option<T>, R::Error> {
     let value = rows.get(key)?;

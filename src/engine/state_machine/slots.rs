@@ -220,6 +220,16 @@ pub(crate) fn changes<R: Rows>(
     groups::changes(rows, map, after, RECORD, |slot| range.contains(slot))
 }
 
+/// Works like [`changes`] for the whole map, but returns only the keys of the slots.
+pub(crate) fn changed_keys<R: Rows>(
+    rows: &R,
+    map: GroupId,
+    after: Version,
+) -> Result<(Vec<SlotKey>, Version), R::Error> {
+    let (slots, upto) = groups::changed_names(rows, map, after)?;
+    Ok((slots.into_iter().map(|(_, slot)| slot).collect(), upto))
+}
+
 /// Applies a write. The first proposal wins, and later writes only advance the group's version.
 pub(super) fn write<R: RowsMut>(
     rows: &mut R,

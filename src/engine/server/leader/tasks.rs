@@ -227,6 +227,10 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
                 let leader = self.0.local_id();
                 TasksResponse::History { history, leader }
             }
+            TasksQuery::Time => TasksResponse::Time {
+                now_ms: self.0.now_ms()?,
+                version: state_machine::version(&self.0.rows()?, group)?,
+            },
             TasksQuery::Renew { task: name, claim } => self.renew(group, &name, claim, None)?,
             TasksQuery::Report {
                 task: name,

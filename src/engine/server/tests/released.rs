@@ -422,6 +422,36 @@ fn lease_response_lines() -> Vec<Line> {
     ]
 }
 
+fn change_query_lines() -> Vec<Line> {
+    let (group, after) = (GroupId::of_tasks("default"), version(300));
+    let read = |name: &str, query| {
+        let as_of = AsOf::AtLeast(version(70_000));
+        request_line(&format!("Read {name}"), RequestBody::Read { as_of, query })
+    };
+    let query = TasksQuery::Time;
+
+    let version = version(300);
+    let keys = Response::ChangedKeys {
+        slots: vec![vec![1]],
+        upto: version,
+    };
+    let leases = vec![("a".into(), lease())];
+    let changes = LeasesResponse::Changes { version, leases };
+    let removals = TasksResponse::Removals(vec!["a".into()]);
+    let time = TasksResponse::Time { now_ms: 7, version };
+    vec![
+        read("ChangedKeys", StateQuery::ChangedKeys { group, after }),
+        read("LeaseChanges", StateQuery::LeaseChanges { group, after }),
+        read("TaskRemovals", StateQuery::TaskRemovals { group, after }),
+        request_line("Tasks Time", RequestBody::Tasks { group, query }),
+        response_line("ChangedKeys", keys),
+        response_line("Unavailable", Response::Unavailable),
+        response_line("Leases Changes", Response::Leases(changes)),
+        response_line("Tasks Removals", Response::Tasks(removals)),
+        response_line("Tasks Time", Response::Tasks(time)),
+    ]
+}
+
 fn member_response_lines() -> Vec<Line> {
     let status = |(role, error): (_, Option<&str>)| MemberStatus {
         name: "a".into(),
@@ -653,6 +683,7 @@ fn client_protocol_matches_released_bytes() {
         batch_and_ticket_lines(),
         health_lines(),
         expiring_lines(),
+        change_query_lines(),
         constant_lines(),
     ];
     let text = include_str!("../released.txt");

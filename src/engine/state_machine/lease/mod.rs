@@ -23,7 +23,7 @@ use super::task::{ClaimId, check_actor, check_name};
 use crate::codec::{Decode, Encode};
 use crate::id::{GroupId, NodeId, Version};
 
-pub(crate) use table::{get, has_row, has_session, held_count, page, sessions};
+pub(crate) use table::{get, get_all, has_row, has_session, held_count, page, sessions};
 
 /// The name of a lease within its namespace.
 pub type LeaseName = String;

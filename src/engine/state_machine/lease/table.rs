@@ -3,10 +3,10 @@
 //! A freed lease keeps its row as a tombstone, so that a late `Acquire` is rejected. When
 //! tombstones are purged, `LeaseTotals::purged` takes over for all of them.
 
-use super::{Acquire, HELD_MAX, HeldLease, LeaseName, LeaseRow, SessionId};
+use super::{Acquire, HELD_MAX, HeldLease, INTERNAL_PREFIX, LeaseName, LeaseRow, SessionId};
 use crate::codec::{Decode, Encode, MalformedError};
 use crate::engine::state_machine::rows::{
-    self, LEASE, LEASE_TOTALS, Rows, RowsMut, SESSION, SESSION_LEASE,
+    self, LEASE, LEASE_TOTALS, PAGE_ROWS, Rows, RowsMut, SESSION, SESSION_LEASE,
 };
 use crate::id::{GroupId, Version};
 
@@ -50,6 +50,16 @@ pub(crate) fn page<R: Rows>(
     group: GroupId,
     from: &str,
 ) -> Result<rows::Page<(LeaseName, LeaseRow), LeaseName>, R::Error> {
+    // A listing pays for every tombstone, unless it finds the held leases through their sessions.
+    // That costs all held leases for each page, so it does not suit the readers of internal names,
+    // which stop after their prefix.
+    let LeaseTotals { names, held, .. } = totals(rows, group)?;
+    let cost_by_session = held * held.div_ceil(PAGE_ROWS as u64);
+    let is_mostly_tombstones = names > PAGE_ROWS as u64 && names > held + cost_by_session;
+    if is_mostly_tombstones && !from.starts_with(INTERNAL_PREFIX) {
+        return page_by_session(rows, group, from, held);
+    }
+
     let (entries, next) = rows::page(rows, &rows::keys_from(LEASE, group, from.as_bytes()))?;
     let leases = entries.into_iter().map(|(key, value)| {
         let lease: LeaseRow = rows::unpack(&value)?;
@@ -62,6 +72,50 @@ pub(crate) fn page<R: Rows>(
         .map(|key| decode_name(rows::key_suffix(&key)))
         .transpose()?;
     Ok((leases, next))
+}
+
+/// Works like [`page`] in a namespace with `held` leases, but reads no tombstone.
+fn page_by_session<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    from: &str,
+    held: u64,
+) -> Result<rows::Page<(LeaseName, LeaseRow), LeaseName>, R::Error> {
+    // Stop at the last held lease, because a scan also passes the rows that were deleted lately.
+    let mut keys = Vec::new();
+    if held > 0 {
+        rows.scan(&rows::group_keys(SESSION_LEASE, group), &mut |key, _| {
+            keys.push(key.to_vec());
+            (keys.len() as u64) < held
+        })?;
+    }
+
+    let names = keys.iter().map(|key| {
+        let suffix = rows::key_suffix(key);
+        let (_, name) = rows::unpack_prefix::<SessionId>(suffix)?;
+        decode_name(name)
+    });
+    let mut names = names.collect::<Result<Vec<_>, _>>()?;
+    names.retain(|name| name.as_str() >= from);
+    names.sort_unstable();
+
+    let next = names.get(PAGE_ROWS).cloned();
+    names.truncate(PAGE_ROWS);
+    Ok((get_all(rows, group, names)?, next))
+}
+
+/// Returns the rows of the leases with these names, whether or not they are held.
+pub(crate) fn get_all<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    names: impl IntoIterator<Item = LeaseName>,
+) -> Result<Vec<(LeaseName, LeaseRow)>, R::Error> {
+    let mut leases = Vec::new();
+    for name in names {
+        let lease = get(rows, group, &name)?;
+        leases.push((name, lease));
+    }
+    Ok(leases)
 }
 
 /// A stored session: its namespace, its ID and its TTL in milliseconds.

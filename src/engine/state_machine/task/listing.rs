@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::table::{changes, totals};
+use super::table::{changes, removals, totals};
 use super::{TaskName, TaskRow};
-use crate::engine::state_machine::groups;
 use crate::engine::state_machine::rows::{self, Rows, TASK, TASK_TOTALS};
+use crate::engine::state_machine::{RecentChanges, groups};
 use crate::id::{GroupId, Version};
 
 /// The changes in a namespace after some version.
@@ -15,8 +15,16 @@ pub struct NamespaceDelta {
     /// The version of its last removal, which may be older than the delta.
     pub removed: Version,
     pub changed: Vec<(TaskName, TaskRow)>,
-    /// The names of all tasks, if one may have been removed. The state keeps no tombstones.
-    pub remaining: Option<BTreeSet<TaskName>>,
+    /// `None` if no task was removed.
+    pub removals: Option<Removals>,
+}
+
+/// The tasks that were removed after some version. The state keeps no tombstones.
+pub enum Removals {
+    /// The tasks with these names, if they existed at that version.
+    Named(Vec<TaskName>),
+    /// All tasks but these, which are the ones that exist now.
+    AllExcept(BTreeSet<TaskName>),
 }
 
 /// Returns each namespace that has ever had a task, with the version of its last command.
@@ -35,8 +43,9 @@ pub fn namespaces<R: Rows>(rows: &R) -> Result<Vec<(GroupId, Version)>, R::Error
 }
 
 /// Returns the changes after version `after`, or `None` if there are none.
-pub fn delta<R: Rows>(
+pub(crate) fn delta<R: Rows>(
     rows: &R,
+    recent: &RecentChanges,
     group: GroupId,
     after: Version,
 ) -> Result<Option<NamespaceDelta>, R::Error> {
@@ -54,8 +63,11 @@ pub fn delta<R: Rows>(
     }
 
     let removed = totals(rows, group)?.removed;
-    let remaining = if removed > after {
-        Some(names(rows, group)?)
+    let removals = if removed > after {
+        Some(match removals(rows, recent, group, after)? {
+            Some(names) => Removals::Named(names),
+            None => Removals::AllExcept(names(rows, group)?),
+        })
     } else {
         None
     };
@@ -63,7 +75,7 @@ pub fn delta<R: Rows>(
         version,
         removed,
         changed,
-        remaining,
+        removals,
     }))
 }
 

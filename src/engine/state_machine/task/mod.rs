@@ -34,7 +34,9 @@ pub use record::{
     Policy, REASON_BYTES_MAX, TaskMetadata, TaskOrigin, TaskRow, TaskSpec, check_name,
 };
 pub use table::get;
-pub(crate) use table::{ChangedTasks, append_history, changed_at, changes, history, page};
+pub(crate) use table::{
+    ChangedTasks, append_history, changed_at, changes, history, page, removals,
+};
 #[cfg(all(feature = "cli", unix))]
 pub(super) use table::{HISTORY_MAX, removed_at};
 
@@ -241,6 +243,26 @@ pub(crate) fn apply<R: RowsMut>(
         refusal: None,
         task,
     })
+}
+
+/// Returns the tasks that the command may change if it is applied next.
+pub(crate) fn affected_by<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    command: &TaskCommand,
+) -> Result<Vec<TaskName>, R::Error> {
+    let mut names = vec![command.task.clone()];
+
+    // A creation in a full namespace also removes the expired tasks.
+    let may_create = command.step.is_create() || matches!(command.step, TaskStep::Claim(_));
+    if may_create
+        && table::totals(rows, group)?.tasks >= TASKS_MAX
+        && table::get(rows, group, &command.task)?.is_none()
+    {
+        let expired = table::expired(rows, group, command.at_ms)?;
+        names.extend(expired.into_iter().map(|(_, name)| name));
+    }
+    Ok(names)
 }
 
 /// Returns whether the audit history shows that this command was already applied, possibly to an

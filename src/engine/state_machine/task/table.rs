@@ -3,10 +3,10 @@
 
 use super::record::{HistoryRow, TaskName, TaskRow};
 use crate::codec::{Decode, Encode, MalformedError};
-use crate::engine::state_machine::groups;
 use crate::engine::state_machine::rows::{
     self, Rows, RowsMut, TASK, TASK_EXPIRY, TASK_HISTORY, TASK_TOTALS,
 };
+use crate::engine::state_machine::{RecentChanges, groups};
 use crate::id::{GroupId, Version};
 
 /// The most audit history entries per namespace. The oldest are dropped first.
@@ -82,6 +82,27 @@ pub(crate) fn changes<R: Rows>(
     })
 }
 
+/// Returns the tasks that were removed after version `after` and do not exist again, along with
+/// names that never had a task. Returns `None` if `recent` lacks some of the changes.
+pub(crate) fn removals<R: Rows>(
+    rows: &R,
+    recent: &RecentChanges,
+    group: GroupId,
+    after: Version,
+) -> Result<Option<Vec<TaskName>>, R::Error> {
+    let Some(changed) = recent.names(after, groups::head(rows, group)?.version) else {
+        return Ok(None);
+    };
+
+    let mut removed = Vec::new();
+    for name in changed {
+        if get(rows, group, &name)?.is_none() {
+            removed.push(name);
+        }
+    }
+    Ok(Some(removed))
+}
+
 /// Returns the audit history, oldest first.
 pub(crate) fn history<R: Rows>(rows: &R, group: GroupId) -> Result<Vec<HistoryRow>, R::Error> {
     let (entries, _) = rows::page(rows, &rows::group_keys(TASK_HISTORY, group))?;
@@ -149,22 +170,35 @@ pub(super) fn remove_expired<R: RowsMut>(
     now_ms: u64,
     version: Version,
 ) -> Result<(), R::Error> {
+    for (key, name) in expired(rows, group, now_ms)? {
+        match get(rows, group, &name)? {
+            Some(task) => remove(rows, group, &name, &task, version)?,
+            None => rows.delete(key),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the tasks that have expired by `now_ms`, each after its key in the expiry index.
+pub(super) fn expired<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    now_ms: u64,
+) -> Result<Vec<(Vec<u8>, TaskName)>, R::Error> {
     let mut keys = rows::keys_upto(TASK_EXPIRY, group, now_ms);
+    let mut expired = Vec::new();
     loop {
-        let (expired, next) = rows::page(rows, &keys)?;
-        for (key, _) in expired {
+        let (entries, next) = rows::page(rows, &keys)?;
+        for (key, _) in entries {
             // The key's suffix is the expiry time followed by the name.
             let name = rows::key_suffix(&key).get(size_of::<u64>()..);
             let name = decode_name(name.unwrap_or_default())?;
-            match get(rows, group, &name)? {
-                Some(task) => remove(rows, group, &name, &task, version)?,
-                None => rows.delete(key),
-            }
+            expired.push((key, name));
         }
 
         match next {
             Some(next) => keys.start = next,
-            None => return Ok(()),
+            None => return Ok(expired),
         }
     }
 }

@@ -44,6 +44,7 @@ use super::disk::{Disk, SyncTarget};
 use super::error::{OpenError, StorageError};
 use super::spool::{self, SpoolError, SpoolReader, SpoolWriter};
 use super::{LogPosition, LogSummary, Overlay};
+use crate::engine::state_machine::RecentChanges;
 use database::StateDatabase;
 use retention::IndexSize;
 use tables::{BATCHES, META, MOSTLY_FREE, read_applied};
@@ -106,6 +107,7 @@ pub(crate) struct VoterState {
     shared: Arc<StateDatabase>,
     disk: Arc<dyn Disk>,
     received_bytes: Arc<AtomicU64>,
+    pub(crate) recent: Arc<RecentChanges>,
 }
 
 impl VoterState {
@@ -129,6 +131,7 @@ impl VoterState {
             shared: Arc::new(database),
             disk: disk.clone(),
             received_bytes: Arc::default(),
+            recent: Arc::default(),
         }
     }
 

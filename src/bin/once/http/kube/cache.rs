@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use raft_once::Version;
 use raft_once::admin::GroupId;
-use raft_once::internal::TasksDelta;
+use raft_once::internal::{Removals, TasksDelta};
 use raft_once::task::{Policy, State, Status};
 
 use crate::task_steps::expires_at;
@@ -192,15 +192,13 @@ impl TaskCache {
             changes.push(CacheChange::update(group, before, status));
         }
 
-        // `remaining` is set only if a task may have been removed.
-        if let Some(remaining) = &delta.remaining {
+        if let Some(removals) = &delta.removals {
             // The delta has only the version of the last removal, and only the last event may carry
             // it. Otherwise a client that resumes after an earlier event would miss the remaining
             // removals. If an update has the same version, that update is the last event.
-            let is_removed = |name: &String, _: &mut Arc<Status>| !remaining.contains(name);
-            let mut removed_tasks = namespace.tasks.extract_if(.., is_removed).peekable();
+            let mut removed_tasks = namespace.remove(removals).into_iter().peekable();
             let is_version_shared = changes.iter().any(|change| change.version == delta.removed);
-            while let Some((_, old)) = removed_tasks.next() {
+            while let Some(old) = removed_tasks.next() {
                 let version = match removed_tasks.peek() {
                     None if !is_version_shared => delta.removed,
                     _ => just_before(delta.removed),
@@ -212,7 +210,7 @@ impl TaskCache {
         // Removals before the first read have no tombstones, so no watch can resume before them.
         if is_first_read {
             namespace.compacted = delta.removed;
-        } else if delta.remaining.is_some() {
+        } else if delta.removals.is_some() {
             self.removals.push_back(Removal {
                 group,
                 after: previous,
@@ -415,6 +413,24 @@ impl TaskCache {
 
         sort(&mut changes);
         changes
+    }
+}
+
+impl CachedNamespace {
+    /// Removes tasks, and returns those that were cached.
+    fn remove(&mut self, removals: &Removals) -> Vec<Arc<Status>> {
+        match removals {
+            Removals::Named(names) => {
+                let removed = names.iter().filter_map(|name| self.tasks.remove(name));
+                removed.collect()
+            }
+            Removals::AllExcept(remaining) => {
+                let removed = self
+                    .tasks
+                    .extract_if(.., |name, _| !remaining.contains(name));
+                removed.map(|(_, status)| status).collect()
+            }
+        }
     }
 }
 

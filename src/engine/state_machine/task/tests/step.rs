@@ -255,7 +255,10 @@ fn namespace_is_full_until_task_expires() {
     let mut finish = fixture.command(1, TaskStep::Finish(outcome(true)));
     finish.task = "task 7".into();
     fixture.apply(&finish);
-    assert_eq!(fixture.submit(2, TaskStep::Create(spec)).refusal, None);
+    let create = fixture.command(2, TaskStep::Create(spec));
+    let affected = super::super::affected_by(&fixture.state, namespace(), &create);
+    assert_eq!(affected.unwrap(), ["t", "task 7"]);
+    assert_eq!(fixture.apply(&create).refusal, None);
     let seventh = get(&fixture.state, namespace(), "task 7").unwrap();
     assert_eq!(seventh, None, "the expired task was removed");
     let totals = table::totals(&fixture.state, namespace()).unwrap();
