@@ -104,6 +104,7 @@
 
 mod acquire;
 mod assignment;
+mod changes;
 mod held;
 pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
@@ -622,15 +623,6 @@ impl Leases {
         }
 
         Ok((first_version.unwrap_or_default(), rows))
-    }
-
-    /// Reads leases at a version no older than what this node has seen.
-    async fn read_monotonic(
-        &self,
-        only: Option<&str>,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
-        let as_of = AsOf::AtLeast(self.subscription().view().cached_version());
-        self.read(as_of, only).await
     }
 }
 

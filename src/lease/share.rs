@@ -5,7 +5,7 @@
 //! acknowledged its loss by polling again, or has dropped the share.
 //!
 //! ```text
-//! Rebalancer: read leases -> rebalance -> acquire, release -> SharedSlots -> Share::next
+//! Rebalancer: read changes -> Assignment -> acquire, release -> SharedSlots -> Share::next
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,8 @@ use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::assignment::{Moves, member_name, rebalance};
+use super::assignment::{Assignment, Moves, member_name};
+use super::changes::LeaseCursor;
 use super::{Lease, Leases, WATCH_POLL_INTERVAL, acquire};
 use crate::engine::node_state::State;
 use crate::engine::state_machine::task::ClaimId;
@@ -187,13 +188,30 @@ impl SharedSlots {
         lock(&self.state)
     }
 
-    /// Applies a change to one slot, marks it dirty and wakes the program.
-    fn update(&self, slot: u32, update: impl FnOnce(&mut ShareState)) {
+    fn gain(&self, slot: u32, lease: Lease) {
         let mut state = self.lock();
-        update(&mut state);
+        state.held.insert(slot, lease);
         state.dirty.insert(slot);
         drop(state);
         self.waker.wake();
+    }
+
+    /// Marks those of `slots` as lost that are still held. A slot's lease is released only after
+    /// the program has been notified: see `next_change`.
+    fn lose(&self, slots: &[u32]) {
+        let mut state = self.lock();
+        for slot in slots {
+            if let Some(lease) = state.held.remove(slot) {
+                state.leaving.insert(*slot, lease);
+                state.dirty.insert(*slot);
+            }
+        }
+
+        let has_news = !state.dirty.is_empty();
+        drop(state);
+        if has_news {
+            self.waker.wake();
+        }
     }
 
     /// Marks all slots as lost. Their leases are kept until the program has been notified.
@@ -264,12 +282,19 @@ impl Rebalancer {
         member: &Lease,
     ) -> Result<(), OnceError> {
         let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_POLL_INTERVAL);
+        let mut cursor = LeaseCursor::default();
+        let mut assignment = Assignment::new(slots.clone());
         loop {
             let rebalancing = async {
-                let (version, rows) = leases.read_monotonic(None).await?;
-                let moves = rebalance(slots, &rows, member.session.state.id);
+                let update = cursor.read(leases).await?;
+                if update.is_listing {
+                    assignment = Assignment::new(slots.clone());
+                }
+                assignment.update(&update.rows);
+
+                let moves = assignment.moves(member.session.state.id);
                 self.apply_moves(leases, moves).await?;
-                Ok::<_, OnceError>(version)
+                Ok::<_, OnceError>(update.version)
             };
             if let Err(error) = watcher.wait_for_change(rebalancing.await).await {
                 back_off(leases, error).await?;
@@ -278,14 +303,7 @@ impl Rebalancer {
     }
 
     async fn apply_moves(&self, leases: &Leases, moves: Moves) -> Result<(), OnceError> {
-        // A slot's lease is released only after the program has been notified: see `next_change`.
-        for slot in moves.release {
-            self.shared.update(slot, |state| {
-                if let Some(lease) = state.held.remove(&slot) {
-                    state.leaving.insert(slot, lease);
-                }
-            });
-        }
+        self.shared.lose(&moves.release);
 
         let acquire = |slot: u32| async move {
             let result = acquire::try_acquire(leases, &slot.to_string()).await;
@@ -297,9 +315,7 @@ impl Rebalancer {
         while let Some((slot, result)) = acquired.next().await {
             // If another member was faster, its change triggers the next rebalance.
             if let ControlFlow::Break(lease) = result? {
-                self.shared.update(slot, |state| {
-                    state.held.insert(slot, lease);
-                });
+                self.shared.gain(slot, lease);
             }
         }
         Ok(())

@@ -1,15 +1,22 @@
-//! Streams of lease holders. They are level-triggered: each notification causes a fresh read, which
-//! is yielded if it differs from the last.
+//! Streams of lease holders. They are level-triggered: each notification causes a read, which is
+//! yielded if it differs from the last.
+//!
+//! A watch of the namespace reads only the leases that have changed. A watch of one lease
+//! subscribes to its name, so that the other leases do not wake it.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use futures::stream::{BoxStream, StreamExt, try_unfold};
+use futures::future::ready;
+use futures::stream::{BoxStream, StreamExt, once, try_unfold};
 
+use super::changes::{LeaseCursor, LeaseUpdate};
 use super::{Leases, WATCH_POLL_INTERVAL};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
-use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow};
+use crate::engine::state_machine::WatchKey;
+use crate::engine::state_machine::lease::{INTERNAL_PREFIX, LeaseRow, check_lease_name};
 use crate::error::OnceError;
 use crate::id::Version;
 use crate::subscription::{KeyWatcher, Subscription, impl_stream};
@@ -48,74 +55,109 @@ impl_stream!(Watch: Result<Vec<Holder>, OnceError>);
 ///
 /// # Errors
 ///
-/// See [`Watch`].
+/// Ends like [`Watch`], and after [`OnceError::Invalid`] if no lease can have the name.
 pub struct HolderWatch(BoxStream<'static, Result<Option<Holder>, OnceError>>);
 
 impl_stream!(HolderWatch: Result<Option<Holder>, OnceError>);
 
-struct LeaseChanges {
+/// The state of a [`Watch`].
+struct NamespaceChanges {
     leases: Leases,
-    /// Restricts the stream to the lease with this name.
-    only: Option<String>,
     watcher: KeyWatcher<Arc<Subscription>>,
-    /// The last item that was yielded, and its version.
-    last_item: Option<(Version, Vec<Holder>)>,
+    cursor: LeaseCursor,
+    holders: BTreeMap<String, Holder>,
+    /// The version of the last item that was yielded.
+    yielded_at: Option<Version>,
 }
 
 impl Watch {
     pub(super) fn new(leases: Leases) -> Self {
-        Self(LeaseChanges::stream(leases, None))
-    }
-}
-
-impl HolderWatch {
-    pub(super) fn new(leases: Leases, name: String) -> Self {
-        let changes = LeaseChanges::stream(leases, Some(name));
-        let holders = changes.map(|holders| Ok(holders?.pop()));
-        Self(holders.boxed())
-    }
-}
-
-impl LeaseChanges {
-    fn stream(
-        leases: Leases,
-        only: Option<String>,
-    ) -> BoxStream<'static, Result<Vec<Holder>, OnceError>> {
-        let changes = Self {
+        let changes = NamespaceChanges {
             watcher: KeyWatcher::new(leases.subscription().clone(), WATCH_POLL_INTERVAL),
             leases,
-            only,
-            last_item: None,
+            cursor: LeaseCursor::default(),
+            holders: BTreeMap::new(),
+            yielded_at: None,
         };
 
         let stream = try_unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
             Ok::<_, OnceError>(Some((next, changes)))
         });
-        stream.boxed()
+        Self(stream.boxed())
     }
+}
 
+impl NamespaceChanges {
     async fn next(&mut self) -> Result<Vec<Holder>, RequestError> {
         // The last item reflected this version, so wait for a later one before reading again.
-        if let Some((version, _)) = self.last_item {
+        if let Some(version) = self.yielded_at {
             self.watcher
                 .wait_for_change(Ok::<_, RequestError>(version))
                 .await?;
         }
 
         loop {
-            let result = self.leases.read_monotonic(self.only.as_deref()).await;
-            let last = self.last_item.as_ref().map(|(_, last)| last);
-            let result = result.map(|(version, rows)| match holders(rows) {
-                current if last == Some(&current) => ControlFlow::Continue(version),
-                current => ControlFlow::Break((version, current)),
+            let result = self.cursor.read(&self.leases).await.map(|update| {
+                let version = update.version;
+                if self.apply(update) || self.yielded_at.is_none() {
+                    ControlFlow::Break(version)
+                } else {
+                    ControlFlow::Continue(version)
+                }
             });
 
-            if let Some((version, current)) = self.watcher.break_or_wait(result).await? {
-                self.last_item = Some((version, current.clone()));
-                return Ok(current);
+            if let Some(version) = self.watcher.break_or_wait(result).await? {
+                self.yielded_at = Some(version);
+                return Ok(self.holders.values().cloned().collect());
             }
         }
+    }
+
+    /// Updates the holders, and returns whether any has changed.
+    fn apply(&mut self, update: LeaseUpdate) -> bool {
+        let replaced = update.is_listing.then(|| std::mem::take(&mut self.holders));
+
+        let mut has_changed = false;
+        for (name, row) in update.rows {
+            let current = holder(name.clone(), row);
+            has_changed |= self.holders.get(&name) != current.as_ref();
+            match current {
+                Some(current) => self.holders.insert(name, current),
+                None => self.holders.remove(&name),
+            };
+        }
+
+        replaced.map_or(has_changed, |replaced| replaced != self.holders)
+    }
+}
+
+/// Waits for the changes of one lease.
+struct HolderChanges {
+    leases: Leases,
+    name: String,
+    /// The subscription to the name.
+    subscription: Arc<Subscription>,
+    watcher: KeyWatcher<Arc<Subscription>>,
+    /// The namespace version of the last holder that was returned.
+    returned_at: Option<Version>,
+}
+
+impl HolderWatch {
+    pub(super) fn new(leases: Leases, name: String) -> Self {
+        let changes = match HolderChanges::new(leases, name) {
+            Ok(changes) => changes,
+            Err(error) => return Self(once(ready(Err(error))).boxed()),
+        };
+
+        // `last` is `None` before the first item, which is yielded whatever it is.
+        let stream = try_unfold((changes, None), |(mut changes, last)| async move {
+            let is_new = move |token| last != Some(token);
+            let next = changes.next(AsOf::AtLeast, is_new).await?;
+            let token = next.as_ref().map(|holder| holder.token);
+            Ok::<_, OnceError>(Some((next, (changes, Some(token)))))
+        });
+        Self(stream.boxed())
     }
 }
 
@@ -124,37 +166,79 @@ pub(super) async fn next_holder(
     name: &str,
     last_token: Option<Version>,
 ) -> Result<Option<Holder>, OnceError> {
-    let mut watcher = KeyWatcher::new(&**leases.subscription(), WATCH_POLL_INTERVAL);
-    loop {
-        // Read linearizably, because `last_token` may come from a node that is ahead of this one.
-        let result = leases.read(AsOf::Now, Some(name)).await;
-        let result = result.map(|(version, rows)| {
-            let current = holders(rows).pop();
-            let token = current.as_ref().map(|holder| holder.token);
-            if token == last_token {
-                ControlFlow::Continue(version)
-            } else {
-                ControlFlow::Break(current)
-            }
-        });
+    // Read linearizably, because `last_token` may come from a node that is ahead of this one.
+    let mut changes = HolderChanges::new(leases.clone(), name.into())?;
+    let next = changes.next(|_| AsOf::Now, |token| token != last_token);
+    Ok(next.await?)
+}
 
-        if let Some(holder) = watcher.break_or_wait(result).await? {
-            return Ok(holder);
+impl HolderChanges {
+    fn new(leases: Leases, name: String) -> Result<Self, OnceError> {
+        check_lease_name(&name).map_err(OnceError::invalid)?;
+
+        let key = WatchKey::for_name(leases.group_id(), &name);
+        let subscription = Arc::new(Subscription::new(leases.subscription().network(), key));
+        Ok(Self {
+            watcher: KeyWatcher::new(subscription.clone(), WATCH_POLL_INTERVAL),
+            leases,
+            name,
+            subscription,
+            returned_at: None,
+        })
+    }
+
+    /// Waits until `is_new` accepts the lease's fencing token, which is `None` while it is free.
+    /// `as_of` gives the consistency of a read from the latest version that this node has seen.
+    async fn next(
+        &mut self,
+        as_of: fn(Version) -> AsOf,
+        is_new: impl Fn(Option<Version>) -> bool,
+    ) -> Result<Option<Holder>, RequestError> {
+        // The last holder reflected this version, so wait for a later one before reading again.
+        if let Some(version) = self.returned_at {
+            self.watcher
+                .wait_for_change(Ok::<_, RequestError>(version))
+                .await?;
+        }
+
+        loop {
+            // This read and the caller's next ones must include the change.
+            let namespace = self.leases.subscription();
+            namespace.observe_version(self.subscription.view().cached_version(), None);
+            let as_of = as_of(namespace.view().cached_version());
+
+            let result = self.leases.read(as_of, Some(&self.name)).await;
+            let result = result.map(|(version, rows)| {
+                let current = holders(rows).pop();
+                if is_new(current.as_ref().map(|holder| holder.token)) {
+                    ControlFlow::Break((version, current))
+                } else {
+                    ControlFlow::Continue(version)
+                }
+            });
+
+            if let Some((version, current)) = self.watcher.break_or_wait(result).await? {
+                self.returned_at = Some(version);
+                return Ok(current);
+            }
         }
     }
 }
 
 /// Converts rows into holders, omitting the library's internal leases.
 pub(super) fn holders(leases: Vec<(String, LeaseRow)>) -> Vec<Holder> {
-    let named = leases
+    let holders = leases
         .into_iter()
-        .filter(|(name, _)| !name.starts_with(INTERNAL_PREFIX));
-    let holders = named.filter_map(|(lease, row)| {
-        Some(Holder {
-            lease,
-            who: row.held?.holder,
-            token: row.changed,
-        })
-    });
+        .filter_map(|(name, row)| holder(name, row));
     holders.collect()
+}
+
+/// Returns the holder of a lease, unless it is free or internal.
+fn holder(lease: String, row: LeaseRow) -> Option<Holder> {
+    let held = row.held.filter(|_| !lease.starts_with(INTERNAL_PREFIX))?;
+    Some(Holder {
+        lease,
+        who: held.holder,
+        token: row.changed,
+    })
 }

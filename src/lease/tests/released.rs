@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::super::assignment::{member_name, rebalance};
+use super::super::assignment::{Assignment, member_name};
 use crate::codec::released::{Line, check};
 use crate::engine::state_machine::lease::{HeldLease, LeaseRow, SessionId};
 use crate::engine::state_machine::task::ClaimId;
@@ -45,8 +45,10 @@ fn format_moves(members: &[&str], slots: &[(u32, &str)]) -> String {
     };
     let mut leases: Vec<_> = joined.chain(held).zip(1..).map(lease).collect();
     leases.sort_by(|(left, _), (right, _)| left.cmp(right));
+    let mut assignment = Assignment::new(range);
+    assignment.update(&leases);
     let moves = members.iter().map(|member| {
-        let moves = rebalance(&range, &leases, session(member));
+        let moves = assignment.moves(session(member));
         let releases = moves.release.iter().map(|slot| format!(" -{slot}"));
         let acquires = moves.acquire.iter().map(|slot| format!(" +{slot}"));
         format!("{member}{}", releases.chain(acquires).collect::<String>())
