@@ -1,18 +1,18 @@
 //! The change feed of a map: decided slots in commit order.
 //!
 //! The stream pulls pages with a version cursor, so it needs no buffer on the voters and neither
-//! skips nor repeats a decision.
+//! skips nor repeats a decision. Once it has caught up, it waits for its pages at the node's
+//! [`Dispatcher`].
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 
+use super::dispatcher::{Dispatcher, Page, read_page};
 use super::key::{MapKey, decode_key};
 use crate::codec::Decoder;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{Response, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::error::OnceError;
 use crate::id::Version;
@@ -38,7 +38,8 @@ pub struct Change<K, V> {
 /// [`OnceMap::changes`](crate::OnceMap::changes).
 ///
 /// Pages are fetched only while the stream is polled, so a slow consumer falls behind without
-/// delaying others. The stream waits while this node is offline.
+/// delaying others. A node's streams of one map share their reads, so a write costs nothing for
+/// those whose range does not contain its key. The stream waits while this node is offline.
 ///
 /// # Errors
 ///
@@ -51,6 +52,7 @@ impl_stream!(Changes<K, V>: Result<Change<K, V>, OnceError>);
 
 struct ChangePages {
     subscription: Arc<Subscription>,
+    dispatcher: Arc<Dispatcher>,
     /// All decisions in `range` up to this version have been fetched.
     cursor: Version,
     range: Range,
@@ -65,6 +67,7 @@ where
     pub(super) fn new(map: &SlotMap, since: Version, range: Range, decode: Decoder<V>) -> Self {
         let pages = ChangePages {
             subscription: map.subscription.clone(),
+            dispatcher: Dispatcher::of(&map.subscription),
             cursor: since,
             range,
             page: VecDeque::new(),
@@ -104,41 +107,42 @@ impl ChangePages {
     /// Waits for the next decided slot, and returns it with the winner's name.
     async fn next(&mut self) -> Result<(Decided, Option<String>), RequestError> {
         let subscription = self.subscription.clone();
+        let view = subscription.view();
         let mut watcher = KeyWatcher::new(&*subscription, None);
+
+        // The stream has caught up once its cursor reaches this version. The view's version shows
+        // how far the map has come only while the view is online.
+        let mut target = None;
         loop {
             if let Some((slot, record)) = self.page.pop_front() {
                 let winner_name = subscription.network().name_of(record.proposer());
                 return Ok(((slot, record), winner_name));
             }
 
-            let fetched = self.fetch_page().await;
-            if let Some((upto, slots)) = watcher.break_or_wait(fetched).await? {
-                // Later reads on this node must include every slot that the stream yields.
-                if let Some((_, last)) = slots.last() {
-                    subscription.observe_version(last.version, None);
-                }
-                self.cursor = upto;
-                self.page = slots.into();
+            target = target.or_else(|| view.is_online().then(|| view.cached_version()));
+            let page = if target.is_some_and(|target| self.cursor >= target) {
+                self.dispatcher.next_page(&self.range, self.cursor).await
+            } else {
+                read_page(&subscription, self.range.clone(), self.cursor).await
+            };
+
+            match page {
+                Ok(page) if page.upto > self.cursor => self.accept(page),
+                Ok(_) => target = Some(self.cursor),
+                Err(error) => watcher.wait_for_change(Err(error)).await?,
             }
         }
     }
 
-    /// Fetches the page after the cursor. Returns `Continue` with the cursor if there is nothing
-    /// newer.
-    async fn fetch_page(
-        &self,
-    ) -> Result<ControlFlow<(Version, Vec<Decided>), Version>, RequestError> {
-        let query = StateQuery::Changes {
-            group: self.subscription.group(),
-            after: self.cursor,
-            range: self.range.clone(),
-        };
+    /// Buffers the decisions of `page` that are after the cursor, and advances the cursor.
+    fn accept(&mut self, Page { mut slots, upto }: Page) {
+        slots.retain(|(_, record)| record.version > self.cursor);
 
-        Ok(match self.subscription.read_monotonic(query).await? {
-            Response::Changes { slots, upto } if upto > self.cursor => {
-                ControlFlow::Break((upto, slots))
-            }
-            _ => ControlFlow::Continue(self.cursor),
-        })
+        // Later reads on this node must include every slot that the stream yields.
+        if let Some((_, last)) = slots.last() {
+            self.subscription.observe_version(last.version, None);
+        }
+        self.cursor = upto;
+        self.page = slots.into();
     }
 }

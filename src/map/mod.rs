@@ -3,12 +3,15 @@
 //! ```text
 //! OnceMap (handle) -> SlotWriter (once) -> subscription -> client
 //! Entries, Changes: streams that read pages
+//! Changes that have caught up -> dispatcher, waiters
 //! ```
 
 mod changes;
+mod dispatcher;
 mod entries;
 mod handle;
 mod key;
+mod waiters;
 
 use crate::once::{READER, WRITER};
 

@@ -1,0 +1,214 @@
+//! Reads a map's new decisions once for all feeds of this node that have caught up.
+//!
+//! ```text
+//! new version -> read the new keys -> ranges that contain one -> read each range -> its feeds
+//! ```
+//!
+//! The other feeds are not woken, and no value outside a range is transferred. A feed that gets a
+//! page stops waiting until it has yielded that page, so a slow one delays no other and holds only
+//! that page.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use tokio::sync::{Notify, SetOnce};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::waiters::Waiters;
+use crate::engine::node_state::RequestError;
+use crate::engine::protocol::{AsOf, Response, StateQuery};
+use crate::engine::state_machine::{Decided, Range, SlotKey};
+use crate::id::Version;
+use crate::subscription::Subscription;
+use crate::sync::lock;
+
+/// Decisions in a range, in commit order.
+#[derive(Clone)]
+pub(super) struct Page {
+    pub(super) slots: Vec<Decided>,
+    /// The version up to which `slots` is complete.
+    pub(super) upto: Version,
+}
+
+type Delivery = SetOnce<Result<Page, RequestError>>;
+
+/// Each feed of the map holds one reference. The background task ends with the last.
+pub(super) struct Dispatcher {
+    shared: Arc<Shared>,
+    _task: DropGuard,
+}
+
+struct Shared {
+    subscription: Arc<Subscription>,
+    waiters: Mutex<Waiters<Delivery>>,
+    /// Notified when a feed begins to wait although the map has changed since the shared cursor.
+    has_work: Notify,
+}
+
+/// A feed's place among the waiters, which it leaves when this is dropped.
+struct Waiter<'a> {
+    shared: &'a Shared,
+    range: &'a Range,
+    delivery: Arc<Delivery>,
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        lock(&self.shared.waiters).remove(self.range, &self.delivery);
+    }
+}
+
+impl Dispatcher {
+    /// Returns this node's dispatcher of a map, and starts it if there is none.
+    pub(super) fn of(subscription: &Arc<Subscription>) -> Arc<Self> {
+        let mut current = lock(&subscription.view().dispatcher);
+        let running = current.as_ref().and_then(Weak::upgrade);
+        if let Some(dispatcher) = running.and_then(|any| any.downcast().ok()) {
+            return dispatcher;
+        }
+
+        let stop = CancellationToken::new();
+        let shared = Arc::new(Shared {
+            subscription: subscription.clone(),
+            waiters: Mutex::new(Waiters::new()),
+            has_work: Notify::new(),
+        });
+        let dispatcher = Arc::new(Self {
+            shared: shared.clone(),
+            _task: stop.clone().drop_guard(),
+        });
+
+        let feeds = Arc::downgrade(&dispatcher);
+        *current = Some(feeds.clone());
+        subscription.network().spawn(async move {
+            stop.run_until_cancelled(shared.run(&feeds)).await;
+        });
+        dispatcher
+    }
+
+    /// Waits until `range` may have a decision after `cursor`, and returns the next page. That may
+    /// be empty, or begin before `cursor`.
+    pub(super) async fn next_page(
+        &self,
+        range: &Range,
+        cursor: Version,
+    ) -> Result<Page, RequestError> {
+        let subscription = &self.shared.subscription;
+        let Some(waiter) = self.shared.add_waiter(range, cursor) else {
+            return read_page(subscription, range.clone(), cursor).await;
+        };
+
+        let delivered = subscription.unless_refused(waiter.delivery.wait()).await?;
+        delivered.clone()
+    }
+}
+
+impl Shared {
+    fn add_waiter<'a>(&'a self, range: &'a Range, cursor: Version) -> Option<Waiter<'a>> {
+        // Read the version under the lock, so that the task sees this feed after any later change.
+        let mut waiters = lock(&self.waiters);
+        let seen = self.subscription.view().cached_version();
+        let delivery = waiters.add(range, cursor, seen)?;
+        if waiters.cursor < seen {
+            self.has_work.notify_one();
+        }
+
+        Some(Waiter {
+            shared: self,
+            range,
+            delivery,
+        })
+    }
+
+    /// Dispatches each change of the map while any feed waits. Never returns.
+    async fn run(&self, feeds: &Weak<Dispatcher>) {
+        let mut versions = self.subscription.view().versions();
+        loop {
+            let seen = *versions.borrow_and_update();
+            let Some(after) = self.cursor_if_behind(seen) else {
+                tokio::select! {
+                    biased;
+                    _ = versions.changed() => {}
+                    () = self.has_work.notified() => {}
+                }
+                continue;
+            };
+
+            // For a single feed, reading its range is no dearer than reading the keys, and it saves
+            // a round trip.
+            let keys = if feeds.strong_count() > 1 {
+                self.read_keys(after, seen).await
+            } else {
+                None
+            };
+            self.dispatch(keys, seen);
+        }
+    }
+
+    /// Returns the shared cursor, if it is before `seen` and any feed waits.
+    fn cursor_if_behind(&self, seen: Version) -> Option<Version> {
+        let waiters = lock(&self.waiters);
+        (!waiters.is_empty() && waiters.cursor < seen).then_some(waiters.cursor)
+    }
+
+    /// Reads a page of the keys that were decided after version `after`, and the version up to
+    /// which it is complete. Returns `None` after any failure, which the feeds' own reads then
+    /// report.
+    async fn read_keys(&self, after: Version, seen: Version) -> Option<(Vec<SlotKey>, Version)> {
+        let group = self.subscription.group();
+        let query = StateQuery::ChangedKeys { group, after };
+        match self.subscription.read(AsOf::AtLeast(seen), query).await {
+            Ok(Response::ChangedKeys { slots, upto }) if upto > after => Some((slots, upto)),
+            _ => None,
+        }
+    }
+
+    /// Advances the shared cursor, and reads a page for each range that contains one of `keys`. If
+    /// the keys are unknown, that may be any range.
+    fn dispatch(&self, keys: Option<(Vec<SlotKey>, Version)>, seen: Version) {
+        let upto = keys.as_ref().map_or(seen, |(_, upto)| *upto);
+        // A feed that is behind the cursor must be able to reach it with its next read.
+        self.subscription.observe_version(upto, None);
+
+        let mut waiters = lock(&self.waiters);
+        let after = waiters.cursor;
+        waiters.cursor = after.max(upto);
+        let ranges = match keys {
+            Some((slots, _)) => waiters.take_containing(&slots),
+            None => waiters.take_all(),
+        };
+        drop(waiters);
+
+        for (range, delivery) in ranges {
+            let subscription = self.subscription.clone();
+            self.subscription.network().spawn(async move {
+                // This cannot fail, because a range is taken only once.
+                let _ = delivery.set(read_page(&subscription, range, after).await);
+            });
+        }
+    }
+}
+
+/// Reads the first decisions in `range` after version `after`, from a voter that has applied all
+/// that this node has seen.
+pub(super) async fn read_page(
+    subscription: &Subscription,
+    range: Range,
+    after: Version,
+) -> Result<Page, RequestError> {
+    let seen = subscription.view().cached_version();
+    let query = StateQuery::Changes {
+        group: subscription.group(),
+        after,
+        range,
+    };
+
+    match subscription.read(AsOf::AtLeast(seen), query).await? {
+        Response::Changes { slots, upto } if upto > after => Ok(Page { slots, upto }),
+        // The voter has nothing newer, although it has applied the log up to `seen`.
+        Response::Changes { slots, .. } => {
+            let upto = after.max(seen);
+            Ok(Page { slots, upto })
+        }
+        _ => Err(RequestError::NO_RESPONSE),
+    }
+}
