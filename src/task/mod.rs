@@ -126,13 +126,14 @@ mod claim_guard;
 pub(crate) mod client;
 mod ensure;
 mod error;
+mod expiries;
 mod handle;
 mod run;
 mod status;
 #[cfg(all(feature = "cli", unix))]
 #[allow(missing_docs)]
 pub(crate) mod voter_tasks;
-pub(crate) mod watch;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;

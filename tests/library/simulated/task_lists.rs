@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::support::simulated::*;
 use raft_once::Network;
 use raft_once::task::{Claimed, Failure, Outcome, State, TaskChange, TaskError, Tasks, Watch};
+use tokio::time::{Instant, sleep, timeout};
 
 fn open(node: &Network) -> Tasks {
     Tasks::new(node, "tests")
@@ -85,4 +86,54 @@ async fn watch_yields_the_current_state_and_then_the_changes() {
         Some(Err(TaskError::NetworkDown))
     ));
     assert!(watches[0].next().await.is_none());
+}
+
+async fn finish_with_ttl(tasks: &Tasks, name: &str, ttl: Duration) {
+    let task = tasks.task(name).ttl(ttl);
+    let ran = task.run(|_| async { Ok::<_, String>(1) }).await;
+    assert!(ran.is_ok(), "{ran:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_reports_an_expiry_on_time_and_writes_nothing() {
+    let cluster = Cluster::start(12, 3).await;
+    for (number, node) in cluster.with_observer().await.iter().enumerate() {
+        let tasks = Tasks::new(node, number.to_string());
+        let started_at = Instant::now();
+        finish_with_ttl(&tasks, "late", ms(9_000)).await;
+        finish_with_ttl(&tasks, "soon", ms(4_000)).await;
+        let version = tasks.version();
+
+        let mut watch = tasks.watch();
+        assert_eq!(next(&mut watch).await, "late Succeeded");
+        assert_eq!(next(&mut watch).await, "soon Succeeded");
+        for (change, ttl_ms) in [("soon removed", 4_000), ("late removed", 9_000)] {
+            assert_eq!(next(&mut watch).await, change);
+            let elapsed = started_at.elapsed();
+            assert!(
+                (ms(ttl_ms)..ms(ttl_ms + 1_500)).contains(&elapsed),
+                "{elapsed:?}"
+            );
+        }
+        assert_eq!(tasks.version(), version);
+
+        // This removes the task's row, which is no news.
+        assert_eq!(tasks.task("soon").status().await, Ok(None));
+        assert!(timeout(STEP_TIMEOUT, watch.next()).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_that_was_reset_before_its_deadline_is_not_reported_as_expired() {
+    let cluster = Cluster::start(13, 3).await;
+    let tasks = open(&cluster.observer(0).await);
+    finish_with_ttl(&tasks, "a", ms(4_000)).await;
+    let mut watch = tasks.watch();
+    assert_eq!(next(&mut watch).await, "a Succeeded");
+
+    // The watch is not polled until the deadline that it knows has passed.
+    open(&cluster.voters[0]).task("a").reset().await.unwrap();
+    sleep(ms(5_000)).await;
+    assert_eq!(next(&mut watch).await, "a Pending");
+    assert!(timeout(STEP_TIMEOUT, watch.next()).await.is_err());
 }
