@@ -1,6 +1,7 @@
 //! End-to-end tests of nodes on a simulated network, with paused time.
 
 mod backups;
+mod change_queries;
 mod clock_skew;
 mod disks;
 mod divergence;

@@ -7,6 +7,8 @@ mod admission;
 #[cfg(feature = "own-tests")]
 mod cancellation;
 mod cells;
+#[cfg(feature = "own-tests")]
+mod change_cost;
 mod claim_errors;
 #[cfg(feature = "own-tests")]
 mod claims;
