@@ -16,6 +16,7 @@ pub use slots::raw::{RawClaim, RawSlot, RawValue};
 pub use slots::remote::{RemoteReservation, RemoteReserve};
 
 // Tasks, in a cluster or in the local database.
+pub use crate::engine::state_machine::task::listing::Removals;
 pub use crate::engine::state_machine::task::{AttemptRow, TaskMetadata, TaskSpec};
 pub use crate::task::client::{TaskClaim, TaskClient, history, page_at};
 pub use voter_tasks::{TasksDelta, VoterTasks};

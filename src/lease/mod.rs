@@ -108,6 +108,7 @@
 
 mod acquire;
 mod assignment;
+mod changes;
 mod held;
 pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
@@ -552,7 +553,6 @@ impl Leases {
         name: &str,
         last_token: Option<Version>,
     ) -> Result<Option<Holder>, OnceError> {
-        check_lease_name(name).map_err(OnceError::invalid)?;
         watch::next_holder(self, name, last_token).await
     }
 
@@ -579,11 +579,7 @@ impl Leases {
     /// Returns a stream that yields the holder of one lease now and after each change. See
     /// [`HolderWatch`]. It ends with [`OnceError::Invalid`] if no lease can have this name.
     pub fn watch_holder(&self, name: impl Into<String>) -> HolderWatch {
-        let name = name.into();
-        match check_lease_name(&name).map_err(OnceError::invalid) {
-            Ok(()) => HolderWatch::new(self.clone(), name),
-            Err(error) => HolderWatch(Box::pin(futures::stream::iter([Err(error)]))),
-        }
+        HolderWatch::new(self.clone(), name.into())
     }
 
     /// Returns the group ID of this namespace.
@@ -654,15 +650,6 @@ impl Leases {
         }
 
         Ok((first_version.unwrap_or_default(), rows))
-    }
-
-    /// Reads leases at a version no older than what this node has seen.
-    async fn read_monotonic(
-        &self,
-        only: Option<&str>,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
-        let as_of = AsOf::AtLeast(self.subscription().view().cached_version());
-        self.read(as_of, only).await
     }
 }
 

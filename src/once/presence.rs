@@ -1,15 +1,14 @@
 //! Finds out whether a slot of a map is decided, without transferring its value.
 //!
-//! Voters of 0.1.8 do not have the query for that, so the value is read and discarded until this
-//! node knows that none of them is left.
+//! A voter of 0.1.8 does not have the query for that, so its value is read and discarded.
 
 use tokio::time::Instant;
 
-use crate::engine::client::{KnownLevel, watch_in_outage};
+use crate::engine::client::{FromResponse, watch_in_outage};
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::{AsOf, KeyState, Presence, StateQuery};
+use crate::engine::protocol::{AsOf, KeyState, Presence, Response, StateQuery};
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::expiring::EntryState;
-use crate::engine::state_machine::{Record, WatchKey, level};
 use crate::executor::timeout;
 use crate::subscription::Subscription;
 
@@ -25,17 +24,19 @@ pub(super) async fn read(
     as_of: AsOf,
 ) -> Result<Presence, RequestError> {
     let client = subscription.network().client();
-    if !KnownLevel::is_at_least(client, level::PRESENCE) {
-        return Box::pin(read_with_value(subscription, key, as_of)).await;
-    }
-
-    tokio::select! {
+    let response = tokio::select! {
         biased;
-        presence = subscription.read(as_of, StateQuery::Presence(key.clone())) => presence,
-        record = watch_in_outage(client, key, None) => Ok(Presence::from(KeyState {
-            version: record.version,
-            record: Some(record),
-        })),
+        response = subscription.read(as_of, StateQuery::Presence(key.clone())) => response?,
+        record = watch_in_outage(client, key, None) => {
+            let version = record.version;
+            let record = Some(record);
+            return Ok(KeyState { version, record }.into());
+        }
+    };
+
+    match response {
+        Response::Unavailable => Box::pin(read_with_value(subscription, key, as_of)).await,
+        response => Presence::from_response(response),
     }
 }
 
@@ -60,27 +61,8 @@ async fn read_with_value(
     if key.group.is_expiring_map() {
         let query = StateQuery::Entry(key.clone());
         let state: EntryState = subscription.read(as_of, query).await?;
-        if let Some((record, _)) = &state.entry {
-            learn_level_if_large(subscription, record);
-        }
         return Ok(state.into());
     }
 
-    let state = subscription.read_key(key, as_of).await?;
-    if let Some(record) = &state.record {
-        learn_level_if_large(subscription, record);
-    }
-    Ok(state.into())
-}
-
-/// Asks for the cluster's level in the background if `record` was costly to read, because an
-/// observer is not told when an upgrade is finalized.
-fn learn_level_if_large(subscription: &Subscription, record: &Record) {
-    let network = subscription.network();
-    let is_large = record.proposal.value.len() >= LARGE_VALUE_BYTES_MIN;
-    if is_large && network.state_cell().get().has_quorum() {
-        let (client, deadline) = (network.client().clone(), subscription.deadline());
-        // After a failure, the next large value asks again.
-        network.spawn(async move { _ = KnownLevel::refresh(&client, deadline).await });
-    }
+    Ok(subscription.read_key(key, as_of).await?.into())
 }

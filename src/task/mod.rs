@@ -126,10 +126,11 @@ mod claim_guard;
 pub(crate) mod client;
 mod ensure;
 mod error;
+mod expiries;
 mod handle;
 mod run;
 mod status;
-pub(crate) mod watch;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::engine::protocol::messages::FRAME;
 use crate::engine::protocol::{
     AsOf, FRAME_KEYS_MAX, HOPS_MAX, JobDetails, JobWorkers, JobsQuery, JobsResponse, KeyState,
     KeyUpdate, LeasesQuery, LeasesResponse, MemberRole, MemberStatus, MembersRequest,
-    NotificationPage, ObservedJob, ObservedTask, Process, Request, RequestBody, Response,
+    NotificationPage, ObservedJob, ObservedTask, Presence, Process, Request, RequestBody, Response,
     StateQuery, TasksQuery, TasksResponse, WatchRequest, WatchUpdate,
 };
 use crate::engine::raft::MembersRefused;
@@ -422,6 +422,45 @@ fn lease_response_lines() -> Vec<Line> {
     ]
 }
 
+fn change_query_lines() -> Vec<Line> {
+    let (group, after) = (GroupId::of_tasks("default"), version(300));
+    let read = |name: &str, query| {
+        let as_of = AsOf::AtLeast(version(70_000));
+        request_line(&format!("Read {name}"), RequestBody::Read { as_of, query })
+    };
+    let query = TasksQuery::Time;
+
+    let version = version(300);
+    let keys = Response::ChangedKeys {
+        slots: vec![vec![1]],
+        upto: version,
+    };
+    let leases = vec![("a".into(), lease())];
+    let changes = LeasesResponse::Changes { version, leases };
+    let removals = TasksResponse::Removals(vec!["a".into()]);
+    let time = TasksResponse::Time { now_ms: 7, version };
+    let presence = Presence {
+        version,
+        deadline_ms: Some(7),
+    };
+    vec![
+        read("ChangedKeys", StateQuery::ChangedKeys { group, after }),
+        read("LeaseChanges", StateQuery::LeaseChanges { group, after }),
+        read("TaskRemovals", StateQuery::TaskRemovals { group, after }),
+        request_line("Tasks Time", RequestBody::Tasks { group, query }),
+        response_line("ChangedKeys", keys),
+        response_line("Unavailable", Response::Unavailable),
+        response_line("Leases Changes", Response::Leases(changes)),
+        response_line("Tasks Removals", Response::Tasks(removals)),
+        response_line("Tasks Time", Response::Tasks(time)),
+        read(
+            "Presence",
+            StateQuery::Presence(WatchKey::new(group, vec![1])),
+        ),
+        response_line("Presence", Response::Presence(presence)),
+    ]
+}
+
 fn member_response_lines() -> Vec<Line> {
     let status = |(role, error): (_, Option<&str>)| MemberStatus {
         name: "a".into(),
@@ -653,6 +692,7 @@ fn client_protocol_matches_released_bytes() {
         batch_and_ticket_lines(),
         health_lines(),
         expiring_lines(),
+        change_query_lines(),
         constant_lines(),
     ];
     let text = include_str!("../released.txt");
