@@ -29,7 +29,7 @@ pub fn temp_dir() -> TempDir {
 }
 
 /// Returns each voter's name with a free address.
-fn voter_addresses() -> Vec<(&'static str, String)> {
+pub fn voter_addresses() -> Vec<(&'static str, String)> {
     let ports = ports::free_udp::<3>().expect("free ports");
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     VOTERS.into_iter().zip(addresses).collect()

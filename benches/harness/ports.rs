@@ -13,7 +13,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context, Result};
 
 /// Linux chooses its ports from 32,768 on by default, and other systems from 49,152.
-const PORTS: Range<u16> = 10_000..32_768;
+const DEFAULT_PORTS: Range<u16> = 10_000..32_768;
+
+/// `BENCH_PORTS=23000..24000` confines a benchmark to those ports.
+static PORTS: LazyLock<Range<u16>> = LazyLock::new(|| {
+    let Ok(text) = std::env::var("BENCH_PORTS") else {
+        return DEFAULT_PORTS;
+    };
+    let parse = |(start, end): (&str, &str)| Some(start.parse().ok()?..end.parse().ok()?);
+    let ports = text.split_once("..").and_then(parse);
+    ports.expect("BENCH_PORTS has the form 23000..24000")
+});
 
 /// It starts at random, so that concurrent benchmarks are unlikely to try the same ports.
 static NEXT_INDEX: LazyLock<AtomicUsize> =
@@ -33,7 +43,7 @@ fn free<const N: usize>(bind: fn(SocketAddr) -> io::Result<()>) -> Result<[u16; 
         let mut candidates = std::iter::repeat_with(next_port).take(PORTS.len());
         *slot = candidates
             .find(|port| bind((Ipv4Addr::LOCALHOST, *port).into()).is_ok())
-            .with_context(|| format!("no port in {PORTS:?} can be bound on 127.0.0.1"))?;
+            .with_context(|| format!("no port in {:?} can be bound on 127.0.0.1", *PORTS))?;
     }
     Ok(ports)
 }

@@ -27,8 +27,10 @@ impl Drop for Servers {
     }
 }
 
+/// Returns a command for this build of `once`, or for the one that `BENCH_ONCE` names.
 pub fn once(state: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_once"));
+    let program = std::env::var_os("BENCH_ONCE");
+    let mut command = Command::new(program.unwrap_or(env!("CARGO_BIN_EXE_once").into()));
     command.env("ONCE_STATE_DIR", state);
     command
 }
