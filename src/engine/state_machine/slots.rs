@@ -217,6 +217,14 @@ pub(crate) fn changes<R: Rows>(
     after: Version,
     range: &Range,
 ) -> Result<(Vec<Decided>, Version), R::Error> {
+    // A new feed starts at version zero, from where the change index lists the whole map. Sorting
+    // the slots of its range is less work, if they fit into one page.
+    let is_new_feed_of_part = after == Version::ZERO && *range != Range::default();
+    if is_new_feed_of_part && let (mut slots, None) = page(rows, map, range)? {
+        slots.sort_by_key(|(_, record)| record.version);
+        return Ok((slots, version(rows, map)?));
+    }
+
     groups::changes(rows, map, after, RECORD, |slot| range.contains(slot))
 }
 

@@ -229,6 +229,26 @@ fn map_matches_reference_model() {
 }
 
 #[test]
+fn new_feed_of_a_small_range_needs_one_page_in_a_large_map() {
+    let (mut state, map) = (State::new(), generate::map());
+    let slot = |n: usize| (n as u16).to_be_bytes().to_vec();
+    let slots = 3 * PAGE_ROWS;
+    for (n, index) in (0..slots).rev().zip(1..) {
+        apply_at(&mut state, index, &set(map, &slot(n), b"v"));
+    }
+    let below = |n| Range::from_bounds(Bound::Unbounded, Bound::Excluded(slot(n)));
+    let keys = |decided: Vec<Decided>| decided.into_iter().map(|(key, _)| key);
+
+    let (page, upto) = slots::changes(&state, map, Version::ZERO, &below(10)).unwrap();
+    assert_eq!(upto, Version::new(slots as u64));
+    assert!(keys(page).eq((0..10).rev().map(slot)));
+
+    // The first page of this range in key order has its latest decisions.
+    let decided = all_changes(&state, Version::ZERO, &below(PAGE_ROWS + 1));
+    assert!(keys(decided).eq((0..=PAGE_ROWS).rev().map(slot)));
+}
+
+#[test]
 fn range_matches_its_bounds() {
     let bounds = |slot: &[u8]| {
         let (included, excluded) = (
