@@ -178,7 +178,7 @@ pub enum StateQuery {
     TaskChanges { group: GroupId, after: Version },
     /// Lists the jobs that changed after a version.
     JobChanges { group: GroupId, after: Version },
-    /// Lists the decided cells that have names, starting at a store ID.
+    /// Lists the decided cells that have names, by a prefix of their store IDs or from a cursor.
     Cells { from: Vec<u8> },
     /// Lists the held leases, starting at a name.
     Leases { group: GroupId, from: String },
