@@ -15,10 +15,11 @@ use super::{
     Execution, JobError, JobId, JobsError, Status, StopError, document, running::worker, stop,
     webhook,
 };
+use crate::engine::client::KnownLevel;
 use crate::engine::protocol::{JobsQuery, JobsResponse};
-use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::job::{ALL_JOBS, JobStep};
 use crate::engine::state_machine::task::ACTOR_BYTES_MAX;
+use crate::engine::state_machine::{WatchKey, level};
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
@@ -270,12 +271,23 @@ impl Jobs {
         from: JobId,
         limit: usize,
     ) -> Result<(Vec<Status>, Option<JobId>), JobsError> {
+        let client = self.client().subscription.network().client();
+        let has_short_pages = KnownLevel::is_at_least(client, level::SHORT_PAGES);
+
         let mut page = Vec::new();
         let mut from = Some(from);
         while let Some(id) = from
             && page.len() < limit
         {
-            match self.client().query(JobsQuery::Page { from: id }).await? {
+            let query = match u16::try_from(limit - page.len()) {
+                Ok(missing) if has_short_pages => JobsQuery::ShortPage {
+                    from: id,
+                    limit: missing,
+                },
+                _ => JobsQuery::Page { from: id },
+            };
+
+            match self.client().query(query).await? {
                 JobsResponse::Page {
                     jobs,
                     next,
@@ -290,7 +302,7 @@ impl Jobs {
             }
         }
 
-        // The leader's last page may have exceeded the limit.
+        // A page that is not short may have exceeded the limit.
         if let Some(first_excluded) = page.get(limit) {
             from = Some(first_excluded.id());
             page.truncate(limit);

@@ -24,6 +24,7 @@ mod rejoin;
 mod requests;
 mod rollbacks;
 mod secret_rotation;
+mod short_pages;
 mod slow;
 mod sole_copies;
 mod split_brain;

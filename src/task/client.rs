@@ -45,6 +45,11 @@ pub trait TaskService {
     /// Generates a random ID for a claim or another step.
     fn new_claim_id(&self) -> ClaimId;
 
+    /// Returns whether the backend is known to serve `TasksQuery::ShortPage`.
+    fn has_short_pages(&self) -> bool {
+        false
+    }
+
     /// Sends a query and waits for its response.
     fn query(
         &self,
@@ -69,10 +74,24 @@ pub async fn page_at<B: TaskService>(
     let mut cursor = Some(from.to_string());
     let mut first_version = None;
 
+    // Only the first request is short. Expired tasks count toward its limit, and passing thousands
+    // of them in short pages would take as many requests.
+    let mut short_limit = u16::try_from(limit)
+        .ok()
+        .filter(|_| backend.has_short_pages());
+
     while page.len() < limit
-        && let Some(next_name) = cursor.take()
+        && let Some(start) = cursor.take()
     {
-        match backend.query(TasksQuery::Page { from: next_name }).await? {
+        let query = match short_limit.take() {
+            Some(short) => TasksQuery::ShortPage {
+                from: start,
+                limit: short,
+            },
+            None => TasksQuery::Page { from: start },
+        };
+
+        match backend.query(query).await? {
             TasksResponse::Page {
                 tasks,
                 next,
@@ -87,7 +106,7 @@ pub async fn page_at<B: TaskService>(
         }
     }
 
-    // The leader's pages have their own size, so the last one may have exceeded the limit.
+    // A page that is not short may have exceeded the limit.
     if let Some(first_excess) = page.get(limit) {
         cursor = Some(first_excess.name.clone());
         page.truncate(limit);

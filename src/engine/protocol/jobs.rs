@@ -41,6 +41,8 @@ pub enum JobsQuery {
     /// Lists the undelivered failure notifications of the jobs `from` to `to`. Requires feature
     /// level 3.
     Notifications { from: JobId, to: JobId },
+    /// A `Page` of at most `limit` jobs. Requires `level::SHORT_PAGES`.
+    ShortPage { from: JobId, limit: u16 },
 }
 
 /// A job with the liveness of its workers.
@@ -154,6 +156,15 @@ pub enum JobsResponse {
 }
 
 impl JobsQuery {
+    /// Returns the start and the limit of the page that this query requests, if it does.
+    pub(crate) fn as_page(&self) -> Option<(JobId, usize)> {
+        match *self {
+            Self::Page { from } => Some((from, usize::MAX)),
+            Self::ShortPage { from, limit } => Some((from, limit.into())),
+            _ => None,
+        }
+    }
+
     /// Rejects a query that a well-behaved node would never send for this group.
     pub(crate) fn validate(&self, group: GroupId) -> Result<(), &'static str> {
         if !group.is_jobs() {

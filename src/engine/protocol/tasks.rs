@@ -26,6 +26,8 @@ pub enum TasksQuery {
         claim: ClaimId,
         process: Process,
     },
+    /// A `Page` that reads at most `limit` rows. Requires `level::SHORT_PAGES`.
+    ShortPage { from: TaskName, limit: u16 },
 }
 
 /// The process that an executor runs, for display only.
@@ -94,6 +96,15 @@ impl TasksQuery {
         matches!(self, Self::Renew { .. } | Self::Report { .. })
     }
 
+    /// Returns the start and the limit of the page that this query requests, if it does.
+    pub(crate) fn as_page(&self) -> Option<(&str, usize)> {
+        match self {
+            Self::Page { from } => Some((from, usize::MAX)),
+            Self::ShortPage { from, limit } => Some((from, usize::from(*limit))),
+            _ => None,
+        }
+    }
+
     /// Rejects a query that a well-behaved node would never send for this group.
     pub(crate) fn validate(&self, group: GroupId) -> Result<(), &'static str> {
         if !group.is_tasks() {
@@ -107,10 +118,10 @@ impl TasksQuery {
             Self::Get { task } | Self::Renew { task, .. } | Self::Report { task, .. } => {
                 check_name(task)
             }
-            Self::Page { from } if from.len() > FROM_BYTES_MAX => {
+            Self::Page { from } | Self::ShortPage { from, .. } if from.len() > FROM_BYTES_MAX => {
                 Err("the page cursor is too long")
             }
-            Self::Page { .. } => Ok(()),
+            Self::Page { .. } | Self::ShortPage { .. } => Ok(()),
             Self::History => Ok(()),
         }
     }

@@ -64,19 +64,15 @@ impl DiskReads {
     /// discarded, because the read only has to fill redb's cache.
     pub(super) async fn prefetch_listing(&self, body: &RequestBody) {
         match *body {
-            RequestBody::Tasks {
-                group,
-                query: TasksQuery::Page { ref from },
-            } => {
-                let from = from.clone();
-                self.run(move |rows| task::page(rows, group, &from).map(drop))
+            RequestBody::Tasks { group, ref query }
+                if let Some((from, limit)) = query.as_page() =>
+            {
+                let from = from.to_owned();
+                self.run(move |rows| task::page(rows, group, &from, limit).map(drop))
                     .await
             }
-            RequestBody::Jobs {
-                group,
-                query: JobsQuery::Page { from },
-            } => {
-                self.run(move |rows| job::page(rows, group, from).map(drop))
+            RequestBody::Jobs { group, ref query } if let Some((from, limit)) = query.as_page() => {
+                self.run(move |rows| job::page(rows, group, from, limit).map(drop))
                     .await
             }
             RequestBody::Jobs {

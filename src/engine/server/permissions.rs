@@ -24,9 +24,10 @@ pub(crate) fn authorize_request(
         RequestBody::Tasks { group, query } => {
             let required = match query {
                 TasksQuery::Renew { .. } | TasksQuery::Report { .. } => Permission::Run,
-                TasksQuery::Get { .. } | TasksQuery::Page { .. } | TasksQuery::History => {
-                    Permission::Read
-                }
+                TasksQuery::Get { .. }
+                | TasksQuery::Page { .. }
+                | TasksQuery::ShortPage { .. }
+                | TasksQuery::History => Permission::Read,
             };
             scope.allows(required, *group)
         }

@@ -25,6 +25,9 @@ pub(crate) const CHECKED_TYPES: u32 = 4;
 /// levels below, for the entries that precede the raise.
 pub(crate) const FLOOR: u32 = 3;
 
+/// The level from which every voter serves a `ShortPage` of tasks or jobs.
+pub(crate) const SHORT_PAGES: u32 = 4;
+
 /// The level of a cluster without a level row, which is where every cluster starts.
 pub(crate) const INITIAL: u32 = 1;
 

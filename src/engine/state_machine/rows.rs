@@ -236,11 +236,21 @@ pub(super) fn page<R: Rows>(
     rows: &R,
     range: &KeyRange,
 ) -> Result<Page<KeyedRow, Vec<u8>>, R::Error> {
+    page_of_at_most(rows, range, PAGE_ROWS)
+}
+
+/// Works like [`page`], but ends after `limit` rows. A page has at least one row if the range has.
+pub(super) fn page_of_at_most<R: Rows>(
+    rows: &R,
+    range: &KeyRange,
+    limit: usize,
+) -> Result<Page<KeyedRow, Vec<u8>>, R::Error> {
+    let rows_max = limit.clamp(1, PAGE_ROWS);
     let mut page = Vec::new();
     let mut bytes = 0;
     let mut next = None;
     rows.scan(range, &mut |key, value| {
-        if page.len() == PAGE_ROWS || bytes >= PAGE_BYTES {
+        if page.len() == rows_max || bytes >= PAGE_BYTES {
             next = Some(key.to_vec());
             return false;
         }

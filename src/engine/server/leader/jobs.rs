@@ -377,19 +377,8 @@ impl JobLeader<'_> {
                 let id = job.map_or(JobId::default(), |job| job.id);
                 self.get(group, id).await?
             }
-            JobsQuery::Page { from } => {
-                let rows = self.0.rows()?;
-                let (jobs, next) = job::page(&rows, group, from)?;
-                JobsResponse::Page {
-                    version: state_machine::version(&rows, group)?,
-                    jobs: jobs
-                        .into_iter()
-                        .map(|job| self.with_liveness(group, job))
-                        .collect(),
-                    workers: self.workers(group)?,
-                    next,
-                }
-            }
+            JobsQuery::Page { from } => self.page(group, from, usize::MAX)?,
+            JobsQuery::ShortPage { from, limit } => self.page(group, from, limit.into())?,
             JobsQuery::Renew { job, slot, claim } => {
                 let existing = job::get(&self.0.rows()?, group, job)?;
                 let running = existing.as_ref().and_then(|row| {
@@ -441,6 +430,20 @@ impl JobLeader<'_> {
                 }))
             }
             JobsQuery::Notifications { from, to } => self.notifications(group, from, to).await?,
+        })
+    }
+
+    fn page(&self, group: GroupId, from: JobId, limit: usize) -> Result<JobsResponse, LeaderError> {
+        let rows = self.0.rows()?;
+        let (jobs, next) = job::page(&rows, group, from, limit)?;
+        Ok(JobsResponse::Page {
+            version: state_machine::version(&rows, group)?,
+            jobs: jobs
+                .into_iter()
+                .map(|job| self.with_liveness(group, job))
+                .collect(),
+            workers: self.workers(group)?,
+            next,
         })
     }
 

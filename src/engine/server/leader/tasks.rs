@@ -180,6 +180,27 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         Ok(())
     }
 
+    fn page(&self, group: GroupId, from: &str, limit: usize) -> Result<TasksResponse, LeaderError> {
+        let rows = self.0.rows()?;
+        let now_ms = self.0.now_ms()?;
+        let (page, next) = task::page(&rows, group, from, limit)?;
+
+        // An expired task keeps its row until it is requested by name.
+        let unexpired = page
+            .into_iter()
+            .filter(|(_, task)| !task.is_expired(now_ms));
+        let observed = unexpired.map(|(name, task)| {
+            let observed = self.with_liveness(group, &name, task);
+            (name, observed)
+        });
+
+        Ok(TasksResponse::Page {
+            tasks: observed.collect(),
+            next,
+            version: state_machine::version(&rows, group)?,
+        })
+    }
+
     /// Serves a query after the barrier that its kind needs.
     pub async fn handle_query(
         &self,
@@ -202,26 +223,8 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
                 let version = state_machine::version(&rows, group)?;
                 TasksResponse::Task { version, observed }
             }
-            TasksQuery::Page { from } => {
-                let rows = self.0.rows()?;
-                let now_ms = self.0.now_ms()?;
-                let (page, next) = task::page(&rows, group, &from)?;
-
-                // An expired task keeps its row until it is requested by name.
-                let unexpired = page
-                    .into_iter()
-                    .filter(|(_, task)| !task.is_expired(now_ms));
-                let observed = unexpired.map(|(name, task)| {
-                    let observed = self.with_liveness(group, &name, task);
-                    (name, observed)
-                });
-
-                TasksResponse::Page {
-                    tasks: observed.collect(),
-                    next,
-                    version: state_machine::version(&rows, group)?,
-                }
-            }
+            TasksQuery::Page { from } => self.page(group, &from, usize::MAX)?,
+            TasksQuery::ShortPage { from, limit } => self.page(group, &from, limit.into())?,
             TasksQuery::History => {
                 let history = task::history(&self.0.rows()?, group)?;
                 let leader = self.0.local_id();

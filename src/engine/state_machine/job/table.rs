@@ -49,14 +49,15 @@ pub(crate) fn get<R: Rows>(
     rows::find(rows, &job_key(group, id))
 }
 
-/// Returns a page of jobs starting at `from`, and the first ID of the next page.
+/// Returns a page of up to `limit` jobs starting at `from`, and the first ID of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,
     group: GroupId,
     from: JobId,
+    limit: usize,
 ) -> Result<rows::Page<Arc<JobRow>, JobId>, R::Error> {
-    let from = from.as_u64().to_be_bytes();
-    let (entries, next) = rows::page(rows, &rows::keys_from(JOB, group, &from))?;
+    let keys = rows::keys_from(JOB, group, &from.as_u64().to_be_bytes());
+    let (entries, next) = rows::page_of_at_most(rows, &keys, limit)?;
 
     let jobs = entries.iter().map(|(_, value)| rows::unpack(value));
     let next = next

@@ -47,13 +47,15 @@ pub(crate) fn changed_at<R: Rows>(
     })
 }
 
-/// Returns a page of tasks starting at name `from`, and the first name of the next page.
+/// Returns a page of up to `limit` tasks from name `from`, and the first name of the next page.
 pub(crate) fn page<R: Rows>(
     rows: &R,
     group: GroupId,
     from: &str,
+    limit: usize,
 ) -> Result<rows::Page<(TaskName, TaskRow), TaskName>, R::Error> {
-    let (entries, next) = rows::page(rows, &rows::keys_from(TASK, group, from.as_bytes()))?;
+    let keys = rows::keys_from(TASK, group, from.as_bytes());
+    let (entries, next) = rows::page_of_at_most(rows, &keys, limit)?;
 
     let tasks = entries.into_iter().map(|(key, value)| {
         let name = decode_name(rows::key_suffix(&key))?;

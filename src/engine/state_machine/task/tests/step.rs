@@ -289,7 +289,7 @@ fn tasks_are_read_in_pages_by_name_and_by_change() {
     }
     let (mut names, mut next) = (vec![], Some(String::new()));
     while let Some(from) = next {
-        let (tasks, cursor) = page(&fixture.state, namespace(), &from).unwrap();
+        let (tasks, cursor) = page(&fixture.state, namespace(), &from, usize::MAX).unwrap();
         names.extend(tasks.into_iter().map(|(name, _)| name));
         next = cursor;
     }
