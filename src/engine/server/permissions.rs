@@ -26,6 +26,7 @@ pub(crate) fn authorize_request(
                 TasksQuery::Renew { .. } | TasksQuery::Report { .. } => Permission::Run,
                 TasksQuery::Get { .. }
                 | TasksQuery::Page { .. }
+                | TasksQuery::ShortPage { .. }
                 | TasksQuery::History
                 | TasksQuery::Time => Permission::Read,
             };
