@@ -453,6 +453,22 @@ async fn observers_get_decided_values_while_a_voter_runs_only_for_moments() {
     }
 }
 
+/// The observer's link to the paused voter never times out, but nothing crosses it in time. Each
+/// voter pauses once, so that of the subscription does too.
+#[tokio::test(start_paused = true)]
+async fn observer_leaves_a_connected_voter_that_sends_nothing() {
+    for paused in 0..3 {
+        let cluster = Cluster::start(3).await.unwrap();
+        decide_all(cluster.voter(0)).await;
+        let observer = running_observer(&cluster).await;
+        set_latency(&cluster, &observer, paused, ms(60_000));
+
+        let cell = Call::Wait.cell(&observer);
+        let value = timeout(VAIN_VOTER_DELAY, cell.wait()).await;
+        assert_eq!(value, Ok(Ok(&VALUE)), "voter {paused}");
+    }
+}
+
 /// The key is decided after the reservation's first read, and the quorum begins to flap before its
 /// acquisition arrives. Such a call has not subscribed to its key.
 #[tokio::test(start_paused = true)]

@@ -160,6 +160,14 @@ impl Hedging {
         }
     }
 
+    /// Returns whether `voter` misses a ping that another voter responds to. If all of them miss it,
+    /// this node's own link is full.
+    pub(super) async fn is_unresponsive(&self, voter: NodeId) -> bool {
+        let now = Instant::now();
+        !self.has_responded_since(voter, PingKind::Voter, now).await
+            && self.has_another_responded(voter, now).await
+    }
+
     /// Returns whether any voter except `voter` responds to a ping that was sent after `since`.
     async fn has_another_responded(&self, voter: NodeId, since: Instant) -> bool {
         let mut others = self.links.linked_voters();

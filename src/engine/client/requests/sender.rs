@@ -92,6 +92,11 @@ impl Sender {
         *lock(&self.leader) = leader;
     }
 
+    /// Returns whether `voter` misses a ping that another voter responds to.
+    pub(crate) async fn is_unresponsive(&self, voter: NodeId) -> bool {
+        self.hedging.is_unresponsive(voter).await
+    }
+
     /// Checks a request against this node's ticket. `command` is the decoded command of a commit.
     pub(crate) fn authorize(
         &self,

@@ -6,10 +6,13 @@
 //! turn. It asks only for the keys whose value it lacks, and never leaves in the middle of an
 //! update, which on a slow link takes longer than a visit.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use futures::FutureExt;
+use futures::future::FusedFuture;
+use tokio::time::{Instant, sleep};
 
 use super::source::{Source, Visit};
 use super::type_warnings;
@@ -32,6 +35,10 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// `FAILOVER_TIMEOUT_MAX`.
 const FAILOVER_TIMEOUT_PER_KEY: Duration = Duration::from_millis(1);
 const FAILOVER_TIMEOUT_MAX: Duration = Duration::from_secs(8);
+
+/// How long a slot stays unanswered at least before its voter is pinged. One that is merely slow
+/// responds to that.
+const PING_DELAY: Duration = Duration::from_millis(500);
 
 /// The minimum interval between subscription changes. A handle that is opened and dropped within it
 /// costs the voters nothing.
@@ -123,8 +130,9 @@ impl Subscriber {
 
         // A voter returns to its own server as soon as that has caught up.
         let local_server = client.server.clone().filter(|_| remote_voter.is_some());
-        let local_recovered = wait_for_local_server(local_server);
-        tokio::pin!(local_recovered);
+        let mut local_recovered = pin!(wait_for_local_server(local_server));
+        let check_voter = || is_unresponsive(&client, remote_voter).fuse();
+        let mut voter_check = pin!(check_voter());
 
         loop {
             let failover = async {
@@ -151,24 +159,27 @@ impl Subscriber {
 
                     if update.refused > 0 {
                         resubscribe_at.get_or_insert(Instant::now() + RESUBSCRIBE_BACKOFF);
-                        if !std::mem::replace(&mut has_warned, true) {
-                            tracing::warn!(
-                                "subscription limit reached: drop some handles, or raise \
-                                 `subscriptions_per_observer_max` and `subscriptions_max` on all \
-                                 voters"
-                            );
-                        }
+                        warn_of_limit(&mut has_warned);
                     }
                 }
                 () = views.wait_for_changes(next_change_at) => {
                     let (added, removed) = views.take_changes();
                     type_warnings::check_empty_cells(&client, &added);
+                    if voter_check.is_terminated() && !added.is_empty() {
+                        voter_check.set(check_voter());
+                    }
                     visit.update_subscriptions(views, added, removed).await?;
                     next_change_at = Instant::now() + SUBSCRIBE_INTERVAL;
                 }
                 () = sleep_until_set(resubscribe_at) => {
                     visit.update_subscriptions(views, views.offline_keys(), Vec::new()).await?;
                     resubscribe_at = None;
+                }
+                true = &mut voter_check => {
+                    if !visit.source.is_mid_update() {
+                        return None;
+                    }
+                    voter_check.set(check_voter());
                 }
                 () = &mut local_recovered => return None,
                 () = failover, if !is_leaving => {
@@ -217,6 +228,38 @@ impl Subscriber {
         // that all voters have failed.
         let keys = if self.failed_rounds > 1 { key_count } else { 0 };
         (FAILOVER_TIMEOUT + keys * FAILOVER_TIMEOUT_PER_KEY).min(FAILOVER_TIMEOUT_MAX)
+    }
+}
+
+fn warn_of_limit(has_warned: &mut bool) {
+    if !std::mem::replace(has_warned, true) {
+        tracing::warn!(
+            "subscription limit reached: drop some handles, or raise \
+             `subscriptions_per_observer_max` and `subscriptions_max` on all voters"
+        );
+    }
+}
+
+/// Pings a remote `voter` while it leaves a slot unanswered. Returns `true` once it misses a ping,
+/// and `false` once no slot is left.
+///
+/// A voter that keeps pausing can run just often enough to keep its link, and yet never send an
+/// update.
+async fn is_unresponsive(client: &Client, voter: Option<NodeId>) -> bool {
+    let Some(voter) = voter else { return false };
+
+    loop {
+        // Finding a slot can visit every view, so it must not follow each new handle.
+        sleep(PING_DELAY).await;
+        let Some(view) = client.views.any_unanswered() else {
+            return false;
+        };
+
+        sleep(PING_DELAY).await;
+        wait_for_other_source(client, Some(voter)).await;
+        if view.is_unanswered() && client.sender.is_unresponsive(voter).await {
+            return true;
+        }
     }
 }
 

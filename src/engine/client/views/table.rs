@@ -341,6 +341,14 @@ impl Views {
         offline.map(|(key, _)| key.clone()).collect()
     }
 
+    /// Returns any subscribed slot on which the watch has not reported yet.
+    pub(super) fn any_unanswered(&self) -> Option<Arc<View>> {
+        let table = self.table();
+        let mut entries = table.views.values();
+        let found = entries.find(|entry| entry.is_subscribed && entry.view.is_unanswered());
+        found.map(|entry| entry.view.clone())
+    }
+
     pub(crate) fn set_all_offline(&self) {
         self.for_each(|view| view.set_online(false));
     }

@@ -148,6 +148,14 @@ impl View {
         self.record.get().is_some()
     }
 
+    /// Returns whether this is a permanent slot on which the watch has not reported yet.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.key.is_permanent_slot()
+            && self.denied.is_none()
+            && !self.has_record()
+            && !self.is_online()
+    }
+
     pub(crate) fn record(&self) -> Option<&Arc<Record>> {
         if self.record.get().is_none() {
             self.load_blocking();

@@ -53,7 +53,7 @@ impl PendingBarrier {
 
 async fn pass(server: Arc<Server>, keys: Vec<WatchKey>) -> Outcome {
     for _ in 0..APPLY_TIMEOUTS_MAX {
-        let Ok(index) = timeout(QUORUM_TIMEOUT, wait_for_read_index(&server)).await else {
+        let Some(index) = read_index_unless_offline(&server).await else {
             return Outcome::NoQuorum;
         };
 
@@ -63,6 +63,21 @@ async fn pass(server: Arc<Server>, keys: Vec<WatchKey>) -> Outcome {
         }
     }
     Outcome::Lagging
+}
+
+/// Returns `None` if no quorum confirms a read index in time.
+async fn read_index_unless_offline(server: &Server) -> Option<u64> {
+    loop {
+        if let Ok(index) = timeout(QUORUM_TIMEOUT, wait_for_read_index(server)).await {
+            return Some(index);
+        }
+
+        // The leader also withholds the index while it cannot apply its log. If entries wait here
+        // too, the disks are the likely cause, and `stall` decides whether another voter does better.
+        if server.has_applied(0, Duration::ZERO).await {
+            return None;
+        }
+    }
 }
 
 async fn wait_for_read_index(server: &Server) -> u64 {
