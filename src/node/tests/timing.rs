@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::machines::{SimCluster, addr_of};
+use super::machines::{SimCluster, addr_of, settings};
 use crate::engine::storage::SimDisk;
 use crate::lease::Leases;
 use crate::once::Once;
@@ -22,7 +22,11 @@ async fn slow_voters(seed: u64, names: &str, round_trip_ms: u64, sync_ms: u64) -
         let disk = SimDisk::new(seed);
         disk.set_sync_ms(sync_ms, sync_ms);
         cluster.disks.insert(name, disk);
-        cluster.start(name, names).await;
+
+        // The slowest failover takes longer than the default, and a second proposal would then wait
+        // behind the first.
+        let builder = settings(names).write_timeout_ms(60_000);
+        cluster.start_with(name, builder).await.unwrap();
     }
     for name in names.chars() {
         cluster.ready(name).await;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::FusedFuture;
+use futures::future::{Fuse, FusedFuture};
 use tokio::time::{Instant, sleep};
 
 use super::source::{Source, Visit};
@@ -122,7 +122,7 @@ impl Subscriber {
         let views = &*client.views;
         let remote_voter = visit.source.remote_voter();
 
-        let mut failover_at = None;
+        let mut failover = pin!(Fuse::terminated());
         let mut is_leaving = false;
         let mut has_warned = false;
         let mut resubscribe_at = None;
@@ -135,23 +135,19 @@ impl Subscriber {
         let mut voter_check = pin!(check_voter());
 
         loop {
-            let failover = async {
-                sleep_until_set(failover_at).await;
-                wait_for_other_source(&client, remote_voter).await;
-            };
-
             tokio::select! {
                 update = visit.source.next() => {
                     let update = update?;
                     visit.is_usable = self.apply_update(&update, remote_voter.is_none()).await?;
                     if visit.is_usable {
                         self.failed_rounds = 0;
-                        failover_at = None;
+                        failover.set(Fuse::terminated());
                         is_leaving = false;
                     } else if is_leaving {
                         return None;
-                    } else if failover_at.is_none() {
-                        failover_at = Some(Instant::now() + self.failover_timeout(key_count));
+                    } else if failover.is_terminated() {
+                        let delay = self.failover_timeout(key_count);
+                        failover.set(wait_for_failover(&client, remote_voter, delay).fuse());
                     }
 
                     // This sends the deferred keys if the source has become usable.
@@ -182,7 +178,7 @@ impl Subscriber {
                     voter_check.set(check_voter());
                 }
                 () = &mut local_recovered => return None,
-                () = failover, if !is_leaving => {
+                () = &mut failover => {
                     if !visit.source.is_mid_update() {
                         return None;
                     }
@@ -268,6 +264,13 @@ async fn sleep_until_set(at: Option<Instant>) {
         Some(at) => tokio::time::sleep_until(at).await,
         None => std::future::pending().await,
     }
+}
+
+/// Waits until the `current` source has had `delay` to recover while there was another. A new link
+/// often ends the outage, and a move would then take the views offline once more.
+async fn wait_for_failover(client: &Client, current: Option<NodeId>, delay: Duration) {
+    wait_for_other_source(client, current).await;
+    sleep(delay).await;
 }
 
 /// Waits until this node has a source besides the `current` remote voter, or besides its own server

@@ -210,6 +210,13 @@ fn job_query_lines() -> Vec<Line> {
     vec![
         query_line("Look", JobsQuery::Get { job }),
         query_line("Page", JobsQuery::Page { from: job }),
+        query_line(
+            "ShortPage",
+            JobsQuery::ShortPage {
+                from: job,
+                limit: 20,
+            },
+        ),
         query_line("Renew", renew),
         query_line("History", JobsQuery::History),
         query_line("Attend", heartbeat),
@@ -429,6 +436,10 @@ fn change_query_lines() -> Vec<Line> {
         request_line(&format!("Read {name}"), RequestBody::Read { as_of, query })
     };
     let query = TasksQuery::Time;
+    let short_page = TasksQuery::ShortPage {
+        from: "a".into(),
+        limit: 20,
+    };
 
     let version = version(300);
     let keys = Response::ChangedKeys {
@@ -448,6 +459,13 @@ fn change_query_lines() -> Vec<Line> {
         read("LeaseChanges", StateQuery::LeaseChanges { group, after }),
         read("TaskRemovals", StateQuery::TaskRemovals { group, after }),
         request_line("Tasks Time", RequestBody::Tasks { group, query }),
+        request_line(
+            "Tasks ShortPage",
+            RequestBody::Tasks {
+                group,
+                query: short_page,
+            },
+        ),
         response_line("ChangedKeys", keys),
         response_line("Unavailable", Response::Unavailable),
         response_line("Leases Changes", Response::Leases(changes)),
