@@ -52,7 +52,7 @@ pub enum Bound {
     Linear,
     /// As `Constant`, and under this many claims.
     Claims(f64),
-    /// Under this share of one core.
+    /// Adds less than this share of one core to the usual size, which has the cost of an idle cluster.
     CoreShare(f64),
 }
 

@@ -155,8 +155,8 @@ impl Line {
         let (large, [usual_size, large_size]) = (self.cost(1)?, self.subject.sizes);
         let growth_max = match self.bound {
             Bound::CoreShare(max) => {
-                return (core_share(large) >= max)
-                    .then(|| format!("over {}", format::percent(max)));
+                let added = core_share(large) - core_share(self.cost(0)?);
+                return (added >= max).then(|| format!("adds over {}", format::percent(max)));
             }
             Bound::Claims(max) if large.cpu_time.div_duration_f64(unit) >= max => {
                 return Some(format!("over {max} claims"));

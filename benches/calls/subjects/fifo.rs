@@ -14,8 +14,6 @@ use crate::row::{Bound, Via};
 
 /// As long as the default TTL, so that it includes the renewals and every periodic check.
 const IDLE_DURATION: Duration = Duration::from_secs(15);
-/// A shorter queue costs nothing that could be measured while it is idle.
-const IDLE_WAITERS_MIN: usize = 1_000;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 pub async fn on_voter(b: &Bench) -> Result<()> {
@@ -42,7 +40,7 @@ async fn queue(b: &Bench, via: Via, node: &Network) -> Result<()> {
         .await;
     join().await?;
 
-    if via == Via::Observer && b.size >= IDLE_WAITERS_MIN {
+    if via == Via::Observer {
         let idle = async || {
             tokio::time::sleep(IDLE_DURATION).await;
             Ok(())
