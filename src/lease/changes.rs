@@ -40,9 +40,10 @@ impl LeaseCursor {
         };
 
         let (is_listing, (version, rows)) = match changes {
-            Some(Response::Leases(LeasesResponse::Changes { version, leases })) => {
-                (false, (version, leases))
-            }
+            Some(Response::Leases(LeasesResponse::Changes {
+                version,
+                leases: rows,
+            })) => (false, (version, rows)),
             _ => (true, leases.read(as_of, None).await?),
         };
 

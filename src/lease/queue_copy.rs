@@ -119,9 +119,9 @@ impl QueueCopy {
         token <= self.version
     }
 
-    /// Returns the entries that precede the one with this token, nearest first.
-    pub(super) fn before(&self, token: Version) -> impl Iterator<Item = Entry> {
-        let entries = self.entries.range(..token).rev();
+    /// Returns the entries that precede the token `end`, nearest first.
+    pub(super) fn before(&self, end: Version) -> impl Iterator<Item = Entry> {
+        let entries = self.entries.range(..end).rev();
         entries.map(|(token, name)| Entry {
             name: name.clone(),
             token: *token,

@@ -371,7 +371,7 @@ impl Server {
         query: StateQuery,
         deadline: Instant,
     ) -> Response {
-        let caught_up = async {
+        let catching_up = async {
             match as_of {
                 AsOf::Now => self.read_barrier().await,
                 AsOf::AtLeast(version) => voter.raft.wait_until_applied(version.as_u64()).await,
@@ -383,7 +383,7 @@ impl Server {
             let overdue = without_quorum::read_decided_if_overdue(self, &query, overdue_at);
             let caught_up = tokio::select! {
                 biased;
-                caught_up = caught_up => caught_up,
+                caught_up = catching_up => caught_up,
                 response = overdue => return Some(response),
             };
             match caught_up {

@@ -68,7 +68,7 @@ async fn released_names_cost_a_share_and_a_listing_nothing() {
     for released in [0, MANY] {
         let leases = Leases::new(&voter, released.to_string());
         for_each(0..released, async |n| {
-            lock_once(&leases, format!("n{n}")).await
+            lock_once(&leases, format!("n{n}")).await;
         })
         .await;
 
@@ -87,7 +87,7 @@ async fn listing_beside_released_names_has_every_holder_in_order() {
     let (_cluster, voter, _) = voter_and_observer().await;
     let leases = Leases::new(&voter, "tests");
     for_each(0..MANY + 200, async |n| {
-        lock_once(&leases, format!("{n:04}-")).await
+        lock_once(&leases, format!("{n:04}-")).await;
     })
     .await;
 

@@ -264,21 +264,21 @@ impl Sender {
                     return Err(RequestError::Refused(reason.into()));
                 }
                 response => {
-                    if let RequestBody::Commit(_) = body {
-                        self.record_commit(voter, &response);
-                    }
+                    self.record_response(voter, body, &response);
                     return Ok(response);
                 }
             }
         }
     }
 
-    /// Records that `voter` has served a command.
-    pub(super) fn record_commit(&self, voter: NodeId, response: &Response) {
+    /// Records that `voter` has served a request.
+    pub(super) fn record_response(&self, voter: NodeId, body: &RequestBody, response: &Response) {
         if let Response::Committed { leader, .. } = response {
             *lock(&self.leader) = Some(*leader);
         }
-        self.hedging.record_commit(voter);
+        if let RequestBody::Commit(_) = body {
+            self.hedging.record_commit(voter);
+        }
     }
 
     /// Records a refusal for the status, and logs it unless it repeats the last one.

@@ -50,7 +50,7 @@ pub(crate) async fn write(
             | Response::Refused { .. }),
         ) => ready(failed).boxed(),
         Ok(served) => {
-            sender.record_commit(voter, &served);
+            sender.record_response(voter, body, &served);
             return Ok(served);
         }
         Err(_) => in_flight.boxed(),
