@@ -22,6 +22,9 @@ pub(crate) const CHECKED_TYPES: u32 = 4;
 /// level is.
 pub(crate) const NARROW_QUERIES: u32 = 4;
 
+/// The feature level of the builds whose watches send decided values without a quorum.
+pub(crate) const DECIDED_WITHOUT_QUORUM: u32 = 4;
+
 /// The lowest feature level that this build works at. It refuses peers that do not support it, and
 /// as the leader it raises its cluster to it.
 ///
