@@ -542,6 +542,26 @@ async fn voter_that_has_missed_the_decision_does_not_hide_one_that_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_first_read_waits_for_a_voter_that_has_missed_the_decisions() {
+    for lagging in 0..2 {
+        let mut cluster = Cluster::start(5).await.unwrap();
+        cluster.partition(&[lagging]);
+        sleep(SETTLE_TIME).await;
+        decide_all(cluster.voter(1 - lagging)).await;
+
+        kill_all_but(&mut cluster, &[0, 1]);
+        cluster.heal();
+        let map = open_map(&running_observer(&cluster).await);
+        assert_eq!(map.get_linearizable(&0).await, Ok(Some(VALUE)));
+
+        for key in 1..10 {
+            let read = timeout(ms(50), map.get_linearizable(&key)).await;
+            assert_eq!(read, Ok(Ok(Some(VALUE))), "voter {lagging} lags");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn voter_that_restarts_alone_serves_its_values() {
     let mut cluster = Cluster::start(3).await.unwrap();
     decide_all(cluster.voter(1)).await;

@@ -60,6 +60,9 @@ pub(crate) struct Sender {
 
     /// The last known leader.
     leader: Mutex<Option<NodeId>>,
+    /// The voter that last served a decided value. Without a leader, it is the likeliest to have the
+    /// next one too.
+    last_provider: Mutex<Option<NodeId>>,
     /// Why a voter last refused a request of this node.
     last_refusal: Mutex<Option<String>>,
 }
@@ -80,6 +83,7 @@ impl Sender {
             server,
             admission,
             leader: Mutex::default(),
+            last_provider: Mutex::default(),
             last_refusal: Mutex::default(),
         }
     }
@@ -276,6 +280,9 @@ impl Sender {
         if let Response::Committed { leader, .. } = response {
             *lock(&self.leader) = Some(*leader);
         }
+        if response.has_record() {
+            *lock(&self.last_provider) = Some(voter);
+        }
         if let RequestBody::Commit(_) = body {
             self.hedging.record_commit(voter);
         }
@@ -315,7 +322,8 @@ impl Sender {
 
         let mut voters = self.links.linked_voters();
         let leader = *lock(&self.leader);
-        voters.sort_by_key(|voter| Some(*voter) != leader);
+        let provider = *lock(&self.last_provider);
+        voters.sort_by_key(|voter| (Some(*voter) != leader, Some(*voter) != provider));
         if self.server.is_some() {
             voters.insert(0, local_id);
         }
