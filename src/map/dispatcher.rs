@@ -21,6 +21,10 @@ use crate::id::Version;
 use crate::subscription::Subscription;
 use crate::sync::lock;
 
+/// Up to this many ranges are each read after every change. That costs little more than reading the
+/// keys first, and saves a round trip.
+const DIRECT_RANGES_MAX: usize = 4;
+
 /// Decisions in a range, in commit order.
 #[derive(Clone)]
 pub(super) struct Page {
@@ -77,10 +81,9 @@ impl Dispatcher {
             _task: stop.clone().drop_guard(),
         });
 
-        let feeds = Arc::downgrade(&dispatcher);
-        *current = Some(feeds.clone());
+        *current = Some(Arc::<Self>::downgrade(&dispatcher));
         subscription.network().spawn(async move {
-            stop.run_until_cancelled(shared.run(&feeds)).await;
+            stop.run_until_cancelled(shared.run()).await;
         });
         dispatcher
     }
@@ -120,7 +123,7 @@ impl Shared {
     }
 
     /// Dispatches each change of the map while any feed waits. Never returns.
-    async fn run(&self, feeds: &Weak<Dispatcher>) {
+    async fn run(&self) {
         let mut versions = self.subscription.view().versions();
         loop {
             let seen = *versions.borrow_and_update();
@@ -133,9 +136,8 @@ impl Shared {
                 continue;
             };
 
-            // For a single feed, reading its range is no dearer than reading the keys, and it saves
-            // a round trip.
-            let keys = if feeds.strong_count() > 1 {
+            let has_many_ranges = lock(&self.waiters).has_more_ranges_than(DIRECT_RANGES_MAX);
+            let keys = if has_many_ranges {
                 self.read_keys(after, seen).await
             } else {
                 None

@@ -36,6 +36,10 @@ impl<T: Default> Waiters<T> {
         self.by_prefix.is_empty()
     }
 
+    pub(super) fn has_more_ranges_than(&self, count: usize) -> bool {
+        self.by_prefix.values().flatten().nth(count).is_some()
+    }
+
     /// Adds a feed that has read `range` up to `cursor`, in a map that has reached version `seen`.
     /// Returns `None` if the feed is behind the others, and must therefore read on by itself.
     pub(super) fn add(&mut self, range: &Range, cursor: Version, seen: Version) -> Option<Arc<T>> {

@@ -218,7 +218,7 @@ async fn write_wakes_no_feed_of_other_keys_and_is_read_once() {
     map.write(1_000, Vec::new()).await.unwrap();
 
     let (polls, mut keys, mut costs) = (Arc::default(), 1_001.., Vec::new());
-    for feeds in [0..2, 2..200] {
+    for feeds in [0..5, 5..200] {
         spawn_feeds(&voter, feeds.clone(), &polls).await;
         spawn_feeds(&observer, feeds, &polls).await;
 
