@@ -497,7 +497,7 @@ where
     /// call [`get_local`](Self::get_local) first if a replica must find its slots again during an
     /// outage.
     ///
-    /// A value of 16 KiB or more is not sent or logged if a voter already knows the winner, except
+    /// A value of 16 KiB or more is not logged if the Raft leader already knows the winner, except
     /// in an expiring map, where only the log decides whether that winner has expired.
     ///
     /// The version is a fencing token: within one map, later decisions have greater versions.

@@ -2,19 +2,12 @@
 //!
 //! A voter of 0.1.8 does not have the query for that, so its value is read and discarded.
 
-use tokio::time::Instant;
-
 use crate::engine::client::{FromResponse, watch_in_outage};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, Presence, Response, StateQuery};
 use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::expiring::EntryState;
-use crate::executor::timeout;
 use crate::subscription::Subscription;
-
-/// From this size on, a value is worth a request that may save its transfer. A smaller one adds
-/// less to a claim than that request would.
-pub(super) const LARGE_VALUE_BYTES_MIN: usize = 16 * 1024;
 
 /// Reads the presence of `key` with the consistency that `as_of` requires. As in
 /// [`Subscription::read_key`], any voter can confirm a permanent record without a quorum.
@@ -38,19 +31,6 @@ pub(super) async fn read(
         Response::Unavailable => Box::pin(read_with_value(subscription, key, as_of)).await,
         response => Presence::from_response(response),
     }
-}
-
-/// Returns whether a voter reports before `deadline` that the permanent slot `key` is decided. It
-/// needs no quorum, so `false` proves nothing.
-pub(super) async fn is_known_decided(
-    subscription: &Subscription,
-    key: WatchKey,
-    deadline: Instant,
-) -> bool {
-    let as_of = AsOf::AtLeast(subscription.view().cached_version());
-    let remaining = deadline.saturating_duration_since(Instant::now());
-    let presence = timeout(remaining, read(subscription, &key, as_of)).await;
-    matches!(presence, Ok(Ok(presence)) if presence.deadline_ms.is_some())
 }
 
 async fn read_with_value(

@@ -26,7 +26,6 @@ use super::config::OnceConfig;
 use super::error::Error;
 use super::expiring::ExpiringSlots;
 use super::map_types::Intent;
-use super::presence::{LARGE_VALUE_BYTES_MIN, is_known_decided};
 use super::slot_map::SlotMap;
 use crate::subscription::{Subscription, fail_cooperatively};
 
@@ -373,13 +372,6 @@ impl SlotWriter<'_> {
 
     /// Returns the operation that writes `proposal` to a permanent slot.
     async fn write_op(&self, proposal: &Proposal, deadline: Instant) -> Result<Op, OnceError> {
-        // Keep a large value out of the log if it has already lost. A cell's view knows that.
-        let is_large = !self.slot.is_empty() && proposal.value.len() >= LARGE_VALUE_BYTES_MIN;
-        if is_large && Box::pin(is_known_decided(self.subscription, self.key(), deadline)).await {
-            let (slot, id) = (self.slot.clone(), proposal.id);
-            return Ok(Op::Touch { slot, id });
-        }
-
         let cell = self.subscription;
         if let SlotKind::Cell(types) = self.kind {
             if let Some(op) = types.checked_write(cell, proposal) {

@@ -32,6 +32,9 @@ use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op, level};
 use crate::id::NodeId;
 
+/// From this size on, a write is worth a lookup that may keep its value out of the log.
+const LARGE_COMMAND_BYTES_MIN: usize = 16 * 1024;
+
 /// A request that has passed validation.
 pub(super) struct ValidatedRequest {
     pub(super) body: RequestBody,
@@ -330,8 +333,8 @@ fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
     }
 }
 
-/// Commits a command that needs nothing from the leader's state. `bytes` is its encoding, which is
-/// logged unchanged unless the command needs a timestamp for an expiring map.
+/// Commits a command that needs no barrier. `bytes` is its encoding, which is logged unchanged unless
+/// the command needs a timestamp for an expiring map, or carries a large value that has lost.
 async fn write(
     leader: &Leader,
     command: &Command,
@@ -339,6 +342,14 @@ async fn write(
 ) -> Result<Response, LeaderError> {
     let payload = match &command.op {
         Op::Expiring(claim) => expiry::stamp(leader, command.group, claim.step.clone())?,
+        // Keep a large value out of the log if it has already lost.
+        Op::Set { .. } | Op::SetChecked { .. }
+            if bytes.len() >= LARGE_COMMAND_BYTES_MIN
+                && let Verdict::CommitInstead(op) = new_data::judge(&leader.rows()?, command)? =>
+        {
+            let group = command.group;
+            Payload(Command { group, op }.encode())
+        }
         _ => Payload(bytes.clone()),
     };
     Ok(leader.committed(leader.raft.write(payload).await?))
