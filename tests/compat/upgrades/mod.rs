@@ -8,6 +8,7 @@ mod jobs;
 mod load;
 mod locks;
 mod nesting;
+mod outage;
 mod rolling;
 mod shutdown;
 mod status;
