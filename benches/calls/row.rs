@@ -52,7 +52,8 @@ pub enum Bound {
     Linear,
     /// As `Constant`, and under this many claims.
     Claims(f64),
-    /// Adds less than this share of one core to the usual size, which has the cost of an idle cluster.
+    /// Adds less than this share of one core to the usual size, which has the cost of an idle
+    /// cluster.
     CoreShare(f64),
 }
 

@@ -333,8 +333,9 @@ fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
     }
 }
 
-/// Commits a command that needs no barrier. `bytes` is its encoding, which is logged unchanged unless
-/// the command needs a timestamp for an expiring map, or carries a large value that has lost.
+/// Commits a command that needs no barrier. `bytes` is its encoding, which is logged unchanged
+/// unless the command needs a timestamp for an expiring map, or carries a large value that has
+/// lost.
 async fn write(
     leader: &Leader,
     command: &Command,

@@ -52,8 +52,8 @@ pub(super) async fn read_decided(
     response.filter(Response::has_record)
 }
 
-/// Works like [`read_decided`] once the barrier is overdue or has lost its quorum, but never returns
-/// without a record. Race it against that barrier.
+/// Works like [`read_decided`] once the barrier is overdue or has lost its quorum, but never
+/// returns without a record. Race it against that barrier.
 pub(super) async fn read_decided_if_overdue(
     server: &Server,
     query: &StateQuery,

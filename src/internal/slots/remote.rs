@@ -2,8 +2,8 @@
 //!
 //! Such a client holds the same lease as a [`Reservation`](crate::Reservation), as a
 //! [`RemoteHolder`], so the two exclude each other and no voter keeps state for it. As in
-//! `once::reserve`, the holder reads the slot as of its fencing token, and the lease ends only after the
-//! decision.
+//! `once::reserve`, the holder reads the slot as of its fencing token, and the lease ends only
+//! after the decision.
 //!
 //! An ID names one attempt. A late copy of its release or its write therefore cannot end another
 //! reservation, and a late copy of its request to reserve blocks the key only until that

@@ -160,8 +160,8 @@ impl Hedging {
         }
     }
 
-    /// Returns whether `voter` misses a ping that another voter responds to. If all of them miss it,
-    /// this node's own link is full.
+    /// Returns whether `voter` misses a ping that another voter responds to. If all of them miss
+    /// it, this node's own link is full.
     pub(super) async fn is_unresponsive(&self, voter: NodeId) -> bool {
         let now = Instant::now();
         !self.has_responded_since(voter, PingKind::Voter, now).await

@@ -1,5 +1,6 @@
-//! Sends an admitted request until a voter serves it. It tries the voters in rounds with exponential
-//! backoff, and hedges an attempt that is late. Retries are safe because commands are idempotent.
+//! Sends an admitted request until a voter serves it. It tries the voters in rounds with
+//! exponential backoff, and hedges an attempt that is late. Retries are safe because commands are
+//! idempotent.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -60,8 +61,8 @@ pub(crate) struct Sender {
 
     /// The last known leader.
     leader: Mutex<Option<NodeId>>,
-    /// The voter that last served a decided value. Without a leader, it is the likeliest to have the
-    /// next one too.
+    /// The voter that last served a decided value. Without a leader, it is the likeliest to have
+    /// the next one too.
     last_provider: Mutex<Option<NodeId>>,
     /// Why a voter last refused a request of this node.
     last_refusal: Mutex<Option<String>>,

@@ -18,8 +18,8 @@ use crate::engine::protocol::{AsOf, HOPS_MAX, Request, RequestBody, Response, St
 use crate::engine::state_machine::{WatchKey, level};
 use crate::id::{NodeId, Version};
 
-/// The most reads in flight. They bypass admission and the link's permits, because the requests that
-/// wait for the quorum can hold all of those.
+/// The most reads in flight. They bypass admission and the link's permits, because the requests
+/// that wait for the quorum can hold all of those.
 const READS_MAX: usize = 4;
 
 /// How long a read may take, which is enough for the largest value on a slow link.

@@ -1,5 +1,5 @@
-//! The read barrier that confirms the keys of a watch. It retries until it passes, or until it knows
-//! why it cannot.
+//! The read barrier that confirms the keys of a watch. It retries until it passes, or until it
+//! knows why it cannot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +73,8 @@ async fn read_index_unless_offline(server: &Server) -> Option<u64> {
         }
 
         // The leader also withholds the index while it cannot apply its log. If entries wait here
-        // too, the disks are the likely cause, and `stall` decides whether another voter does better.
+        // too, the disks are the likely cause, and `stall` decides whether another voter does
+        // better.
         if server.has_applied(0, Duration::ZERO).await {
             return None;
         }

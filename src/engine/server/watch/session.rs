@@ -4,9 +4,9 @@
 //! Invariant: a key is reported as current only after a read barrier that began after the key was
 //! added.
 //!
-//! While no barrier can start, or one is overdue, the session sends changes and the records of added
-//! keys without it: see `without_quorum`. The later confirmation repeats such a record, because the
-//! subscriber may have replaced its view meanwhile.
+//! While no barrier can start, or one is overdue, the session sends changes and the records of
+//! added keys without it: see `without_quorum`. The later confirmation repeats such a record,
+//! because the subscriber may have replaced its view meanwhile.
 
 use std::sync::Arc;
 

@@ -203,8 +203,8 @@ impl End {
         Ok((stream, reply_rx))
     }
 
-    /// Returns whether a frame of `stream` has begun to arrive. A message is delivered whole, so its
-    /// packets are taken to arrive steadily until then.
+    /// Returns whether a frame of `stream` has begun to arrive. A message is delivered whole, so
+    /// its packets are taken to arrive steadily until then.
     pub(super) fn is_mid_frame(&self, stream: StreamId) -> bool {
         let mut frames = self.long_frames.values();
         frames.any(|(of, begins_at)| *of == stream && *begins_at <= Instant::now())
