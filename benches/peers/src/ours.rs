@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use raft_once::{Network, Once, OnceMap};
+use serde::{Deserialize, Serialize};
 
 use crate::plan::{numbered_key, random_key};
 
@@ -20,6 +21,31 @@ pub fn cell(network: &Network, number: u64) -> Once<String> {
 /// Opens a fresh cell and decides it.
 pub async fn claim(network: &Network, number: u64, value: String) -> Result<()> {
     let claim = cell(network, number).claim(value).await?;
+    ensure!(claim.is_won(), "a new cell was already claimed");
+    Ok(())
+}
+
+/// A type of the user's own. Unlike a `String`, it is stored with its field names, and the voters
+/// check that no other type has its store ID.
+#[derive(Clone, Serialize, Deserialize)]
+struct Assignment {
+    number: u64,
+    attempt: u32,
+    is_final: bool,
+    owner: String,
+}
+
+/// Opens a fresh cell of a struct and decides it.
+async fn claim_struct(network: &Network, number: u64, owner: String) -> Result<()> {
+    let assignment = Assignment {
+        number,
+        attempt: 1,
+        is_final: true,
+        owner,
+    };
+
+    let cell = Once::writer(network, format!("cell-{number}"));
+    let claim = cell.claim(assignment).await?;
     ensure!(claim.is_won(), "a new cell was already claimed");
     Ok(())
 }
@@ -44,6 +70,8 @@ pub async fn claim_slot(map: &OnceMap<u64, String>, number: u64, value: String) 
 pub enum Store {
     /// A cell of its own.
     Cells,
+    /// A cell of its own, whose value is wrapped in a struct.
+    StructCells,
     /// A cell of its own, through `get_or_init_exclusive`.
     Exclusive,
     /// An entry of a map with ascending `u64` keys.
@@ -62,6 +90,7 @@ impl Store {
     pub fn open(self, network: &Network) -> Writer {
         match self {
             Self::Cells => Writer::Cells(network.clone()),
+            Self::StructCells => Writer::StructCells(network.clone()),
             Self::Exclusive => Writer::Exclusive(network.clone()),
             Self::IntegerMap => Writer::Integers(map(network)),
             Self::StringMap => Writer::Strings(OnceMap::writer(network, "keys"), numbered_key),
@@ -77,6 +106,7 @@ impl fmt::Display for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cells => f.write_str("cells"),
+            Self::StructCells => f.write_str("structs"),
             Self::Exclusive => f.write_str("exclusive"),
             Self::IntegerMap => f.write_str("integers"),
             Self::StringMap => f.write_str("strings"),
@@ -93,6 +123,7 @@ impl FromStr for Store {
     fn from_str(word: &str) -> Result<Self> {
         Ok(match word {
             "cells" => Self::Cells,
+            "structs" => Self::StructCells,
             "exclusive" => Self::Exclusive,
             "integers" => Self::IntegerMap,
             "strings" => Self::StringMap,
@@ -114,6 +145,7 @@ impl FromStr for Store {
 #[derive(Clone)]
 pub enum Writer {
     Cells(Network),
+    StructCells(Network),
     Exclusive(Network),
     Integers(OnceMap<u64, String>),
     Strings(OnceMap<String, String>, fn(u64) -> String),
@@ -125,6 +157,7 @@ impl Writer {
     pub async fn claim(&self, number: u64, value: String) -> Result<()> {
         match self {
             Self::Cells(network) => claim(network, number, value).await,
+            Self::StructCells(network) => claim_struct(network, number, value).await,
             Self::Exclusive(network) => {
                 let (cell, init) = (cell(network, number), || async { value.clone() });
                 let stored = cell.get_or_init_exclusive(init).await?;

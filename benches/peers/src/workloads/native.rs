@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use super::turns::{self, Metric, Results};
 use crate::format;
 use crate::host::Host;
+use crate::ours::Store;
 use crate::report::section::Section;
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
@@ -21,6 +22,7 @@ pub const ZONE_FSYNC: Duration = Duration::from_millis(2);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
     Remote,
+    RemoteStruct,
     Etcd,
     Embedded,
 }
@@ -32,6 +34,7 @@ impl turns::Target for Target {
     fn label(self) -> (&'static str, &'static str) {
         match self {
             Self::Remote => (OURS, "in another process"),
+            Self::RemoteStruct => (OURS, "a struct, in another process"),
             Self::Etcd => (ETCD, "in another process"),
             Self::Embedded => (OURS, "embedded in the leader"),
         }
@@ -44,10 +47,19 @@ async fn measure(run: &mut Run, hosts: [Host; 3]) -> Result<Results<Target>> {
         Some(program) => Some(Etcd::start_on(hosts, &program, run.directory("etcd")).await?),
         None => None,
     };
-    let mut targets = vec![Target::Remote, Target::Etcd, Target::Embedded];
+    let mut targets = vec![
+        Target::Remote,
+        Target::RemoteStruct,
+        Target::Etcd,
+        Target::Embedded,
+    ];
     targets.retain(|target| *target != Target::Etcd || etcd.is_some());
     let claim = async |target, load| match target {
         Target::Remote => ours.claim(Client::Observer, load).await,
+        Target::RemoteStruct => {
+            ours.claim_in(Store::StructCells, Client::Observer, load)
+                .await
+        }
         Target::Etcd => etcd.as_ref().context("no etcd")?.claim(true, load).await,
         Target::Embedded => ours.claim(Client::Leader, load).await,
     };
@@ -69,10 +81,11 @@ pub async fn on_loopback(run: &mut Run) -> Result<Vec<Section>> {
         title: "Claims on loopback".into(),
         text: format!(
             "Each client has one claim of a new key in flight. raft-once opens a `Once` and claims \
-             it; etcd runs a transaction that puts the key if its version is 0. In another process, \
-             raft-once's clients share one observer, and etcd's have one gRPC connection each to \
-             the leader. Server CPU is that of all three servers, so it includes the embedded \
-             clients but no others. {}",
+             it, with a `String` or with a struct of that and three more fields; etcd runs a \
+             transaction that puts the key if its version is 0. In another process, raft-once's \
+             clients share one observer, and etcd's have one gRPC connection each to the leader. \
+             Server CPU is that of all three servers, so it includes the embedded clients but no \
+             others. {}",
             turns::method(run)
         ),
         tables: CLIENTS
