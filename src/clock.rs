@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A source of wall-clock time: the system clock, unless a test injects another.
 #[derive(Clone)]
@@ -38,4 +38,10 @@ impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Clock({} ms)", self.now_ms())
     }
+}
+
+/// Converts Unix milliseconds to a `SystemTime`, falling back to the epoch on overflow.
+pub(crate) fn system_time(ms: u64) -> SystemTime {
+    let since_epoch = Duration::from_millis(ms);
+    UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)
 }

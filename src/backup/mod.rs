@@ -33,10 +33,11 @@ pub(crate) mod format;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use futures::executor::block_on;
 
+use crate::clock::system_time;
 use crate::engine::peer::Denied;
 use crate::engine::peer::voter_list::check_voter_name;
 use crate::engine::server::{BackupPages, BackupPiece};
@@ -86,10 +87,9 @@ pub struct Backup {
 
 impl From<BackupContents> for Backup {
     fn from(contents: BackupContents) -> Self {
-        let created_at = Duration::from_millis(contents.head.created_at_ms);
         Self {
             network: contents.head.network_name,
-            at: UNIX_EPOCH.checked_add(created_at).unwrap_or(UNIX_EPOCH),
+            at: system_time(contents.head.created_at_ms),
             version: Version::new(contents.head.at.index),
             term: contents.head.at.term,
             decided: contents.decided,

@@ -1,6 +1,6 @@
 //! The public status of a job and its executions.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -14,6 +14,7 @@ use super::outcome::one_line;
 use super::schedule::{Schedule, timestamp};
 use super::view::{JobView, RunView, format_time, to_json};
 use super::{blocked, duration, headers, webhook};
+use crate::clock::system_time;
 use crate::engine::protocol::{JobDetails, JobWorkers, ObservedJob};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
@@ -555,9 +556,4 @@ impl Status {
             recent: recent.iter().map(Execution::view).collect(),
         }
     }
-}
-
-fn system_time(ms: u64) -> SystemTime {
-    let since_epoch = Duration::from_millis(ms);
-    UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)
 }

@@ -1,11 +1,12 @@
 //! Paginated listing of a cluster's decided cells, regardless of their types.
 
 use std::collections::VecDeque;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use futures::stream::{BoxStream, StreamExt, unfold};
 use tokio::time::Instant;
 
+use crate::clock::system_time;
 use crate::engine::client::{CellsResponse, FromResponse, read_key};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, StateQuery};
@@ -160,14 +161,13 @@ impl DecidedCell {
 
 impl From<NamedCell> for DecidedCell {
     fn from(cell: NamedCell) -> Self {
-        let proposed_at = Duration::from_millis(cell.proposed_at_ms);
         Self {
             id: cell.name.store().into(),
             type_name: cell.name.type_name().into(),
             group: cell.name.group(),
             bytes: cell.bytes,
             proposer: cell.proposer,
-            proposed_at: UNIX_EPOCH.checked_add(proposed_at).unwrap_or(UNIX_EPOCH),
+            proposed_at: system_time(cell.proposed_at_ms),
             version: cell.version,
         }
     }

@@ -1,7 +1,8 @@
 //! Metadata of a decision: which node won, and when.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
+use crate::clock::system_time;
 use crate::engine::state_machine::Record;
 use crate::id::{NodeId, Version};
 
@@ -26,13 +27,11 @@ pub struct Decision {
 
 impl Decision {
     pub(crate) fn new(record: &Record, winner_name: Option<String>) -> Self {
-        let since_epoch = Duration::from_millis(record.proposal.proposed_at_ms);
         Self {
             winner: record.proposer(),
             winner_name,
             version: record.version,
-            // A timestamp that overflows `SystemTime` is meaningless, so fall back to the epoch.
-            proposed_at: UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH),
+            proposed_at: system_time(record.proposal.proposed_at_ms),
             value_bytes: record.proposal.value.len(),
         }
     }

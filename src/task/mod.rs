@@ -136,6 +136,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use crate::clock::system_time;
 use crate::engine::client::KnownLevel;
 use crate::engine::protocol::{Process, RequestBody, Response, TasksQuery, TasksResponse};
 use crate::engine::state_machine::task::{self, TaskCommand};
@@ -198,7 +199,7 @@ impl HistoryEntry {
             task: row.task,
             kind: row.kind,
             by: row.by,
-            at: status::system_time(row.at_ms),
+            at: system_time(row.at_ms),
             generation: row.generation,
             version: row.version,
             is_stop: job::Marker::Stop.is_on(row.id),

@@ -1,8 +1,9 @@
 //! The public status of a task, derived from its replicated row and the leader's liveness data.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use super::{Failure, Outcome, Policy};
+use crate::clock::system_time;
 use crate::engine::protocol::{ObservedTask, Process};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::task::{self, AttemptResult, TaskMetadata, TaskPhase};
@@ -189,10 +190,4 @@ fn state_of(task: &task::TaskRow, heartbeat_age: Duration) -> State {
         (TaskPhase::Succeeded, _) => State::Succeeded,
         (TaskPhase::Failed, _) => State::Failed,
     }
-}
-
-/// Converts Unix milliseconds to a `SystemTime`, falling back to the epoch on overflow.
-pub(super) fn system_time(ms: u64) -> SystemTime {
-    let since_epoch = Duration::from_millis(ms);
-    UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH)
 }

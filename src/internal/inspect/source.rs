@@ -7,12 +7,13 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use futures::executor::block_on;
 
 use super::backup_rows::BackupRows;
 use super::error::{Fault, InspectError};
+use crate::clock::system_time;
 use crate::engine::peer::Retirement;
 use crate::engine::server::tickets;
 use crate::engine::state_machine::entries::{EntryKey, EntryKind};
@@ -197,7 +198,6 @@ impl Source {
     ) -> Result<Self, Fault> {
         let (rows, head) = BackupRows::open(File::open(access_path)?, visit)?;
 
-        let written_at = UNIX_EPOCH.checked_add(Duration::from_millis(head.created_at_ms));
         let summary = SourceSummary {
             path: path.into(),
             voter: None,
@@ -205,7 +205,7 @@ impl Source {
             cluster_id: head.network.map(|id| id.to_string()),
             term: head.at.term,
             version: Version::new(head.at.index),
-            written_at: written_at.unwrap_or(UNIX_EPOCH),
+            written_at: system_time(head.created_at_ms),
             counts: Counts::default(),
         };
         let rows = SourceRows::Backup(rows);
