@@ -6,8 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{AdminError, Network};
-use crate::engine::client::{FromResponse, MembersResponse};
-use crate::engine::node_state::RequestError;
+use crate::engine::client::MembersResponse;
 use crate::engine::peer::bootstrap::wait_reason::has_quorum_lost_data;
 use crate::engine::protocol::{MemberStatus, MembersRequest, RequestBody};
 use crate::engine::raft::MembersRefused;
@@ -91,13 +90,6 @@ pub(super) async fn send_request(
     network: &Network,
     request: MembersRequest,
 ) -> Result<Vec<MemberStatus>, AdminError> {
-    let deadline = Instant::now() + network.write_timeout();
-    let call = network
-        .client()
-        .request(RequestBody::Members(request), deadline);
-
-    let result = network.stop_token().run_until_cancelled(call).await;
-    let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
-    let MembersResponse(members) = MembersResponse::from_response(response)?;
+    let MembersResponse(members) = network.admin_request(RequestBody::Members(request)).await?;
     Ok(members?)
 }

@@ -54,7 +54,7 @@ use crate::engine::client::{Client, CommitResponse, FromResponse, Interest};
 use crate::engine::node_state::{RequestError, StateCell};
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{self, BrokenLink, Diagnosis, Secret, Ticket, TicketScope};
-use crate::engine::protocol::MembersRequest;
+use crate::engine::protocol::{MembersRequest, RequestBody, Response};
 use crate::engine::state_machine::{Op, WatchKey};
 use crate::executor::{boxed_in_runtime, in_runtime};
 #[cfg(feature = "jobs")]
@@ -776,6 +776,22 @@ impl Network {
     #[doc(hidden)]
     pub fn name_of(&self, node: NodeId) -> Option<String> {
         self.node.name_of(node)
+    }
+
+    /// Sends an administrative request, which ends at the write timeout or at shutdown.
+    async fn admin_request<R: FromResponse>(&self, body: RequestBody) -> Result<R, AdminError> {
+        let deadline = Instant::now() + self.write_timeout();
+        let request = self.client().request(body, deadline);
+        self.unless_shutdown(request).await
+    }
+
+    async fn unless_shutdown<R: FromResponse>(
+        &self,
+        request: impl Future<Output = Result<Response, RequestError>>,
+    ) -> Result<R, AdminError> {
+        let result = self.stop_token().run_until_cancelled(request).await;
+        let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
+        Ok(R::from_response(response)?)
     }
 }
 

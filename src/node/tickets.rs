@@ -7,10 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 use super::{AdminError, Network};
-use crate::engine::client::{CommitResponse, FromResponse, SlotsResponse};
-use crate::engine::node_state::RequestError;
+use crate::engine::client::{CommitResponse, SlotsResponse};
 use crate::engine::peer::{Links, Refusal, Ticket, TicketScope, check_presented_ticket};
-use crate::engine::protocol::{AsOf, RequestBody, Response, StateQuery};
+use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
 use crate::engine::server::tickets;
 use crate::engine::state_machine::{Op, Proposal, Range};
 
@@ -67,8 +66,8 @@ pub(super) async fn list(network: &Network) -> Result<Vec<TicketStatus>, AdminEr
             range: unread,
         };
         let as_of = AsOf::Now;
-        let SlotsResponse { slots, next } =
-            request(network, RequestBody::Read { as_of, query }).await?;
+        let read = RequestBody::Read { as_of, query };
+        let SlotsResponse { slots, next } = network.admin_request(read).await?;
 
         for (slot, record) in slots {
             let Some((name, is_revoked)) = tickets::parse_slot(&slot) else {
@@ -112,23 +111,6 @@ pub(super) async fn revoke(network: &Network, name: &str) -> Result<(), AdminErr
 
     let deadline = Instant::now() + network.write_timeout();
     let request = network.client().propose(tickets::group(), op, deadline);
-    let CommitResponse { .. } = unless_shutdown(network, request).await?;
+    let CommitResponse { .. } = network.unless_shutdown(request).await?;
     Ok(())
-}
-
-async fn request<R: FromResponse>(
-    network: &Network,
-    request: RequestBody,
-) -> Result<R, AdminError> {
-    let deadline = Instant::now() + network.write_timeout();
-    unless_shutdown(network, network.client().request(request, deadline)).await
-}
-
-async fn unless_shutdown<R: FromResponse>(
-    network: &Network,
-    request: impl Future<Output = Result<Response, RequestError>>,
-) -> Result<R, AdminError> {
-    let result = network.stop_token().run_until_cancelled(request).await;
-    let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
-    Ok(R::from_response(response)?)
 }

@@ -2,11 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tokio::time::Instant;
-
 use super::{AdminError, Network};
-use crate::engine::client::FromResponse;
-use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{Levels, MembersRequest, RequestBody};
 use crate::engine::state_machine::level::LEVEL;
 
@@ -83,13 +79,7 @@ fn require_all_upgraded(status: UpgradeStatus) -> Result<UpgradeStatus, AdminErr
 }
 
 async fn request(network: &Network, request: MembersRequest) -> Result<UpgradeStatus, AdminError> {
-    let deadline = Instant::now() + network.write_timeout();
-    let sending = network
-        .client()
-        .request(RequestBody::Members(request), deadline);
-    let result = network.stop_token().run_until_cancelled(sending).await;
-    let response = result.unwrap_or(Err(RequestError::NetworkDown))?;
-    let levels = Levels::from_response(response)?;
+    let levels: Levels = network.admin_request(RequestBody::Members(request)).await?;
 
     Ok(UpgradeStatus {
         level: levels.network,
