@@ -29,6 +29,7 @@ use super::refusal::Refusal;
 use super::{VoterStore, rollback, serve};
 use crate::engine::transport::{Connection, NO_ADDRESS, PeerKey, TransportError};
 use crate::id::{NetworkId, NodeId};
+use crate::sync::lock;
 
 /// Time limit for the whole handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(3_000);
@@ -256,7 +257,8 @@ pub(super) async fn dial(
             }
         };
 
-        last_error = match timeout(HELLO_TIMEOUT, send_hello(links, &connection)).await {
+        let hello = send_only_hello(links, &contact.name, &connection);
+        last_error = match timeout(HELLO_TIMEOUT, hello).await {
             Ok(Ok(voter)) => return Ok(voter),
             Ok(Err(error)) => error,
             Err(_) => unresponsive(),
@@ -311,6 +313,27 @@ async fn connect(
             attempts.push(attempt());
             attempted_at = Instant::now();
         }
+    }
+}
+
+/// Runs the handshake, unless this is an observer that another dial links to the voter `name`.
+///
+/// A voter keeps only an observer's newest link, so a second one would cut off the requests on the
+/// first. Even the dial of an outdated address can succeed, once the transport knows the new one.
+async fn send_only_hello(
+    links: &Arc<Links>,
+    name: &str,
+    connection: &Arc<dyn Connection>,
+) -> Result<NodeId, LinkError> {
+    if links.local.is_voter() {
+        return send_hello(links, connection).await;
+    }
+
+    let turn = Arc::clone(lock(&links.hello_turns).entry(name.into()).or_default());
+    let _turn = turn.lock().await;
+    match links.peer_named(name) {
+        Some(voter) => Ok(voter.id),
+        None => send_hello(links, connection).await,
     }
 }
 

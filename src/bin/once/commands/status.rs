@@ -300,7 +300,7 @@ async fn with_health(
     let Some(mut members) = members else {
         return (None, NetworkStatus::refresh(network, true).await);
     };
-    let Ok(status) = moved_voters::probe(cluster, &members).await else {
+    let Ok(status) = NetworkStatus::probe(network).await else {
         return (None, network.status());
     };
 

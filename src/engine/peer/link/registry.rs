@@ -51,6 +51,8 @@ pub(crate) struct Links {
     pub(in crate::engine::peer) permit: Permit,
     /// Notified when every voter that is not linked should be dialed without delay.
     pub(in crate::engine::peer) redials: watch::Sender<()>,
+    /// For each voter's name, the lock under which an observer runs a handshake with it.
+    pub(in crate::engine::peer) hello_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 
     table: Mutex<LinkTable>,
     /// Incremented when a link to a voter is added or removed.
@@ -83,6 +85,7 @@ impl Links {
             split_brain: SplitBrainGuard::default(),
             permit: Permit::default(),
             redials: watch::Sender::new(()),
+            hello_turns: Mutex::default(),
             table: Mutex::default(),
             changes_tx: watch::Sender::new(0),
             handler: OnceLock::new(),

@@ -75,6 +75,24 @@ async fn voters_of_one_network_link_and_exchange_requests() {
     assert!(nodes[0].call(id(2), Vec::new()).await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn further_dials_of_an_observer_cut_off_no_request() {
+    let net = SimNet::new(1);
+    let (_voters, _disks) = start_three_voters(&net).await;
+    let observer = start(observer_config(&net, "a"));
+    let addr = addr_of("a").to_string();
+    let dial = || super::super::link_voter(&observer, "a", &addr);
+
+    let (first, second) = tokio::join!(dial(), dial());
+    assert_eq!((first, second), (Ok(()), Ok(())));
+    let mut stream = observer.open(id(1)).await.unwrap();
+    assert_eq!(dial().await, Ok(()));
+
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    stream.send(vec![1]).await.unwrap();
+    assert_eq!(stream.recv().await.unwrap(), Some(vec![1]));
+}
+
 /// Never responds to `wait` requests, like a voter without a leader.
 #[derive(Default)]
 struct LeaderlessHandler {

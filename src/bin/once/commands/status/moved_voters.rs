@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus, VoterStatus};
+use raft_once::admin::{MemberRole, MemberStatus};
 use tokio::time::{sleep, timeout};
 
 use crate::store::cluster::Cluster;
@@ -50,23 +50,4 @@ async fn dial_voter(cluster: &Cluster, member: &MemberStatus) {
     while !is_linked() {
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Probes the voters, and once more if the report of a moved one was lost. The dial of its old
-/// address can still succeed once the new one is known, and then replaces the connection that carries
-/// the request.
-pub(super) async fn probe(
-    cluster: &Cluster,
-    members: &[MemberStatus],
-) -> Result<NetworkStatus, AdminError> {
-    let status = NetworkStatus::probe(&cluster.network).await?;
-
-    let is_report_lost = |voter: &VoterStatus| {
-        let mut named = members.iter().filter(|member| member.name == voter.name);
-        voter.health.is_none() && voter.linked && named.any(|member| has_moved(cluster, member))
-    };
-    if status.voters.iter().any(is_report_lost) {
-        return NetworkStatus::probe(&cluster.network).await;
-    }
-    Ok(status)
 }
