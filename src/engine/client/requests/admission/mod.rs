@@ -134,6 +134,12 @@ impl Drop for Permit {
         if has_waited && has_timed_out {
             self.admission
                 .record_expiry(&mut state, self.lane, self.queued_at);
+
+            // Otherwise each request could start just before its deadline, and none would expire in
+            // the queue to show that.
+            if self.priority == Priority::Bounded {
+                state.scheduler.record_departure(now - self.queued_at, now);
+            }
         }
 
         state.scheduler.release(
