@@ -8,8 +8,10 @@ use std::sync::{Arc, Mutex};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use tokio::sync::Semaphore;
 
 use super::Network;
+use crate::engine::client::Call;
 use crate::error::OnceError;
 use crate::id::UniqueId;
 use crate::sync::lock;
@@ -17,11 +19,26 @@ use crate::sync::lock;
 /// How many checks a node remembers. Beyond that, it forgets them all and repeats them as needed.
 const CHECKS_MAX: usize = 65_536;
 
+/// This many concurrent checks are admitted before new work, because every call of their maps waits
+/// for them. Any more are a burst of new maps, which waits like other calls.
+const URGENT_CHECKS_MAX: usize = 8;
+
 /// The result of a check: whether the map has passed it for good, or only until it is written.
 pub(crate) type MapCheck = Shared<oneshot::Receiver<Result<bool, OnceError>>>;
 
-#[derive(Default)]
-pub(crate) struct CheckedMaps(Arc<Mutex<BTreeMap<UniqueId, MapCheck>>>);
+pub(crate) struct CheckedMaps {
+    checks: Arc<Mutex<BTreeMap<UniqueId, MapCheck>>>,
+    urgent: Arc<Semaphore>,
+}
+
+impl Default for CheckedMaps {
+    fn default() -> Self {
+        Self {
+            checks: Arc::default(),
+            urgent: Arc::new(Semaphore::new(URGENT_CHECKS_MAX)),
+        }
+    }
+}
 
 impl CheckedMaps {
     /// Returns the check with this ID, and starts it unless it is running or has passed for good.
@@ -30,8 +47,8 @@ impl CheckedMaps {
     where
         F: Future<Output = Result<bool, OnceError>> + Send + 'static,
     {
-        let Self(shared) = &network.node.checked_maps;
-        let mut checks = lock(shared);
+        let maps = &network.node.checked_maps;
+        let mut checks = lock(&maps.checks);
         if let Some(existing) = checks.get(&id) {
             return existing.clone();
         }
@@ -45,9 +62,13 @@ impl CheckedMaps {
         drop(checks);
 
         let checking = check();
-        let task_checks = shared.clone();
+        let task_checks = maps.checks.clone();
+        let urgent = maps.urgent.clone().try_acquire_owned();
         network.spawn(async move {
-            let passed = checking.await;
+            let passed = match urgent {
+                Ok(_permit) => Call::begun(checking).await,
+                Err(_) => Call::bounded(checking).await,
+            };
             if passed != Ok(true) {
                 lock(&task_checks).remove(&id);
             }

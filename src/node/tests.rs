@@ -29,6 +29,7 @@ mod short_pages;
 mod slow;
 mod sole_copies;
 mod split_brain;
+mod sustained_overload;
 mod tickets;
 mod timing;
 pub(crate) mod tuned;

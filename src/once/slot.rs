@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::AbandonedClaims;
+use crate::engine::client::{AbandonedClaims, Call};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Op, Proposal, Record, Reply, SlotKey, WatchKey};
@@ -424,7 +424,12 @@ impl SlotWriter<'_> {
             return Ok(Some(record));
         }
 
-        self.check_types(as_of, intent).await?;
+        // One round trip to the quorum is enough, and so is one wait for admission.
+        let as_of = match as_of {
+            AsOf::Now => AsOf::AtLeast(Version::ZERO),
+            stale => stale,
+        };
+        Call::begun(self.check_types(as_of, intent)).await?;
         Ok(self.cached_record().cloned())
     }
 
