@@ -33,6 +33,8 @@ use std::sync::Arc;
 ///   claim an empty store ID at the same moment can both win.
 /// - Two types can both run an initializer at the same moment. Only one value is stored.
 /// - Under a name that you have set, a map's key type is known only once 0.2.0 has written to it.
+///   Until then, a handle is refused only if it cannot decode the map's first keys, and the error
+///   calls their type `unrecorded`.
 /// - The first cell goes unnoticed if its type name has more than 1,024 bytes, and the first map if
 ///   only 0.1.0, 0.1.1 or the HTTP API of a release before 0.2.0 has written it.
 ///

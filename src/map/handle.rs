@@ -91,8 +91,9 @@ use super::key::{MapKey, decode_key, encode_key, encode_range};
 ///
 /// # A second map under one store ID
 ///
-/// A store ID belongs to the first map that is written under it. If a later build changes `K` or
-/// `V`, or adds or removes the TTL, its calls fail with a [`TypeConflict`](crate::TypeConflict).
+/// A store ID belongs to the first map under it in which a key is written or reserved, as for an
+/// initializer. If a later build changes `K` or `V`, or adds or removes the TTL, its calls fail with
+/// a [`TypeConflict`](crate::TypeConflict).
 ///
 /// # Slots that this node cannot decode
 ///

@@ -35,6 +35,12 @@ use crate::type_name::{is_standard, key_type};
 /// Ends the slot of a key type.
 pub(crate) const KEY_TYPE_SUFFIX: &[u8] = b"/key";
 
+/// Stands for the type of keys that a release before 0.2.0 has written.
+const UNRECORDED_KEY_TYPE: &[u8] = b"unrecorded";
+
+/// The check follows a caller's linearizable read, or ends in a claim, so it needs no quorum itself.
+const STALE: AsOf = AsOf::AtLeast(Version::ZERO);
+
 /// What a call is about to do with a map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Intent {
@@ -237,8 +243,8 @@ impl Check {
     async fn compare_and_record(&self) -> Result<bool, OnceError> {
         let slot = self.map.name_slot(self.map.group.is_expiring_map());
         let (mut first, is_written, ()) = try_join3(
-            self.read(&slot, self.as_of()).err_into(),
-            self.is_written(self.as_of()).err_into(),
+            self.read(&slot, STALE).err_into(),
+            self.is_written(STALE).err_into(),
             self.check_key_type(),
         )
         .await?;
@@ -275,27 +281,47 @@ impl Check {
         let conflict = match key_type(&self.map.type_name).filter(|named| is_standard(named)) {
             Some(named) => self.map.conflict(Difference::KeyType, named.as_bytes()),
             None => {
-                let slot = [&self.map.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat();
-                let mut first = self.read(&slot, self.as_of()).await?;
-                if self.intent == Intent::Write && first.is_none() && self.fits_keys().await? {
-                    first = self.claim(slot, &self.key_type).await?;
-                }
-                first.and_then(|it| self.map.conflict(Difference::KeyType, &it.proposal.value))
+                let first = self.first_key_type().await?;
+                first.and_then(|it| self.map.conflict(Difference::KeyType, &it))
             }
         };
         conflict.map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Returns whether the map's first keys have this handle's type. A release before 0.2.0 has
-    /// recorded none, and a wrong record would lock out the right type.
-    async fn fits_keys(&self) -> Result<bool, RequestError> {
+    /// Returns the name of the key type, for a map whose type name does not show it. A writer
+    /// records its own if there is none.
+    async fn first_key_type(&self) -> Result<Option<Vec<u8>>, RequestError> {
+        let name = |record: Arc<Record>| record.proposal.value.to_vec();
+        let slot = [&self.map.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat();
+        if let Some(first) = self.read(&slot, STALE).await? {
+            return Ok(Some(name(first)));
+        }
+
+        // A release before 0.2.0 has recorded none, and a wrong record would lock out the right type.
+        let is_writer = self.intent == Intent::Write;
+        let as_of = if is_writer { AsOf::Now } else { STALE };
+        let keys = self.first_keys(as_of).await?;
+        let fitting = keys.iter().filter(|key| (self.map.is_key)(key)).count();
+
+        Ok(if fitting == 0 && !keys.is_empty() {
+            // The other type may have been recorded since the first read.
+            let first = self.read(&slot, AsOf::Now).await?;
+            Some(first.map_or(UNRECORDED_KEY_TYPE.into(), name))
+        } else if is_writer && fitting == keys.len() {
+            self.claim(slot, &self.key_type).await?.map(name)
+        } else {
+            None
+        })
+    }
+
+    async fn first_keys(&self, as_of: AsOf) -> Result<Vec<SlotKey>, RequestError> {
         let query = StateQuery::Page {
             group: self.map.group,
             range: Range::default(),
         };
-        let page = self.client.read(self.as_of(), query, self.deadline).await?;
+        let page = self.client.read(as_of, query, self.deadline).await?;
         let SlotsResponse { slots, .. } = SlotsResponse::from_response(page)?;
-        Ok(slots.iter().all(|(slot, _)| (self.map.is_key)(slot)))
+        Ok(slots.into_iter().map(|(slot, _)| slot).collect())
     }
 
     /// Compares this map with the first one of its kind, if any, and of the other kind.
@@ -310,20 +336,12 @@ impl Check {
         }
 
         let is_expiring = !self.map.group.is_expiring_map();
-        let as_of = first.map_or(self.as_of(), |it| AsOf::AtLeast(it.version));
+        let as_of = first.map_or(STALE, |it| AsOf::AtLeast(it.version));
         let other = self.read(&self.map.name_slot(is_expiring), as_of).await?;
 
         let older = other.filter(|it| first.is_none_or(|first| it.version < first.version));
         let difference = Difference::MapKind { is_expiring };
         Ok(older.and_then(|it| self.map.conflict(difference, &it.proposal.value)))
-    }
-
-    /// A writer may read stale slots, because it then claims them.
-    fn as_of(&self) -> AsOf {
-        match self.intent {
-            Intent::Read => AsOf::Now,
-            Intent::Write => AsOf::AtLeast(Version::ZERO),
-        }
     }
 
     async fn read(&self, slot: &[u8], as_of: AsOf) -> Result<Option<Arc<Record>>, RequestError> {

@@ -129,10 +129,35 @@ async fn key_type_is_recorded_only_if_it_fits_the_keys_that_exist() {
         .await
         .unwrap();
     let wrong = OnceMap::<u64, u32>::writer_with_config(&observer, "owners", config());
-    wrong.write(1, 1).await.unwrap();
+    assert_refused(wrong, "unrecorded").await;
 
     let right = OnceMap::<[u8; 32], u32>::writer_with_config(&voter, "owners", config());
     assert!(!right.claim([7; 32], 2).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lagging_voter_records_no_wrong_key_type() {
+    let cluster = Cluster::start(3).await.unwrap();
+    let leader = cluster.leader().await;
+    let lagging = (leader + 1) % 3;
+    let config = || OnceConfig::new().type_name("orders.Owners");
+    let voter = cluster.voter(leader);
+
+    cluster.partition(&[lagging]);
+    let unrecorded = OnceMap::<UniqueId, u32>::writer_with_config(voter, "owners", config());
+    let key = UniqueId::from_bytes([7; 32]);
+    unrecorded.write(key, 1).await.unwrap();
+
+    let wrong = OnceMap::<u64, u32>::writer_with_config(cluster.voter(lagging), "owners", config());
+    let heal = async {
+        tokio::time::sleep(ms(100)).await;
+        cluster.heal();
+    };
+    let (claimed, ()) = tokio::join!(wrong.claim(1, 1), heal);
+    conflict(claimed, "unrecorded");
+
+    let right = OnceMap::<[u8; 32], u32>::writer_with_config(voter, "owners", config());
+    assert!(right.claim([8; 32], 2).await.unwrap().is_won());
 }
 
 #[tokio::test(start_paused = true)]
