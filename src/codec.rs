@@ -75,7 +75,8 @@ pub enum Encoding {
     Auto,
     /// Stores every value in MessagePack with the names of its fields and variants, behind a header
     /// of 49 bytes. The type can then evolve by serde's usual rules: add a field with
-    /// `#[serde(default)]`, rename one with `#[serde(alias)]`, and reorder freely.
+    /// `#[serde(default)]`, keep a renamed one's stored name with `#[serde(rename)]`, and reorder
+    /// freely.
     ///
     /// Unlike with `Auto`, one field may be removed and another added together.
     SelfDescribing,
@@ -272,9 +273,10 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
         Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => None,
         encoded => Some(encoded.map(|(bytes, _)| bytes)),
     };
+    let counted = || add_omitted_count(named()?, value, bytes_max);
 
     match encoding {
-        Encoding::Auto => named().or_else(|error| positional().unwrap_or(Err(error))),
+        Encoding::Auto => counted().or_else(|error| positional().unwrap_or(Err(error))),
         Encoding::SelfDescribing => named(),
         Encoding::Bincode => positional().unwrap_or_else(named),
     }
@@ -297,6 +299,19 @@ fn encode_named<T: Serialize + DeserializeOwned>(
         })
     })?;
 
+    Ok(bytes)
+}
+
+/// Adds what a reader needs to tell a renamed field from one that the writer has left out too.
+fn add_omitted_count<T: Serialize>(
+    mut bytes: Vec<u8>,
+    value: &T,
+    bytes_max: usize,
+) -> Result<Vec<u8>, EncodeError> {
+    self_describing::record_omitted(&mut bytes, round_trip::count_omitted(value));
+    if bytes.len() > bytes_max {
+        return Err(EncodeError::TooLarge { bytes_max });
+    }
     Ok(bytes)
 }
 
@@ -365,7 +380,9 @@ fn decode_unless_renamed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Resul
     };
 
     // A type whose `Serialize` panics can still be read.
-    match catch_unwind(AssertUnwindSafe(|| renamed_fields::find(body, &value))) {
+    let omitted = self_describing::recorded_omitted(bytes);
+    let find = || renamed_fields::find(body, omitted, &value);
+    match catch_unwind(AssertUnwindSafe(find)) {
         Ok(Some(renamed)) => Err(DecodeError::of::<T>(bytes, renamed.to_string())),
         Ok(None) | Err(_) => Ok(value),
     }

@@ -8,6 +8,9 @@
 //! 2. Otherwise the two are compared map by map. If a map has both lost and gained keys, the value
 //!    of each lost key is replaced by one that no type accepts. If the whole still decodes, that
 //!    key is ignored, and if not, it is an alias or an entry of a collection.
+//!
+//! A field that `skip_serializing_if` leaves out of both encodings may be new, or may have been
+//! left out by the writer too. It counts as gained only if the writer has left out fewer fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +19,7 @@ use std::io::Cursor;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use super::round_trip::OmittedFields;
+use super::round_trip::{OmittedFields, count_omitted};
 use super::{FRAME_BYTES_MAX, self_describing};
 
 /// A MessagePack extension, which serde's data model lacks.
@@ -36,14 +39,19 @@ impl fmt::Display for RenamedField {
         write!(
             f,
             "the stored field `{ignored}` would be ignored, and the field `{missing}` was not \
-             stored. If it was renamed, add #[serde(alias = \"{ignored}\")]; if the two are \
+             stored. If it was renamed, add #[serde(rename = \"{ignored}\")]; if the two are \
              unrelated, set OnceConfig::encoding(Encoding::SelfDescribing)"
         )
     }
 }
 
-/// Compares `decoded` with the MessagePack from which it was read.
-pub(super) fn find<T>(stored: &[u8], decoded: &T) -> Option<RenamedField>
+/// Compares `decoded` with the MessagePack from which it was read, and from which its writer has
+/// left out `stored_omitted` fields.
+pub(super) fn find<T>(
+    stored: &[u8],
+    stored_omitted: Option<usize>,
+    decoded: &T,
+) -> Option<RenamedField>
 where
     T: Serialize + DeserializeOwned,
 {
@@ -53,10 +61,17 @@ where
         return None;
     }
 
+    let omits_more = stored_omitted.is_some_and(|count| count < count_omitted(decoded));
+    let omitted = if omits_more {
+        OmittedFields::of(decoded)?
+    } else {
+        OmittedFields::default()
+    };
+
     let mut search = Search {
         stored,
         is_decodable: |bytes| self_describing::decode::<T>(bytes).is_ok(),
-        omitted: OmittedFields::of(decoded)?,
+        omitted,
         probes: BTreeMap::new(),
     };
     search.compare(stored, current).err()

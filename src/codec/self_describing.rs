@@ -5,10 +5,11 @@
 //! MessagePack also carries NaN, byte strings and map keys of any type.
 //!
 //! The header is a run of `0xFF` and a signature. In bincode, `0xFF` is valid only inside a `u8`,
-//! an `i8` or a float, so hardly any value begins like that. Stored values may have a longer run
-//! than is written today.
+//! an `i8` or a float, so hardly any value begins like that. Every release since 0.1.2 accepts a
+//! longer run, so its length can carry a number: see [`record_omitted`].
 
 use std::io::{self, Cursor};
+use std::iter::repeat_n;
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,18 @@ pub(crate) fn encode<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8
     let serializer = rmp_serde::Serializer::new(&mut writer);
     let result = value.serialize(&mut serializer.with_struct_map().with_human_readable());
     writer.finish(result)
+}
+
+/// Records how many fields `skip_serializing_if` has left out of an encoded value, by lengthening
+/// its run of `0xFF` by one more than that.
+pub(super) fn record_omitted(bytes: &mut Vec<u8>, count: usize) {
+    bytes.splice(..0, repeat_n(PADDING, count + 1));
+}
+
+/// Returns the count that [`record_omitted`] has added to this value, if any.
+pub(super) fn recorded_omitted(bytes: &[u8]) -> Option<usize> {
+    let padding = bytes.iter().position(|byte| *byte != PADDING)?;
+    padding.checked_sub(PADDING_BYTES_MIN + 1)
 }
 
 /// Decodes a [`body`].

@@ -32,7 +32,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use digest::OrderedDigest;
-pub(super) use omitted::OmittedFields;
+pub(super) use omitted::{OmittedFields, count_omitted};
 use tokens::{Mismatch, Trace, tokenize, tokenize_named};
 
 /// Checks that `decoded`, which was read from the encoding of `value`, has the same meaning.

@@ -6,6 +6,23 @@ use serde::Serialize;
 
 use super::tokens::{Mismatch, SerdeToken, TokenSink, tokenize_named};
 
+/// Returns how many fields are left out, in all structs of `value` together.
+pub(in crate::codec) fn count_omitted(value: &impl Serialize) -> usize {
+    tokenize_named(value).map_or(0, |OmittedCount(count)| count)
+}
+
+#[derive(Default)]
+struct OmittedCount(usize);
+
+impl TokenSink for OmittedCount {
+    fn token(&mut self, token: SerdeToken) -> Result<(), Mismatch> {
+        self.0 += usize::from(matches!(token, SerdeToken::Omitted(_)));
+        Ok(())
+    }
+
+    fn bytes(&mut self, _: &[u8]) {}
+}
+
 #[derive(Default)]
 pub(in crate::codec) struct OmittedFields {
     /// The fields that structs have left out, by the fields that they have written.

@@ -66,7 +66,7 @@ async fn assert_renamed<New: Value>(old: impl Value) {
     for part in [
         "`email`",
         "`contact`",
-        "#[serde(alias = \"email\")]",
+        "#[serde(rename = \"email\")]",
         "SelfDescribing",
     ] {
         assert!(message.contains(part), "{message}");
@@ -144,6 +144,39 @@ async fn renamed_optional_field_is_an_error_wherever_it_is() {
     assert_renamed::<Event<Renamed>>(Event::Joined(user(1))).await;
     assert_renamed::<Tagged<Renamed>>(Tagged::Joined(user(1))).await;
     assert_renamed::<Flat<Renamed>>(Flat { user: user(1) }).await;
+}
+
+#[tokio::test]
+async fn field_that_the_writer_has_left_out_too_is_no_rename() {
+    values! {
+        struct Wide {
+            id: u32,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            note: Option<String>,
+            region: String,
+        }
+        struct Narrow {
+            id: u32,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            note: Option<String>,
+        }
+        struct Old { #[serde(skip_serializing_if = "Option::is_none")] email: Option<u32> }
+        struct New { #[serde(skip_serializing_if = "Option::is_none")] contact: Option<u32> }
+    }
+    let note = |id| (id == 1).then(|| "note".to_string());
+    let wide = |id| Wide {
+        id,
+        note: note(id),
+        region: "eu".into(),
+    };
+    let narrow = |id| Narrow { id, note: note(id) };
+
+    assert_eq!(read::<Narrow>(wide(0)).await, narrow(0));
+    let several = read::<[Narrow; 3]>([0, 1, 2].map(wide)).await;
+    assert_eq!(several, [0, 1, 2].map(narrow));
+
+    // The writer has left the renamed field out of one element, but not out of the other.
+    assert_renamed::<[New; 2]>([None, Some(1)].map(|email| Old { email })).await;
 }
 
 #[tokio::test]
@@ -267,7 +300,7 @@ async fn bincode_is_kept_for_standard_names_on_request_and_where_nothing_else_fi
     let network = network().await;
     let auto = OnceConfig::new;
 
-    assert_eq!(stored_bytes(&network, "a", Id { id: 1 }, auto()).await, 54);
+    assert_eq!(stored_bytes(&network, "a", Id { id: 1 }, auto()).await, 55);
     assert_eq!(
         stored_bytes(&network, "b", Id { id: 1 }, auto().type_name("u8")).await,
         1
