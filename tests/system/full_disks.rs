@@ -181,6 +181,24 @@ fn assert_refusals(lab: &Lab) {
 }
 
 #[apply(test_case!)]
+#[requires(LOOP_DEVICES)]
+fn file_system_that_reports_no_size_is_not_full() {
+    let mut cluster = Cluster::prepare("");
+    let _disks = Disks(cluster.lab.clone());
+    let mount = "set -e; for dir in data-a data-b data-c; do
+                     mkdir $dir; mount -t ramfs -o mode=700 none $dir
+                 done";
+    cluster.lab.script(mount).expect(0);
+    (0..3).for_each(|at| cluster.serve(at));
+    cluster.wait_for_quorum();
+
+    until("the disks are measured", || {
+        cluster.lab.once("status").code == Some(0)
+    });
+    cluster.lab.once("cell seed 1").expect(0);
+}
+
+#[apply(test_case!)]
 #[requires(LOOP_DEVICES, MKFS_EXT4)]
 fn full_cluster_keeps_serving_on_ext4() {
     full_cluster_keeps_serving("ext4");

@@ -211,7 +211,9 @@ impl Disk for DataDir {
     #[cfg(unix)]
     fn free_bytes(&self) -> Option<u64> {
         let stats = rustix::fs::statvfs(&self.dir).ok()?;
-        Some(stats.f_bavail.saturating_mul(stats.f_frsize))
+
+        // A file system without a fixed size, such as ramfs, reports no blocks at all.
+        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn close(&self) {
