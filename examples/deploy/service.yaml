@@ -148,7 +148,7 @@ spec:
       name: data
     spec:
       accessModes: [ReadWriteOnce]
-      # This holds about 400,000 responses of idempotency.rs, which keeps them for a day: four
+      # This holds about 220,000 responses of idempotency.rs, which keeps them for a day: 2.5
       # payments a second. Choose the size before you apply the file: see
       # docs/operations.md#disk-space.
       resources: {requests: {storage: 1Gi}}

@@ -39,7 +39,8 @@ pub enum TaskChange {
 ///
 /// # Errors
 ///
-/// The stream ends after [`TaskError::NetworkDown`] or [`TaskError::Denied`].
+/// The stream ends after [`TaskError::NetworkDown`], [`TaskError::Denied`] or
+/// [`TaskError::Refused`].
 pub struct Watch(BoxStream<'static, Result<TaskChange, TaskError>>);
 
 impl_stream!(Watch: Result<TaskChange, TaskError>);
