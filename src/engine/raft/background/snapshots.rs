@@ -40,6 +40,10 @@ const RELEASE_STEP_BYTES: u64 = 16 * 1024 * 1024;
 /// much that no expiry would make room again.
 const FULL_DISK_LOG_BYTES_KEPT: u64 = 4 * 1024 * 1024;
 
+/// The log that a voter keeps is at most its room divided by this. An entry takes room up to three
+/// times, because it raises the reserve too, so a small disk would otherwise fill with log alone.
+const ROOM_PER_LOG_BYTE: u64 = 4;
+
 /// The width of the range from which a voter draws its thresholds. See [`has_many_changes`].
 const JITTER_PERCENT_MAX: u64 = 25;
 
@@ -109,7 +113,8 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         } else {
             catch_up_bytes.saturating_sub(RELEASE_STEP_BYTES)
         };
-        let kept_bytes = catch_up_bytes + full_disk.log_bytes_kept(&raft);
+        let usual_bytes = full_disk.log_bytes_kept(&raft);
+        let kept_bytes = catch_up_bytes + usual_bytes;
 
         // Purge by size, but never beyond the last snapshot. The gate makes a follower that is
         // further behind take a snapshot, because openraft would otherwise keep its entries.
@@ -131,8 +136,11 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         }
 
         // Count only the bytes after the last snapshot. A purge leaves the whole log at its size
-        // limit, so counting all of it would take a snapshot every second.
-        let is_due = raft.log.bytes_after(snapshot_index) > LOG_BYTES_KEPT;
+        // limit, so counting all of it would take a snapshot every second. A snapshot takes space,
+        // so a full disk gets none sooner than usual.
+        let is_full = raft.disk_space().is_some_and(|space| space.room() == 0);
+        let due_bytes = if is_full { LOG_BYTES_KEPT } else { usual_bytes };
+        let is_due = raft.log.bytes_after(snapshot_index) > due_bytes;
         // Take the first snapshot early, so that the state on disk records the voters even if the
         // cluster never writes much.
         let is_first = metrics.snapshot.is_none();
@@ -148,7 +156,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     }
 }
 
-/// Shortens the log while the disk is full, and sees to it that the purged segments are deleted.
+/// Shortens the log while the disk has little room, and sees to it that the purged segments are deleted.
 #[derive(Default)]
 struct FullDiskPurge {
     /// Where the log ended at the first check.
@@ -169,14 +177,13 @@ impl FullDiskPurge {
         // A flush raises the count by which peers recognize a restored disk, so wait until they
         // have admitted this one.
         let has_advanced = *self.first_end.get_or_insert(raft.log.last()) != raft.log.last();
-        let is_full = has_advanced && raft.disk_space().is_some_and(|space| space.room() == 0);
-        self.purged_before = is_full.then_some(purged);
+        let room = match raft.disk_space() {
+            Some(space) if has_advanced => space.room(),
+            _ => u64::MAX,
+        };
+        self.purged_before = (room == 0).then_some(purged);
 
-        if is_full {
-            FULL_DISK_LOG_BYTES_KEPT
-        } else {
-            LOG_BYTES_KEPT
-        }
+        (room / ROOM_PER_LOG_BYTE).clamp(FULL_DISK_LOG_BYTES_KEPT, LOG_BYTES_KEPT)
     }
 }
 

@@ -201,6 +201,21 @@ async fn log_grows_with_the_state_while_a_follower_receives_a_snapshot() {
     assert!(keeps_extra(0));
 }
 
+#[tokio::test(start_paused = true)]
+async fn log_alone_does_not_fill_a_small_disk() {
+    const MB: u64 = 1_000_000;
+    let (raft, disk, _machines) = single_voter(StateConfig::default()).await;
+    sleep(2 * SECOND).await;
+
+    // All claims but the first lose, so only the log grows.
+    for _ in 0..80 {
+        disk.set_free_bytes(120 * MB - raft.log_bytes());
+        raft.write(set(0, vec![7; MB as usize])).await.unwrap();
+        sleep(SECOND / 4).await;
+        assert_ne!(raft.disk_space().unwrap().room(), 0);
+    }
+}
+
 /// A briefly absent follower can then catch up from the log instead of a snapshot.
 #[tokio::test(start_paused = true)]
 async fn recent_entries_are_retained_after_snapshot() {
