@@ -248,6 +248,11 @@ fn writes_resume_when_two_disks_are_enlarged_and_outlive_the_third() {
         rig.disks.0.once("cell new 1").code == Some(0)
     });
 
+    until("the status fails because of the third disk", || {
+        let status = rig.disks.0.once("status");
+        status.code == Some(1) && status.out.contains("the next loss stops")
+    });
+
     let added = rig.fill(&map, 100 * VALUES_MAX);
     assert_eq!(added.len(), VALUES_MAX as usize);
     keys.extend(added);

@@ -428,6 +428,10 @@ fn summarize_health(
                 FAILED,
             )
         }
+        _ if fault_list.is_empty() && with_room < total && with_room == quorum => {
+            let text = "all voters are up, but a disk is full: the next loss stops new data";
+            (text.into(), FAILED)
+        }
         1 if fault_list.is_empty() => {
             let text = "all voters are up, and there is only one: its loss stops all writes";
             (text.into(), 0)
