@@ -80,6 +80,7 @@ fn nested_once_is_refused_if_it_would_leave_the_cluster() {
             "lock f -- env -u ONCE_OUTER_CLUSTER once list",
             false,
         ),
+        (&voter.lab, "lock h -- once exempt -- once list", false),
         (&local, "lock g -- once run g -- true", false),
     ] {
         let output = lab.script(&format!("once {line}"));

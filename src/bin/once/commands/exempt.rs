@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 use nix::unistd::setsid;
-use raft_once::internal::describe_exec_error;
 use raft_once::internal::supervisor::{INSIDE_ENV, MARKER_ENV, exempt_this_process};
+use raft_once::internal::{OUTER_CLUSTER, describe_exec_error};
 
 use crate::args::exempt::ExemptArgs;
 use crate::error::{CliError, ExitResult, NOT_EXECUTABLE, NOT_FOUND};
@@ -43,11 +43,12 @@ pub(crate) fn exempt(args: &ExemptArgs) -> ExitResult {
     close_fds::set_fds_cloexec(FIRST_NON_STDIO_FD, &[]);
 
     // The service is no longer part of the outer process tree, so it may wait for that tree's
-    // locks.
+    // locks, and use local state.
     let error = Command::new(program)
         .args(arguments)
         .env_remove(INSIDE_ENV)
         .env_remove(MARKER_ENV)
+        .env_remove(OUTER_CLUSTER)
         .exec();
     let code = match error.kind() {
         io::ErrorKind::NotFound => NOT_FOUND,
