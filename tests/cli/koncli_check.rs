@@ -44,6 +44,13 @@ fn check_waits_for_a_usable_ticket() {
 }
 
 #[apply(test_case!)]
+fn check_refuses_an_invalid_name() {
+    let voter = voter_with_finished_task();
+    let check = voter.lab.script("timeout 20 koncli once check ''");
+    check.expect(64);
+}
+
+#[apply(test_case!)]
 fn check_gives_up_only_on_request() {
     let mut voter = voter_with_finished_task();
     let lab = voter.lab.clone();

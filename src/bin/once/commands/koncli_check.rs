@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use raft_once::Ticket;
+use raft_once::internal::check_name;
 use raft_once::task::Status;
 use serde_json::json;
 use tokio::time::sleep;
@@ -21,6 +22,12 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Prints whether a task has been executed, in the exact words that koncli scripts match. A running
 /// task counts as executed. An error ends the command only if `may_give_up` is set.
 pub(crate) async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitResult {
+    // No task has such a name, so none can be repeated, and no retry would help.
+    let unprefixed = argument.strip_prefix(task_names::PREFIX);
+    if unprefixed.is_none_or(|name| check_name(name).is_err()) {
+        check_name(argument).map_err(CliError::usage)?;
+    }
+
     let mut ticket = None;
     let mut reported = None;
     let (name, executed) = loop {
