@@ -61,8 +61,10 @@ pub(in crate::simulation) async fn play(
     burst.resume.cancel();
     gather(&burst, &nodes).await;
     if episode.ends_in_shutdown {
-        let began_at = Instant::now();
         shut_down(&episode, &caller, &burst.signal, stoppable).await;
+
+        // The burst's work cannot end before its own node stops, which may be seconds after others.
+        let began_at = caller.shutdown_began_at.get().expect("it has stopped");
         if !has_own_thread && began_at.elapsed() >= Duration::from_secs(30) {
             ledger.report("a shutdown is too slow", &episode);
         }
