@@ -273,7 +273,11 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
         Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => None,
         encoded => Some(encoded.map(|(bytes, _)| bytes)),
     };
-    let counted = || add_omitted_count(named()?, value, bytes_max);
+    let counted = || {
+        let mut bytes = named()?;
+        self_describing::record_omitted(&mut bytes, round_trip::count_omitted(value), bytes_max);
+        Ok(bytes)
+    };
 
     match encoding {
         Encoding::Auto => counted().or_else(|error| positional().unwrap_or(Err(error))),
@@ -299,19 +303,6 @@ fn encode_named<T: Serialize + DeserializeOwned>(
         })
     })?;
 
-    Ok(bytes)
-}
-
-/// Adds what a reader needs to tell a renamed field from one that the writer has left out too.
-fn add_omitted_count<T: Serialize>(
-    mut bytes: Vec<u8>,
-    value: &T,
-    bytes_max: usize,
-) -> Result<Vec<u8>, EncodeError> {
-    self_describing::record_omitted(&mut bytes, round_trip::count_omitted(value));
-    if bytes.len() > bytes_max {
-        return Err(EncodeError::TooLarge { bytes_max });
-    }
     Ok(bytes)
 }
 

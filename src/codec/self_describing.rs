@@ -21,6 +21,9 @@ const PADDING: u8 = 0xFF;
 /// The minimum length of the run of `0xFF`: longer than a 32-byte key followed by a float.
 const PADDING_BYTES_MIN: usize = 41;
 
+/// The highest count of omitted fields that is recorded. Each takes a byte.
+const OMITTED_MAX: usize = 255;
+
 const SIGNATURE: &[u8] = b"MSGPACK1";
 
 /// How deeply arrays and maps may nest, as in serde_json. Decoding recurses once per level.
@@ -49,9 +52,11 @@ pub(crate) fn encode<T: Serialize>(value: &T, bytes_max: usize) -> Result<Vec<u8
 }
 
 /// Records how many fields `skip_serializing_if` has left out of an encoded value, by lengthening
-/// its run of `0xFF` by one more than that.
-pub(super) fn record_omitted(bytes: &mut Vec<u8>, count: usize) {
-    bytes.splice(..0, repeat_n(PADDING, count + 1));
+/// its run of `0xFF` by one more than that. It records nothing if that would take too much space.
+pub(super) fn record_omitted(bytes: &mut Vec<u8>, count: usize, bytes_max: usize) {
+    if count <= OMITTED_MAX && bytes.len() + count < bytes_max {
+        bytes.splice(..0, repeat_n(PADDING, count + 1));
+    }
 }
 
 /// Returns the count that [`record_omitted`] has added to this value, if any.

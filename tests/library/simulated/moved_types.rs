@@ -133,6 +133,13 @@ async fn key_type_is_recorded_only_if_it_fits_the_keys_that_exist() {
 
     let right = OnceMap::<[u8; 32], u32>::writer_with_config(&voter, "owners", config());
     assert!(!right.claim([7; 32], 2).await.unwrap().is_won());
+
+    // A map whose key type has changed before 0.2.0 stays usable on request.
+    let old = OnceMap::<UniqueId, u32>::writer_with_config(&voter, "changed", config());
+    old.write(UniqueId::from_bytes([7; 32]), 1).await.unwrap();
+    let declared = config().beside("unrecorded");
+    let new = OnceMap::<u64, u32>::writer_with_config(&observer, "changed", declared);
+    assert!(new.claim(1, 1).await.unwrap().is_won());
 }
 
 #[tokio::test(start_paused = true)]

@@ -296,11 +296,14 @@ async fn bincode_is_kept_for_standard_names_on_request_and_where_nothing_else_fi
         struct Id { id: u8 }
         struct Nested(Option<Option<u8>>);
         struct Blob(Vec<u8>);
+        struct Sparse { #[serde(skip_serializing_if = "Option::is_none")] note: Option<u8> }
     }
     let network = network().await;
     let auto = OnceConfig::new;
 
     assert_eq!(stored_bytes(&network, "a", Id { id: 1 }, auto()).await, 55);
+    let sparse = vec![Sparse { note: None }; 1_000];
+    assert_eq!(stored_bytes(&network, "s", sparse, auto()).await, 1_052);
     assert_eq!(
         stored_bytes(&network, "b", Id { id: 1 }, auto().type_name("u8")).await,
         1
