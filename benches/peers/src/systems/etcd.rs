@@ -347,13 +347,6 @@ impl Etcd {
         Ok(!response.kvs().is_empty())
     }
 
-    /// Writes every key of `load`, or fails.
-    pub async fn fill(&self, load: Load) -> Result<()> {
-        let samples = self.claim(true, load).await?;
-        ensure!(samples.count() as u64 == load.count, "too slow to fill");
-        Ok(())
-    }
-
     pub fn address(&self, n: usize) -> String {
         self.members[n].address()
     }

@@ -18,9 +18,6 @@ use crate::proc;
 use crate::samples::Samples;
 use crate::surge;
 
-/// Generous enough for a voter's share of millions of cells.
-const FILL_TIMEOUT: Duration = Duration::from_secs(2 * 3_600);
-
 /// Where a client is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Client {
@@ -146,23 +143,6 @@ impl RaftOnce {
         let request = format!("{what} {}", load.to_words());
         let within = load.within + Duration::from_secs(60);
         Samples::from_line(&self.voter(name)?.request_within(&request, within).await?)
-    }
-
-    /// Decides `count` cells (`fill`) or slots (`fill-slots`), through all voters concurrently.
-    pub async fn fill(&mut self, what: &str, first: u64, count: u64, clients: u64) -> Result<()> {
-        let end = first + count;
-        let part = count.div_ceil(VOTERS.len() as u64);
-        let starts = (first..end).step_by(part as usize);
-        let mut pending = Vec::new();
-        for (name, start) in VOTERS.into_iter().zip(starts) {
-            let request = format!("{what} {start} {} {clients}", part.min(end - start));
-            self.voter(name)?.send(&request).await?;
-            pending.push((name, request));
-        }
-        for (name, request) in pending {
-            self.voter(name)?.receive(&request, FILL_TIMEOUT).await?;
-        }
-        Ok(())
     }
 
     pub fn kill(&mut self, name: &str) -> Result<()> {

@@ -112,13 +112,6 @@ impl Redis {
         });
         proc::metered(&self.ids(), claims).await
     }
-
-    /// Writes every key of `load`, or fails.
-    pub async fn fill(&self, load: Load) -> Result<()> {
-        let samples = self.claim(load).await?;
-        ensure!(samples.count() as u64 == load.count, "too slow to fill");
-        Ok(())
-    }
 }
 
 async fn claim(
