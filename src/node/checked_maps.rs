@@ -19,9 +19,9 @@ use crate::sync::lock;
 /// How many checks a node remembers. Beyond that, it forgets them all and repeats them as needed.
 const CHECKS_MAX: usize = 65_536;
 
-/// This many concurrent checks are admitted before new work, because every call of their maps waits
-/// for them. Any more are a burst of new maps, which waits like other calls.
-const URGENT_CHECKS_MAX: usize = 8;
+/// This many concurrent checks are admitted first, because every call of their maps waits for them.
+/// Any more are a burst of new maps, which waits like other calls and leaves room for heartbeats.
+const URGENT_CHECKS_MAX: usize = 6;
 
 /// The result of a check: whether the map has passed it for good, or only until it is written.
 pub(crate) type MapCheck = Shared<oneshot::Receiver<Result<bool, OnceError>>>;
@@ -66,7 +66,7 @@ impl CheckedMaps {
         let urgent = maps.urgent.clone().try_acquire_owned();
         network.spawn(async move {
             let passed = match urgent {
-                Ok(_permit) => Call::begun(checking).await,
+                Ok(_permit) => Call::urgent(checking).await,
                 Err(_) => Call::bounded(checking).await,
             };
             if passed != Ok(true) {

@@ -57,6 +57,11 @@ impl Call {
         Self::scope(Some(Priority::Begun), Self::closure(), future)
     }
 
+    /// Runs a few small requests for which many calls wait, ahead of the work that has begun.
+    pub(crate) fn urgent<F: Future>(future: F) -> impl Future<Output = F::Output> {
+        Self::scope(Some(Priority::Heartbeat), None, future)
+    }
+
     /// Runs a user's initializer or action, whose calls are then nested.
     pub(crate) fn user_code<F: Future>(future: F) -> impl Future<Output = F::Output> {
         let closure = Closure {
@@ -152,7 +157,10 @@ impl Demand {
     /// Returns the demand of a request whose kind implies no priority.
     pub(in crate::engine::client) fn of_call() -> Self {
         let demand = CURRENT.try_with(|call| {
-            if call.has_begun.load(Relaxed) || call.first == Some(Priority::Begun) {
+            if let Some(priority @ (Priority::Heartbeat | Priority::Begun)) = call.first {
+                return Self::fixed(priority);
+            }
+            if call.has_begun.load(Relaxed) {
                 return Self::fixed(Priority::Begun);
             }
             let Some(closure) = &call.closure else {

@@ -23,7 +23,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The priority of a request, highest first. A higher priority therefore compares as less.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
-    /// Keeps a lease or an attempt alive.
+    /// Keeps a lease or an attempt alive, or is otherwise [urgent](super::Call::urgent).
     Heartbeat,
     /// Continues or cleans up work that was admitted earlier.
     Begun,
