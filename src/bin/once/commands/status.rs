@@ -416,22 +416,16 @@ fn summarize_health(
     let fault_list = console::escape(&faults.join(", "));
 
     let quorum = total / 2 + 1;
+    if let Some(shortage) = disk_shortage(quorum, up.len(), with_room, doomed) {
+        let others = if fault_list.is_empty() {
+            "all voters are up"
+        } else {
+            &fault_list
+        };
+        return (format!("{others}, but {shortage}"), FAILED);
+    }
+
     match total {
-        _ if up.len() >= quorum && with_room + doomed < quorum => {
-            let others = if fault_list.is_empty() {
-                "all voters are up"
-            } else {
-                &fault_list
-            };
-            (
-                format!("{others}, but too few disks have room: new data is refused"),
-                FAILED,
-            )
-        }
-        _ if fault_list.is_empty() && with_room < total && with_room == quorum => {
-            let text = "all voters are up, but a disk is full: the next loss stops new data";
-            (text.into(), FAILED)
-        }
         1 if fault_list.is_empty() => {
             let text = "all voters are up, and there is only one: its loss stops all writes";
             (text.into(), 0)
@@ -446,6 +440,22 @@ fn summarize_health(
             format!("{fault_list}: the next loss stops all writes"),
             FAILED,
         ),
+    }
+}
+
+/// Describes the full disks among the voters that are `up`, if they leave no failure to spare.
+fn disk_shortage(
+    quorum: usize,
+    up: usize,
+    with_room: usize,
+    doomed: usize,
+) -> Option<&'static str> {
+    if up >= quorum && with_room + doomed < quorum {
+        Some("too few disks have room: new data is refused")
+    } else if up > quorum && with_room <= quorum {
+        Some("a disk is full: the next loss stops new data")
+    } else {
+        None
     }
 }
 
@@ -571,6 +581,18 @@ mod tests {
             abandoned_learner_step(&members("d", Some("not linked"))),
             None
         );
+    }
+
+    #[test]
+    fn full_disk_counts_beside_other_faults() {
+        let of_five = |up, with_room, doomed| disk_shortage(3, up, with_room, doomed);
+        let next_loss = Some("a disk is full: the next loss stops new data");
+
+        assert_eq!(of_five(5, 4, 0), None);
+        assert_eq!(of_five(4, 4, 0), None);
+        assert_eq!(of_five(4, 3, 0), next_loss);
+        assert_eq!(of_five(4, 2, 1), next_loss);
+        assert!(of_five(4, 2, 0).unwrap().ends_with("new data is refused"));
     }
 
     #[test]
