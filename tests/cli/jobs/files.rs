@@ -85,14 +85,16 @@ fn yaml_number_is_sent_as_written_or_refused() {
         lab.once("jobs apply -f a.yaml")
     };
 
-    for value in ["01234", "1.10", "12345e67", "0x1F"] {
+    for value in ["01234", "1.10", "1.10, 1.1", "12345e67", "0x1F"] {
         let refused = apply(value);
+        assert!(refused.err.contains("in line 5"), "{value}: {refused:?}");
         assert!(refused.err.contains("in quotes"), "{value}: {refused:?}");
         refused.expect(64);
     }
 
-    apply("'01234', 1.5, -7").expect(0);
-    assert_eq!(lab.json("jobs get a")["body"], r#"{"a":["01234",1.5,-7]}"#);
+    apply("'01234', 1.5, '1.50', !!str 1.50, -7").expect(0);
+    let body = r#"{"a":["01234",1.5,"1.50","1.50",-7]}"#;
+    assert_eq!(lab.json("jobs get a")["body"], body);
 }
 
 #[apply(test_case!)]

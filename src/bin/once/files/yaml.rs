@@ -1,10 +1,10 @@
 //! Converts a job from YAML to JSON. A body has no schema, so a value that YAML would change in
 //! silence is kept as text or refused.
 
-use std::collections::HashSet;
 use std::path::Path;
 
-use serde_json::{Number, Value};
+use serde_json::Value;
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 use crate::error::CliError;
 
@@ -24,23 +24,29 @@ pub(crate) fn to_json(yaml: &str, path: &Path) -> Result<String, CliError> {
         )));
     };
 
-    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !".+-_".contains(c);
-    let words = yaml.split(is_separator).collect();
-    if let Some(number) = changed_number(job, &words) {
-        return Err(invalid(format!(
-            "a value would be sent as the number {number}, which is not how it is written: put \
-             it in quotes if it is text, or else write {number}"
-        )));
-    }
+    refuse_changed_numbers(yaml).map_err(invalid)?;
     Ok(job.to_string())
 }
 
-/// Returns a number that is not among the `words` of the source, as for `01234` or `1.10`.
-fn changed_number<'a>(value: &'a Value, words: &HashSet<&str>) -> Option<&'a Number> {
-    match value {
-        Value::Number(number) => (!words.contains(&*number.to_string())).then_some(number),
-        Value::Array(items) => items.iter().find_map(|item| changed_number(item, words)),
-        Value::Object(fields) => fields.values().find_map(|item| changed_number(item, words)),
-        Value::Null | Value::Bool(_) | Value::String(_) => None,
+/// Fails if YAML reads an unquoted word as a number that JSON writes differently, such as `01234`
+/// or `1.10`.
+fn refuse_changed_numbers(yaml: &str) -> Result<(), String> {
+    for (event, span) in Parser::new_from_str(yaml).map_while(Result::ok) {
+        if let Event::Scalar {
+            value: word,
+            style: ScalarStyle::Plain { .. },
+            tag: None,
+            ..
+        } = event
+            && let Ok(Value::Number(number)) = serde_saphyr::from_str(&word)
+            && number.to_string() != word
+        {
+            let line = span.start.line();
+            return Err(format!(
+                "{word} in line {line} would be read as the number {number}: put it in quotes if \
+                 it is text, or else write {number}"
+            ));
+        }
     }
+    Ok(())
 }
