@@ -32,6 +32,10 @@ use std::sync::Arc;
 /// - Until the upgrade from 0.1.8 is [finalized](crate::Network::finalize_upgrade), two types that
 ///   claim an empty store ID at the same moment can both win.
 /// - Two types can both run an initializer at the same moment. Only one value is stored.
+/// - A read asks only one voter about other types. While that voter lags behind their first write,
+///   the read reports an empty slot instead of this error.
+/// - A map's types are recorded before its first write, and stay even if that write or its
+///   initializer fails.
 /// - Under a name that you have set, a map's key type is known only once 0.2.0 has written to it.
 ///   Until then, a handle is refused only if it cannot decode the map's first keys, and the error
 ///   calls their type `unrecorded`.

@@ -37,7 +37,8 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn spawn(grace: Duration) -> io::Result<Self> {
-        // This link still works after an upgrade has replaced the program's file.
+        // This link still works after an upgrade has replaced the program's file. It also gives the
+        // watcher the short name `exe`, so that `pkill -9 once` spares it.
         let program = if has_proc() {
             PathBuf::from("/proc/self/exe")
         } else {
