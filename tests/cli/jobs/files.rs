@@ -92,8 +92,8 @@ fn yaml_number_is_sent_as_written_or_refused() {
         refused.expect(64);
     }
 
-    apply("'01234', 1.5, '1.50', !!str 1.50, -7").expect(0);
-    let body = r#"{"a":["01234",1.5,"1.50","1.50",-7]}"#;
+    apply("'01234', 1.5, '1.50', !!str 1.50, -7, 'é', {01: jan}").expect(0);
+    let body = r#"{"a":["01234",1.5,"1.50","1.50",-7,"é",{"01":"jan"}]}"#;
     assert_eq!(lab.json("jobs get a")["body"], body);
 }
 

@@ -28,9 +28,11 @@ pub(crate) fn to_json(yaml: &str, path: &Path) -> Result<String, CliError> {
     Ok(job.to_string())
 }
 
-/// Fails if YAML reads an unquoted word as a number that JSON writes differently, such as `01234`
-/// or `1.10`.
+/// Fails if YAML reads an unquoted value as a number that JSON writes differently, such as `01234`
+/// or `1.10`. Keys stay text.
 fn refuse_changed_numbers(yaml: &str) -> Result<(), String> {
+    let is_key = |end: usize| yaml[end..].trim_start_matches(' ').starts_with(':');
+
     for (event, span) in Parser::new_from_str(yaml).map_while(Result::ok) {
         if let Event::Scalar {
             value: word,
@@ -38,13 +40,14 @@ fn refuse_changed_numbers(yaml: &str) -> Result<(), String> {
             tag: None,
             ..
         } = event
+            && !span.end.byte_offset().is_some_and(is_key)
             && let Ok(Value::Number(number)) = serde_saphyr::from_str(&word)
             && number.to_string() != word
         {
             let line = span.start.line();
             return Err(format!(
-                "{word} in line {line} would be read as the number {number}: put it in quotes if \
-                 it is text, or else write {number}"
+                "{word} in line {line} would be sent as the number {number}: put it in quotes if \
+                 it is text, or else write the number as JSON would"
             ));
         }
     }
