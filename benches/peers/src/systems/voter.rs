@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use raft_once::{Network, NetworkError, Ticket};
+use raft_once::{EmptyDisk, Network, NetworkError, Ticket};
 
 use crate::load::{self, Load};
 use crate::ours::{self, Store, VOTERS};
@@ -31,6 +31,8 @@ pub async fn run(args: &[String]) -> Result<()> {
         .name(name)
         .secret("a secret of this benchmark")
         .data_dir(directory)
+        // The cluster is disposable, and in `zone` it is not on loopback.
+        .empty_disk(EmptyDisk::Bootstrap)
         .start();
     serve(network).await
 }
