@@ -29,6 +29,12 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the burst may take to reach its work. Calls that have a timeout may never do so.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// A shutdown that takes this long has waited for work that did not end.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+
+/// How long the manual tells a supervisor to wait.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
+
 /// The entries of earlier calls, of the episode's own calls, and of the leader's housekeeping.
 const OTHER_ENTRIES_MAX: u64 = 80;
 
@@ -65,7 +71,12 @@ pub(in crate::simulation) async fn play(
 
         // The burst's work cannot end before its own node stops, which may be seconds after others.
         let began_at = caller.shutdown_began_at.get().expect("it has stopped");
-        if !has_own_thread && began_at.elapsed() >= Duration::from_secs(30) {
+        let time_max = if episode.has_serial_work() {
+            SHUTDOWN_MAX
+        } else {
+            GRACE_PERIOD
+        };
+        if !has_own_thread && began_at.elapsed() >= time_max {
             ledger.report("a shutdown is too slow", &episode);
         }
     }

@@ -142,6 +142,19 @@ pub(in crate::simulation) struct Episode {
     pub(super) head_start: Duration,
 }
 
+impl Episode {
+    /// Returns whether the burst's begun work takes turns at one key that stays undecided. Each turn
+    /// is two commits, so on slow links all of them outlast a grace period.
+    pub(super) fn has_serial_work(&self) -> bool {
+        let outer = self.is_inside_action.then_some(&self.call);
+        let mut begun = outer.into_iter().chain(self.call.nested.as_deref());
+        begun.any(|call| {
+            let stays_undecided = call.fails && call.kind.is_reservation();
+            call.is_shared && (stays_undecided || call.kind == Kind::Lock)
+        })
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(in crate::simulation) struct Mix {
     kinds: Vec<Kind>,
