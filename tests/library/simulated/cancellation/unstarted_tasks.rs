@@ -133,14 +133,26 @@ async fn claim_whose_id_is_returned_in_an_error_is_not_released() {
             }
             fixture.cluster.net.isolate(fixture.node.local_addr());
             let error = calling.await;
-            fixture.cluster.heal().await;
-            assert!(fixture.node.ready().await);
+            fixture.cluster.net.heal_all();
+
+            // Retry before the node has reconnected. A later retry could follow a release, and
+            // claim the task anew.
             if let Some(TaskError::InDoubt(id)) = error {
                 in_doubt += 1;
-                assert!(matches!(task.claim_as(id).await, Ok(Claimed::Here(_))));
+                let claimed = loop {
+                    match task.claim_as(id).await {
+                        Err(TaskError::Offline(_) | TaskError::InDoubt(_)) => {}
+                        result => break result,
+                    }
+                };
+                assert!(matches!(claimed, Ok(Claimed::Here(_))), "{name}");
+
                 sleep(PROMPTLY).await;
                 assert_eq!(task.renew(id).await, Ok(true), "{name}");
             }
+
+            fixture.cluster.heal().await;
+            assert!(fixture.node.ready().await);
             false
         })
         .await;
