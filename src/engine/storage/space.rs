@@ -103,6 +103,19 @@ mod tests {
     }
 
     #[test]
+    fn headroom_counts_each_free_page_once() {
+        assert_eq!(space([320, 1_000, 100, 0]).headroom(), 100 * MIB);
+        assert_eq!(space([320, 1_000, 8_000, 0]).headroom(), 8_000 * MIB);
+    }
+
+    #[test]
+    fn only_a_full_disk_with_a_quarter_of_its_reserve_needs_a_flush() {
+        assert!(!space([321, 1_000, 0, 0]).needs_flush());
+        assert!(space([81, 1_000, 0, 0]).needs_flush());
+        assert!(!space([80, 1_000, 0, 0]).needs_flush());
+    }
+
+    #[test]
     fn space_is_low_well_before_it_is_gone_unless_pages_are_free() {
         assert!(!space([3_400, 9_000, 0, 0]).is_low());
         assert!(space([3_300, 9_000, 0, 0]).is_low());

@@ -1,5 +1,6 @@
 use std::convert::Infallible;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::*;
@@ -12,6 +13,10 @@ use crate::{Once, OnceError, OnceMap, Reserve};
 
 const MIB: u64 = 1024 * 1024;
 const PLENTY: u64 = 1 << 40;
+
+/// A type that is not standard, so that its writes are checked.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Own(u8);
 
 /// Gives the named voters no free space and the others plenty, and waits for an assessment.
 async fn fill(voters: &TunedCluster, full: &[char]) {
@@ -132,6 +137,62 @@ async fn burst_between_two_assessments_takes_only_a_part_of_the_room() {
     let (results, ()) = tokio::join!(claims, fill_soon);
     let stored = results.iter().filter(|result| result.is_ok()).count();
     assert!((1..=8).contains(&stored), "{stored}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_that_exceeds_the_credit_but_fits_waits_for_the_next_assessment() {
+    let voters = TunedCluster::voters("a").await;
+    voters.disk('a').set_free_bytes(8 * MIB);
+    sleep(2 * INTERVAL_MAX).await;
+
+    let cell = |n| Once::<String>::writer(voters.node('a'), format!("{n}"));
+    let cells: Vec<_> = (0..6).map(cell).collect();
+    let value = "x".repeat(MIB as usize / 4);
+    let started_at = Instant::now();
+    for claim in join_all(cells.iter().map(|cell| cell.claim(value.clone()))).await {
+        assert!(claim.unwrap().is_won());
+    }
+
+    assert!(started_at.elapsed() < INTERVAL_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_meets_a_value_that_was_in_the_log_when_the_disk_filled() {
+    let voters = TunedCluster::voters("a").await;
+    let cell = || Once::<Own>::writer(voters.node('a'), "cell");
+    let (first, second) = (cell(), cell());
+    let other = Once::<Own>::writer(voters.node('a'), "other");
+    sleep(2 * INTERVAL_MAX).await;
+
+    voters.disk('a').set_sync_ms(2_500, 2_500);
+    let late = async {
+        sleep(INTERVAL_MIN).await;
+        voters.disk('a').set_free_bytes(0);
+        sleep(2 * INTERVAL_MAX).await;
+        voters.disk('a').set_sync_ms(1, 1);
+        tokio::join!(second.claim(Own(2)), other.claim(Own(3)))
+    };
+
+    let (won, (lost, refused)) = tokio::join!(first.claim(Own(1)), late);
+    assert!(won.unwrap().is_won());
+    assert!(!lost.unwrap().is_won());
+    assert_eq!(refused.err(), Some(OnceError::DiskFull));
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_counts_as_data_in_the_log_and_as_unflushed_for_the_state() {
+    let voters = TunedCluster::voters("a").await;
+    voters.disk('a').set_free_bytes(PLENTY);
+    let raft = voters.server('a').raft().unwrap();
+    let before = raft.measure_disk().await.unwrap();
+
+    let cell = Once::<String>::writer(voters.node('a'), "cell");
+    cell.claim("x".repeat(500_000)).await.unwrap();
+    let after = raft.measure_disk().await.unwrap();
+
+    // The log counts twice while it is shorter than a segment.
+    assert_eq!((after.data - before.data) / 500_000, 2);
+    assert_eq!((after.unflushed - before.unflushed) / 500_000, 1);
 }
 
 #[tokio::test(start_paused = true)]

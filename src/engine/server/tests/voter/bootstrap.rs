@@ -5,10 +5,11 @@ use futures::future::join_all;
 use super::*;
 use crate::engine::client::Client;
 use crate::engine::node_state::{RequestError, StateCell};
-use crate::engine::protocol::{JobsQuery, JobsResponse, Levels, MembersRequest};
+use crate::engine::protocol::{JobsQuery, JobsResponse, LEVEL_TOO_LOW, Levels, MembersRequest};
 use crate::engine::server::leader::members::finish_bootstrap;
 use crate::engine::state_machine::job::{JobCommand, JobId, JobStep};
 use crate::engine::state_machine::level::Raise;
+use crate::engine::state_machine::names::CellName;
 use crate::engine::state_machine::task::{ClaimId, TaskCommand, TaskStep};
 use crate::engine::state_machine::tests::expiring;
 
@@ -78,6 +79,32 @@ async fn leader_logs_one_raise_to_the_floor_before_a_task_job_or_expiring_comman
             "{command}"
         );
     }
+}
+
+/// A voter that is rolled back to 0.1.8 could not apply it.
+#[tokio::test(start_paused = true)]
+async fn leader_logs_a_checked_write_only_at_its_level() {
+    let [leader, _follower, _other] = Voter::network(&new_net()).await;
+    leader.server.finish_bootstrap();
+    let is_raised = || leader.server.links.required_level() == FLOOR;
+    wait_until("it is at the floor", is_raised).await;
+
+    let name = CellName::new("cell", "Own").unwrap();
+    let mut checked = set(WatchKey::for_group(name.group()), 1);
+    checked.op = Op::SetChecked {
+        proposal: checked.op.proposal().unwrap().clone(),
+        name: name.into(),
+        siblings: Vec::new(),
+    };
+
+    let last = leader.log.last();
+    let response = leader.request(RequestBody::Commit(checked.encode())).await;
+    assert_eq!(response, Response::refused(LEVEL_TOO_LOW));
+    assert_eq!(leader.log.last(), last);
+
+    let finalize = RequestBody::Members(MembersRequest::RaiseLevel);
+    leader.request(finalize).await;
+    commit(&leader, &checked).await;
 }
 
 #[tokio::test(start_paused = true)]
