@@ -146,7 +146,7 @@ async fn burst_that_exceeds_the_credit_but_fits_waits_for_the_next_assessment() 
     sleep(2 * INTERVAL_MAX).await;
 
     let cell = |n| Once::<String>::writer(voters.node('a'), format!("{n}"));
-    let cells: Vec<_> = (0..6).map(cell).collect();
+    let cells: Vec<_> = (0..10).map(cell).collect();
     let value = "x".repeat(MIB as usize / 4);
     let started_at = Instant::now();
     for claim in join_all(cells.iter().map(|cell| cell.claim(value.clone()))).await {
