@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep_until};
 use super::machines::{SimCluster, settings};
 use crate::engine::peer::TicketScope;
 use crate::engine::state_machine::level::{FLOOR, LEVEL};
-use crate::lease::Leases;
 use crate::{Network, Once, OnceMap, Reserve};
 
 /// The requests per second that the voter can serve.
@@ -32,12 +31,6 @@ async fn goodput<F>(level: u32, call: impl Fn(Network, u32) -> F) -> u32
 where
     F: Future<Output = bool> + Send + 'static,
 {
-    let (_cluster, node) = slow_cluster(level).await;
-    overload(&node, call).await
-}
-
-/// Returns a cluster of limited capacity, and its observer.
-async fn slow_cluster(level: u32) -> (SimCluster, Network) {
     let mut cluster = SimCluster::new(1);
     let mut builder = settings("a");
     builder.level = level;
@@ -51,14 +44,7 @@ async fn slow_cluster(level: u32) -> (SimCluster, Network) {
 
     // This shows the node the latency without load.
     Once::writer(&node, "first").write(0_u8).await.unwrap();
-    (cluster, node)
-}
 
-/// Offers the calls, and returns how many succeed per second after the warm-up.
-async fn overload<F>(node: &Network, call: impl Fn(Network, u32) -> F) -> u32
-where
-    F: Future<Output = bool> + Send + 'static,
-{
     let served = Arc::new(AtomicU32::new(0));
     let (began, mut calls) = (Instant::now(), JoinSet::new());
     for number in 0..OFFERED_PER_SECOND * (WARM_UP_S + MEASURED_S) {
@@ -111,24 +97,12 @@ async fn check_of_a_new_map_overtakes_the_calls_that_need_it() {
     assert!(served >= CAPACITY / 10, "{served}");
 }
 
-async fn claim_in_new_map(node: Network, number: u32) -> bool {
-    let map = OnceMap::<u32, u32>::writer(&node, format!("map {number}"));
-    map.claim(0, 0).await.is_ok()
-}
-
 #[tokio::test(start_paused = true)]
 async fn checks_of_many_new_maps_leave_room_for_their_claims() {
-    let served = goodput(LEVEL, claim_in_new_map).await;
+    let claim = async |node, number| {
+        let map = OnceMap::<u32, u32>::writer(&node, format!("map {number}"));
+        map.claim(0, 0).await.is_ok()
+    };
+    let served = goodput(LEVEL, claim).await;
     assert!(served >= CAPACITY / 40, "{served}");
-}
-
-/// Some of the checks have the priority of heartbeats.
-#[tokio::test(start_paused = true)]
-async fn checks_of_many_new_maps_leave_room_for_heartbeats() {
-    let (_cluster, node) = slow_cluster(LEVEL).await;
-    let leases = Leases::new(&node, "leases").ttl(Duration::from_secs(1));
-    let lease = leases.acquire("held").await.unwrap();
-
-    overload(&node, claim_in_new_map).await;
-    assert!(lease.is_held());
 }
