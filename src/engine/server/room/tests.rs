@@ -187,7 +187,7 @@ async fn value_counts_as_data_in_the_log_and_as_unflushed_for_the_state() {
     let before = raft.measure_disk().await.unwrap();
 
     let cell = Once::<String>::writer(voters.node('a'), "cell");
-    cell.claim("x".repeat(500_000)).await.unwrap();
+    assert!(cell.claim("x".repeat(500_000)).await.unwrap().is_won());
     let after = raft.measure_disk().await.unwrap();
 
     // The log counts twice while it is shorter than a segment.
