@@ -85,7 +85,8 @@ fn yaml_number_is_sent_as_written_or_refused() {
         lab.once("jobs apply -f a.yaml")
     };
 
-    for value in ["01234", "1.10", "1.10, 1.1", "12345e67", "0x1F"] {
+    let aliased = "{&key 3.10: a}, *key";
+    for value in ["01234", "1.10", "1.10, 1.1", "12345e67", "0x1F", aliased] {
         let refused = apply(value);
         assert!(refused.err.contains("in line 5"), "{value}: {refused:?}");
         assert!(refused.err.contains("in quotes"), "{value}: {refused:?}");

@@ -29,7 +29,7 @@ pub(crate) fn to_json(yaml: &str, path: &Path) -> Result<String, CliError> {
 }
 
 /// Fails if YAML reads an unquoted value as a number that JSON writes differently, such as `01234`
-/// or `1.10`. Keys stay text.
+/// or `1.10`. A key stays text, unless an alias can make it a value.
 fn refuse_changed_numbers(yaml: &str) -> Result<(), String> {
     let is_key = |end: usize| yaml[end..].trim_start_matches(' ').starts_with(':');
 
@@ -37,10 +37,11 @@ fn refuse_changed_numbers(yaml: &str) -> Result<(), String> {
         if let Event::Scalar {
             value: word,
             style: ScalarStyle::Plain { .. },
+            anchor_id,
             tag: None,
             ..
         } = event
-            && !span.end.byte_offset().is_some_and(is_key)
+            && (anchor_id != 0 || !span.end.byte_offset().is_some_and(is_key))
             && let Ok(Value::Number(number)) = serde_saphyr::from_str(&word)
             && number.to_string() != word
         {
