@@ -16,6 +16,9 @@ use super::permissions;
 const LOCK: &str = "lock";
 const LOG_DIR: &str = "log";
 
+/// Makes a directory count as an incomplete copy of the data, in which no voter starts.
+const DISPLACED: &str = "state.displaced";
+
 /// The names of a voter's files, up to the first dot. `http` is the stem of `http.token`, which
 /// `once serve` writes.
 const OWN_FILE_STEMS: [&str; 5] = [LOCK, LOG_DIR, "identity", "state", "http"];
@@ -110,37 +113,27 @@ impl DataDir {
         }
     }
 
-    /// Returns the path of a file, or an error if the directory is closed or no longer at its path.
-    fn path(&self, name: &str) -> io::Result<PathBuf> {
-        self.check_open()?;
-        Ok(self.dir.join(name))
-    }
-
-    fn check_open(&self) -> io::Result<()> {
+    /// Runs `operation` on the directory's path, unless it is closed or no longer there.
+    fn access<T>(&self, operation: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         if self.is_closed.load(SeqCst) {
             let reason = "the data directory is closed";
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, reason));
         }
-        self.check_in_place()
+        self.check_in_place()?;
+
+        operation(&self.dir).inspect_err(|_| self.mark_if_displaced())
     }
-}
 
-/// Converts the result of an attempt to lock `dir`.
-fn check_locked(
-    result: Result<(), TryLockError>,
-    dir: &Path,
-    to_error: impl Fn(io::Error) -> OpenError,
-) -> Result<(), OpenError> {
-    result.map_err(|error| match error {
-        TryLockError::WouldBlock => OpenError::InUse { dir: dir.into() },
-        TryLockError::Error(source) => to_error(source),
-    })
-}
+    /// Leaves a file in an empty directory that has displaced that of an unguarded voter. A failed
+    /// operation can stop the voter, and its restart would bootstrap a second cluster there.
+    fn mark_if_displaced(&self) {
+        if !self.is_read_only && self.opened_dir.is_displaced() && self.check_in_place().is_ok() {
+            // No voter can start where this fails.
+            let _ = open_file(&self.dir.join(DISPLACED));
+        }
+    }
 
-impl Disk for DataDir {
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.check_open()?;
-
+    fn file_names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for (dir, prefix) in [(self.dir.clone(), ""), (self.dir.join(LOG_DIR), "log/")] {
             let is_log_dir = !prefix.is_empty();
@@ -159,34 +152,55 @@ impl Disk for DataDir {
         }
         Ok(names)
     }
+}
+
+/// Converts the result of an attempt to lock `dir`.
+fn check_locked(
+    result: Result<(), TryLockError>,
+    dir: &Path,
+    to_error: impl Fn(io::Error) -> OpenError,
+) -> Result<(), OpenError> {
+    result.map_err(|error| match error {
+        TryLockError::WouldBlock => OpenError::InUse { dir: dir.into() },
+        TryLockError::Error(source) => to_error(source),
+    })
+}
+
+impl Disk for DataDir {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.access(|_| self.file_names())
+    }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let path = self.path(name)?;
-        if self.is_read_only {
-            return Ok(Box::new(OpenFile(File::open(path)?)));
-        }
+        let file = self.access(|dir| {
+            if self.is_read_only {
+                return File::open(dir.join(name));
+            }
 
-        if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
-            create_dir(&self.dir.join(LOG_DIR))?;
-            self.has_log_dir.store(true, SeqCst);
-        }
-        Ok(Box::new(OpenFile(open_file(&path)?)))
+            if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
+                create_dir(&dir.join(LOG_DIR))?;
+                self.has_log_dir.store(true, SeqCst);
+            }
+            open_file(&dir.join(name))
+        })?;
+        Ok(Box::new(OpenFile(file)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path(from)?, self.path(to)?)
+        self.access(|dir| fs::rename(dir.join(from), dir.join(to)))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path(name)?)
+        self.access(|dir| fs::remove_file(dir.join(name)))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.check_open()?;
-        if self.has_log_dir.load(SeqCst) {
-            sync_dir(&self.dir.join(LOG_DIR))?;
-        }
-        sync_dir(&self.dir)
+        self.access(|dir| {
+            if self.has_log_dir.load(SeqCst) {
+                sync_dir(&dir.join(LOG_DIR))?;
+            }
+            sync_dir(dir)
+        })
     }
 
     fn check_in_place(&self) -> io::Result<()> {
@@ -612,9 +626,9 @@ mod tests {
         }
     }
 
-    /// Returns whether a directory counts as displaced after `script` has run beside it.
+    /// Opens the directory `data` with a log, and then runs `script` beside it.
     #[cfg(target_os = "linux")]
-    fn is_displaced_by(script: &str, is_guarded: bool) -> bool {
+    fn open_and_run(script: &str, is_guarded: bool) -> (tempfile::TempDir, DataDir) {
         let root = tempfile::tempdir().unwrap();
         let disk = DataDir::open(&root.path().join("data")).unwrap();
         let disk = disk.guarded(is_guarded);
@@ -624,7 +638,7 @@ mod tests {
         let status = shell.args(["-ec", script]).current_dir(&root).status();
         assert!(status.unwrap().success(), "{script}");
 
-        disk.check_in_place().is_err()
+        (root, disk)
     }
 
     #[cfg(target_os = "linux")]
@@ -645,8 +659,41 @@ mod tests {
         ];
 
         for (script, expected) in cases {
-            let actual = [false, true].map(|is_guarded| is_displaced_by(script, is_guarded));
+            let actual = [false, true].map(|is_guarded| {
+                let (_root, disk) = open_and_run(script, is_guarded);
+                disk.check_in_place().is_err()
+            });
             assert_eq!(actual, expected, "{script}");
+        }
+    }
+
+    /// Any of these may be the first after the move, and each can stop the voter.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn failed_operation_marks_only_an_empty_dir_that_displaces_an_unguarded_one() {
+        let operations: [fn(&DataDir) -> io::Result<()>; 5] = [
+            |disk| disk.open("log/2").map(drop),
+            |disk| disk.rename("state.head.new", "state.head"),
+            |disk| disk.remove("log/1"),
+            |disk| disk.list().map(drop),
+            |disk| disk.sync_dir(),
+        ];
+        // What happens, whether the voter is guarded, and whether the new directory is marked.
+        let cases = [
+            ("mv data own; mkdir data", false, true),
+            ("mv data own; mkdir data", true, false),
+            ("mv data own; cp -a own data", false, false),
+            ("rm -r data; mkdir data", false, false),
+        ];
+
+        for (script, is_guarded, is_marked) in cases {
+            for (number, operation) in operations.iter().enumerate() {
+                let (root, disk) = open_and_run(script, is_guarded);
+
+                assert!(operation(&disk).is_err(), "{script}: {number}");
+                let mark = root.path().join("data").join(DISPLACED);
+                assert_eq!(mark.exists(), is_marked, "{script}: {number}");
+            }
         }
     }
 

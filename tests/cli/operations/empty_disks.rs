@@ -187,14 +187,17 @@ fn voter_whose_lock_file_was_deleted_stops_when_its_volume_is_mounted_late() {
     assert_stops_and_returns_with_its_disk(&mut cluster);
 }
 
-/// The voter runs until a flush fails, which leaves a file that keeps its restart from bootstrapping.
+/// When the voter misses a file, it leaves one that keeps its restart from bootstrapping.
 #[apply(test_case!)]
 fn unguarded_voter_does_not_bootstrap_in_an_empty_directory_that_displaces_its_own() {
-    let mut voter = Voter::start(":", "");
-    voter.lab.script("mv data own && mkdir data").expect(0);
+    let mut voter = Voter::start("mkdir own empty; ln -s own data; ln -s empty next", "");
+    // Like a mount, and unlike `mv` and `mkdir`, this leaves no moment without a directory.
+    fs::rename(voter.lab.path("next"), voter.lab.path("data")).unwrap();
 
-    voter.lab.once("cell seed first --answer-within 5s");
-    until("the voter stops", || voter.process.try_wait().unwrap());
+    // It needs one for its first snapshot, or else when it next verifies its state.
+    let mark = voter.lab.path("data/state.displaced");
+    until("the voter misses a file", || mark.exists());
+    voter.kill();
 
     let restart = format!("serve --voter a {} --secret-file secret", voter.voters);
     let restarted = voter.lab.once(&format!("{restart} --data-dir data"));
