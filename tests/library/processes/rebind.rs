@@ -34,6 +34,17 @@ async fn join(node: &Network) -> Network {
         .unwrap()
 }
 
+/// Connects a new observer to every voter, and writes through it.
+async fn visit(node: &Network) {
+    let observer = join(node).await;
+    let cell = Once::<u64>::writer(&observer, "of a newcomer");
+    finish("its write", cell.write(1)).await.unwrap();
+
+    let is_connected = || observer.status().voters.iter().all(|voter| voter.linked);
+    until_async("it is connected to all", is_connected).await;
+    observer.shutdown().await;
+}
+
 /// Writes new cells until `stop` is set. No write may fail.
 async fn keep_writing(node: Network, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
     while !stop.load(Ordering::Relaxed) {
@@ -70,16 +81,13 @@ async fn writes_leases_and_waiters_survive_a_rebind_of_all_voters() {
     let first: Vec<_> = lost().collect();
     // A voter loses two connections when it rebinds, and one for each other voter that does.
     let have_all_rebound = || lost().zip(&first).all(|(lost, first)| lost >= first + 4);
-    while !have_all_rebound() {
-        let observer = join(&nodes[0]).await;
-        let cell = Once::<u64>::writer(&observer, "of a newcomer");
-        finish("its write", cell.write(1)).await.unwrap();
-        until_async("it is connected to all", || {
-            observer.status().voters.iter().all(|voter| voter.linked)
-        })
-        .await;
-        observer.shutdown().await;
+    // More would make the rebinds urgent, and then the voters do not take turns.
+    for _ in 0..ACCEPTED_MAX {
+        visit(&nodes[0]).await;
     }
+    until_async("all voters have rebound", have_all_rebound).await;
+    visit(&nodes[0]).await;
+
     let before = written.load(Ordering::Relaxed);
     until_async("writes continue", || {
         written.load(Ordering::Relaxed) > before + 10

@@ -2,9 +2,11 @@
 //!
 //! The transport keeps state for every node that it has ever seen, and thousands of short-lived
 //! processes may connect every hour. Rebinding discards that state. It closes all links, which
-//! reconnect immediately.
+//! reconnect immediately. Observers spread evenly over the voters, so all are due at about the same
+//! time, and must take turns.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::code;
 use super::registry::Links;
@@ -13,6 +15,11 @@ use crate::engine::transport::RebindDue;
 /// How often a voter checks whether a rebind is due. Jitter keeps two voters from rebinding
 /// together.
 const CHECK_INTERVAL_MS: u64 = 2_000;
+
+/// How old the link to every other voter must be. A voter that has just returned may not have
+/// linked the rest yet, so the quorum may still need this one. This allows for a handshake that
+/// times out, and for its retry.
+const LINK_AGE_MIN: Duration = Duration::from_secs(5);
 
 /// Rebinds whenever the transport requests it, until shutdown.
 pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
@@ -41,11 +48,16 @@ pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
     }
 }
 
-/// Returns whether every other voter is linked, so that the cluster can spare this one, and no
-/// handshake is in progress.
+/// Returns whether every other voter has been linked for a while, so that the cluster can spare
+/// this one, and no handshake is in progress.
 fn is_idle(links: &Links) -> bool {
     let local_name = links.local.identity().borrow().name.clone();
+    let has_old_link = |name: &str| {
+        let link = links.peer_named(name).and_then(|peer| links.link(peer.id));
+        link.is_some_and(|link| link.opened_at.elapsed() >= LINK_AGE_MIN)
+    };
+
     let mut voters = links.voters().into_iter().map(|voter| voter.name);
-    let all_linked = voters.all(|name| name == local_name || links.peer_named(&name).is_some());
-    all_linked && links.handshake_pools.iter().all(|pool| pool.len() == 0)
+    let can_be_spared = voters.all(|name| name == local_name || has_old_link(&name));
+    can_be_spared && links.handshake_pools.iter().all(|pool| pool.len() == 0)
 }

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod hostile;
 mod links;
+mod rebind;
 mod released;
 
 use std::collections::BTreeMap;
