@@ -21,8 +21,8 @@ use crate::engine::peer::{EmptyDisk, Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::file_system::ephemeral_storage;
 use crate::engine::storage::{
-    AtomicFile, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, MemoryDisk, OpenError,
-    Overlay, StateConfig, VoterState,
+    AtomicFile, DISPLACED, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, MemoryDisk,
+    OpenError, Overlay, StateConfig, VoterState,
 };
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -37,6 +37,11 @@ const RETIRED_VERSION: u8 = 2;
 pub(super) const UNFINISHED: &str = "a restore into it was not finished, or files are missing; \
     put the files back, or move it aside before you restore again. Start the voter without it only \
     if `once status` says to replace it";
+
+/// The error for a directory that a running voter has found in the place of its own.
+const TOOK_THE_PLACE: &str = "it took the place of this voter's own directory; unmount it or move \
+    it aside, and put that directory back. Start the voter without its data only if `once status` \
+    says to replace it";
 
 /// How often a voter checks that its data directory still exists.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -200,6 +205,9 @@ impl Store {
             None => {
                 let to_list_error = OpenError::io("its files cannot be listed");
                 let names = disk.list().map_err(to_list_error).map_err(open_error)?;
+                if names.iter().any(|file_name| file_name == DISPLACED) {
+                    return Err(NetworkError::invalid_data(&dir, &TOOK_THE_PLACE));
+                }
                 // A voter writes its identity first, so this is an unfinished restore or a partial
                 // deletion.
                 if names.iter().any(|file_name| is_data(file_name)) {

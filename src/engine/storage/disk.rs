@@ -20,7 +20,7 @@ pub(crate) trait Disk: Send + Sync {
     fn sync_dir(&self) -> io::Result<()>;
     /// Fails if the directory's path now leads to another directory. Files are opened by path, so
     /// every other method checks this too: a voter would otherwise spread its files over both
-    /// directories, and corrupt both.
+    /// directories, and corrupt both. An empty one is only marked if the voter has no guard.
     fn check_in_place(&self) -> io::Result<()> {
         Ok(())
     }

@@ -16,8 +16,9 @@ use super::permissions;
 const LOCK: &str = "lock";
 const LOG_DIR: &str = "log";
 
-/// Makes a directory count as an incomplete copy of the data, in which no voter starts.
-const DISPLACED: &str = "state.displaced";
+/// Marks an empty directory that has taken the place of a running voter's. It is named like a file
+/// of the state, so that no release starts a voter beside it without an identity.
+pub(crate) const DISPLACED: &str = "state.displaced";
 
 /// The names of a voter's files, up to the first dot. `http` is the stem of `http.token`, which
 /// `once serve` writes.
@@ -113,27 +114,37 @@ impl DataDir {
         }
     }
 
-    /// Runs `operation` on the directory's path, unless it is closed or no longer there.
-    fn access<T>(&self, operation: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    /// Returns the path of a file, or an error if the directory is closed or no longer at its path.
+    fn path(&self, name: &str) -> io::Result<PathBuf> {
+        self.check_open()?;
+        Ok(self.dir.join(name))
+    }
+
+    fn check_open(&self) -> io::Result<()> {
         if self.is_closed.load(SeqCst) {
             let reason = "the data directory is closed";
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, reason));
         }
-        self.check_in_place()?;
-
-        operation(&self.dir).inspect_err(|_| self.mark_if_displaced())
+        self.check_in_place()
     }
+}
 
-    /// Leaves a file in an empty directory that has displaced that of an unguarded voter. A failed
-    /// operation can stop the voter, and its restart would bootstrap a second cluster there.
-    fn mark_if_displaced(&self) {
-        if !self.is_read_only && self.opened_dir.is_displaced() && self.check_in_place().is_ok() {
-            // No voter can start where this fails.
-            let _ = open_file(&self.dir.join(DISPLACED));
-        }
-    }
+/// Converts the result of an attempt to lock `dir`.
+fn check_locked(
+    result: Result<(), TryLockError>,
+    dir: &Path,
+    to_error: impl Fn(io::Error) -> OpenError,
+) -> Result<(), OpenError> {
+    result.map_err(|error| match error {
+        TryLockError::WouldBlock => OpenError::InUse { dir: dir.into() },
+        TryLockError::Error(source) => to_error(source),
+    })
+}
 
-    fn file_names(&self) -> io::Result<Vec<String>> {
+impl Disk for DataDir {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.check_open()?;
+
         let mut names = Vec::new();
         for (dir, prefix) in [(self.dir.clone(), ""), (self.dir.join(LOG_DIR), "log/")] {
             let is_log_dir = !prefix.is_empty();
@@ -152,68 +163,53 @@ impl DataDir {
         }
         Ok(names)
     }
-}
-
-/// Converts the result of an attempt to lock `dir`.
-fn check_locked(
-    result: Result<(), TryLockError>,
-    dir: &Path,
-    to_error: impl Fn(io::Error) -> OpenError,
-) -> Result<(), OpenError> {
-    result.map_err(|error| match error {
-        TryLockError::WouldBlock => OpenError::InUse { dir: dir.into() },
-        TryLockError::Error(source) => to_error(source),
-    })
-}
-
-impl Disk for DataDir {
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.access(|_| self.file_names())
-    }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = self.access(|dir| {
-            if self.is_read_only {
-                return File::open(dir.join(name));
-            }
+        let path = self.path(name)?;
+        if self.is_read_only {
+            return Ok(Box::new(OpenFile(File::open(path)?)));
+        }
 
-            if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
-                create_dir(&dir.join(LOG_DIR))?;
-                self.has_log_dir.store(true, SeqCst);
-            }
-            open_file(&dir.join(name))
-        })?;
-        Ok(Box::new(OpenFile(file)))
+        if name.starts_with("log/") && !self.has_log_dir.load(SeqCst) {
+            create_dir(&self.dir.join(LOG_DIR))?;
+            self.has_log_dir.store(true, SeqCst);
+        }
+        Ok(Box::new(OpenFile(open_file(&path)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.access(|dir| fs::rename(dir.join(from), dir.join(to)))
+        fs::rename(self.path(from)?, self.path(to)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.access(|dir| fs::remove_file(dir.join(name)))
+        fs::remove_file(self.path(name)?)
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.access(|dir| {
-            if self.has_log_dir.load(SeqCst) {
-                sync_dir(&dir.join(LOG_DIR))?;
-            }
-            sync_dir(dir)
-        })
+        self.check_open()?;
+        if self.has_log_dir.load(SeqCst) {
+            sync_dir(&self.dir.join(LOG_DIR))?;
+        }
+        sync_dir(&self.dir)
     }
 
     fn check_in_place(&self) -> io::Result<()> {
         // A copy of the data may lack the lock. Without a guard, an empty directory does not count,
-        // because the restart could bootstrap a second cluster in it.
+        // because the voter could not restart in it.
         let is_worth_a_restart = || self.is_guarded || self.dir.join(LOG_DIR).is_dir();
+        let is_displaced = self.opened_dir.is_displaced();
 
-        if self.lock.is_displaced() || (self.opened_dir.is_displaced() && is_worth_a_restart()) {
+        if self.lock.is_displaced() || (is_displaced && is_worth_a_restart()) {
             return Err(io::Error::other(
                 "another directory has taken the place of the data directory; if you have moved \
                  the files, put them back. If a volume was mounted late, restart the voter, and let \
                  it wait for its mount",
             ));
+        }
+
+        // Keep a restart from bootstrapping a second cluster. It cannot write there if this fails.
+        if is_displaced && !self.is_read_only {
+            let _ = open_file(&self.dir.join(DISPLACED));
         }
         Ok(())
     }
@@ -231,6 +227,9 @@ impl Disk for DataDir {
     }
 
     fn close(&self) {
+        // This marks a directory that has appeared since the last check.
+        let _ = self.check_in_place();
+
         self.is_closed.store(true, SeqCst);
         self.lock.close();
         self.opened_dir.close();
@@ -667,30 +666,31 @@ mod tests {
         }
     }
 
-    /// Any of these may be the first after the move, and each can stop the voter.
     #[cfg(target_os = "linux")]
     #[test]
-    fn failed_operation_marks_only_an_empty_dir_that_displaces_an_unguarded_one() {
-        let operations: [fn(&DataDir) -> io::Result<()>; 5] = [
-            |disk| disk.open("log/2").map(drop),
-            |disk| disk.rename("state.head.new", "state.head"),
-            |disk| disk.remove("log/1"),
-            |disk| disk.list().map(drop),
-            |disk| disk.sync_dir(),
+    fn only_an_empty_dir_that_displaces_an_unguarded_one_is_marked() {
+        // Any of these may be a voter's last use of its directory.
+        let operations: [fn(&DataDir); 5] = [
+            |disk| _ = disk.open("log/2"),
+            |disk| _ = disk.rename("state.head.new", "state.head"),
+            |disk| _ = disk.sync_dir(),
+            |disk| _ = disk.check_in_place(),
+            |disk| disk.close(),
         ];
-        // What happens, whether the voter is guarded, and whether the new directory is marked.
+        // What happens, whether the voter is guarded, and whether the directory is marked.
         let cases = [
             ("mv data own; mkdir data", false, true),
             ("mv data own; mkdir data", true, false),
             ("mv data own; cp -a own data", false, false),
             ("rm -r data; mkdir data", false, false),
+            (":", false, false),
         ];
 
         for (script, is_guarded, is_marked) in cases {
             for (number, operation) in operations.iter().enumerate() {
                 let (root, disk) = open_and_run(script, is_guarded);
+                operation(&disk);
 
-                assert!(operation(&disk).is_err(), "{script}: {number}");
                 let mark = root.path().join("data").join(DISPLACED);
                 assert_eq!(mark.exists(), is_marked, "{script}: {number}");
             }

@@ -37,7 +37,7 @@ pub(crate) use disk::Disk;
 pub(crate) use disk::SyncTarget;
 pub(crate) use error::OpenError;
 pub use error::StorageError;
-pub(crate) use files::{DataDir, forbid_fsync_on_this_thread};
+pub(crate) use files::{DISPLACED, DataDir, forbid_fsync_on_this_thread};
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 pub(crate) use log::fuzzing;
 pub(crate) use log::{

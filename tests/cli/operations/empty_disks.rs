@@ -187,21 +187,32 @@ fn voter_whose_lock_file_was_deleted_stops_when_its_volume_is_mounted_late() {
     assert_stops_and_returns_with_its_disk(&mut cluster);
 }
 
-/// When the voter misses a file, it leaves one that keeps its restart from bootstrapping.
 #[apply(test_case!)]
 fn unguarded_voter_does_not_bootstrap_in_an_empty_directory_that_displaces_its_own() {
-    let mut voter = Voter::start("mkdir own empty; ln -s own data; ln -s empty next", "");
-    // Like a mount, and unlike `mv` and `mkdir`, this leaves no moment without a directory.
-    fs::rename(voter.lab.path("next"), voter.lab.path("data")).unwrap();
+    for is_killed in [false, true] {
+        let mut voter = Voter::start("[ -e data ] || { mkdir own; ln -s own data; }", "");
+        voter.lab.once("cell seed first").expect(0);
+        voter.lab.script("mkdir empty; ln -s empty next").expect(0);
+        // Like a mount, and unlike `mv` and `mkdir`, this leaves no moment without a directory.
+        fs::rename(voter.lab.path("next"), voter.lab.path("data")).unwrap();
 
-    // It needs one for its first snapshot, or else when it next verifies its state.
-    let mark = voter.lab.path("data/state.displaced");
-    until("the voter misses a file", || mark.exists());
-    voter.kill();
+        if is_killed {
+            let mark = voter.lab.path("data/state.displaced");
+            until("the voter has noticed", || mark.exists());
+            voter.kill();
+        } else {
+            voter.lab.script(&format!("kill {}", voter.process.id()));
+            until("the voter stops", || voter.process.try_wait().unwrap());
+        }
 
-    let restart = format!("serve --voter a {} --secret-file secret", voter.voters);
-    let restarted = voter.lab.once(&format!("{restart} --data-dir data"));
-    assert!(restarted.err.contains("files are missing"), "{restarted:?}");
+        let restart = format!("serve --voter a {} --secret-file secret", voter.voters);
+        let restarted = voter.lab.once(&format!("{restart} --data-dir data"));
+        assert!(restarted.err.contains("took the place"), "{restarted:?}");
+
+        voter.lab.script("rm data && mv own data").expect(0);
+        voter.start_again();
+        assert_eq!(voter.lab.once("cell seed second").expect(0), "first");
+    }
 }
 
 #[apply(test_case!)]
