@@ -187,7 +187,6 @@ pub use once::{
     OnceWriter, Pending, READER, Reservation, Reserve, WRITER, When,
 };
 
-// Samples import these from the root. They are documented in `admin`, but the check of the public
-// API must see them.
-#[cfg_attr(not(api_check), doc(hidden))]
+// Samples import these from the root. They are documented in `admin`.
+#[doc(hidden)]
 pub use admin::{DecidedCells, JobRules, Limits, TicketScope, UniqueId};

@@ -9,13 +9,11 @@
     reason = "each benchmark uses a part, and none runs the unit tests"
 )]
 
-pub mod cluster;
 pub mod format;
 pub mod load;
 pub mod ports;
 pub mod proc;
 pub mod samples;
-#[cfg(feature = "cli")]
 pub mod servers;
 
 use samples::Samples;

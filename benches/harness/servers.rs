@@ -27,10 +27,10 @@ impl Drop for Servers {
     }
 }
 
-/// Returns a command for this build of `once`, or for the one that `BENCH_ONCE` names.
+/// Returns a command for the build of `once` that `BENCH_ONCE` names.
 pub fn once(state: &Path) -> Command {
     let program = std::env::var_os("BENCH_ONCE");
-    let mut command = Command::new(program.unwrap_or(env!("CARGO_BIN_EXE_once").into()));
+    let mut command = Command::new(program.expect("BENCH_ONCE is the absolute path of `once`"));
     command.env("ONCE_STATE_DIR", state);
     command
 }

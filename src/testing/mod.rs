@@ -7,7 +7,7 @@
 mod cell;
 mod check;
 mod cluster;
-#[cfg(all(test, feature = "own-tests"))]
+#[cfg(test)]
 mod cross_check;
 #[cfg(test)]
 pub(crate) mod expiring;

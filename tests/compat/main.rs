@@ -1,5 +1,4 @@
-//! Compatibility with earlier releases: the stored data of each, and the public API and the
-//! processes of the latest.
+//! Compatibility with earlier releases: the stored data of each, and the processes of the latest.
 
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
@@ -8,7 +7,6 @@ extern crate macro_rules_attribute;
 #[path = "../support/mod.rs"]
 mod support;
 
-mod api;
 #[cfg(target_os = "linux")]
 mod same_rows;
 #[cfg(target_os = "linux")]

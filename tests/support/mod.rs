@@ -1,4 +1,4 @@
-//! Fixtures shared by the four test binaries. There is one cluster type for each kind of node:
+//! Fixtures shared by the test binaries. There is one cluster type for each kind of node:
 //!
 //! | Module | Its nodes |
 //! |---|---|
@@ -13,23 +13,19 @@
     reason = "each binary uses its own part"
 )]
 
-#[cfg(all(target_os = "linux", feature = "cli", feature = "own-tests"))]
+#[cfg(target_os = "linux")]
 pub mod container;
-#[cfg(all(unix, feature = "own-tests"))]
 #[macro_use]
 pub mod harness;
 pub mod logs;
 #[cfg(target_os = "linux")]
 pub mod netns;
-#[cfg(all(unix, feature = "cli", feature = "own-tests"))]
 pub mod once;
 pub mod output;
 pub mod ports;
-#[cfg(all(unix, feature = "own-tests"))]
 pub mod prerequisites;
 pub mod process;
 pub mod releases;
 pub mod simulated;
 pub mod wait;
-#[cfg(all(unix, feature = "cli", feature = "own-tests"))]
 pub mod webhook;

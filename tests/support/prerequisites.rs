@@ -14,6 +14,7 @@ const ACCEPTED_IN_CI: &[(&str, &str)] = &[
     ("macos", "KUBECTL"),
     ("macos", "NGINX"),
     ("macos", "WRK"),
+    ("macos", "PYTHON_JSONSCHEMA"),
     ("macos", "PYTHON_REQUESTS"),
     ("macos", "OPENAPI_TOOLS"),
     ("macos", "PROMTOOL"),
@@ -111,6 +112,7 @@ prerequisites! {
     OPENSSL: "openssl", "openssl version";
     KUBECTL: "kubectl (Debian: kubernetes-client)", "kubectl version --client";
     CHROMEDRIVER: "chromedriver (Debian: chromium-driver)", "chromedriver --version";
+    PYTHON_JSONSCHEMA: "python3 with `jsonschema`", "python3 -c 'import jsonschema'";
     PYTHON_REQUESTS: "python3 with `requests`", "python3 -c 'import requests'";
     OPENAPI_TOOLS: "openapi-python-client and schemathesis: run .ci/install/openapi-tools",
         "[ -x \"$TARGET/openapi-tools/bin/schemathesis\" ]";
@@ -135,6 +137,4 @@ prerequisites! {
     RELEASED_NODES: "the latest release's nodes for fault tests: run `.ci/old-once --system`",
         "set -- $(tail -n 1 tests/released/commits.txt); [ -x \"$TARGET/released/$1/system\" ]";
     RELAY_SERVER: "the relay server: run .ci/install/relay-server", "\"$TARGET/relay/iroh-relay\" --version";
-    RUSTDOC_JSON: "current rustdoc JSON: run `.ci/run api`",
-        "newer=$(find src -newer \"$TARGET/doc/raft_once.json\") && [ -z \"$newer\" ]";
 }

@@ -1,8 +1,8 @@
 //! Differential tests of the checker: on thousands of short histories, its verdict must match that
-//! of stateright's exhaustive search.
+//! of an exhaustive search.
 
 mod generate;
-mod oracles;
+mod oracle;
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::history::History;
 use super::operation::Operation;
 use super::violation::Violation;
 
-/// Runs only our linearizability checks, because stateright's register models neither versions nor
+/// Runs only our linearizability checks, because the reference checker models neither versions nor
 /// the stability of local reads.
 fn check_linearizable(operations: &[Operation]) -> Result<(), Violation> {
     CellHistory::split(operations)
@@ -28,27 +28,15 @@ fn check_linearizable(operations: &[Operation]) -> Result<(), Violation> {
 struct Verdicts(BTreeMap<&'static str, u64>);
 
 impl Verdicts {
-    /// Asserts that all three checkers agree on `operations`.
+    /// Asserts that both checkers agree on `operations`.
     fn compare(&mut self, seed: u64, operations: &[Operation]) {
         let verdict = check_linearizable(operations);
-        let by_search = oracles::check_with_cell_spec(operations);
-        let by_register = oracles::check_with_wo_register(operations);
+        let by_search = oracle::is_linearizable(operations);
         let context = || {
             let lines: String = operations.iter().map(|op| format!("{op}\n")).collect();
             format!("seed {seed}, our verdict is {verdict:?} for\n{lines}")
         };
-        assert_eq!(
-            verdict.is_ok(),
-            by_search,
-            "our specification: {}",
-            context()
-        );
-        assert_eq!(
-            verdict.is_ok(),
-            by_register,
-            "their register: {}",
-            context()
-        );
+        assert_eq!(verdict.is_ok(), by_search, "{}", context());
         *self.0.entry(reason(&verdict)).or_default() += 1;
     }
 
@@ -75,7 +63,7 @@ fn reason(verdict: &Result<(), Violation>) -> &'static str {
 }
 
 #[test]
-fn valid_histories_pass_all_checkers() {
+fn valid_histories_pass_both_checkers() {
     let mut verdicts = Verdicts::default();
     for seed in 0..4_000 {
         let history = generate::valid(&mut StdRng::seed_from_u64(seed));
@@ -126,12 +114,10 @@ fn checkers_agree_on_arbitrary_histories() {
 }
 
 #[test]
-fn reference_checkers_reject_invalid_histories() {
+fn reference_checker_rejects_invalid_histories() {
     let is_linearizable = |lines: &str| {
         let operations = History::from_lines(lines).unwrap().operations;
-        let verdict = oracles::check_with_cell_spec(&operations);
-        assert_eq!(oracles::check_with_wo_register(&operations), verdict);
-        verdict
+        oracle::is_linearizable(&operations)
     };
     let claim = "1..4 client 1 cell 0 claim 10: won at 1\n";
     assert!(is_linearizable(claim));

@@ -258,6 +258,7 @@ fn request_as_described(
 }
 
 #[apply(test_case!)]
+#[requires(PYTHON_JSONSCHEMA)]
 fn openapi_description_matches_cells_and_leases() {
     let node = Node::start(1, "");
     let mut contract = Contract::of(&node);

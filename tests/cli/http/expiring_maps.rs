@@ -199,6 +199,7 @@ fn retry_at_another_voter_is_idempotent_and_a_lone_voter_serves_no_entry() {
 }
 
 #[apply(test_case!)]
+#[requires(PYTHON_JSONSCHEMA)]
 fn cluster_with_data_of_feature_level_2_needs_no_finalizing() {
     let mut lab = Lab::new();
     let stored = concat!(

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::process::Command;
 
 use serde_json::{Value, json};
 
 use crate::support::once::Lab;
+use crate::support::output::Finished;
 use crate::support::wait::until;
 use crate::web::{JSON, NO_TOKEN, Node, Response, TOKEN, addr_of, health_addr, raw, request};
 
@@ -14,6 +16,8 @@ pub(crate) struct Contract {
     addr: SocketAddr,
     description: Value,
     seen: BTreeSet<(String, u16)>,
+    /// Each JSON body with its schema. One Python process validates them all on drop.
+    bodies: Vec<(Value, Value)>,
 }
 
 impl Contract {
@@ -26,6 +30,7 @@ impl Contract {
             addr,
             description: request(addr, "GET", "/api/openapi.json", &[], None).expect(200),
             seen: BTreeSet::new(),
+            bodies: Vec::new(),
         }
     }
 
@@ -51,17 +56,6 @@ impl Contract {
         each.collect()
     }
 
-    #[track_caller]
-    fn check_schema(&self, schema: &Value, value: &Value) {
-        let schema = json!({"components": self.description["components"], "allOf": [schema]});
-        let validator = jsonschema::draft202012::new(&schema).unwrap();
-        let errors: Vec<_> = validator
-            .iter_errors(value)
-            .map(|error| error.to_string())
-            .collect();
-        assert!(errors.is_empty(), "{errors:?} in {value}");
-    }
-
     /// Asserts that the response matches the description.
     #[track_caller]
     pub(crate) fn check(&mut self, method: &str, path: &str, response: Response) -> Response {
@@ -77,8 +71,8 @@ impl Contract {
                 let kind = response.header("content-type").unwrap();
                 let described = content.get(kind).expect("this type is described");
                 if kind == "application/json" {
-                    let schema = &described["schema"];
-                    self.check_schema(schema, &response.json());
+                    let schema = described["schema"].clone();
+                    self.bodies.push((schema, response.json()));
                 }
             }
             None => assert_eq!(response.body, ""),
@@ -99,6 +93,22 @@ impl Contract {
     fn request(&mut self, method: &str, path: &str, id: &Value, query: &str) -> Response {
         let response = request_as_described(self.addr, method, path, id, query);
         self.check(method, path, response)
+    }
+}
+
+impl Drop for Contract {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            return;
+        }
+
+        let given = json!({"components": self.description["components"], "cases": self.bodies});
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, given.to_string()).unwrap();
+
+        let mut python = Command::new("python3");
+        python.args(["-c", include_str!("validate.py")]);
+        Finished::run(python.stdin(file.reopen().unwrap())).expect(0);
     }
 }
 
@@ -126,6 +136,7 @@ fn once_a_day() -> Value {
 }
 
 #[apply(test_case!)]
+#[requires(PYTHON_JSONSCHEMA)]
 #[expect(clippy::too_many_lines, reason = "a flat list of cases")]
 fn openapi_description_matches_the_running_server() {
     let node = Node::start(1, "--allow-commands");
@@ -143,7 +154,8 @@ fn openapi_description_matches_the_running_server() {
             "command": ["true"], "type": "AT_MOST_ONCE"}),
     );
     for job in [&http_job, &command_job] {
-        contract.check_schema(&json!({"$ref": "#/components/schemas/NewJob"}), job);
+        let schema = json!({"$ref": "#/components/schemas/NewJob"});
+        contract.bodies.push((schema, job.clone()));
         contract
             .check("POST", "/api/jobs", node.create(job))
             .expect(201);

@@ -136,7 +136,7 @@ async fn work_of_a_cluster_is_counted() {
     let metrics = observer.status().metrics;
     assert_same(&recorder, &observer.node_id().to_string(), &metrics);
     // A job has metrics only after it has run.
-    let of_jobs = cfg!(feature = "jobs").then_some("raft_once_executions_by_job_total");
+    let of_jobs = cfg!(feature = "full").then_some("raft_once_executions_by_job_total");
     assert_eq!(recorder.unmatched(), of_jobs.as_slice());
 
     // The gauges of a stopped node are zero.

@@ -94,7 +94,7 @@ async fn first_call_from_outside_tokio_waits_for_its_timers() {
 }
 
 // Only this feature brings a crate that can change the user.
-#[cfg(feature = "cli")]
+#[cfg(feature = "full")]
 #[tokio::test]
 async fn started_nodes_need_no_further_thread() {
     use nix::unistd::{Uid, setuid};

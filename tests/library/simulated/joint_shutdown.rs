@@ -431,7 +431,7 @@ async fn voter_does_not_stay_for_idle_nodes_or_their_locks() {
     }
 }
 
-#[cfg(feature = "cli")]
+#[cfg(feature = "full")]
 #[tokio::test(start_paused = true)]
 async fn once_lock_keeps_a_needed_voter_for_a_second_unless_it_stops_too() {
     for (stops_too, expected) in [

@@ -1,16 +1,16 @@
 //! The library as programs see it, on a simulated network in paused time.
 //!
-//! The modules that need `own-tests` are slow, and left to the gate.
+//! The modules that need `full` are slow, and left to the gate.
 
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod admission;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod cancellation;
 mod cells;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod change_cost;
 mod claim_errors;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod claims;
 mod closures;
 mod ensure;
@@ -18,11 +18,11 @@ mod exclusive;
 mod expiring;
 mod failover;
 mod gateways;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod growth;
 mod idle_cost;
 mod init;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod initializer_cost;
 mod initializer_shutdown;
 mod joint_shutdown;
@@ -30,10 +30,10 @@ mod large_values;
 mod lease_lists;
 mod lease_sessions;
 mod leases;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod lock_contention;
 mod lock_order;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod lock_queue_cost;
 mod losses;
 mod map_misses;
@@ -48,7 +48,7 @@ mod redeployment;
 mod refusals;
 mod remote_release;
 mod repeated_claims;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod reservation_load;
 mod reservations;
 mod shutdown_order;
@@ -59,6 +59,6 @@ mod tasks;
 mod test_kit;
 mod ticket_lists;
 mod voter_lists;
-#[cfg(feature = "own-tests")]
+#[cfg(feature = "full")]
 mod waiter_cost;
 mod when;

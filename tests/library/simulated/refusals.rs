@@ -189,7 +189,7 @@ async fn tasks_and_operators_are_refused() {
     }
 }
 
-#[cfg(feature = "jobs")]
+#[cfg(feature = "full")]
 #[tokio::test(start_paused = true)]
 async fn jobs_are_refused() {
     use raft_once::job::{Jobs, JobsError};

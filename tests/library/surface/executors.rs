@@ -69,7 +69,7 @@ fn program_without_tokio_runs_a_voter_and_an_observer() {
     });
 }
 
-#[cfg(feature = "jobs")]
+#[cfg(feature = "full")]
 #[test]
 fn job_worker_runs_without_tokio() {
     block_on(async {

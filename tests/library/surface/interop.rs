@@ -49,7 +49,7 @@ async fn values_need_not_be_clone_and_keys_can_be_borrowed() -> Result<(), Failu
     Ok(())
 }
 
-#[cfg(feature = "uuid")]
+#[cfg(feature = "full")]
 #[tokio::test]
 async fn uuid_keys_are_ordered() -> Result<(), Failure> {
     use futures::TryStreamExt;

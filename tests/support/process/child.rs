@@ -87,11 +87,9 @@ impl Spec {
         if let Some(ms) = self.write_timeout_ms {
             builder = builder.write_timeout_ms(ms);
         }
-        #[cfg(feature = "testing")]
         if let Some(bytes) = self.segment_bytes {
             builder = builder.segment_bytes_max(bytes);
         }
-        #[cfg(feature = "testing")]
         if let (Some(dir), Some(changes)) = (&self.dir, self.abort_after_changes) {
             builder = builder.aborting_data_dir(dir, changes);
         }

@@ -10,7 +10,7 @@ mod layout;
 mod lifecycle;
 mod memory;
 // It needs `tar`.
-#[cfg(all(unix, feature = "own-tests"))]
+#[cfg(unix)]
 mod released;
 mod scrub;
 mod slow_fsyncs;

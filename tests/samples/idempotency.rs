@@ -16,7 +16,7 @@ use super::replica;
 use super::web::{self, Server, read_to_end, response};
 use crate::support::wait::{until, until_async};
 
-#[path = "../../../examples/idempotency.rs"]
+#[path = "../../examples/idempotency.rs"]
 mod example;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -356,7 +356,7 @@ fn replica_exports_the_series_of_the_alert_rules() {
     let (status, exported) = a.get("/metrics");
     assert_eq!(status, 200);
 
-    let rules = include_str!("../../../examples/deploy/alerts.yaml");
+    let rules = include_str!("../../examples/deploy/alerts.yaml");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let mut names: BTreeSet<_> = words
         .filter(|word| word.starts_with("raft_once_"))
@@ -385,7 +385,6 @@ fn replica_with_a_full_disk_exits_with_an_error() {
     EXAMPLE.full_disk();
 }
 
-#[cfg(feature = "cli")]
 #[test]
 fn replica_with_an_emptied_directory_names_the_command_that_replaces_it() {
     EXAMPLE.emptied_directory();

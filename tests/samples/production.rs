@@ -131,7 +131,6 @@ impl Example {
         assert!(self.call(&server.addr, "freed").0 < 300);
     }
 
-    #[cfg(feature = "cli")]
     pub fn emptied_directory(&self) {
         if replica::is_child() {
             return (self.main)().unwrap();
@@ -183,12 +182,11 @@ impl Example {
     }
 }
 
-#[cfg(feature = "cli")]
 impl Deployment {
     /// Runs the block of "Operating a service" that contains `part`, and returns its output. A stub
     /// of `kubectl exec` runs the commands here, with the environment of a replica.
     fn follow_manual(&self, part: &str) -> String {
-        let page = include_str!("../../../docs/deploy.md");
+        let page = include_str!("../../docs/deploy.md");
         let (_, section) = page.split_once("## Operating a service").unwrap();
         let block = |part: &str| {
             let blocks = section.split("```sh\n").skip(1);

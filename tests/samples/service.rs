@@ -11,7 +11,7 @@ use super::replica::{self, voters};
 use super::web::{Server, get_request};
 use crate::support::wait::until;
 
-#[path = "../../../examples/service.rs"]
+#[path = "../../examples/service.rs"]
 mod example;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -2,10 +2,12 @@
 //! They are files here, so that tests can call them; the pages have the same text. So do
 //! `examples/service.rs` and `examples/idempotency.rs`.
 
+#[path = "../support/mod.rs"]
+mod support;
+
 mod idempotency;
 mod production;
 mod replica;
-#[cfg(feature = "cli")]
 mod service;
 mod web;
 
@@ -15,8 +17,8 @@ use raft_once::{Network, NetworkError};
 use replica::Replica;
 
 const PAGES: [&str; 2] = [
-    include_str!("../../../README.md"),
-    include_str!("../../../docs/library.md"),
+    include_str!("../../README.md"),
+    include_str!("../../docs/library.md"),
 ];
 
 #[test]

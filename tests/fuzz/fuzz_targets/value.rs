@@ -1,2 +1,0 @@
-#![no_main]
-raft_once_fuzz::fuzz!("value");
