@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, KeyPair};
 
@@ -213,7 +213,7 @@ fn certificate_is_reported_two_weeks_before_it_expires() {
 
     for (days, alerts) in [(15, &[][..]), (13, &["OnceCertificateExpiring"])] {
         let mut params = CertificateParams::new(["voter.example".into()]).unwrap();
-        params.not_after = time::OffsetDateTime::now_utc() + time::Duration::days(days);
+        params.not_after = (SystemTime::now() + Duration::from_hours(24 * days)).into();
         files.write_private("chain.pem", &params.self_signed(&key).unwrap().pem());
 
         let (_voter, addr) = sole_voter(&setup, options);
