@@ -21,8 +21,8 @@ use crate::node::Network;
 use crate::node::drain::Activity;
 use crate::once::init::{self, InOutage};
 use crate::once::{
-    Claim, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, SlotKind,
-    SlotMap, SlotWriter, WRITER, When, reserve,
+    Claim, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, Slot,
+    SlotKind, SlotMap, WRITER, When, propose, reserve,
 };
 use crate::subscription::Subscription;
 
@@ -503,9 +503,9 @@ where
     ///
     /// The version is a fencing token: within one map, later decisions have greater versions.
     pub async fn claim(&self, key: K, value: V) -> Result<Claim<V>, OnceError> {
-        let writer = self.slot_writer(encode_key(&key)?);
-        let bound = writer.bind_new(&value)?;
-        let outcome = writer.claim_or_continue(bound).await?;
+        let slot = self.slot(encode_key(&key)?);
+        let bound = propose::bind_new(&slot, &value)?;
+        let outcome = propose::claim_or_continue(&slot, bound).await?;
         Ok(outcome.into_claim(|it| self.decode(it), || value)?)
     }
 
@@ -520,16 +520,16 @@ where
     where
         V: Clone,
     {
-        let writer = self.slot_writer(encode_key(&key)?);
-        let bound = writer.bind(pending)?;
-        let outcome = writer.claim(&bound).await?;
+        let slot = self.slot(encode_key(&key)?);
+        let bound = propose::bind(&slot, pending)?;
+        let outcome = propose::claim(&slot, &bound).await?;
         Ok(outcome.into_claim(|it| self.decode(it), || pending.value().clone())?)
     }
 
     /// Proposes a value for a slot, like [`Once::write`](crate::Once::write).
     pub async fn write(&self, key: K, value: V) -> Result<Version, Error<V>> {
         match encode_key(&key) {
-            Ok(slot) => self.slot_writer(slot).write(value).await,
+            Ok(slot) => propose::write(self.slot(slot), value).await,
             Err(error) => Err(Error::Encoding(value, error)),
         }
     }
@@ -620,7 +620,7 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<V, E>>,
     {
-        let record = init::get_or_init(self.slot_writer(slot), in_outage, init).await?;
+        let record = init::get_or_init(self.slot(slot), in_outage, init).await?;
 
         // The winner also returns the decoded value, because serde may skip fields.
         Ok(self.decode(&record).map_err(OnceError::Decode)?)
@@ -633,9 +633,8 @@ where
     /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
     /// [expiring](Self::expiring) map, both can need a quorum.
     pub async fn reserve(&self, key: K) -> Result<Reserve<V>, OnceError> {
-        let slot = encode_key(&key)?;
-        let writer = self.slot_writer(slot);
-        let reserved = reserve::reserve(writer, Activity::Reservation).await?;
+        let slot = self.slot(encode_key(&key)?);
+        let reserved = reserve::reserve(slot, Activity::Reservation).await?;
         Reserve::new(reserved, self.decode)
     }
 
@@ -664,14 +663,14 @@ where
     /// ```
     pub async fn try_reserve(&self, key: K) -> Result<Option<Reserve<V>>, OnceError> {
         let slot = encode_key(&key)?;
-        let reserved = reserve::try_reserve(self.slot_writer(slot)).await?;
+        let reserved = reserve::try_reserve(self.slot(slot)).await?;
         reserved.map(|it| Reserve::new(it, self.decode)).transpose()
     }
 
-    fn slot_writer(&self, slot: SlotKey) -> SlotWriter<'_> {
-        SlotWriter {
+    fn slot(&self, key: SlotKey) -> Slot<'_> {
+        Slot {
             subscription: self.subscription(),
-            slot,
+            key,
             config: &self.shared.config,
             kind: &self.shared.kind,
         }

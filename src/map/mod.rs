@@ -1,7 +1,7 @@
 //! The typed map of write-once slots. Start reading at [`OnceMap`].
 //!
 //! ```text
-//! OnceMap (handle) -> SlotWriter (once) -> subscription -> client
+//! OnceMap (handle) -> propose, Slot (once) -> subscription -> client
 //! Entries, Changes: streams that read pages
 //! Changes that have caught up -> dispatcher, waiters
 //! ```

@@ -17,7 +17,7 @@ use crate::node::Network;
 use super::cell_types::CellTypes;
 use super::config::OnceConfig;
 use super::map_types::Intent;
-use super::slot::{SlotKind, SlotWriter};
+use super::slot::{Slot, SlotKind};
 use super::when::When;
 use crate::subscription::Subscription;
 
@@ -66,11 +66,11 @@ impl<T> Cell<T> {
         }
     }
 
-    pub(super) fn writer(&self) -> SlotWriter<'_> {
-        SlotWriter {
+    pub(super) fn slot(&self) -> Slot<'_> {
+        Slot {
             subscription: &self.subscription,
             // A cell is a group with one slot, whose key is empty.
-            slot: SlotKey::new(),
+            key: SlotKey::new(),
             config: &self.config,
             kind: &self.kind,
         }
@@ -168,7 +168,7 @@ impl<T> Cell<T> {
 
     /// Waits until the view has the decision, or everything that was committed before the call.
     pub(super) async fn catch_up(&self) -> Result<(), OnceError> {
-        let writer = self.writer();
-        writer.read_checked(AsOf::Now, Intent::Read).await.map(drop)
+        let slot = self.slot();
+        slot.read_checked(AsOf::Now, Intent::Read).await.map(drop)
     }
 }

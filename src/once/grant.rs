@@ -9,7 +9,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
 use super::commit::or_decision;
-use super::slot::{OwnedSlot, SlotWriter};
+use super::propose;
+use super::slot::{OwnedSlot, Slot};
 use crate::backoff::Backoff;
 use crate::engine::client::Call;
 use crate::engine::state_machine::{Proposal, Record};
@@ -58,8 +59,7 @@ impl Grant {
         proposal: Proposal,
         tx: oneshot::Sender<Result<Arc<Record>, OnceError>>,
     ) {
-        let writer = self.slot.writer();
-        let committed = Call::begun(commit(&writer, proposal)).await;
+        let committed = Call::begun(commit(&self.slot.as_slot(), proposal)).await;
         if let Ok(record) = &committed {
             self.slot.observe(record);
         }
@@ -86,13 +86,13 @@ impl Grant {
 
 /// Proposes until the slot is decided. This continues after the lease has expired, because the
 /// value may still win.
-async fn commit(writer: &SlotWriter<'_>, proposal: Proposal) -> Result<Arc<Record>, OnceError> {
-    let network = writer.subscription.network();
+async fn commit(slot: &Slot<'_>, proposal: Proposal) -> Result<Arc<Record>, OnceError> {
+    let network = slot.subscription.network();
 
     let retry = async {
         let mut backoff = Backoff::AFTER_TIMEOUT;
         loop {
-            match writer.decide(&proposal).await {
+            match propose::decide(slot, &proposal).await {
                 // The leader has forgotten a reservation that expired long ago.
                 Err(OnceError::DiskFull) => network.back_off(&mut backoff).await,
                 Err(error) if error.is_retryable() => network.back_off(&mut backoff).await,

@@ -23,7 +23,7 @@ use super::error::{Error, InitError};
 use super::init::{self, InOutage};
 use super::reservation::Reserve;
 use super::when::When;
-use super::{OnceReader, READER, WRITER, reserve};
+use super::{OnceReader, READER, WRITER, propose, reserve};
 
 /// A write-once cell that is shared by all nodes of a cluster.
 ///
@@ -388,7 +388,7 @@ where
     ///
     /// If the future is dropped, the write may still commit and win. No other state is affected.
     pub async fn write(&self, value: T) -> Result<Version, Error<T>> {
-        self.cell.writer().write(value).await
+        propose::write(self.cell.slot(), value).await
     }
 
     /// Proposes a value. Alias for [`write`](Self::write).
@@ -478,9 +478,9 @@ where
     where
         T: Clone,
     {
-        let writer = self.cell.writer();
-        let bound = writer.bind_new(&value)?;
-        let outcome = writer.claim_or_continue(bound).await?;
+        let slot = self.cell.slot();
+        let bound = propose::bind_new(&slot, &value)?;
+        let outcome = propose::claim_or_continue(&slot, bound).await?;
         Ok(outcome.into_claim(|record| self.decode_winner(record), || value)?)
     }
 
@@ -526,9 +526,9 @@ where
     where
         T: Clone,
     {
-        let writer = self.cell.writer();
-        let bound = writer.bind(pending)?;
-        let outcome = writer.claim(&bound).await?;
+        let slot = self.cell.slot();
+        let bound = propose::bind(&slot, pending)?;
+        let outcome = propose::claim(&slot, &bound).await?;
         let claim = outcome.into_claim(
             |record| self.decode_winner(record),
             || pending.value().clone(),
@@ -643,7 +643,7 @@ where
             return Ok(value);
         }
 
-        let record = init::get_or_init(self.cell.writer(), in_outage, init).await?;
+        let record = init::get_or_init(self.cell.slot(), in_outage, init).await?;
         let value = self.cell.decode_once(&record);
         value.map_err(|error| OnceError::Decode(error.clone()).into())
     }
@@ -765,7 +765,7 @@ where
     /// A future that you keep but no longer poll may still acquire the cell's lease, which then
     /// stays held until you drop the future.
     pub async fn reserve(&self) -> Result<Reserve<T>, OnceError> {
-        let reserved = reserve::reserve(self.cell.writer(), Activity::Reservation).await?;
+        let reserved = reserve::reserve(self.cell.slot(), Activity::Reservation).await?;
         Reserve::new(reserved, self.cell.decode)
     }
 
@@ -781,7 +781,7 @@ where
     ///
     /// This method is cancel safe.
     pub async fn try_reserve(&self) -> Result<Option<Reserve<T>>, OnceError> {
-        let reserved = reserve::try_reserve(self.cell.writer()).await?;
+        let reserved = reserve::try_reserve(self.cell.slot()).await?;
         reserved
             .map(|it| Reserve::new(it, self.cell.decode))
             .transpose()

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 
 use super::error::InitError;
 use super::grant::Grant;
+use super::propose::new_proposal;
 use super::reserve::reserve;
-use super::slot::SlotWriter;
+use super::slot::Slot;
 use crate::engine::client::Call;
 use crate::engine::state_machine::Record;
 use crate::error::OnceError;
@@ -33,7 +34,7 @@ pub(crate) enum InOutage {
 
 /// Returns the slot's decision, running `init` and committing its result if there is none.
 pub(crate) async fn get_or_init<T, E, F, Fut>(
-    writer: SlotWriter<'_>,
+    slot: Slot<'_>,
     in_outage: InOutage,
     init: F,
 ) -> Result<Arc<Record>, InitError<E>>
@@ -42,12 +43,12 @@ where
     F: FnOnce() -> Fut,
     Fut: Future<Output = Result<T, E>>,
 {
-    let network = writer.subscription.network();
+    let network = slot.subscription.network();
     let outage = || wait_for_outage(network, in_outage);
 
     let grant = tokio::select! {
         biased;
-        reserved = reserve(writer, Activity::Closure) => match reserved? {
+        reserved = reserve(slot, Activity::Closure) => match reserved? {
             Break(record) => return Ok(record),
             Continue(grant) => grant,
         },
@@ -56,7 +57,7 @@ where
 
     let proposal = match run_while_held(&grant, init).await {
         Ok(value) => {
-            let encoded = grant.slot.writer().new_proposal(&value);
+            let encoded = new_proposal(&grant.slot.as_slot(), &value);
             encoded.map_err(OnceError::Encoding)?
         }
         // `init` may have failed because a call that needs no reservation was faster.

@@ -1,11 +1,11 @@
 //! The typed write-once cell.
 //!
 //! ```text
-//! Once (handle)  -> SlotWriter (slot) -> subscription -> client
+//! Once (handle)  -> propose, Slot (slot) -> subscription -> client
 //! Cell (decoded value) <- View <- client
 //! ```
 //!
-//! Start reading at [`Once`]. Maps share [`SlotWriter`], initialization and reservations. A
+//! Start reading at [`Once`]. Maps share [`Slot`], proposals, initializers and reservations. A
 //! reservation is obtained in `reserve` and ends in `grant`; `init` is built on it.
 //! `cell_types` and `map_types` keep a store ID to one type.
 //!
@@ -25,6 +25,7 @@ mod handle;
 pub(crate) mod init;
 mod map_types;
 mod presence;
+pub(crate) mod propose;
 mod reservation;
 pub(crate) mod reserve;
 mod slot;
@@ -46,7 +47,7 @@ pub use when::{Observed, When};
 #[cfg(all(feature = "cli", unix))]
 pub(crate) use map_types::KEY_TYPE_SUFFIX;
 pub(crate) use map_types::{Intent, MapTypes};
-pub(crate) use slot::{SlotKind, SlotWriter};
+pub(crate) use slot::{Slot, SlotKind};
 pub(crate) use slot_map::SlotMap;
 
 /// Selects a read-write [`Once`].

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use tracing::Instrument;
 
 use super::grant::Grant;
+use super::propose::new_proposal;
 use super::reserve::DecidedOr;
 use crate::codec::{Decoder, EncodeError};
 use crate::error::OnceError;
@@ -103,7 +104,7 @@ impl<T> Reservation<T> {
     pub fn release(self) -> impl Future<Output = Result<(), OnceError>> + Send + use<T> {
         let grant = *self.grant;
         async move {
-            let span = grant.slot.writer().span();
+            let span = grant.slot.as_slot().span();
             let released = grant.locks.lease.propose_release().instrument(span).await;
             drop(grant.locks.initializing);
             drop(grant.work);
@@ -164,7 +165,7 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
     pub fn commit(self, value: T) -> impl Future<Output = Result<T, CommitError<T>>> {
         // This runs outside the future, so that the commit starts even if that is never polled.
         let decode = self.decode;
-        let proposal = self.grant.slot.writer().new_proposal(&value);
+        let proposal = new_proposal(&self.grant.slot.as_slot(), &value);
         let started = match proposal {
             Ok(encoded) => Ok(self.grant.commit(encoded)),
             Err(error) => Err(CommitError::Encoding(self, value, error)),

@@ -27,7 +27,7 @@ use tracing::Instrument;
 use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
 use super::map_types::Intent;
-use super::slot::{OwnedSlot, SlotWriter};
+use super::slot::{OwnedSlot, Slot};
 use crate::engine::client::{Call, LineFor, watch_if_overdue};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, RESERVATION_NAMESPACE, reservation_name};
@@ -46,12 +46,12 @@ pub(crate) type DecidedOr<T> = ControlFlow<Arc<Record>, T>;
 /// Waits until the slot is decided or this caller holds it, also through outages. A shutdown waits
 /// for the holder as this `activity`.
 pub(crate) async fn reserve(
-    writer: SlotWriter<'_>,
+    slot: Slot<'_>,
     activity: Activity,
 ) -> Result<DecidedOr<Box<Grant>>, OnceError> {
-    let span = writer.span();
+    let span = slot.span();
     let call = async {
-        let slot = match read_stale(writer).await {
+        let slot = match read_stale(slot).await {
             Break(record) => return Ok(Break(record)),
             Continue(undecided) => undecided,
         };
@@ -69,7 +69,7 @@ pub(crate) async fn reserve(
         let decision = async {
             view.wait_for_any_version().await;
             on_wait();
-            slot.writer().wait_for_decision().await
+            slot.as_slot().wait_for_decision().await
         };
 
         let locked = tokio::select! {
@@ -88,13 +88,13 @@ pub(crate) async fn reserve(
 
 /// Returns `None` if another caller holds the slot. Ends within the write timeout.
 pub(crate) async fn try_reserve(
-    writer: SlotWriter<'_>,
+    slot: Slot<'_>,
 ) -> Result<Option<DecidedOr<Box<Grant>>>, OnceError> {
-    let network = writer.subscription.network();
-    let span = writer.span();
+    let network = slot.subscription.network();
+    let span = slot.span();
 
     let call = async {
-        let slot = match read_stale(writer).await {
+        let slot = match read_stale(slot).await {
             Break(record) => return Ok(Some(Break(record))),
             Continue(undecided) => undecided,
         };
@@ -124,15 +124,15 @@ pub(crate) async fn try_reserve(
 }
 
 /// Reads the slot without a quorum, and opens its view if it is undecided.
-async fn read_stale(writer: SlotWriter<'_>) -> DecidedOr<OwnedSlot> {
+async fn read_stale(slot: Slot<'_>) -> DecidedOr<OwnedSlot> {
     // If this read fails, the next step reports the error.
-    if let Some(map) = writer.kind.map()
-        && let Ok(Some(record)) = map.read(writer.slot.clone(), map.monotonic()).await
+    if let Some(map) = slot.kind.map()
+        && let Ok(Some(record)) = map.read(slot.key.clone(), map.monotonic()).await
     {
         return Break(record);
     }
 
-    let slot = OwnedSlot::open(writer);
+    let slot = OwnedSlot::open(slot);
     slot.subscription.view().load().await;
     match slot.cached_decision() {
         Some(record) => Break(record),
@@ -154,8 +154,12 @@ async fn read_if_turned_away(
     }
 
     // Boxed, because every reservation's future would otherwise have room for this rare read.
-    let writer = slot.writer();
-    match writer.read_checked(AsOf::Now, Intent::Read).boxed().await {
+    match slot
+        .as_slot()
+        .read_checked(AsOf::Now, Intent::Read)
+        .boxed()
+        .await
+    {
         Ok(Some(record)) => Ok(Break(record)),
         // A ticket is denied only if the slot is known to be empty.
         Err(error) if matches!(locked, Err(OnceError::Denied(_))) => Err(error),
@@ -199,7 +203,7 @@ fn target(slot: &OwnedSlot) -> Target {
     Target {
         lease_name: reservation_name(key),
         group: key.group,
-        store_id: slot.writer().store_id().into(),
+        store_id: slot.as_slot().store_id().into(),
     }
 }
 
@@ -286,7 +290,7 @@ async fn read_cell_on_observer(slot: &OwnedSlot) -> Result<Option<Arc<Record>>, 
     }
 
     let stale = AsOf::AtLeast(view.cached_version());
-    slot.writer().read_decision(stale).await
+    slot.as_slot().read_decision(stale).await
 }
 
 /// Waits for `mutex` without taking it.
@@ -334,7 +338,7 @@ async fn try_lock(
     }
 
     // A lease outlasts its holder's commit, which this node may not have applied yet.
-    Ok(slot.writer().read_decision(AsOf::Now).await?.map(Break))
+    Ok(slot.as_slot().read_decision(AsOf::Now).await?.map(Break))
 }
 
 /// Takes the locks, if both are free, for the caller that is first in this node's line.
@@ -372,10 +376,9 @@ async fn try_lock_as_first(
 /// waited for `initializing`. An ordinary slot has that value in its view. An expiring map caches
 /// no values, so the read must also reflect the latest version of the map that this node has seen.
 async fn read_under(lease: &Lease, slot: &OwnedSlot) -> Result<Option<Arc<Record>>, OnceError> {
-    let writer = slot.writer();
-    let version = writer.kind.expiring().map(ExpiringSlots::version);
+    let version = slot.kind.expiring().map(ExpiringSlots::version);
     let as_of = AsOf::AtLeast(lease.token().max(version.unwrap_or_default()));
-    match writer.read_checked(as_of, Intent::Write).await? {
+    match slot.as_slot().read_checked(as_of, Intent::Write).await? {
         None if !lease.is_held() => Err(RequestError::NO_RESPONSE.into()),
         record => Ok(record),
     }

@@ -16,12 +16,9 @@ async fn network() -> Network {
 /// Commits a claim and discards the reply, as if it had been lost.
 async fn claim_without_reply(once: &Once<u64>, value: u64) -> (Pending<u64>, Version) {
     let mut pending = Pending::from(value);
-    let bound = once
-        .cell
-        .writer()
-        .bind(&mut pending)
-        .expect("a u64 encodes");
-    let reply = once.cell.writer().commit(&bound.proposal).await;
+    let slot = once.cell.slot();
+    let bound = propose::bind(&slot, &mut pending).expect("a u64 encodes");
+    let reply = propose::commit(&slot, &bound.proposal).await;
     (pending, reply.expect("one voter is a quorum").version)
 }
 

@@ -18,7 +18,7 @@ use crate::id::{GroupId, ProposalId, StoreId, Version};
 use crate::node::Network;
 use crate::once::claim::BoundProposal;
 use crate::once::expiring::ExpiringSlots;
-use crate::once::{Intent, MapTypes, OnceConfig, SlotKind, SlotMap, SlotWriter};
+use crate::once::{Intent, MapTypes, OnceConfig, Slot, SlotKind, SlotMap, propose};
 use crate::subscription::Subscription;
 
 /// A cell, a key of a map, or a key of an expiring map.
@@ -182,14 +182,14 @@ impl RawSlot {
             proposal.id = ProposalId::new(nonce, self.network.node_id(), [0; 16], encoded);
         }
 
-        let writer = SlotWriter {
+        let slot = Slot {
             subscription: &subscription,
-            slot: self.key.slot.clone(),
+            key: self.key.slot.clone(),
             config: &OnceConfig::new(),
             kind: &kind,
         };
         let bound = BoundProposal::new(self.key.clone(), proposal);
-        let record = writer.claim(&bound).await?.record;
+        let record = propose::claim(&slot, &bound).await?.record;
         Ok(RawClaim {
             is_won: bound.has_won(&record),
             winner: RawValue(record),

@@ -1,0 +1,290 @@
+//! Proposes a value for one slot: the path of `write` and `claim`, and the last step of an
+//! initializer.
+//!
+//! Invariants: a proposal has won exactly if the slot's record carries its ID, which makes retries
+//! idempotent. After a write returns, every handle on this node sees it (read-your-writes).
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::claim::{BoundProposal, Claim, Pending};
+use super::commit::{commit_slot, or_decision};
+use super::error::Error;
+use super::map_types::Intent;
+use super::slot::{Slot, SlotKind};
+use crate::codec::{DecodeError, EncodeError};
+use crate::engine::client::AbandonedClaims;
+use crate::engine::node_state::RequestError;
+use crate::engine::protocol::AsOf;
+use crate::engine::state_machine::{Op, Proposal, Record, Reply};
+use crate::error::OnceError;
+use crate::id::Version;
+use crate::subscription::fail_cooperatively;
+
+/// The outcome of a proposal.
+pub(crate) struct ProposalOutcome {
+    /// The record that decided the slot.
+    pub(crate) record: Arc<Record>,
+    /// Whether this proposal decided the slot.
+    is_won: bool,
+}
+
+impl ProposalOutcome {
+    /// Describes the outcome to a claimant. If it has lost, this decodes the winning value and then
+    /// calls `offered`.
+    pub(crate) fn into_claim<T>(
+        self,
+        decode: impl FnOnce(&Record) -> Result<T, DecodeError>,
+        offered: impl FnOnce() -> T,
+    ) -> Result<Claim<T>, DecodeError> {
+        let version = self.record.version;
+        if self.is_won {
+            return Ok(Claim::Won(version));
+        }
+
+        Ok(Claim::Lost {
+            winner: decode(&self.record)?,
+            version,
+            offered: offered(),
+        })
+    }
+}
+
+/// A claim that is abandoned if it is dropped without a result.
+struct RunningClaim<'a> {
+    abandoned: &'a AbandonedClaims,
+    bound: &'a BoundProposal,
+    has_result: bool,
+}
+
+impl Drop for RunningClaim<'_> {
+    fn drop(&mut self) {
+        if !self.has_result {
+            self.abandoned.insert(&self.bound.key, &self.bound.proposal);
+        }
+    }
+}
+
+/// Commits a write and returns its version, even if the slot was already decided.
+pub(crate) async fn write<T: Serialize + DeserializeOwned>(
+    slot: Slot<'_>,
+    value: T,
+) -> Result<Version, Error<T>> {
+    if slot.subscription.is_down() {
+        return fail_cooperatively(Error::NetworkDown).await;
+    }
+
+    let proposal = match new_proposal(&slot, &value) {
+        Ok(proposal) => proposal,
+        Err(error) => return Err(Error::Encoding(value, error)),
+    };
+    let id = proposal.id;
+
+    slot.load_view().await;
+    let committed = if slot.cached_record().is_some() {
+        // Only the version can still change, so keep the value out of the log.
+        let op = Op::Touch {
+            slot: slot.key.clone(),
+            id,
+        };
+        let touching = commit_slot(slot.subscription, op, slot.subscription.deadline());
+        touching.instrument(slot.span()).await.map_err(Into::into)
+    } else {
+        commit(&slot, &proposal).await
+    };
+
+    match (committed, slot.cached_record()) {
+        (Ok(reply), _) => Ok(reply.version),
+        // The response was lost, but the record shows that this write won.
+        (Err(_), Some(record)) if record.proposal.id == id => Ok(record.version),
+        (Err(error), _) => Err(Error::with_value(value, error)),
+    }
+}
+
+/// Claims the slot for a caller that cannot retry `bound` itself.
+///
+/// This continues an abandoned claim of the same bytes. If it ends without a result too, it is
+/// abandoned in turn: see `client::requests::abandoned_claims`.
+pub(crate) async fn claim_or_continue(
+    slot: &Slot<'_>,
+    mut bound: BoundProposal,
+) -> Result<ProposalOutcome, OnceError> {
+    let abandoned = &slot.subscription.network().client().abandoned_claims;
+    if let Some(nonce) = abandoned.take_any(&bound.key, &bound.proposal) {
+        bound.proposal.id.random = nonce;
+    }
+
+    let mut running = RunningClaim {
+        abandoned,
+        bound: &bound,
+        has_result: false,
+    };
+    let mut outcome = submit(slot, &bound).await;
+
+    // Concurrent callers can abandon several claims, and any of them may be the one that won.
+    if let Ok(ProposalOutcome { record, is_won }) = &mut outcome {
+        running.has_result = true;
+        let winner = record.proposal.id.random;
+        *is_won = *is_won || abandoned.take(&bound.key, &bound.proposal, winner);
+    }
+    count_claim(slot, outcome)
+}
+
+/// Claims the slot for a caller that can retry `bound`.
+pub(crate) async fn claim(
+    slot: &Slot<'_>,
+    bound: &BoundProposal,
+) -> Result<ProposalOutcome, OnceError> {
+    count_claim(slot, submit(slot, bound).await)
+}
+
+/// Counts the result of a claim, from Rust or over HTTP.
+fn count_claim(
+    slot: &Slot<'_>,
+    outcome: Result<ProposalOutcome, OnceError>,
+) -> Result<ProposalOutcome, OnceError> {
+    let metrics = &slot.subscription.network().client().metrics;
+    match &outcome {
+        Ok(outcome) if outcome.is_won => metrics.claims_won.increment(),
+        Ok(_) => metrics.claims_lost.increment(),
+        Err(OnceError::Offline(_) | OnceError::Overloaded | OnceError::QueueFull) => {
+            metrics.claims_offline.increment();
+        }
+        Err(_) => {}
+    }
+    outcome
+}
+
+/// Submits a proposal and returns the slot's decision. The proposal has won exactly if the record
+/// carries its ID, so the outcome is the same for a retry and for a record that arrived through the
+/// subscription.
+async fn submit(slot: &Slot<'_>, bound: &BoundProposal) -> Result<ProposalOutcome, OnceError> {
+    if slot.subscription.is_down() {
+        return fail_cooperatively(OnceError::NetworkDown).await;
+    }
+
+    slot.load_view().await;
+    let refusal = slot.subscription.network().state_cell().get().refusal();
+    let record = match (slot.cached_record(), refusal) {
+        (Some(record), _) => record.clone(),
+        // A caller whose own timeout is shorter than the write timeout would never learn of it.
+        (None, Some(reason)) => {
+            return fail_cooperatively(RequestError::Refused(reason).into()).await;
+        }
+        (None, None) => decide(slot, &bound.proposal).await?,
+    };
+
+    let is_won = bound.has_won(&record);
+    Ok(ProposalOutcome { record, is_won })
+}
+
+/// Commits a proposal within the write timeout, and returns the slot's decision.
+pub(super) async fn decide(slot: &Slot<'_>, proposal: &Proposal) -> Result<Arc<Record>, OnceError> {
+    // The state machine always replies with a record, so treat its absence as an unknown
+    // outcome.
+    let reply = commit(slot, proposal).await;
+    let record = reply.and_then(|reply| Ok(reply.record.ok_or(RequestError::NO_RESPONSE)?));
+    or_decision(slot.subscription.view(), record)
+}
+
+/// Binds a caller's `Pending` to this slot. That takes no await, so the claim can be canceled
+/// and repeated.
+pub(crate) fn bind<T: Serialize + DeserializeOwned>(
+    slot: &Slot<'_>,
+    pending: &mut Pending<T>,
+) -> Result<Arc<BoundProposal>, EncodeError> {
+    pending.bind_to(&slot.watch_key(), |value| new_proposal(slot, value))
+}
+
+/// Binds a new proposal of `value` to this slot.
+pub(crate) fn bind_new<T: Serialize + DeserializeOwned>(
+    slot: &Slot<'_>,
+    value: &T,
+) -> Result<BoundProposal, EncodeError> {
+    Ok(BoundProposal::new(
+        slot.watch_key(),
+        new_proposal(slot, value)?,
+    ))
+}
+
+/// Encodes `value` into a proposal with a fresh ID.
+pub(super) fn new_proposal<T: Serialize + DeserializeOwned>(
+    slot: &Slot<'_>,
+    value: &T,
+) -> Result<Proposal, EncodeError> {
+    Ok(slot.subscription.proposal(slot.config.encode(value)?))
+}
+
+/// Commits a proposal within the write timeout, unless its type has a conflict. Later reads on
+/// this node observe its effect.
+pub(super) async fn commit(slot: &Slot<'_>, proposal: &Proposal) -> Result<Reply, OnceError> {
+    let subscription = slot.subscription;
+    let deadline = subscription.deadline();
+
+    let committing = async {
+        if let Some(map) = slot.kind.map() {
+            map.check_types(Intent::Write).await?;
+        }
+        if let Some(expiring) = slot.kind.expiring() {
+            let claiming = expiring.claim(slot.key.clone(), proposal, deadline);
+            return Ok(claiming.await?);
+        }
+
+        let op = write_op(slot, proposal, deadline).await?;
+        let reply = commit_slot(subscription, op, deadline).await?;
+        match &reply.record {
+            Some(record) if record.version == reply.version => after_decision(slot, record),
+            Some(_) => {}
+            // `apply` has found another type, whose name this looks up.
+            None => {
+                let as_of = AsOf::AtLeast(reply.version);
+                slot.check_types(as_of, Intent::Write).await?;
+                return Err(RequestError::NO_RESPONSE.into());
+            }
+        }
+        Ok(reply)
+    };
+    committing.instrument(slot.span()).await
+}
+
+/// Returns the operation that writes `proposal` to a permanent slot.
+async fn write_op(
+    slot: &Slot<'_>,
+    proposal: &Proposal,
+    deadline: Instant,
+) -> Result<Op, OnceError> {
+    let cell = slot.subscription;
+    if let SlotKind::Cell(types) = slot.kind {
+        if let Some(op) = types.checked_write(cell, proposal) {
+            return Ok(op);
+        }
+
+        // Boxed, because every write's future would otherwise have room for these requests.
+        types.check_write(cell, deadline).boxed().await?;
+        if let Some(op) = types.checked_write(cell, proposal) {
+            return Ok(op);
+        }
+    }
+
+    Ok(Op::Set {
+        slot: slot.key.clone(),
+        proposal: proposal.clone(),
+        name: cell.view().name.clone().map(Box::new),
+    })
+}
+
+/// Follows a decision by this node. A standard type is never refused, so it gets a warning if
+/// its store ID has another.
+fn after_decision(slot: &Slot<'_>, record: &Record) {
+    if let Some(name) = &slot.subscription.view().name
+        && matches!(slot.kind, SlotKind::Unchecked)
+        && slot.config.siblings().is_empty()
+    {
+        slot.subscription.warn_of_other_types(name, record.version);
+    }
+}
