@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use data_encoding::BASE64;
 use serde_json::json;
 use url::Url;
 
 use crate::args::CommonArgs;
-use crate::args::cluster::{KubeconfigArgs, PageArgs};
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::files::owner::OwnedDir;
 use crate::files::{secret_file, trusted_dir};
@@ -42,7 +42,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) struct ApiPort {
+pub(super) struct ApiPort {
     port: Port,
     token: Token,
     token_file: PathBuf,
@@ -150,7 +150,7 @@ impl ApiPort {
 }
 
 /// Returns the configured data directory, or the default one in this user's state directory.
-pub(crate) fn data_dir(configured: &Option<PathBuf>) -> Result<PathBuf, CliError> {
+pub(super) fn data_dir(configured: &Option<PathBuf>) -> Result<PathBuf, CliError> {
     match configured {
         Some(dir) => Ok(dir.clone()),
         None => Ok(state_dir()?.join(DEFAULT_DATA_DIR)),
@@ -206,8 +206,26 @@ fn read_dashboard_url(data_dir: &Path, common: &CommonArgs) -> Result<String, Cl
     secret_file::read_generated(&path, FILE_BYTES_MAX)
 }
 
+/// Print a URL that opens the web dashboard of a voter on this machine.
+///
+/// The URL points to a file that contains the API token and is readable only by the voter's user.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  once serve --http 127.0.0.1:7402 &
+  xdg-open $(once page)")]
+pub(super) struct PageArgs {
+    /// Include the API token in the URL, for a browser that cannot read the file. Treat the URL
+    /// like a password, and paste it into the browser, because other users can see arguments.
+    #[arg(long)]
+    with_token: bool,
+    /// The data directory of the voter, if `once serve` was started with --data-dir.
+    #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+}
+
 /// Prints a URL that opens the dashboard of a voter on this machine.
-pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
+pub(super) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
     let data_dir = data_dir(&args.data_dir)?;
     let dir = OwnedDir::enter(&data_dir)?;
     let explain = |error| dir.restore_display_path(error);
@@ -233,8 +251,25 @@ pub(crate) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
     console::print(&format!("{url}\n"))
 }
 
+/// Print a kubeconfig that gives `kubectl` access to the tasks of a voter on this machine. Treat it
+/// like a password.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  once serve --http 127.0.0.1:7402 &
+  once kubeconfig > once.kubeconfig
+  kubectl --kubeconfig once.kubeconfig get once")]
+pub(super) struct KubeconfigArgs {
+    /// The data directory of the voter, if `once serve` was started with --data-dir.
+    #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+    /// The voter's address, if kubectl runs on another machine.
+    #[arg(long, value_name = "HOST:PORT")]
+    server: Option<String>,
+}
+
 /// Prints a kubeconfig as JSON, which is also valid YAML.
-pub(crate) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResult {
+pub(super) fn kubeconfig(args: &KubeconfigArgs, common: &CommonArgs) -> ExitResult {
     let dir = OwnedDir::enter(&data_dir(&args.data_dir)?)?;
     let explain = |error| dir.restore_display_path(error);
     let dashboard_url = read_dashboard_url(dir.path(), common).map_err(explain)?;

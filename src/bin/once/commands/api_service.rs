@@ -3,12 +3,12 @@
 //!
 //! Its CA is derived from the cluster secret, so it matches the one that every voter derives.
 
+use clap::Args;
 use data_encoding::BASE64;
 use serde_json::json;
 
-use super::credentials::load_secret;
+use super::credentials::{ClusterArgs, load_secret};
 use crate::args::CommonArgs;
-use crate::args::cluster::{ApiServiceArgs, ClusterArgs};
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::http::Authority;
 use crate::output::console;
@@ -20,9 +20,26 @@ pub(super) fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
         .map_err(|error| CliError::new(FAILED, format!("cannot create a certificate: {error}")))
 }
 
+/// Print an APIService that makes the Kubernetes API server forward `kubectl get once` to the
+/// voters.
+///
+/// This needs the cluster secret, but no running voter. Set --namespace to the namespace of the
+/// voters' pods. After rotating the secret, apply the new output.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  kubectl exec once-0 -- /once apiservice | kubectl apply -f -")]
+pub(super) struct ApiServiceArgs {
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+    /// The Kubernetes Service that exposes the voters' API.
+    #[arg(long, value_name = "NAME", default_value = "once-api")]
+    service: String,
+}
+
 /// Prints the APIService that routes the group `konductor.io` to the voters, as JSON, which is also
 /// valid YAML.
-pub(crate) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitResult {
+pub(super) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitResult {
     let authority = authority(&args.cluster)?;
     let (group, version) = API_VERSION.split_once('/').unwrap_or_default();
     let object = json!({

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use nix::fcntl::OFlag;
 use raft_once::Network;
 use raft_once::backup::{self, Backup, BackupError};
@@ -15,7 +16,6 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::args::CommonArgs;
-use crate::args::cluster::{BackupArgs, RestoreArgs};
 use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
 use crate::files::owner::OwnedDir;
 use crate::local::name_lock::is_same_file;
@@ -23,7 +23,28 @@ use crate::output::console;
 use crate::store::cluster::{RETRY_BACKOFF, join, leave};
 use crate::store::load_ticket;
 
-pub(crate) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult {
+/// Save all decided values, tasks and jobs to a file.
+///
+/// The file is not encrypted: anyone who can read it can read all values.
+///
+/// The voter that sends the data first verifies its rows. If they are corrupt, this names that
+/// voter on standard error and uses another. With --data-dir, the directory is not changed, and may
+/// be read-only.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once --ticket-file ticket backup /backup/once
+  once backup --data-dir /var/lib/once /backup/once   # from a stopped voter, after quorum loss")]
+pub(super) struct BackupArgs {
+    /// The output file. An existing file is replaced when the backup is complete.
+    file: PathBuf,
+    /// Read the data directory of a stopped voter. It may contain values that were never
+    /// acknowledged.
+    #[arg(long, value_name = "FOLDER")]
+    pub(super) data_dir: Option<PathBuf>,
+}
+
+pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult {
     if let Some(dir) = &args.data_dir {
         check_destination(&args.file, dir).await?;
     }
@@ -133,7 +154,29 @@ fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
     }
 }
 
-pub(crate) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResult {
+/// Create a data directory from a backup. Its voter bootstraps a new cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example, after all voters of the old cluster have stopped permanently:
+  once restore /backup/once --voter a --data-dir /var/lib/once
+  once serve --voter a --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400 \\
+    --secret-file /etc/once/secret --data-dir /var/lib/once
+  # generate a new secret and ticket first. When `once status` shows a as the leader,
+  # move the data directories of b and c aside, start them, then
+  once --ticket-file ticket members set a=a.internal:7400,b=b.internal:7400,c=c.internal:7400")]
+pub(super) struct RestoreArgs {
+    /// The backup file.
+    file: PathBuf,
+    /// The new data directory. It must be missing, empty, or that of a stopped voter that has never
+    /// joined a cluster.
+    #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
+    data_dir: PathBuf,
+    /// The name of the voter.
+    #[arg(long, value_name = "NAME", default_value = "a", env = "ONCE_VOTER")]
+    voter: String,
+}
+
+pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResult {
     let file = File::open(&args.file).map_err(|error| file_error("read", &args.file, &error))?;
     let read_error = |error| to_cli_error("read", &args.file, error);
 

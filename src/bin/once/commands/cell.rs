@@ -1,17 +1,19 @@
 //! `once cell`: writes, reads or waits for a write-once cell, in a cluster or locally.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read, stdin, stdout};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::time::Duration;
 
+use clap::Args;
 use data_encoding::BASE64;
+use raft_once::internal::duration;
 use raft_once::{Once, OnceConfig, OnceError};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::args::CommonArgs;
-use crate::args::cell::CellArgs;
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
 use crate::error::{CliError, ExitResult, FAILED, RUNNING};
 use crate::local::LocalCells;
@@ -19,7 +21,40 @@ use crate::output::console;
 use crate::store::cluster::{Cluster, retry_while_offline};
 use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
 
-pub(crate) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs) -> ExitResult {
+/// Write a value once, or read it.
+///
+/// The first write wins permanently. `once` prints the winning value verbatim, without a trailing
+/// newline.
+///
+/// A write exits with 0 even if an earlier value has won, so compare the output with yours. After
+/// exit code 69 it may still win, and is safe to repeat. A value from standard input includes its
+/// final newline.
+///
+/// Cells are not namespaced. A Rust program reads the same cell as `Once::<String>`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  seed=$(once cell seed \"$(openssl rand -hex 16)\")     # the same on each host
+  once cell seed                 # reads it; exits with 1 if it is empty
+  once cell seed --wait          # waits until it is written
+  openssl rand 32 | once cell key - > key     # binary-safe")]
+pub(super) struct CellArgs {
+    /// The name of the cell.
+    name: String,
+    /// The value to write, or `-` to read it from standard input. Use `-` for secrets, because
+    /// other users can see arguments.
+    #[arg(conflicts_with = "wait")]
+    value: Option<OsString>,
+    /// Wait until the cell has a value.
+    #[arg(long)]
+    wait: bool,
+    /// Wait at most this long, then exit with 75, or with 69 if no quorum confirms that the cell is
+    /// empty.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
+}
+
+pub(super) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs) -> ExitResult {
     let name = &*args.name;
     if name.is_empty() {
         return Err(CliError::usage("the cell name must not be empty"));

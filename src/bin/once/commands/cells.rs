@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use clap::{Args, Subcommand};
 use raft_once::admin::DecidedCell;
 use raft_once::{DecidedCells, OnceError, StoreId};
 use serde_json::{Value, json};
@@ -9,13 +10,45 @@ use tokio::time::{Instant, sleep};
 
 use super::members::require_cluster;
 use crate::args::CommonArgs;
-use crate::args::cluster::{CellsArgs, CellsCommand, GetCellArgs};
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
 use crate::store::TaskStore;
 use crate::store::cluster::{Cluster, RETRY_BACKOFF, retry_while_offline};
 
-pub(crate) async fn cells(store: &TaskStore, common: &CommonArgs, args: &CellsArgs) -> ExitResult {
+/// List the decided cells, or show one cell.
+///
+/// The entries of maps are omitted. `once inspect --entries` lists those of a backup.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once --ticket-file ticket cells
+  once --ticket-file ticket cells get cluster-seed
+  once --ticket-file ticket cells get cluster-seed --raw > value")]
+pub(super) struct CellsArgs {
+    #[command(subcommand)]
+    pub(super) command: Option<CellsCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CellsCommand {
+    Get(GetCellArgs),
+}
+
+/// Show the value of a cell, as the program encoded it.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  once --ticket-file ticket cells get cluster-seed")]
+pub(super) struct GetCellArgs {
+    /// The store ID of the cell.
+    id: String,
+    /// The type name, if several cells have this ID.
+    #[arg(long = "type", value_name = "TYPE")]
+    type_name: Option<String>,
+    /// Print only the raw bytes of the value.
+    #[arg(long)]
+    pub(super) raw: bool,
+}
+
+pub(super) async fn cells(store: &TaskStore, common: &CommonArgs, args: &CellsArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
     match &args.command {
         None => list(cluster, common).await,

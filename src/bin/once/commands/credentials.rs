@@ -8,12 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::Args;
 use raft_once::admin::Permission;
 use raft_once::{Network, NetworkBuilder, Secret, SecretError, Ticket, TicketScope};
 
 use super::api_port::wait_for_file_blocking;
 use crate::args::CommonArgs;
-use crate::args::cluster::{ClusterArgs, SecretArgs};
 use crate::error::{CliError, ExitResult};
 use crate::files::secret_file;
 use crate::local::{create_state_dir, own_voter, refuse_container_layer, state_dir};
@@ -25,9 +25,52 @@ const SECRET_ENV: &str = "ONCE_SECRET";
 /// The secret that a single voter generated, in the state directory.
 const GENERATED_SECRET_FILE: &str = "serve.secret";
 
+/// A sole voter on this machine.
+const DEFAULT_VOTERS: &str = "a=127.0.0.1:7400";
+
 const TICKET_BYTES_MAX: u64 = 64 * 1024;
 
 const SECRET_BYTES_MAX: u64 = 4 * 1024;
+
+/// The voters of a cluster, and its secret.
+#[derive(Debug, Args)]
+pub(super) struct ClusterArgs {
+    /// The name of the cluster.
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "once",
+        env = "ONCE_CLUSTER"
+    )]
+    pub(super) cluster: String,
+    /// All voters (1, 3 or 5) with their addresses.
+    #[arg(long, value_name = "NAME=HOST:PORT", value_delimiter = ',', default_value = DEFAULT_VOTERS, env = "ONCE_VOTERS", value_parser = parse_voter)]
+    pub(super) voters: Vec<(String, String)>,
+    /// The file that contains the cluster secret; alternatively, put the secret in ONCE_SECRET. A
+    /// single voter generates its own secret.
+    #[arg(long, value_name = "FILE", env = "ONCE_SECRET_FILE")]
+    pub(super) secret_file: Option<PathBuf>,
+    /// The file that contains a second secret, for secret rotation without downtime.
+    #[arg(long, value_name = "FILE", env = "ONCE_OTHER_SECRET_FILE")]
+    other_secret_file: Option<PathBuf>,
+}
+
+impl ClusterArgs {
+    /// Returns whether the user has chosen the voters or the secret file.
+    pub(super) fn names_a_cluster(&self) -> bool {
+        let default = Vec::from_iter(parse_voter(DEFAULT_VOTERS));
+        self.voters != default || self.secret_file.is_some()
+    }
+}
+
+pub(super) fn parse_voter(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, addr)) if !name.is_empty() && addr.contains(':') => {
+            Ok((name.into(), addr.into()))
+        }
+        _ => Err("expected NAME=HOST:PORT".into()),
+    }
+}
 
 /// Loads the cluster secret from `--secret-file` or `ONCE_SECRET`, falling back to the one that
 /// this user's first `once serve` generated.
@@ -129,7 +172,7 @@ pub(super) fn write_local_ticket(network: &Network) -> Result<(), CliError> {
 }
 
 /// Returns a builder with the cluster's name, voters and secrets.
-pub(crate) fn cluster_builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
+pub(super) fn cluster_builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, CliError> {
     let mut builder = Network::builder(&cluster.cluster)
         .voters(cluster.voters.clone())
         .secret(load_secret(cluster)?);
@@ -139,7 +182,16 @@ pub(crate) fn cluster_builder(cluster: &ClusterArgs) -> Result<NetworkBuilder, C
     Ok(builder)
 }
 
-pub(crate) fn new_secret(args: &SecretArgs, common: &CommonArgs) -> ExitResult {
+/// Generate a secret for a new cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  once secret --out /etc/once/secret")]
+pub(super) struct SecretArgs {
+    /// Write the secret to this new file, readable only by this user.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+pub(super) fn new_secret(args: &SecretArgs, common: &CommonArgs) -> ExitResult {
     let secret = Secret::generate();
     match &args.out {
         Some(path) => {

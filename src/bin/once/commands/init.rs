@@ -3,14 +3,14 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use clap::Args;
 use raft_once::Network;
 use raft_once::internal::{Initialized, init_cluster};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::credentials::cluster_builder;
+use super::credentials::{ClusterArgs, cluster_builder};
 use crate::args::CommonArgs;
-use crate::args::cluster::InitArgs;
 use crate::error::{CliError, ExitResult, UNAVAILABLE};
 use crate::output::console;
 use crate::store::cluster::{join, leave};
@@ -19,7 +19,25 @@ use crate::store::load_ticket;
 /// How often the command looks for a new obstacle to report. An ordinary start is over sooner.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn init(args: &InitArgs, common: &CommonArgs) -> ExitResult {
+/// Start a new cluster on voters that wait with empty data directories.
+///
+/// This needs either an admin ticket, or the secret and the voter list. It waits until all voters
+/// are up, for as long as --answer-within allows, and prints the cluster's ID. If any voter has
+/// data, it changes nothing and exits with 0.
+///
+/// Run it by hand, once. After the loss of all disks, an automatic run would start a second
+/// cluster, in which cells get new values and tasks run again.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once --ticket-file admin init
+  once init --secret-file secret --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400")]
+pub(super) struct InitArgs {
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+}
+
+pub(super) async fn init(args: &InitArgs, common: &CommonArgs) -> ExitResult {
     let network = connect(args, common).await?;
     let result = wait_for_cluster(&network, common).await;
     leave(&network).await;

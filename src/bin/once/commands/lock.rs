@@ -5,10 +5,12 @@
 //! acquire it.
 
 use std::convert::Infallible;
+use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::Args;
 use nix::sys::signal::Signal;
-use raft_once::internal::{CommandGuard, LeaseQueue, check_holder, check_lease_name};
+use raft_once::internal::{CommandGuard, LeaseQueue, check_holder, check_lease_name, duration};
 use raft_once::lease::{Lease, Leases};
 use raft_once::task::{Failure, Outcome};
 use raft_once::{OfflineCause, OnceError, Version};
@@ -17,7 +19,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::args::CommonArgs;
-use crate::args::lock::LockArgs;
 use crate::error::{
     CliError, ExitResult, IN_DOUBT, NOT_EXECUTABLE, RUNNING, outcome_exit_code, signal_exit_code,
     signal_from_exit_code,
@@ -36,6 +37,61 @@ use crate::store::{TaskStore, identity};
 /// After a wait has timed out, how long to check whether an outage was the cause.
 const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Run a command under a lock, on one machine or across a cluster.
+///
+/// Use `once run` if the command must run only once and never again.
+///
+/// The command receives the lock's name in ONCE_KEY. In a cluster it also receives ONCE_VERSION, a
+/// fencing token that increases with each holder. `once` forwards signals to the command and exits
+/// with its exit code.
+///
+/// Waiters acquire the lock in FIFO order. `once locks` lists them.
+///
+/// If `once` cannot renew the lock or is killed, another process may acquire it. Before that can
+/// happen, the command gets SIGTERM, then SIGKILL.
+///
+/// A waiter has its place in the queue once it prints "waiting until it is free". In a cluster, a
+/// killed waiter delays those behind it by the TTL, and one that is partitioned for 80% of the TTL
+/// rejoins at the back. If a wait ends without a quorum, the exit code is 69.
+///
+/// With local state, the command and its background processes inherit a file lock, as with `flock`,
+/// and hold it until all have ended. On Linux, `once locks` names them. A command that closes
+/// inherited files, as `ssh` does, loses the lock when `once` is killed.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once lock deploy -- ./deploy.sh
+  once lock report --no-wait -- make-report     # 75 if another process holds the lock
+  once lock report --no-wait --quiet -- make-report     # from cron: no mail about it
+  once lock import --wait 2m -- import-data     # 75 if that takes longer")]
+pub(super) struct LockArgs {
+    /// The name of the lock.
+    name: String,
+    /// Wait at most this long for the lock [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "no_wait")]
+    wait: Option<Duration>,
+    /// Do not wait: exit with 75 if another process holds the lock.
+    #[arg(long)]
+    no_wait: bool,
+    /// Print nothing if another process holds the lock. Errors are still shown.
+    #[arg(long)]
+    quiet: bool,
+    /// In a cluster, how long the lock outlives a dead holder: 1s to 1h.
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
+    ttl: Duration,
+    /// Fail if the command exits with 0 after SIGTERM, SIGINT, SIGHUP or SIGQUIT, because it may
+    /// have stopped halfway. Use this for migrations.
+    #[arg(long)]
+    fail_on_signal: bool,
+    /// Pass the ticket and namespace to the command. Required for scripts that call `once`
+    /// themselves.
+    #[arg(long)]
+    pass_ticket: bool,
+    /// The command and its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
 /// The lock that is held while the command runs.
 enum HeldLock {
     Local(NameLock),
@@ -51,7 +107,7 @@ struct CommandExit {
 
 /// Runs `once lock`. If a termination signal has ended the command or the wait for the lock, this
 /// process ends by the same signal.
-pub(crate) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
+pub(super) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
     let program = Program::find(&args.command)?;
     check_lease_name(&args.name).map_err(CliError::usage)?;
 
@@ -448,8 +504,13 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
     locked.map_err(|_| CliError::usage("the thread that waits for the lock has exited"))?
 }
 
+/// List the locks in the namespace, with their holders and waiters.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  once locks\n  once locks --json")]
+pub(super) struct LocksArgs;
+
 /// Lists the holders and waiters of the namespace's locks.
-pub(crate) async fn locks(store: &TaskStore, common: &CommonArgs) -> ExitResult {
+pub(super) async fn locks(store: &TaskStore, common: &CommonArgs, _: &LocksArgs) -> ExitResult {
     let namespace = common.namespace();
     let users: Vec<(Option<String>, IsWaiting, String, Option<Heirs>)> = match store {
         TaskStore::Local(_) => {

@@ -3,13 +3,14 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::credentials::parse_voter;
 use super::outdated_ticket;
 use crate::args::CommonArgs;
-use crate::args::cluster::{MembersArgs, MembersCommand, SetVotersArgs};
 use crate::error::{CliError, ExitResult};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
@@ -20,7 +21,7 @@ const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) fn require_cluster(store: &TaskStore) -> Result<&Cluster, CliError> {
+pub(super) fn require_cluster(store: &TaskStore) -> Result<&Cluster, CliError> {
     match store {
         TaskStore::Cluster(cluster) => Ok(cluster),
         TaskStore::Local(_) => Err(CliError::usage(
@@ -29,7 +30,50 @@ pub(crate) fn require_cluster(store: &TaskStore) -> Result<&Cluster, CliError> {
     }
 }
 
-pub(crate) async fn members(
+/// Show or change the cluster's voters.
+///
+/// Start a new voter before adding it, with an empty data directory and a --voters list that
+/// includes a running voter.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once members
+  once members set a=a.internal:7400,b=b.internal:7400,c=c.internal:7400
+  once members replace c        # c lost its disk, and runs with an empty one")]
+pub(super) struct MembersArgs {
+    #[command(subcommand)]
+    command: Option<MembersCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum MembersCommand {
+    Set(SetVotersArgs),
+    /// Replace a voter that lost its disk. Start it with an empty data directory first.
+    ///
+    /// The other voters need a quorum. If the voter still has a data directory, move it aside and
+    /// keep it. The old disk can never vote again, so if it may come back, wait for it instead.
+    #[command(after_help = "Example:\n  once members replace c")]
+    Replace {
+        /// The name of the voter.
+        name: String,
+    },
+}
+
+/// Set the voters (1, 3 or 5). All others are permanently removed.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example, to add two voters:
+  once members set a=a.internal:7400,b=b.internal:7400,c=c.internal:7400,d=d.internal:7400,e=e.internal:7400")]
+struct SetVotersArgs {
+    /// All voters with their addresses.
+    #[arg(value_name = "NAME=HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_voter)]
+    voters: Vec<(String, String)>,
+    /// Confirm the removal of running voters. Only required on a terminal.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn members(
     store: &TaskStore,
     common: &CommonArgs,
     args: &MembersArgs,

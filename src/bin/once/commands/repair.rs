@@ -1,12 +1,15 @@
 //! Operator interventions on tasks: `once delete`, `once reset` and `once resolve`.
 
+use clap::Args;
 use raft_once::task::{State, Status};
 use serde_json::json;
 
-use super::tasks::{list_abandoned, print_action};
+use super::claim::OutcomeArgs;
+use super::list::list_abandoned;
+use super::tasks::print_action;
+use super::tick::PeriodArgs;
 use super::{run, task_names};
 use crate::args::CommonArgs;
-use crate::args::task::{DeleteArgs, PeriodArgs, ResetArgs, ResolveArgs};
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
@@ -67,7 +70,18 @@ async fn resolve_names(
     task_names::resolve_all(store, &full_names.collect::<Result<Vec<_>, _>>()?).await
 }
 
-pub(crate) async fn delete_all(
+/// Delete tasks. The next `once run` runs them again.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  once delete db-init\n  once delete db-init seed")]
+pub(super) struct DeleteArgs {
+    /// The names of the tasks.
+    #[arg(required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    period: PeriodArgs,
+}
+
+pub(super) async fn delete_all(
     store: &TaskStore,
     common: &CommonArgs,
     args: &DeleteArgs,
@@ -79,15 +93,7 @@ pub(crate) async fn delete_all(
     .await
 }
 
-pub(crate) async fn koncli_delete(
-    store: &TaskStore,
-    common: &CommonArgs,
-    name: &str,
-) -> ExitResult {
-    delete(store, common, &task_names::resolve(store, name).await?).await
-}
-
-async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
+pub(super) async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResult {
     let before = store.status(name).await?;
     let existed = store.change(name, store.task(name).delete()).await?;
     warn_if_still_running(common, before.as_ref());
@@ -99,7 +105,28 @@ async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -> ExitResul
     }
 }
 
-pub(crate) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetArgs) -> ExitResult {
+/// Reset tasks so that they can run again.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once reset db-init && once run db-init -- run-migrations
+  once reset backup --every day --timezone UTC
+  once reset --abandoned        # asks first, on a terminal")]
+pub(super) struct ResetArgs {
+    /// The names of the tasks.
+    #[arg(required_unless_present = "abandoned")]
+    names: Vec<String>,
+    #[command(flatten)]
+    period: PeriodArgs,
+    /// Reset all abandoned tasks in the namespace.
+    #[arg(long, conflicts_with_all = ["names", "every"])]
+    abandoned: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, requires = "abandoned")]
+    yes: bool,
+}
+
+pub(super) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetArgs) -> ExitResult {
     let reset = async |name: &str| {
         let before = store.status(name).await?;
         let status = store.change(name, store.task(name).reset()).await?;
@@ -126,7 +153,26 @@ pub(crate) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetAr
     for_each(common, &names, reset).await
 }
 
-pub(crate) async fn resolve(
+/// Record the outcome of an abandoned task.
+///
+/// A task is abandoned if its `once` stopped sending heartbeats while the command was running.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once resolve db-init --succeeded
+  once resolve db-init --failed \"the host burned down\"
+  once reset db-init        # lets it run again instead")]
+pub(super) struct ResolveArgs {
+    /// The name of the task.
+    name: String,
+    /// Record a success.
+    #[arg(long, conflicts_with_all = ["failed", "exit_code"])]
+    succeeded: bool,
+    #[command(flatten)]
+    outcome: OutcomeArgs,
+}
+
+pub(super) async fn resolve(
     store: &TaskStore,
     common: &CommonArgs,
     args: &ResolveArgs,

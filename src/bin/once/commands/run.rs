@@ -8,9 +8,12 @@ mod input;
 mod result;
 
 use std::convert::Infallible;
-use std::io;
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use clap::Args;
 use nix::sys::signal::Signal;
 use raft_once::internal::{AttemptRow, CommandGuard, Process, TaskClaim, TaskSpec, duration};
 use raft_once::task::{ClaimId, Failure, Outcome, Policy, State, Status};
@@ -19,9 +22,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::task_names::warn_if_prefixed;
+use super::tick::{self, Every};
 use crate::args::CommonArgs;
-use crate::args::task::RunArgs;
-use crate::args::tick::Every;
 use crate::error::{
     CliError, ExitResult, FAILED, IN_DOUBT, NOT_EXECUTABLE, RUNNING, UNAVAILABLE, describe_outcome,
     outcome_exit_code, signal_exit_code, signal_from_exit_code, status_exit_code,
@@ -37,6 +39,144 @@ use crate::task_steps::new_claim_id;
 
 use result::{RunResult, write_report};
 pub(crate) use result::{abandoned_error, describe_status, pid_suffix};
+
+/// Run a command, unless it has already run or is running elsewhere.
+///
+/// Any number of processes can start the same command line. One runs the command; the others wait
+/// and exit with the same code. Coordinating machines requires --ticket-file: without it, each
+/// machine runs the command. The claim is on disk before the command starts; in a cluster, on a
+/// quorum of the voters.
+///
+/// The command receives ONCE_KEY, ONCE_CLAIM_ID, ONCE_ATTEMPT and ONCE_VERSION. `once` forwards
+/// signals to it. After SIGTERM or SIGINT, the task fails even if the command exits with 0, because
+/// it may have stopped halfway.
+///
+/// If the command exits first, a log filter or another descendant gets time to end before SIGTERM:
+/// 2 s after a failure, and 250 ms after an interruption. After a success, a `once` that is PID 1
+/// waits up to 2 s too, as a job does. Under an init process, or for a slower filter, the script
+/// must `wait` itself. A stop has no such delay, so let a cleanup handler write to a file instead
+/// of a filter.
+///
+/// If the task has already succeeded, `once` drains its input pipe, so that
+/// `dump | once run restore -- load` works with `set -o pipefail`. This needs Linux, and `once`
+/// must be a direct member of the pipeline, not under `sudo` or inside `{ }`. In
+/// `once run a -- dump | head`, SIGPIPE ends `dump` and fails the task.
+///
+/// With local state, a task whose `once` has died counts as running until the command and its
+/// background processes have ended.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once run db-init -- run-migrations
+  once run report --every week --timezone Europe/Berlin -- make-report
+  once run import --at-least-once --retries 5 -- import-data
+  once run warm-up --wait 2m -- fill-cache          # 75 if another process takes longer
+  once run seed --skip-exit-code 100 -- seed-data   # 100 if it ran before")]
+pub(super) struct RunArgs {
+    /// The name of the task.
+    name: String,
+    #[command(flatten)]
+    spec: SpecArgs,
+    /// Run the command once per hour, day, week or month, by appending the date to the task's name.
+    /// This is not a scheduler: call `once` from cron or a timer.
+    #[arg(long, value_name = "PERIOD")]
+    every: Option<Every>,
+    /// The time zone of the period, such as Europe/Berlin or UTC. A day, week or month needs it
+    /// unless this machine's zone is UTC.
+    #[arg(long, value_name = "ZONE", requires = "every")]
+    timezone: Option<String>,
+    /// If the command is running elsewhere, wait at most this long [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "no_wait")]
+    wait: Option<Duration>,
+    /// Do not wait: exit with 75 if the command is running elsewhere.
+    #[arg(long)]
+    no_wait: bool,
+    /// Exit with this code if the command has already succeeded, here or elsewhere.
+    #[arg(long, value_name = "CODE", default_value_t = 0)]
+    skip_exit_code: u8,
+    /// How long to retry recording the outcome if there is no quorum when the command ends.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
+    record_within: Duration,
+    /// Also fail if the command exits with 0 after SIGHUP or SIGQUIT, as it does after SIGTERM or
+    /// SIGINT.
+    #[arg(long)]
+    fail_on_signal: bool,
+    /// Pass the ticket and namespace to the command. Required for scripts that call `once`
+    /// themselves.
+    #[arg(long)]
+    pass_ticket: bool,
+    /// Print nothing if there is nothing to do. Errors are still shown.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Write the result to this file, as JSON.
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// The command and its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+impl RunArgs {
+    /// Returns the task's name, with the current period appended if `--every` is set.
+    fn task_name(&self, json: bool) -> Result<String, CliError> {
+        let Some(every) = self.every else {
+            return Ok(self.name.clone());
+        };
+
+        let base_name = &self.name;
+        let zone = self.timezone.as_deref();
+        let name = tick::name(base_name, every, zone).map_err(CliError::usage)?;
+
+        // Honor --quiet without a terminal, or cron would mail this note on every run.
+        if tick::has_period(base_name) && (!self.quiet || io::stderr().is_terminal()) {
+            let text =
+                format!("this creates the new task {name}. To run {base_name}, omit --every");
+            console::note(json, &text);
+        }
+        Ok(name)
+    }
+}
+
+/// The options that are stored with a new task.
+#[derive(Debug, Clone, Args)]
+pub(super) struct SpecArgs {
+    /// Expire the task this long after it ends, so that it can run again.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) ttl: Option<Duration>,
+    /// Retry the command if it fails or its `once` dies. Attempts may overlap; ONCE_ATTEMPT and
+    /// ONCE_VERSION distinguish them.
+    #[arg(long)]
+    at_least_once: bool,
+    /// Retry the command at most N times.
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 3,
+        requires = "at_least_once"
+    )]
+    retries: u32,
+    /// The delay before the first retry. It doubles with each retry.
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration::parse, requires = "at_least_once")]
+    backoff: Duration,
+    /// The maximum delay between attempts.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse, requires = "at_least_once")]
+    backoff_max: Duration,
+}
+
+impl SpecArgs {
+    pub(super) fn policy(&self) -> Policy {
+        if self.at_least_once {
+            Policy::AtLeastOnce {
+                retries_max: self.retries,
+                // The parser limits durations to 100 years, so the casts cannot overflow.
+                backoff_first_ms: self.backoff.as_millis() as u64,
+                backoff_max_ms: self.backoff_max.as_millis() as u64,
+            }
+        } else {
+            Policy::AtMostOnce
+        }
+    }
+}
 
 /// The state of one `once run`, across its attempts.
 struct Runner<'a> {
@@ -62,7 +202,7 @@ struct Runner<'a> {
 
 /// Runs `once run`, and writes its report. If a termination signal has ended the command or the
 /// wait for it, this process ends by the same signal.
-pub(crate) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
+pub(super) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
     let mut last_child = None;
     let result = run_task(args, common, &mut last_child).await;
     let has_run = last_child.is_some();

@@ -1,26 +1,32 @@
 //! `once serve`: runs a voter with its job worker and HTTP ports, and shuts it down gracefully.
 
+mod ports;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
+use clap::Args;
+use clap::builder::BoolishValueParser;
 use futures::future::FusedFuture;
 use futures::{FutureExt, StreamExt};
 use nix::sys::signal::Signal;
 use nix::unistd::{User, geteuid};
-use raft_once::internal::drain_voter;
+use raft_once::admin::NodeId;
+use raft_once::internal::{BOOTSTRAP_ID_FORM, drain_voter, duration};
 use raft_once::job::Jobs;
-use raft_once::{JobRules, Limits, Network, NetworkBuilder, NetworkError, NodeState};
+use raft_once::{EmptyDisk, JobRules, Limits, Network, NetworkBuilder, NetworkError, NodeState};
 use sd_notify::NotifyState;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use url::Url;
 
 use super::api_port::{ApiPort, data_dir};
 use super::credentials::{
-    cluster_builder, ensure_generated_secret, read_local_ticket, write_local_ticket,
+    ClusterArgs, cluster_builder, ensure_generated_secret, read_local_ticket, write_local_ticket,
 };
-use super::ports::Ports;
 use crate::args::CommonArgs;
-use crate::args::cluster::ServeArgs;
 use crate::error::{CliError, ExitResult, UNAVAILABLE};
 use crate::files::trusted_dir;
 use crate::http::Api;
@@ -29,12 +35,184 @@ use crate::output::console;
 use crate::process::child::{proc_status_mask, reset_signal_handler};
 use crate::process::open_files::FileBudget;
 use crate::process::stop_signals::StopSignals;
+use ports::Ports;
 
 /// Bounds the closing of the voter, which a hung disk would otherwise block forever.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The ratio between the default limits on subscriptions and on observer connections.
 const SUBSCRIPTIONS_PER_OBSERVER: usize = 256;
+
+/// Run a voter of a cluster. SIGTERM, SIGINT and SIGHUP stop it gracefully.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example, on one machine:
+  once serve &
+  once ticket > ticket
+  once --ticket-file ticket run db-init -- run-migrations
+
+Example, on each of three hosts with its own name, followed by one `once init`:
+  once serve --voter a --voters a=a.internal:7400,b=b.internal:7400,c=c.internal:7400 \\
+    --secret-file /etc/once/secret --data-dir /var/lib/once --health 127.0.0.1:7401")]
+pub(super) struct ServeArgs {
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+    /// The name of this voter in --voters. Optional for a single voter.
+    #[arg(long, value_name = "NAME", env = "ONCE_VOTER")]
+    voter: Option<String>,
+    /// The data directory of this voter. It must survive restarts, and each voter needs its own
+    /// [default: `serve` in this user's state directory]
+    #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+    /// What this voter does if its data directory is empty: wait, rejoin or bootstrap [default:
+    /// wait, or bootstrap if all voters are on loopback]
+    ///
+    /// `wait` waits for `once init`, a restore or `once members replace`. `rejoin` also replaces
+    /// this voter's old disk permanently once that has been unresponsive for a minute. `bootstrap`
+    /// is for disposable clusters: voters that are all empty start a new one, even if they have
+    /// only lost their disks.
+    #[arg(long, value_name = "ACTION", value_parser = parse_empty_disk, env = "ONCE_EMPTY_DISK")]
+    pub(super) empty_disk: Option<EmptyDisk>,
+    /// Start a new cluster, as `once init` does, if an empty voter has this ID. The waiting voters
+    /// log it. It has no effect afterward, unless you restore a copy of that empty directory.
+    #[arg(long, value_name = "ID", value_parser = parse_bootstrap_id, env = "ONCE_BOOTSTRAP")]
+    pub(super) bootstrap: Option<NodeId>,
+    /// The address to bind, if it differs from this voter's address in --voters.
+    ///
+    /// Bind 0.0.0.0 if the voter's address can change while it runs. Connections then move to any
+    /// faster pair of interfaces, and writes pause for a few seconds when that path fails. To
+    /// prevent this, block the port on the other interfaces before the voters start.
+    #[arg(long, value_name = "IP:PORT", env = "ONCE_BIND")]
+    bind: Option<SocketAddr>,
+    /// A hint of the round-trip time between voters. The timers adapt without it; a higher value
+    /// means fewer heartbeats and slower failover. The default gives a heartbeat every 100 ms and
+    /// an election timeout of 375 to 500 ms [default: 25ms]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, env = "ONCE_ROUND_TRIP")]
+    round_trip: Option<Duration>,
+    /// Maximum concurrent observer connections; each running `once` uses one [default: 1024]
+    #[arg(long, value_name = "NUMBER", env = "ONCE_OBSERVER_LINKS_MAX")]
+    observer_links_max: Option<usize>,
+
+    /// Run the jobs of this namespace. Jobs can send HTTP requests, and run commands if
+    /// --allow-commands is set.
+    #[arg(long, value_name = "NAMESPACE", env = "ONCE_JOBS")]
+    pub(super) jobs: Option<String>,
+    /// Allow jobs to run these programs on this voter, with any arguments. List absolute paths,
+    /// separated by commas; without a list, all commands are allowed. Set the same value on all
+    /// voters.
+    ///
+    /// Anyone with an admin ticket or the API token can create jobs, so do not list a program that
+    /// runs other programs, such as a shell. Without a list, use --command-user.
+    #[arg(
+        long,
+        value_name = "PROGRAMS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "*",
+        env = "ONCE_ALLOW_COMMANDS"
+    )]
+    pub(super) allow_commands: Option<String>,
+    /// Run job commands as this user. Requires root.
+    #[arg(long, value_name = "USER", env = "ONCE_COMMAND_USER")]
+    command_user: Option<String>,
+    /// Allow jobs to send requests to this machine and to link-local addresses, which include cloud
+    /// metadata services.
+    #[arg(long, env = "ONCE_ALLOW_LOCAL_CALLS", value_parser = BoolishValueParser::new())]
+    allow_local_calls: bool,
+    /// Allow jobs to use files of this directory as headers and webhook URLs. A job names the file:
+    /// {"file": "NAME"}.
+    #[arg(long, value_name = "FOLDER", env = "ONCE_JOB_SECRETS")]
+    job_secrets: Option<PathBuf>,
+    /// Send failure notifications to this webhook, for jobs and namespaces without `onFailure`.
+    /// Other users can see arguments, so prefer the environment variable.
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "ONCE_ON_FAILURE",
+        hide_env_values = true
+    )]
+    on_failure: Option<Url>,
+
+    /// After SIGTERM, SIGINT or SIGHUP, start no new jobs and wait this long for running ones. If
+    /// the quorum needs this voter, also wait this long for other nodes that are stopping, and at
+    /// most 8 s for the rest. A second signal ends the wait. Jobs that are still running are then
+    /// stopped and recorded as failed, which takes up to 20 s.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse, env = "ONCE_DRAIN")]
+    drain: Duration,
+
+    /// Serve the HTTP API and the web dashboard on this address. Programs authenticate with a
+    /// ticket from `once ticket`. Operators can also use the API token, which allows everything and
+    /// is in the file `http.token` of the data directory.
+    #[arg(long, value_name = "IP:PORT", env = "ONCE_HTTP")]
+    pub(super) http: Option<SocketAddr>,
+    /// Read the API token from this file instead of `http.token`.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ONCE_HTTP_TOKEN_FILE",
+        requires = "http"
+    )]
+    http_token_file: Option<PathBuf>,
+    /// Serve HTTPS with the certificate chain in this PEM file, instead of a self-signed
+    /// certificate. The voter reloads the chain and the key when they change.
+    ///
+    /// The chain starts with the voter's certificate, which needs a subjectAltName. While the files
+    /// are unusable, or would replace a valid chain with one that is expired or not yet valid, the
+    /// voter keeps the previous chain and logs why. If it has no valid chain, it serves this one
+    /// with a warning.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ONCE_HTTP_CERT_FILE",
+        requires_all = ["http", "http_key_file"]
+    )]
+    http_cert_file: Option<PathBuf>,
+    /// The PEM file with the private key of --http-cert-file.
+    ///
+    /// The key is unencrypted RSA (2,048 to 4,096 bits), ECDSA (P-256 or P-384) or Ed25519, and
+    /// other users must not be able to read it.
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "ONCE_HTTP_KEY_FILE",
+        requires = "http_cert_file"
+    )]
+    http_key_file: Option<PathBuf>,
+    /// Accept `kubectl` requests for tasks forwarded by the Kubernetes API server. The value is a
+    /// service account directory with the files `token` and `ca.crt`; in a pod it is
+    /// /var/run/secrets/kubernetes.io/serviceaccount.
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        env = "ONCE_SERVICE_ACCOUNT",
+        requires = "http"
+    )]
+    service_account: Option<PathBuf>,
+    /// Common names of the API server's client certificate, separated by commas. They replace its
+    /// --requestheader-allowed-names, which some managed clusters leave empty.
+    #[arg(
+        long,
+        value_name = "NAMES",
+        env = "ONCE_FRONT_PROXY_NAMES",
+        value_delimiter = ',',
+        value_parser = clap::builder::NonEmptyStringValueParser::new(),
+        requires = "service_account"
+    )]
+    front_proxy_names: Vec<String>,
+
+    /// Serve health checks on this address: /livez, /readyz, /status (JSON) and /metrics
+    /// (Prometheus).
+    #[arg(long, value_name = "IP:PORT", env = "ONCE_HEALTH")]
+    health: Option<SocketAddr>,
+}
+
+fn parse_empty_disk(text: &str) -> Result<EmptyDisk, String> {
+    EmptyDisk::from_name(text.trim()).ok_or_else(|| format!("expected {}", EmptyDisk::NAMES))
+}
+
+fn parse_bootstrap_id(text: &str) -> Result<NodeId, String> {
+    NodeId::from_hex(text.trim()).ok_or_else(|| format!("expected {BOOTSTRAP_ID_FORM}"))
+}
 
 /// Returns this voter's name. `--voter` is optional if there is only one.
 fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
@@ -58,7 +236,7 @@ fn local_voter_name(args: &ServeArgs) -> Result<&str, CliError> {
 }
 
 /// Runs the voter until it stops. One of `signals` shuts it down gracefully, even during startup.
-pub(crate) async fn serve(
+pub(super) async fn serve(
     args: &ServeArgs,
     common: &CommonArgs,
     mut signals: StopSignals,

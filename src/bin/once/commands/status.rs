@@ -9,6 +9,7 @@ mod next_step;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::Args;
 use raft_once::admin::{
     BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth, VoterStatus,
 };
@@ -34,9 +35,21 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Show the status of the cluster. Exit with 0 if it can tolerate another failure.
+///
+/// Exit with 1 if another voter failure would stop all writes; a voter that is behind or cannot
+/// fsync counts as failed. Exit with 69 if there is no quorum. In a single-voter cluster, exit
+/// with 0 if that voter is healthy.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once --ticket-file ticket status
+  once --ticket-file ticket status --json")]
+pub(super) struct StatusArgs;
+
 /// Prints the health and connectivity of the voters. The exit code shows whether the cluster can
 /// tolerate another failure.
-pub(crate) async fn status(store: &TaskStore, common: &CommonArgs) -> ExitResult {
+pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
 
     // Retry, because one attempt can time out while this client is still checking a restored voter

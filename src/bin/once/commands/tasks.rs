@@ -1,32 +1,24 @@
-//! The subcommands that create, claim, inspect and watch tasks.
+//! `once check`, `once create`, `once wait` and `once history`.
 
-use std::collections::BTreeMap;
-use std::io::{self, IsTerminal};
+use std::time::Duration;
 
-use raft_once::internal::{TaskClaim, TaskClient, TaskMetadata, TaskSpec};
-use raft_once::task::{HistoryAction, HistoryEntry, State, Status, TaskChange, TaskError};
+use clap::Args;
+use raft_once::internal::{TaskClient, TaskMetadata, TaskSpec, duration};
+use raft_once::task::{HistoryAction, HistoryEntry, State, Status};
 use serde_json::json;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
-use super::{run, task_names, task_output};
+use super::run::{self, SpecArgs};
+use super::task_names;
+use super::tick::PeriodArgs;
 use crate::args::CommonArgs;
-use crate::args::task::{
-    ApplyArgs, CheckArgs, ClaimArgs, CreateArgs, FinishArgs, GetArgs, ListArgs, OutputArgs,
-    SpecArgs, WaitArgs, WatchArgs,
-};
 use crate::error::{
-    CliError, ExitResult, FAILED, IN_DOUBT, NAME_HINT, RUNNING, TASK_FAILED, describe_outcome,
+    CliError, ExitResult, FAILED, IN_DOUBT, RUNNING, TASK_FAILED, describe_outcome,
     status_exit_code,
 };
-use crate::local::ClaimHolder;
 use crate::output::console;
-use crate::output::format::OutputFormat;
 use crate::resource::Resource;
-use crate::resource::desired::{AppliedTask, DesiredTask};
-use crate::resource::manifest::Manifest;
-use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
-use crate::task_steps::new_claim_id;
+use crate::store::TaskStore;
 
 fn spec_of(args: &SpecArgs) -> TaskSpec {
     TaskSpec {
@@ -35,117 +27,8 @@ fn spec_of(args: &SpecArgs) -> TaskSpec {
     }
 }
 
-fn not_found_error(name: &str) -> CliError {
-    let text = format!(
-        "task {name} not found: it was never created, was deleted, or has expired. Or {NAME_HINT}"
-    );
-    CliError::new(FAILED, text)
-}
-
-/// Claims a task for a script, and prints the claim ID that `once finish` needs.
-pub(crate) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimArgs) -> ExitResult {
-    let spec = TaskSpec {
-        ttl_ms: args.ttl.map(|ttl| ttl.as_millis() as u64),
-        ..TaskSpec::default()
-    };
-    store.check_durability(common.json)?;
-    task_names::warn_if_prefixed(store, &args.name, common.json).await;
-    warn_if_ttl_ignored(store, common, args).await?;
-
-    let id = new_claim_id();
-    let stop = CancellationToken::new();
-    let claim = store
-        .claim(&args.name, spec, ClaimHolder::Script, id, &stop)
-        .await?;
-    match claim {
-        TaskClaim::Here(held) => {
-            let printed = if common.json {
-                console::print_json(&json!({
-                    "name": args.name,
-                    "claim": held.attempt.claim.to_string(),
-                    "attempt": held.attempt.number,
-                    "version": held.attempt.version.as_u64(),
-                }))
-            } else {
-                console::print(&format!("{}\n", held.attempt.claim))
-            };
-
-            // The task is claimed even if printing fails, so the error must contain the claim ID.
-            printed.map_err(|_| {
-                let name = &args.name;
-                let once = console::hint_command(common.namespace());
-                let message = format!(
-                    "{name} is claimed, but the claim ID could not be printed: finish it with \
-                     `{once} finish {name} --claim {}`",
-                    held.attempt.claim
-                );
-                CliError::new(FAILED, message)
-            })
-        }
-        TaskClaim::Elsewhere(status) if status.state == State::Abandoned => {
-            Err(run::abandoned_error(common, &status))
-        }
-        TaskClaim::Elsewhere(status) => {
-            let message = format!(
-                "{}: {}; nothing was claimed",
-                args.name,
-                run::describe_status(&status)
-            );
-            Err(CliError::new(FAILED, message))
-        }
-        TaskClaim::RetryAfter(delay) => {
-            let message = format!(
-                "{} has failed, and may be claimed again in {} s",
-                args.name,
-                delay.as_secs_f32()
-            );
-            Err(CliError::new(RUNNING, message))
-        }
-    }
-}
-
-/// Warns if `--ttl` differs from the TTL that the task was created with, which it keeps.
-async fn warn_if_ttl_ignored(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &ClaimArgs,
-) -> Result<(), CliError> {
-    if args.ttl.is_some()
-        && let Some(task) = store.status(&args.name).await?
-        && task.ttl != args.ttl
-    {
-        console::note(
-            common.json,
-            "--ttl has no effect: the task exists, and keeps its TTL",
-        );
-    }
-    Ok(())
-}
-
-pub(crate) async fn finish(
-    store: &TaskStore,
-    common: &CommonArgs,
-    args: &FinishArgs,
-) -> ExitResult {
-    let outcome = args.outcome.to_outcome();
-    let name = task_names::resolve(store, &args.name).await?;
-    let status = store.finish(&name, args.claim, outcome.clone()).await?;
-
-    // The first recorded outcome wins.
-    if let Some(recorded) = &status.outcome
-        && *recorded != outcome
-    {
-        let message = format!(
-            "{name} has already ended: it {}. This outcome was not recorded",
-            describe_outcome(recorded)
-        );
-        return Err(CliError::new(FAILED, message));
-    }
-    print_action(common, &status, "recorded")
-}
-
 /// Prints what was done to a task, as text or JSON.
-pub(crate) fn print_action(common: &CommonArgs, status: &Status, action: &str) -> ExitResult {
+pub(super) fn print_action(common: &CommonArgs, status: &Status, action: &str) -> ExitResult {
     if common.json {
         console::print_json(&Resource::of(common.namespace(), status))
     } else {
@@ -154,8 +37,24 @@ pub(crate) fn print_action(common: &CommonArgs, status: &Status, action: &str) -
     }
 }
 
+/// Report whether a task has succeeded.
+///
+/// The exit code is 0 if the task has succeeded, 1 if it has not run yet, 2 if it has failed, 75 if
+/// it is running, and 79 if its outcome is unknown.
+///
+/// This only reads, so another process can start the task immediately afterwards. `once run` checks
+/// and starts atomically.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  once check db-init && start-app")]
+pub(super) struct CheckArgs {
+    /// The name of the task.
+    name: String,
+    #[command(flatten)]
+    period: PeriodArgs,
+}
+
 /// Prints a task's state, and exits with 0 only if it has succeeded.
-pub(crate) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckArgs) -> ExitResult {
+pub(super) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckArgs) -> ExitResult {
     let name = task_names::resolve(store, &args.period.task_name(&args.name)?).await?;
     let status = store.status(&name).await?;
     let state = status
@@ -177,7 +76,17 @@ pub(crate) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckAr
     Ok(code)
 }
 
-pub(crate) async fn create(
+/// Create a task without running it.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  once create db-init --ttl 24h")]
+pub(super) struct CreateArgs {
+    /// The name of the task.
+    name: String,
+    #[command(flatten)]
+    spec: SpecArgs,
+}
+
+pub(super) async fn create(
     store: &TaskStore,
     common: &CommonArgs,
     args: &CreateArgs,
@@ -192,81 +101,24 @@ pub(crate) async fn create(
     print_action(common, &status, "created")
 }
 
-pub(crate) async fn list(store: &TaskStore, common: &CommonArgs, args: &ListArgs) -> ExitResult {
-    if args.abandoned {
-        let tasks = list_abandoned(store).await?;
-        let format = output_format(common, &args.output);
-        return task_output::print(common.namespace(), &tasks, &format, true);
-    }
-    print_all(store, common, &args.output).await
-}
-
-pub(crate) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, CliError> {
-    let mut tasks = store.list().await?;
-    tasks.retain(|status| status.state == State::Abandoned);
-    Ok(tasks)
-}
-
-async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
-    let tasks = store.list().await?;
-    let is_local = matches!(store, TaskStore::Local(_));
-    if is_local && tasks.is_empty() && io::stderr().is_terminal() {
-        let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
-        console::note(common.json, text);
-    }
-
-    task_output::print(
-        common.namespace(),
-        &tasks,
-        &output_format(common, output_args),
-        true,
-    )?;
-
-    if output_args.watch {
-        watch_names(store, common, &[]).await
-    } else {
-        Ok(0)
-    }
-}
-
-fn output_format(common: &CommonArgs, output_args: &OutputArgs) -> OutputFormat {
-    match (&output_args.output, common.json) {
-        (OutputFormat::Table, true) => OutputFormat::Json,
-        (output, _) => output.clone(),
-    }
-}
-
-/// Prints the named tasks. If some are missing, it prints the others and then fails.
-pub(crate) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) -> ExitResult {
-    if args.names.is_empty() {
-        return print_all(store, common, &args.output).await;
-    }
-
-    let names = task_names::resolve_all(store, &args.names).await?;
-    let mut tasks = Vec::new();
-    let mut first_error = None;
-    for name in &names {
-        match store.status(name).await? {
-            Some(status) => tasks.push(status),
-            None if first_error.is_none() => first_error = Some(not_found_error(name)),
-            None => {}
-        }
-    }
-
-    if !tasks.is_empty() {
-        let format = output_format(common, &args.output);
-        let is_list = args.names.len() > 1;
-        task_output::print(common.namespace(), &tasks, &format, is_list)?;
-    }
-    match first_error {
-        Some(error) => Err(error),
-        None if args.output.watch => watch_names(store, common, &names).await,
-        None => Ok(0),
-    }
+/// Wait until a task has ended, and exit with its code. Exit with 66 if there is no such task.
+///
+/// The wait continues while there is no quorum. Set --timeout to limit it.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  once wait stage-1 --for-creation && start-stage-2")]
+pub(super) struct WaitArgs {
+    /// The name of the task.
+    name: String,
+    /// If the task does not exist yet, wait for it to be created.
+    #[arg(long)]
+    for_creation: bool,
+    /// Wait at most this long, then exit with 75.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    timeout: Option<Duration>,
 }
 
 /// Waits until a task has ended, and exits with its code.
-pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs) -> ExitResult {
+pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs) -> ExitResult {
     let waiting = async {
         if args.for_creation {
             task_names::warn_if_prefixed(store, &args.name, common.json).await;
@@ -307,7 +159,15 @@ pub(crate) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
     Ok(status_exit_code(&status))
 }
 
-pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResult {
+/// Show the audit log: who changed tasks and jobs, and with which ticket (the last 256 changes
+/// of each).
+///
+/// Without a ticket, only local tasks are shown, and no jobs.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  once history\n  once history --json")]
+pub(super) struct HistoryArgs;
+
+pub(super) async fn history(store: &TaskStore, common: &CommonArgs, _: &HistoryArgs) -> ExitResult {
     let history = store.history().await?;
     let label = |entry: &HistoryEntry, is_job| match entry.kind {
         HistoryAction::Reset => "reset",
@@ -345,179 +205,4 @@ pub(crate) async fn history(store: &TaskStore, common: &CommonArgs) -> ExitResul
         &["AT", "NAME", "ACTION", "BY"],
         &rows.collect::<Vec<_>>(),
     ))
-}
-
-pub(crate) async fn watch(store: &TaskStore, common: &CommonArgs, args: &WatchArgs) -> ExitResult {
-    let name = match &args.name {
-        Some(argument) => Some(task_names::resolve_through_outage(store, argument).await?),
-        None => None,
-    };
-    watch_names(store, common, name.as_slice()).await
-}
-
-/// Prints changes to the named tasks, or to all tasks if `names` is empty.
-async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
-    let outages = async {
-        match store {
-            TaskStore::Cluster(cluster) => cluster.report_outages().await,
-            TaskStore::Local(_) => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        result = print_changes(store, common, names) => result,
-        () = console::wait_for_stdout_close() => Ok(0),
-        error = outages => Err(error),
-    }
-}
-
-async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
-    let is_selected =
-        |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
-
-    match store {
-        TaskStore::Cluster(cluster) => {
-            let mut changes = cluster.tasks.watch();
-            while let Some(change) = changes.next().await {
-                match change? {
-                    TaskChange::Changed(status) if is_selected(&status.name) => {
-                        print_change(common, &status)?;
-                    }
-                    TaskChange::Removed(name) if is_selected(&name) => {
-                        print_removal(common, &name)?;
-                    }
-                    _ => {}
-                }
-            }
-            Err(TaskError::NetworkDown.into())
-        }
-        TaskStore::Local(_) => {
-            // Local state has no stream of changes, so poll it and print the differences.
-            let mut last_printed: BTreeMap<String, (_, State)> = BTreeMap::new();
-            loop {
-                let tasks: BTreeMap<_, _> = store
-                    .list()
-                    .await?
-                    .into_iter()
-                    .map(|status| (status.name.clone(), status))
-                    .collect();
-
-                let removed: Vec<String> = last_printed
-                    .keys()
-                    .filter(|name| !tasks.contains_key(*name))
-                    .cloned()
-                    .collect();
-                for name in removed.iter().filter(|name| is_selected(name)) {
-                    print_removal(common, name)?;
-                }
-                last_printed.retain(|name, _| tasks.contains_key(name));
-
-                for (name, status) in tasks.into_iter().filter(|(name, _)| is_selected(name)) {
-                    let current = (status.version, status.state);
-                    if last_printed.insert(name, current) != Some(current) {
-                        print_change(common, &status)?;
-                    }
-                }
-
-                tokio::time::sleep(LOCAL_POLL_INTERVAL).await;
-            }
-        }
-    }
-}
-
-fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
-    if common.json {
-        return console::print_json(&Resource::of(common.namespace(), status));
-    }
-
-    let name = console::escape(&status.name);
-    let state = console::colored_state(status.state);
-    let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
-    let description = console::escape(
-        &status
-            .outcome
-            .as_ref()
-            .map(describe_outcome)
-            .unwrap_or_default(),
-    );
-    let line = format!("{name} {state} {executor} {description}");
-    console::print(&format!("{}\n", line.trim_end()))
-}
-
-fn print_removal(common: &CommonArgs, name: &str) -> ExitResult {
-    if common.json {
-        console::print_json(&json!({ "name": name, "removed": true }))
-    } else {
-        console::print(&format!("{} removed\n", console::escape(name)))
-    }
-}
-
-/// Applies manifests. Each document may specify its own namespace.
-pub(crate) async fn apply(common: &CommonArgs, args: &ApplyArgs) -> ExitResult {
-    let manifest = Manifest::read(&args.files)?;
-    let desired = manifest.tasks.iter().map(|task| {
-        let namespace = task.metadata.namespace.as_deref();
-        Ok(DesiredTask {
-            namespace: namespace.unwrap_or(common.namespace()).to_owned(),
-            name: task.metadata.name.clone(),
-            spec: task.spec()?,
-            metadata: task.metadata.to_task_metadata(),
-            started_state: task.started_state().map(String::from),
-        })
-    });
-    let desired = desired.collect::<Result<Vec<_>, CliError>>()?;
-
-    // Reject duplicates before anything is changed.
-    let mut names = BTreeMap::new();
-    for (task, file) in desired.iter().zip(&manifest.files) {
-        if let Some(first) = names.insert((&task.namespace, &task.name), file) {
-            let name = &task.name;
-            let text = format!("{name} appears twice, in {first} and {file}; nothing was created");
-            return Err(CliError::usage(text));
-        }
-    }
-
-    if let Some(requested) = &common.namespace
-        && let Some(task) = desired.iter().find(|task| task.namespace != *requested)
-    {
-        let name = &task.name;
-        let declared = &task.namespace;
-        let text = format!(
-            "the namespace {requested} has no effect on {name}: its manifest names {declared}"
-        );
-        console::note(common.json, &text);
-    }
-
-    let applied = if desired.is_empty() {
-        Vec::new()
-    } else {
-        let store = TaskStore::open(common).await?;
-        let applied = store.apply(&desired).await;
-        store.close().await;
-        applied?
-    };
-
-    for warning in applied.iter().filter_map(AppliedTask::warning) {
-        console::note(common.json, warning);
-    }
-    for other in &manifest.others {
-        let text = format!("{other} is not a Once, and is left for `kubectl apply`");
-        console::note(common.json, &text);
-    }
-
-    if common.json {
-        let results = desired.iter().zip(&applied).map(|(task, applied)| {
-            json!({
-                "name": task.name,
-                "namespace": task.namespace,
-                "result": applied.to_string(),
-            })
-        });
-        return console::print_json(&results.collect::<Vec<_>>());
-    }
-
-    let results = desired
-        .iter()
-        .zip(&applied)
-        .map(|(task, result)| format!("once {} {result}\n", task.name));
-    console::print(&results.collect::<String>())
 }

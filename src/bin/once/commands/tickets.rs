@@ -1,23 +1,51 @@
 //! `once ticket` and `once tickets`: issues, lists and revokes tickets.
 
 use std::io::{self, IsTerminal};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use clap::{Args, Subcommand};
 use raft_once::TicketScope;
-use raft_once::admin::TicketStatus;
+use raft_once::admin::{Permission, TicketStatus};
+use raft_once::internal::duration;
 use serde_json::{Value, json};
 
-use super::credentials;
+use super::credentials::{self, ClusterArgs};
 use super::members::require_cluster;
 use crate::args::CommonArgs;
-use crate::args::cluster::{TicketArgs, TicketsArgs, TicketsCommand};
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
 use crate::store::TaskStore;
 use crate::store::cluster::retry_while_offline;
 
+/// Print a ticket, the credential with which applications and operators use the cluster. Treat it
+/// like a password.
+///
+/// This needs the cluster secret, but no running voter. With --namespace, the ticket is limited to
+/// the tasks, locks and jobs of that namespace, and cannot access cells.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once ticket > ticket
+  once ticket --may admin --name maria --expires 90d
+  once ticket --may read --namespace shop --name dashboard")]
+pub(super) struct TicketArgs {
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
+    /// The ticket's permission. `read` is read-only. `run` also creates and runs tasks and writes
+    /// cells. `admin` also deletes, resets, manages jobs, takes backups and changes the membership.
+    #[arg(long, value_name = "WHAT", default_value = "run")]
+    may: Permission,
+    /// The name under which `once tickets` lists and revokes the ticket [default: the value of
+    /// --may]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Make the ticket expire after this long.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    expires: Option<Duration>,
+}
+
 /// Prints a new ticket. This needs only the cluster secret and contacts no voter.
-pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
+pub(super) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
     let mut scope = TicketScope::new(args.may);
     if let Some(name) = &args.name {
         scope = scope.name(name);
@@ -51,7 +79,31 @@ pub(crate) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
     console::print_secret(common.json, &format!("{ticket}\n"))
 }
 
-pub(crate) async fn tickets(
+/// List the tickets that have been used, or revoke a ticket.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once tickets
+  once tickets revoke web        # all tickets with this name, permanently")]
+pub(super) struct TicketsArgs {
+    #[command(subcommand)]
+    command: Option<TicketsCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum TicketsCommand {
+    /// Permanently revoke all tickets with this name. Their connections are closed immediately.
+    ///
+    /// Exit with 1 if no ticket of this name has been used, because the name may be misspelled. It
+    /// is revoked nevertheless.
+    #[command(after_help = "Example:\n  once tickets revoke web")]
+    Revoke {
+        /// The name of the tickets.
+        name: String,
+    },
+}
+
+pub(super) async fn tickets(
     store: &TaskStore,
     common: &CommonArgs,
     args: &TicketsArgs,

@@ -1,18 +1,36 @@
 //! `once upgrade`: shows the feature level of each voter during a rolling upgrade, and finalizes
 //! it.
 
+use clap::Args;
 use raft_once::admin::{AdminError, UpgradeStatus};
 use serde_json::{Value, json};
 
 use super::members::require_cluster;
 use crate::args::CommonArgs;
-use crate::args::cluster::UpgradeArgs;
 use crate::error::{CliError, ExitResult};
 use crate::output::{confirm, console};
 use crate::store::TaskStore;
 use crate::store::cluster::retry_while_offline;
 
-pub(crate) async fn upgrade(
+/// Show the progress of a rolling upgrade, or finalize it.
+///
+/// During the upgrade, each voter can be rolled back to the old release. After `--finalize`, none
+/// can, and the cluster uses the features of the new release.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once --ticket-file ticket upgrade
+  once --ticket-file ticket upgrade --finalize")]
+pub(super) struct UpgradeArgs {
+    /// Finalize the upgrade. All voters must be up and running the new release.
+    #[arg(long)]
+    finalize: bool,
+    /// Confirm the finalization. Only required on a terminal.
+    #[arg(long, requires = "finalize")]
+    yes: bool,
+}
+
+pub(super) async fn upgrade(
     store: &TaskStore,
     common: &CommonArgs,
     args: &UpgradeArgs,

@@ -6,10 +6,14 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::cluster::{CellsCommand, ClusterArgs, ServeArgs};
-use super::job::JobsCommand;
-use super::task::OutputArgs;
-use super::{CommonArgs, KoncliCommand, OnceArgs, OnceCommand};
+use super::cells::CellsCommand;
+use super::credentials::ClusterArgs;
+use super::jobs::JobsCommand;
+use super::koncli::{KoncliArgs, KoncliCommand, ResourceArgs};
+use super::list::OutputArgs;
+use super::serve::ServeArgs;
+use super::{OnceArgs, OnceCommand};
+use crate::args::CommonArgs;
 use crate::output::console;
 use crate::output::format::OutputFormat;
 
@@ -68,8 +72,9 @@ pub(crate) fn report(once: &OnceArgs, matches: &ArgMatches) {
 }
 
 /// Warns about each setting that `koncli` will not use.
-pub(crate) fn report_koncli(common: &CommonArgs, command: &KoncliCommand, matches: &ArgMatches) {
-    let check = OptionCheck::new(common, matches);
+pub(crate) fn report_koncli(koncli: &KoncliArgs, matches: &ArgMatches) {
+    let check = OptionCheck::new(&koncli.common, matches);
+    let ResourceArgs::Once(command) = &koncli.resource;
     match command {
         KoncliCommand::Check(_) => {
             check.check_shadowed_ticket();
@@ -117,14 +122,14 @@ impl<'a> OptionCheck<'a> {
                 self.check_store();
                 self.check_operator_name();
             }
-            OnceCommand::Locks
+            OnceCommand::Locks(_)
             | OnceCommand::Finish(_)
             | OnceCommand::Check(_)
             | OnceCommand::List(_)
             | OnceCommand::Get(_)
             | OnceCommand::Wait(_)
             | OnceCommand::Watch(_)
-            | OnceCommand::History => {
+            | OnceCommand::History(_) => {
                 self.check_store();
                 self.warn_unused(&[WHO], NO_NAME);
             }
@@ -139,7 +144,7 @@ impl<'a> OptionCheck<'a> {
             }
             OnceCommand::Init(_)
             | OnceCommand::Tickets(_)
-            | OnceCommand::Status
+            | OnceCommand::Status(_)
             | OnceCommand::Members(_)
             | OnceCommand::Upgrade(_)
             | OnceCommand::Backup(_) => {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use raft_once::Network;
 
-use super::api_port::ApiPort;
-use super::api_service::authority;
-use crate::args::cluster::ServeArgs;
+use super::ServeArgs;
+use crate::commands::api_port::ApiPort;
+use crate::commands::api_service::authority;
 use crate::error::{CliError, UNAVAILABLE};
 use crate::http::{
     self, Aggregator, Api, Authority, Exporter, HttpMetrics, OperatorCertificate, Port,

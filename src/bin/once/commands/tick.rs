@@ -6,13 +6,15 @@
 
 use std::time::Duration;
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Timestamp, ZonedDateTime};
 
+use crate::error::CliError;
+
 /// The period of `--every`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Every {
+pub(super) enum Every {
     /// Once an hour.
     Hour,
     /// Once a day.
@@ -50,6 +52,30 @@ impl Every {
     }
 }
 
+/// A period of `once run --every`.
+#[derive(Debug, Args)]
+pub(super) struct PeriodArgs {
+    /// Select the task of the current hour, day, week or month: see `once run --every`.
+    #[arg(long, value_name = "PERIOD")]
+    every: Option<Every>,
+    /// The time zone of the period, such as Europe/Berlin or UTC. A day, week or month needs it
+    /// unless this machine's zone is UTC.
+    #[arg(long, value_name = "ZONE", requires = "every")]
+    timezone: Option<String>,
+}
+
+impl PeriodArgs {
+    /// Returns `name` with the current period appended, if `--every` is set.
+    pub(super) fn task_name(&self, name: &str) -> Result<String, CliError> {
+        match self.every {
+            None => Ok(name.into()),
+            Some(every) => {
+                self::name(name, every, self.timezone.as_deref()).map_err(CliError::usage)
+            }
+        }
+    }
+}
+
 /// Returns whether this is the second occurrence of a civil time, after the clocks were set back.
 fn is_repeated(now: &ZonedDateTime) -> bool {
     let civil_time = now.time_zone().to_ambiguous_timestamp(now.datetime());
@@ -60,7 +86,7 @@ fn is_repeated(now: &ZonedDateTime) -> bool {
 }
 
 /// Returns the task name for the current period of a schedule.
-pub(crate) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<String, String> {
+pub(super) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<String, String> {
     let now = ZonedDateTime::now();
     let zone = match zone {
         Some(zone) => parse_zone(zone)?,

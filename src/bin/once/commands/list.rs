@@ -1,0 +1,252 @@
+//! `once list`, `once get` and `once watch`, which print tasks and their changes.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+
+use clap::Args;
+use raft_once::task::{State, Status, TaskChange, TaskError};
+use serde_json::json;
+
+use super::{task_names, task_output};
+use crate::args::CommonArgs;
+use crate::error::{CliError, ExitResult, FAILED, NAME_HINT, describe_outcome};
+use crate::output::console;
+use crate::output::format::OutputFormat;
+use crate::resource::Resource;
+use crate::store::{LOCAL_POLL_INTERVAL, TaskStore};
+
+/// List the tasks in the namespace.
+///
+/// `-o name` prints `once/NAME`, which other subcommands accept for an existing task, unless a task
+/// really has that name. `run`, `claim`, `create` and `wait --for-creation` take it literally,
+/// because their task need not exist yet.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once list
+  once list -o wide
+  once list -w
+  once list --abandoned")]
+pub(super) struct ListArgs {
+    /// List only abandoned tasks, whose outcome is unknown.
+    #[arg(long, conflicts_with = "watch")]
+    abandoned: bool,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct OutputArgs {
+    /// The output format: table, wide, name, json, yaml or jsonpath=TEMPLATE.
+    #[arg(short, long, default_value = "table")]
+    pub(super) output: OutputFormat,
+    /// After listing, keep printing changes until interrupted.
+    #[arg(short, long)]
+    pub(super) watch: bool,
+}
+
+pub(super) async fn list(store: &TaskStore, common: &CommonArgs, args: &ListArgs) -> ExitResult {
+    if args.abandoned {
+        let tasks = list_abandoned(store).await?;
+        let format = output_format(common, &args.output);
+        return task_output::print(common.namespace(), &tasks, &format, true);
+    }
+    print_all(store, common, &args.output).await
+}
+
+pub(super) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, CliError> {
+    let mut tasks = store.list().await?;
+    tasks.retain(|status| status.state == State::Abandoned);
+    Ok(tasks)
+}
+
+async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
+    let tasks = store.list().await?;
+    let is_local = matches!(store, TaskStore::Local(_));
+    if is_local && tasks.is_empty() && io::stderr().is_terminal() {
+        let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
+        console::note(common.json, text);
+    }
+
+    task_output::print(
+        common.namespace(),
+        &tasks,
+        &output_format(common, output_args),
+        true,
+    )?;
+
+    if output_args.watch {
+        watch_names(store, common, &[]).await
+    } else {
+        Ok(0)
+    }
+}
+
+fn output_format(common: &CommonArgs, output_args: &OutputArgs) -> OutputFormat {
+    match (&output_args.output, common.json) {
+        (OutputFormat::Table, true) => OutputFormat::Json,
+        (output, _) => output.clone(),
+    }
+}
+
+/// Show the state of the named tasks, or of all tasks.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  once get db-init
+  once get db-init seed -o yaml
+  once get db-init -o jsonpath='{.status.state}'")]
+pub(super) struct GetArgs {
+    /// The names of the tasks.
+    names: Vec<String>,
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+}
+
+/// Prints the named tasks. If some are missing, it prints the others and then fails.
+pub(super) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) -> ExitResult {
+    if args.names.is_empty() {
+        return print_all(store, common, &args.output).await;
+    }
+
+    let names = task_names::resolve_all(store, &args.names).await?;
+    let mut tasks = Vec::new();
+    let mut first_error = None;
+    for name in &names {
+        match store.status(name).await? {
+            Some(status) => tasks.push(status),
+            None if first_error.is_none() => first_error = Some(not_found_error(name)),
+            None => {}
+        }
+    }
+
+    if !tasks.is_empty() {
+        let format = output_format(common, &args.output);
+        let is_list = args.names.len() > 1;
+        task_output::print(common.namespace(), &tasks, &format, is_list)?;
+    }
+    match first_error {
+        Some(error) => Err(error),
+        None if args.output.watch => watch_names(store, common, &names).await,
+        None => Ok(0),
+    }
+}
+
+fn not_found_error(name: &str) -> CliError {
+    let text = format!(
+        "task {name} not found: it was never created, was deleted, or has expired. Or {NAME_HINT}"
+    );
+    CliError::new(FAILED, text)
+}
+
+/// Print changes to the tasks in the namespace as they happen.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  once watch\n  once watch db-init --json")]
+pub(super) struct WatchArgs {
+    /// Watch only this task.
+    name: Option<String>,
+}
+
+pub(super) async fn watch(store: &TaskStore, common: &CommonArgs, args: &WatchArgs) -> ExitResult {
+    let name = match &args.name {
+        Some(argument) => Some(task_names::resolve_through_outage(store, argument).await?),
+        None => None,
+    };
+    watch_names(store, common, name.as_slice()).await
+}
+
+/// Prints changes to the named tasks, or to all tasks if `names` is empty.
+async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
+    let outages = async {
+        match store {
+            TaskStore::Cluster(cluster) => cluster.report_outages().await,
+            TaskStore::Local(_) => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        result = print_changes(store, common, names) => result,
+        () = console::wait_for_stdout_close() => Ok(0),
+        error = outages => Err(error),
+    }
+}
+
+async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
+    let is_selected =
+        |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
+
+    match store {
+        TaskStore::Cluster(cluster) => {
+            let mut changes = cluster.tasks.watch();
+            while let Some(change) = changes.next().await {
+                match change? {
+                    TaskChange::Changed(status) if is_selected(&status.name) => {
+                        print_change(common, &status)?;
+                    }
+                    TaskChange::Removed(name) if is_selected(&name) => {
+                        print_removal(common, &name)?;
+                    }
+                    _ => {}
+                }
+            }
+            Err(TaskError::NetworkDown.into())
+        }
+        TaskStore::Local(_) => {
+            // Local state has no stream of changes, so poll it and print the differences.
+            let mut last_printed: BTreeMap<String, (_, State)> = BTreeMap::new();
+            loop {
+                let tasks: BTreeMap<_, _> = store
+                    .list()
+                    .await?
+                    .into_iter()
+                    .map(|status| (status.name.clone(), status))
+                    .collect();
+
+                let removed: Vec<String> = last_printed
+                    .keys()
+                    .filter(|name| !tasks.contains_key(*name))
+                    .cloned()
+                    .collect();
+                for name in removed.iter().filter(|name| is_selected(name)) {
+                    print_removal(common, name)?;
+                }
+                last_printed.retain(|name, _| tasks.contains_key(name));
+
+                for (name, status) in tasks.into_iter().filter(|(name, _)| is_selected(name)) {
+                    let current = (status.version, status.state);
+                    if last_printed.insert(name, current) != Some(current) {
+                        print_change(common, &status)?;
+                    }
+                }
+
+                tokio::time::sleep(LOCAL_POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
+    if common.json {
+        return console::print_json(&Resource::of(common.namespace(), status));
+    }
+
+    let name = console::escape(&status.name);
+    let state = console::colored_state(status.state);
+    let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
+    let description = console::escape(
+        &status
+            .outcome
+            .as_ref()
+            .map(describe_outcome)
+            .unwrap_or_default(),
+    );
+    let line = format!("{name} {state} {executor} {description}");
+    console::print(&format!("{}\n", line.trim_end()))
+}
+
+fn print_removal(common: &CommonArgs, name: &str) -> ExitResult {
+    if common.json {
+        console::print_json(&json!({ "name": name, "removed": true }))
+    } else {
+        console::print(&format!("{} removed\n", console::escape(name)))
+    }
+}
