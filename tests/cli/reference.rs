@@ -211,7 +211,7 @@ HTTP wait: bin/once/http/api/parameters.rs WAIT_S_MAX
 Waiting HTTP: bin/once/http/shedding/permits.rs LONG_POLLS_MAX
 HTTP connections: bin/once/process/open_files.rs API_CONNECTIONS_MAX
 HTTP bodies: bin/once/http/shedding/body.rs BUFFERED_BYTES_MAX
-Items per: bin/once/http/api/query.rs LIMIT_MAX
+Items per: bin/once/http/api/parameters.rs LIMIT_MAX
 Kubernetes watches: bin/once/http/kube/watch_limit.rs WATCHES_MAX";
 
 /// Evaluates a constant: a product, less other products.

@@ -6,21 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Extension, Path, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
-use hyper::{Method, StatusCode, Uri};
+use hyper::{Method, StatusCode};
 use raft_once::admin::Permission;
 use raft_once::internal::{RawClaim, RawSlot, RawValue, RemoteReservation, RequestError};
-use raft_once::{MapKey, StoreId};
 use raft_once::{OfflineCause, OnceError};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
-use super::parameters::{Parameters, check_key, check_name};
-use super::permissions::Permissions;
+use super::slot::SlotRequest;
 use super::{Api, ApiResult};
-use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, MAP_TYPE};
+use crate::cell_value::{self, BYTES_MAX};
 use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline};
 use crate::http::shedding::body;
 use crate::http::shedding::classes::{Class, Routes};
@@ -44,41 +40,16 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
         .with_id(Class::Renewal)
 }
 
-/// Opens the cell that a request path addresses.
-pub(super) fn open_cell(
-    api: &Api,
-    path: Result<Path<String>, PathRejection>,
-) -> Result<RawSlot, ApiError> {
-    // Like `once cell`, this accepts any name.
-    let Path(name) = path?;
-    Ok(RawSlot::cell(&api.network, name.into(), CELL_TYPE))
-}
-
-/// Opens the map key that a request path addresses.
-pub(super) fn open_key(
-    api: &Api,
-    path: Result<Path<(String, String)>, PathRejection>,
-) -> Result<RawSlot, ApiError> {
-    let (store_id, key) = parse_key_path(path)?;
-    Ok(RawSlot::map_key(&api.network, store_id, MAP_TYPE, key))
-}
-
 /// Responds with the value of a cell or of a permanent map's key.
-async fn read(
-    slot: &RawSlot,
-    permissions: &Permissions,
-    permit: &RequestPermit,
-    uri: &Uri,
-) -> ApiResult {
-    permissions.check_slot(Permission::Read, slot)?;
-    let wait = Parameters::parse(uri, &["wait"])?.wait()?;
+async fn read(request: SlotRequest) -> ApiResult {
+    let wait = request.authorize(Permission::Read, &["wait"])?.wait()?;
 
     // A value never changes, so this voter's copy suffices if it has one. Only an empty slot needs
     // a quorum, and with it a permit of another class.
-    let mut value = slot.read_stale().await?;
+    let mut value = request.slot.read_stale().await?;
     if value.is_none() {
-        permit.requeue(Class::Read).await?;
-        value = read_or_wait(slot, permit, wait).await?;
+        request.permit.requeue(Class::Read).await?;
+        value = read_or_wait(&request, wait).await?;
     }
 
     let message =
@@ -89,8 +60,7 @@ async fn read(
 
 /// Reads the slot linearizably. If it is empty, waits for up to `wait` until it is written.
 pub(super) async fn read_or_wait(
-    slot: &RawSlot,
-    permit: &RequestPermit,
+    SlotRequest { slot, permit, .. }: &SlotRequest,
     wait: Option<Duration>,
 ) -> Result<Option<RawValue>, ApiError> {
     let result = match (slot.read().await, wait) {
@@ -105,16 +75,9 @@ pub(super) async fn read_or_wait(
     Ok(result?)
 }
 
-async fn write(
-    slot: &RawSlot,
-    permissions: &Permissions,
-    permit: &RequestPermit,
-    uri: &Uri,
-    body: Body,
-) -> ApiResult {
-    permissions.check_slot(Permission::Run, slot)?;
-    let params = Parameters::parse(uri, &["id"])?;
-    claim(slot, permit, params.name("id")?, body).await
+async fn write(request: SlotRequest, body: Body) -> ApiResult {
+    let params = request.authorize(Permission::Run, &["id"])?;
+    claim(&request.slot, &request.permit, params.name("id")?, body).await
 }
 
 /// Proposes the body and responds with the winning value. Afterward, ends the reservation that the
@@ -143,19 +106,6 @@ pub(super) async fn claim(
 
     let headers = [(WON, if is_won { "true" } else { "false" })];
     Ok((headers, value_response(&winner)).into_response())
-}
-
-/// Returns the map and the encoded key that a request path names.
-pub(super) fn parse_key_path(
-    path: Result<Path<(String, String)>, PathRejection>,
-) -> Result<(StoreId, Vec<u8>), ApiError> {
-    let Path((name, key)) = path?;
-    check_name("name", &name)?;
-    check_key(&key)?;
-
-    let mut encoded = Vec::new();
-    key.encode(&mut encoded);
-    Ok((StoreId::from(name), encoded))
 }
 
 /// Reads the body of a write, and encodes it as it is stored.
@@ -292,14 +242,8 @@ pub(super) enum RefusedValue {
         NoValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn read_cell(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    read(&open_cell(&api, path)?, &permissions, &permit, &uri).await
+pub(super) async fn read_cell(request: SlotRequest) -> ApiResult {
+    read(request).await
 }
 
 /// Write a cell unless it already has a value. Responds with the winning value.
@@ -319,15 +263,8 @@ pub(super) async fn read_cell(
         RefusedValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn write_cell(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-    body: Body,
-) -> ApiResult {
-    write(&open_cell(&api, path)?, &permissions, &permit, &uri, body).await
+pub(super) async fn write_cell(request: SlotRequest, body: Body) -> ApiResult {
+    write(request, body).await
 }
 
 /// Read a key of a map.
@@ -343,14 +280,8 @@ pub(super) async fn write_cell(
         NoValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn read_key(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    read(&open_key(&api, path)?, &permissions, &permit, &uri).await
+pub(super) async fn read_key(request: SlotRequest) -> ApiResult {
+    read(request).await
 }
 
 /// Write a key of a map unless it already has a value. Responds with the winning value.
@@ -370,13 +301,6 @@ pub(super) async fn read_key(
         RefusedValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn write_key(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-    body: Body,
-) -> ApiResult {
-    write(&open_key(&api, path)?, &permissions, &permit, &uri, body).await
+pub(super) async fn write_key(request: SlotRequest, body: Body) -> ApiResult {
+    write(request, body).await
 }

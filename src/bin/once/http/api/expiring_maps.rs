@@ -7,21 +7,15 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Extension, Path, State};
-use hyper::{Method, StatusCode, Uri};
+use hyper::{Method, StatusCode};
 use raft_once::admin::Permission;
-use raft_once::internal::RawSlot;
 use utoipa::IntoResponses;
 
 use super::cells::{self, KeyPath, RefusedValue, ValueBytes, WaitParam, WriterParam};
-use super::parameters::Parameters;
-use super::permissions::Permissions;
+use super::slot::SlotRequest;
 use super::{Api, ApiResult};
-use crate::cell_value::MAP_TYPE;
 use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline};
 use crate::http::shedding::classes::{Class, Routes};
-use crate::http::shedding::permits::RequestPermit;
 
 pub(super) fn routes() -> Routes<Arc<Api>> {
     const ENTRY: &str = "/api/expiring-maps/{name}/{key}";
@@ -31,15 +25,6 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
         .on(Method::GET, ENTRY, read_entry, Class::Read)
         .on(Method::PUT, ENTRY, write_entry, Class::Write)
         .with_id(Class::Renewal)
-}
-
-/// Opens the entry that a request path addresses.
-pub(super) fn open_entry(
-    api: &Api,
-    path: Result<Path<(String, String)>, PathRejection>,
-) -> Result<RawSlot, ApiError> {
-    let (store_id, key) = cells::parse_key_path(path)?;
-    Ok(RawSlot::expiring_key(&api.network, store_id, MAP_TYPE, key))
 }
 
 /// The key has not been written, or its entry has expired.
@@ -61,18 +46,10 @@ struct NoEntry(ErrorView);
         NoEntry, CommonErrors, Offline,
     )
 )]
-pub(super) async fn read_entry(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    let entry = open_entry(&api, path)?;
-    permissions.check_slot(Permission::Read, &entry)?;
-    let wait = Parameters::parse_unique(&uri, &["wait"])?.wait()?;
+pub(super) async fn read_entry(request: SlotRequest) -> ApiResult {
+    let wait = request.authorize(Permission::Read, &["wait"])?.wait()?;
 
-    let value = cells::read_or_wait(&entry, &permit, wait).await?;
+    let value = cells::read_or_wait(&request, wait).await?;
     let message = "the value has not been written yet, or has expired: write it with PUT, or wait \
                    for it with ?wait=30s";
     let value = value.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))?;
@@ -103,21 +80,12 @@ pub(super) async fn read_entry(
         RefusedValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn write_entry(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-    body: Body,
-) -> ApiResult {
-    let entry = open_entry(&api, path)?;
-    permissions.check_slot(Permission::Run, &entry)?;
-
-    let params = Parameters::parse_unique(&uri, &["ttl", "id"])?;
+pub(super) async fn write_entry(request: SlotRequest, body: Body) -> ApiResult {
+    let params = request.authorize(Permission::Run, &["ttl", "id"])?;
     let message = "ttl is required: pass how long the value lasts, as in ?ttl=24h";
     let ttl = params.duration("ttl")?;
     let ttl = ttl.ok_or_else(|| ApiError::bad_request("ttl", message))?;
 
-    cells::claim(&entry.ttl(ttl), &permit, params.name("id")?, body).await
+    let entry = request.slot.ttl(ttl);
+    cells::claim(&entry, &request.permit, params.name("id")?, body).await
 }

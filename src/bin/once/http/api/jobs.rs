@@ -15,8 +15,8 @@ use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopErr
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
+use super::parameters::{NamespaceParam, Parameters};
 use super::permissions::Permissions;
-use super::query::{NamespaceParam, Query};
 use super::{Api, ApiResult, ok};
 use crate::files::text::DOCUMENT_BYTES_MAX;
 use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
@@ -47,12 +47,8 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
 }
 
 /// Opens the jobs of a namespace under the client's identity, after checking for admin permission.
-fn open_jobs(
-    api: &Api,
-    permissions: &Permissions,
-    namespace: &Option<String>,
-) -> Result<Jobs, ApiError> {
-    let jobs = Jobs::new(&api.network, api.namespace(namespace));
+fn open_jobs(api: &Api, permissions: &Permissions, params: &Parameters) -> Result<Jobs, ApiError> {
+    let jobs = Jobs::new(&api.network, api.namespace(params));
     permissions.check(Permission::Admin, jobs.group_id())?;
     Ok(jobs.identity(permissions.ticket_name().unwrap_or(&api.identity)))
 }
@@ -122,13 +118,12 @@ pub(super) async fn list(
     Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let query = Query::for_list(&uri, "from")?;
-    let from = query.numeric_cursor("from")?.unwrap_or_default();
-    let jobs = open_jobs(&api, &permissions, &query.namespace)?;
+    let params = Parameters::parse(&uri, &["namespace", "from", "limit"])?;
+    let from = params.version_cursor("from")?.unwrap_or(Version::ZERO);
+    let limit = params.limit()?;
+    let jobs = open_jobs(&api, &permissions, &params)?;
 
-    let (page, next) = jobs
-        .page(JobId::from_version(Version::new(from)), query.limit)
-        .await?;
+    let (page, next) = jobs.page(JobId::from_version(from), limit).await?;
     ok(&JobsView {
         jobs: page.iter().map(Status::view).collect(),
         next: next.map(JobId::as_u64),
@@ -164,8 +159,8 @@ pub(super) async fn create(
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
-    let query = Query::for_item(&uri)?;
-    let jobs = open_jobs(&api, &permissions, &query.namespace)?;
+    let params = Parameters::parse(&uri, &["namespace"])?;
+    let jobs = open_jobs(&api, &permissions, &params)?;
     let document = read_document(&headers, body).await?;
 
     let created = if headers.contains_key(IDEMPOTENCY_KEY) {
@@ -221,8 +216,8 @@ impl FromRequestParts<Arc<Api>> for NamedJob {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, ApiError> {
-        let query = Query::for_item(&parts.uri)?;
-        Self::extract(parts, api, &query.namespace).await
+        let params = Parameters::parse(&parts.uri, &["namespace"])?;
+        Self::extract(parts, api, &params).await
     }
 }
 
@@ -230,7 +225,7 @@ impl NamedJob {
     async fn extract(
         parts: &mut Parts,
         api: &Arc<Api>,
-        namespace: &Option<String>,
+        params: &Parameters,
     ) -> Result<Self, ApiError> {
         let name = Path::<String>::from_request_parts(parts, api).await;
         let Path(name) =
@@ -240,7 +235,7 @@ impl NamedJob {
             .extensions
             .get()
             .expect("`authenticate` has added the permissions");
-        let jobs = open_jobs(api, permissions, namespace)?;
+        let jobs = open_jobs(api, permissions, params)?;
         Ok(Self { name, jobs })
     }
 
@@ -358,9 +353,9 @@ pub(super) struct PastView {
     responses((status = 200, description = "A page of executions.", body = PastView), NoJob, CommonErrors, Offline)
 )]
 pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> ApiResult {
-    let query = Query::for_list(&parts.uri, "before")?;
-    let before = query.numeric_cursor("before")?.map(Version::new);
-    let job = NamedJob::extract(&mut parts, &api, &query.namespace).await?;
+    let params = Parameters::parse(&parts.uri, &["namespace", "before", "limit"])?;
+    let (before, limit) = (params.version_cursor("before")?, params.limit()?);
+    let job = NamedJob::extract(&mut parts, &api, &params).await?;
 
     // Only the first page shows the upcoming runs, so later pages do not need the job's status.
     let status = match before {
@@ -371,10 +366,10 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
         Some(status) => status.id(),
         None => job.id().await?,
     };
-    let executions = job.jobs.executions(id, before, query.limit).await?;
+    let executions = job.jobs.executions(id, before, limit).await?;
 
     // A page that is not full is the last one.
-    let next = if executions.len() == query.limit {
+    let next = if executions.len() == limit {
         executions.last().map(|last| last.version.as_u64())
     } else {
         None

@@ -14,9 +14,8 @@ use raft_once::{OnceError, Version};
 use serde::Serialize;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
-use super::parameters::Parameters;
+use super::parameters::{NamespaceParam, Parameters};
 use super::permissions::Permissions;
-use super::query::NamespaceParam;
 use super::{Api, ApiResult, ok};
 use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 use crate::http::shedding::body;
@@ -106,8 +105,7 @@ impl NamedLease {
         let Path(name) = path?;
         check_lease_name(&name).map_err(|message| ApiError::bad_request("name", message))?;
 
-        let namespace = params.namespace()?.unwrap_or(&api.namespace);
-        let leases = Leases::new(&api.network, namespace);
+        let leases = Leases::new(&api.network, api.namespace(&params));
         permissions.check(required, leases.group_id())?;
 
         Ok(Self {

@@ -9,8 +9,8 @@ pub(super) mod openapi;
 mod overview;
 mod parameters;
 pub(super) mod permissions;
-mod query;
 mod reservations;
+mod slot;
 
 use std::sync::Arc;
 
@@ -30,8 +30,8 @@ use super::response::{self, ApiError, CommonErrors, Offline};
 use super::shedding::classes::{Class, Routes};
 use crate::output::node_status::StatusView;
 use crate::resource::Resource;
+use parameters::{NamespaceParam, Parameters};
 use permissions::Permissions;
-use query::{NamespaceParam, Query};
 
 const LISTED_LEASES_MAX: usize = 1_000;
 
@@ -81,8 +81,9 @@ impl Api {
         Self { aggregator, ..self }
     }
 
-    pub(super) fn namespace<'a>(&'a self, requested: &'a Option<String>) -> &'a str {
-        requested.as_deref().unwrap_or(&self.namespace)
+    /// Returns the namespace that a request selects.
+    fn namespace<'a>(&'a self, params: &'a Parameters) -> &'a str {
+        params.get("namespace").unwrap_or(&self.namespace)
     }
 }
 
@@ -98,7 +99,7 @@ pub(super) fn ok(value: &impl Serialize) -> ApiResult {
     responses((status = 200, description = "The status, as printed by `once status --json`.", body = StatusView), CommonErrors)
 )]
 pub(super) async fn status(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
-    Query::for_item(&uri)?;
+    Parameters::parse(&uri, &["namespace"])?;
     let mut status = StatusView::of(&api.network.status());
     status.namespace = Some(api.namespace.clone());
     ok(&status)
@@ -139,12 +140,13 @@ pub(super) async fn tasks(
     Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let query = Query::for_list(&uri, "from")?;
-    let namespace = api.namespace(&query.namespace);
+    let params = Parameters::parse(&uri, &["namespace", "from", "limit"])?;
+    let (from, limit) = (params.cursor("from")?, params.limit()?);
+    let namespace = api.namespace(&params);
     let tasks = Tasks::new(&api.network, namespace);
     permissions.check(Permission::Read, tasks.group_id())?;
 
-    let page = tasks.page(&query.cursor, query.limit).await;
+    let page = tasks.page(from, limit).await;
     let (page, next) = page.map_err(ApiError::offline)?;
     ok(&TasksView {
         tasks: page.iter().map(|task| resource(namespace, task)).collect(),
@@ -185,8 +187,8 @@ pub(super) async fn leases(
     Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let query = Query::for_item(&uri)?;
-    let namespace = api.namespace(&query.namespace);
+    let params = Parameters::parse(&uri, &["namespace"])?;
+    let namespace = api.namespace(&params);
     let leases = Leases::new(&api.network, namespace);
     permissions.check(Permission::Read, leases.group_id())?;
 

@@ -16,8 +16,8 @@ use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::parameters::{NamespaceParam, Parameters};
 use super::permissions::Permissions;
-use super::query::{NamespaceParam, Query};
 use super::{Api, ApiResult, ok, resource};
 use crate::http::response::{ApiError, CommonErrors, Offline};
 
@@ -94,8 +94,9 @@ pub(super) async fn overview(
     Extension(permissions): Extension<Permissions>,
     uri: Uri,
 ) -> ApiResult {
-    let query = Query::for_list(&uri, "find")?;
-    let namespace = api.namespace(&query.namespace);
+    let params = Parameters::parse(&uri, &["namespace", "find", "limit"])?;
+    let (find, limit) = (params.cursor("find")?, params.limit()?);
+    let namespace = api.namespace(&params);
     let job_client = Jobs::new(&api.network, namespace);
     permissions.check(Permission::Admin, job_client.group_id())?;
 
@@ -113,8 +114,8 @@ pub(super) async fn overview(
     let (tasks, _) = tasks.map_err(ApiError::offline)?;
 
     ok(&OverviewView {
-        jobs: summarize_jobs(jobs, &query.cursor, query.limit),
-        tasks: summarize_tasks(namespace, tasks, query.limit),
+        jobs: summarize_jobs(jobs, find, limit),
+        tasks: summarize_tasks(namespace, tasks, limit),
     })
 }
 

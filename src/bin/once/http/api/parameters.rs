@@ -1,12 +1,15 @@
 //! Parses and validates the path and query parameters of `/api`. The Kubernetes API has its own
 //! rules, in `kube/options.rs`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use hyper::Uri;
+use raft_once::Version;
 use raft_once::internal::duration;
 use url::form_urlencoded;
+use utoipa::IntoParams;
 
 use crate::http::response::ApiError;
 
@@ -19,62 +22,47 @@ const KEY_LENGTH_MAX: usize = 255;
 /// The maximum long-poll duration, in seconds. Many proxies time out after a minute.
 const WAIT_S_MAX: u64 = 50;
 
-/// Query parameters, in the order of the request.
-pub(super) struct Parameters(Vec<(String, String)>);
+/// The default and maximum page size.
+const DEFAULT_LIMIT: usize = 100;
+const LIMIT_MAX: usize = 1_000;
+
+/// The maximum length of a page cursor, in characters.
+const CURSOR_LENGTH_MAX: usize = 200;
+
+/// The `namespace` query parameter.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the API for OpenAPI")]
+pub(super) struct NamespaceParam {
+    /// Defaults to the voter's --jobs or --namespace.
+    #[param(min_length = 1)]
+    namespace: Option<String>,
+}
+
+/// The query parameters of a request.
+pub(super) struct Parameters(BTreeMap<String, String>);
 
 impl Parameters {
-    /// Parses the query string, rejecting parameters that are not in `allowed`.
+    /// Parses the query string, rejecting parameters that are repeated or not in `allowed`.
     pub(super) fn parse(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
-        Self::parse_checked(uri, allowed, |_, _| Ok(()))
-    }
-
-    /// Works like [`parse`](Self::parse), but also passes each name and value to `check`, even a
-    /// value that a later one replaces.
-    pub(super) fn parse_checked(
-        uri: &Uri,
-        allowed: &[&str],
-        check: impl Fn(&str, &str) -> Result<(), ApiError>,
-    ) -> Result<Self, ApiError> {
-        let mut params = Vec::new();
+        let mut params = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(uri.query().unwrap_or("").as_bytes()) {
+            let refuse = |message: &str| Err(ApiError::bad_request(&name, message));
             if !allowed.contains(&&*name) {
-                return Err(ApiError::bad_request(&name, "no such parameter"));
+                return refuse("no such parameter");
             }
-            check(&name, &value)?;
-            params.push((name.into_owned(), value.into_owned()));
+            if name == "namespace" && value.is_empty() {
+                return refuse("the namespace must not be empty");
+            }
+            if params.insert(name.to_string(), value.into()).is_some() {
+                return refuse(&format!("{name} must be given only once"));
+            }
         }
         Ok(Self(params))
     }
 
-    /// Works like [`parse`](Self::parse), but rejects a repeated parameter. The endpoints of
-    /// earlier releases cannot use this, because they must continue to take the last value.
-    pub(super) fn parse_unique(uri: &Uri, allowed: &[&str]) -> Result<Self, ApiError> {
-        let params = Self::parse(uri, allowed)?;
-        match allowed.iter().find(|name| params.values(name).count() > 1) {
-            Some(name) => Err(ApiError::bad_request(
-                name,
-                format!("{name} must be given only once"),
-            )),
-            None => Ok(params),
-        }
-    }
-
-    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
-        let named = self.0.iter().filter(move |(given, _)| given == name);
-        named.map(|(_, value)| value.as_str())
-    }
-
-    /// Returns the last value of a parameter.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.values(name).last()
-    }
-
-    pub(super) fn namespace(&self) -> Result<Option<&str>, ApiError> {
-        let namespace = self.get("namespace");
-        if let Some(namespace) = namespace {
-            check_namespace(namespace)?;
-        }
-        Ok(namespace)
+        self.0.get(name).map(String::as_str)
     }
 
     /// Returns a boolean parameter, which is `false` if it is absent.
@@ -111,20 +99,51 @@ impl Parameters {
         }
         Ok(wait)
     }
+
+    /// Returns the page size.
+    pub(super) fn limit(&self) -> Result<usize, ApiError> {
+        match self.get("limit").map(str::parse) {
+            None => Ok(DEFAULT_LIMIT),
+            Some(Ok(limit @ 1..=LIMIT_MAX)) => Ok(limit),
+            Some(_) => {
+                let message = "limit must be an integer from 1 to 1000";
+                Err(ApiError::bad_request("limit", message))
+            }
+        }
+    }
+
+    /// Returns a page cursor or search words, which are empty if the parameter is absent.
+    pub(super) fn cursor(&self, name: &str) -> Result<&str, ApiError> {
+        let cursor = self.get(name).unwrap_or_default();
+        if cursor.chars().count() > CURSOR_LENGTH_MAX {
+            return Err(ApiError::bad_request(
+                name,
+                "the value exceeds 200 characters",
+            ));
+        }
+        Ok(cursor)
+    }
+
+    /// Parses a page cursor as a version. It must fit in an `i64`, the type that generated clients
+    /// use.
+    pub(super) fn version_cursor(&self, name: &str) -> Result<Option<Version>, ApiError> {
+        let cursor = self.cursor(name)?;
+        if cursor.is_empty() {
+            return Ok(None);
+        }
+
+        match cursor.parse::<u64>() {
+            Ok(number) if i64::try_from(number).is_ok() => Ok(Some(Version::new(number))),
+            _ => {
+                let message = format!("{name} must be an integer: `next` of the previous page");
+                Err(ApiError::bad_request(name, message))
+            }
+        }
+    }
 }
 
 pub(super) fn check_name(field: &str, name: &str) -> Result<(), ApiError> {
     check_text(field, name, NAME_LENGTH_MAX)
-}
-
-pub(super) fn check_namespace(namespace: &str) -> Result<(), ApiError> {
-    if namespace.is_empty() {
-        return Err(ApiError::bad_request(
-            "namespace",
-            "the namespace must not be empty",
-        ));
-    }
-    Ok(())
 }
 
 pub(super) fn check_key(key: &str) -> Result<(), ApiError> {

@@ -5,10 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Extension, Path, State};
 use axum::response::IntoResponse;
-use hyper::{Method, StatusCode, Uri};
+use hyper::{Method, StatusCode};
 use raft_once::OnceError;
 use raft_once::admin::Permission;
 use raft_once::internal::{RawSlot, RemoteReservation, RemoteReserve};
@@ -16,14 +14,12 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
-use super::cells::{CellPath, KeyPath, ValueBytes, open_cell, open_key, value_response};
-use super::expiring_maps::open_entry;
+use super::cells::{CellPath, KeyPath, ValueBytes, value_response};
 use super::parameters::Parameters;
-use super::permissions::Permissions;
+use super::slot::SlotRequest;
 use super::{Api, ApiResult};
 use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 use crate::http::shedding::classes::{Class, Routes};
-use crate::http::shedding::permits::RequestPermit;
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
 
@@ -45,15 +41,9 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
 }
 
 /// Responds with the value, or reserves the key for the client.
-async fn reserve(
-    slot: &RawSlot,
-    permissions: &Permissions,
-    permit: &RequestPermit,
-    uri: &Uri,
-) -> ApiResult {
-    permissions.check_slot(Permission::Run, slot)?;
-
-    let params = Parameters::parse_unique(uri, &["id", "wait", "hold"])?;
+async fn reserve(request: SlotRequest) -> ApiResult {
+    let params = request.authorize(Permission::Run, &["id", "wait", "hold"])?;
+    let SlotRequest { slot, permit, .. } = &request;
     let reservation = open(slot, &params)?;
     let deadline = Instant::now() + params.wait()?.unwrap_or_default();
     let hold = params.duration("hold")?.unwrap_or(DEFAULT_HOLD);
@@ -107,10 +97,9 @@ async fn reserve(
 }
 
 /// Ends the client's reservation, if it has one.
-async fn release(slot: &RawSlot, permissions: &Permissions, uri: &Uri) -> ApiResult {
-    permissions.check_slot(Permission::Run, slot)?;
-    let params = Parameters::parse_unique(uri, &["id"])?;
-    open(slot, &params)?.release().await?;
+async fn release(request: SlotRequest) -> ApiResult {
+    let params = request.authorize(Permission::Run, &["id"])?;
+    open(&request.slot, &params)?.release().await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -198,14 +187,8 @@ struct Released;
         NotGranted, CommonErrors, Offline,
     )
 )]
-pub(super) async fn reserve_cell(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    reserve(&open_cell(&api, path)?, &permissions, &permit, &uri).await
+pub(super) async fn reserve_cell(request: SlotRequest) -> ApiResult {
+    reserve(request).await
 }
 
 /// Get the value of a map's key, or reserve the key so that you alone compute it.
@@ -222,14 +205,8 @@ pub(super) async fn reserve_cell(
         NotGranted, CommonErrors, Offline,
     )
 )]
-pub(super) async fn reserve_key(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    reserve(&open_key(&api, path)?, &permissions, &permit, &uri).await
+pub(super) async fn reserve_key(request: SlotRequest) -> ApiResult {
+    reserve(request).await
 }
 
 /// Get the value of an expiring map's key, or reserve the key so that you alone compute it.
@@ -246,14 +223,8 @@ pub(super) async fn reserve_key(
         NotGranted, CommonErrors, Offline,
     )
 )]
-pub(super) async fn reserve_entry(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    reserve(&open_entry(&api, path)?, &permissions, &permit, &uri).await
+pub(super) async fn reserve_entry(request: SlotRequest) -> ApiResult {
+    reserve(request).await
 }
 
 /// Give up your reservation of a cell. Another caller can reserve it immediately.
@@ -264,13 +235,8 @@ pub(super) async fn reserve_entry(
     params(CellPath, IdParam),
     responses(Released, CommonErrors, Offline)
 )]
-pub(super) async fn release_cell(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    release(&open_cell(&api, path)?, &permissions, &uri).await
+pub(super) async fn release_cell(request: SlotRequest) -> ApiResult {
+    release(request).await
 }
 
 /// Give up your reservation of a map's key. Another caller can reserve it immediately.
@@ -281,13 +247,8 @@ pub(super) async fn release_cell(
     params(KeyPath, IdParam),
     responses(Released, CommonErrors, Offline)
 )]
-pub(super) async fn release_key(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    release(&open_key(&api, path)?, &permissions, &uri).await
+pub(super) async fn release_key(request: SlotRequest) -> ApiResult {
+    release(request).await
 }
 
 /// Give up your reservation of an expiring map's key. Another caller can reserve it immediately.
@@ -298,11 +259,6 @@ pub(super) async fn release_key(
     params(KeyPath, IdParam),
     responses(Released, CommonErrors, Offline)
 )]
-pub(super) async fn release_entry(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    path: Result<Path<(String, String)>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    release(&open_entry(&api, path)?, &permissions, &uri).await
+pub(super) async fn release_entry(request: SlotRequest) -> ApiResult {
+    release(request).await
 }
