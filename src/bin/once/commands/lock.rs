@@ -4,7 +4,6 @@
 //! If the lease is lost, the command and its descendants are killed before another process can
 //! acquire it.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -248,7 +247,7 @@ async fn run_command(
         // Print from another thread, so that a suspended terminal cannot block this task from
         // seeing the command exit.
         let _ = std::thread::Builder::new().spawn(move || console::note(json, &text));
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
 
     let is_guarded = || lease.is_none_or(Lease::is_held);
@@ -268,12 +267,12 @@ async fn run_command(
         tokio::select! {
             biased;
             () = child.settle_before_exit() => exit,
-            never = report_sigterm(signals, on_termination) => match never {},
+            never = report_sigterm(signals, on_termination) => never,
         }
     };
     let (outcome, received) = tokio::select! {
         biased;
-        never = lost => match never {},
+        never = lost => never,
         exit = running => exit,
     };
 
@@ -309,7 +308,7 @@ fn to_exit(
 }
 
 /// Calls `on_termination` for each SIGTERM, once there is no command to forward signals to.
-async fn report_sigterm(signals: &mut Signals, on_termination: impl Fn()) -> Infallible {
+async fn report_sigterm(signals: &mut Signals, on_termination: impl Fn()) -> ! {
     loop {
         if signals.next().await == Signal::SIGTERM {
             on_termination();

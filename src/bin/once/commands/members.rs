@@ -1,6 +1,5 @@
 //! `once members`: lists the members of a cluster, and changes or replaces its voters.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -103,7 +102,7 @@ pub(super) async fn members(
     let members = tokio::select! {
         members = changing => members?,
         never = notice => never,
-        never = print_progress(cluster, &args.command) => match never {},
+        never = print_progress(cluster, &args.command) => never,
     };
 
     if let Some(MembersCommand::Set(args)) = &args.command
@@ -122,9 +121,9 @@ pub(super) async fn members(
 }
 
 /// Prints on standard error what a replacement waits for, whenever that changes.
-async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> Infallible {
+async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> ! {
     let Some(MembersCommand::Replace { name }) = command else {
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
 
     let mut printed = None;

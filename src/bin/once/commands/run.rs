@@ -7,7 +7,6 @@
 mod input;
 mod result;
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -551,7 +550,7 @@ impl Runner<'_> {
                      or deleted, or another host has taken it over"
                 ),
             );
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
 
         let rules = Supervision {
@@ -564,7 +563,7 @@ impl Runner<'_> {
         };
         let exit = tokio::select! {
             exit = child.wait(&mut self.signals, rules) => exit,
-            never = superseded => match never {},
+            never = superseded => never,
         };
         *self.last_child = Some(child);
         Ok(exit)

@@ -197,12 +197,10 @@ pub(super) async fn history(store: &TaskStore, common: &CommonArgs, _: &HistoryA
 
     let rows = history.into_iter().map(|(entry, is_job)| {
         let action = label(&entry, is_job).into();
-        let name = console::escape(&entry.task);
-        let by = console::escape(&entry.by);
-        vec![console::format_time(entry.at), name, action, by]
+        [console::format_time(entry.at), entry.task, action, entry.by]
     });
-    console::print(&console::table(
-        &["AT", "NAME", "ACTION", "BY"],
-        &rows.collect::<Vec<_>>(),
+    console::print(&console::escaped_table(
+        ["AT", "NAME", "ACTION", "BY"],
+        rows,
     ))
 }

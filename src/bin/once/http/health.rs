@@ -151,8 +151,8 @@ async fn serve(
     };
 
     tokio::select! {
-        never = port.serve(TIMEOUTS, routes, HttpMetrics::disabled()) => match never {},
-        never = watchdog.run(network) => match never {},
+        never = port.serve(TIMEOUTS, routes, HttpMetrics::disabled()) => never,
+        never = watchdog.run(network) => never,
         () = upkeep => {}
     }
 }

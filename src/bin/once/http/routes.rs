@@ -61,7 +61,7 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<
 
     let server = port.serve(TIMEOUTS, routes, metrics);
     tokio::select! {
-        never = server => match never {},
+        never = server => never,
         () = kube.run_feed() => {}
     }
 }

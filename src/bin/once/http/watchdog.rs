@@ -1,6 +1,5 @@
 //! Detects that the node's thread is stuck, by giving it an empty task every second.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -23,7 +22,7 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     /// Watches the node's thread forever. This must run on another thread.
-    pub(super) async fn run(&self, network: &Network) -> Infallible {
+    pub(super) async fn run(&self, network: &Network) -> ! {
         loop {
             let mut ping = pin!(network.client().ping_node_thread());
             while timeout(TICK, &mut ping).await.is_err() {

@@ -93,7 +93,7 @@ fn parse_path(path: &str) -> Result<Vec<PathStep>, String> {
     while !remaining.is_empty() {
         let (step, tail) = match remaining.strip_prefix('[') {
             Some(inner) => parse_bracket(inner)?,
-            None => parse_name(remaining.strip_prefix('.').unwrap_or(remaining)),
+            None => parse_name(remaining.trim_prefix('.')),
         };
         steps.extend(step);
         remaining = tail;
@@ -145,9 +145,7 @@ fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
     }
 
     let (inner, tail) = text.split_once(']').ok_or_else(syntax_error)?;
-    let quoted = inner
-        .strip_prefix('\'')
-        .and_then(|name| name.strip_suffix('\''));
+    let quoted = inner.strip_circumfix('\'', '\'');
     let step = match quoted {
         Some(name) => PathStep::Name(name.into()),
         None if inner == "*" => PathStep::All,

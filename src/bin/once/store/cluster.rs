@@ -2,7 +2,6 @@
 //! outage reporting.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -132,12 +131,12 @@ impl Cluster {
     /// Prints the cause of each outage once. Returns only when the voters reject the ticket.
     pub(crate) async fn report_outages(&self) -> CliError {
         tokio::select! {
-            never = self.run_outage_reporter() => match never {},
+            never = self.run_outage_reporter() => never,
             reason = self.wait_for_refusal() => CliError::new(UNAVAILABLE, reason),
         }
     }
 
-    async fn run_outage_reporter(&self) -> Infallible {
+    async fn run_outage_reporter(&self) -> ! {
         let mut failed_checks = 0;
         let mut has_reported = false;
 

@@ -82,7 +82,7 @@ pub(super) struct KubeApi {
 struct UserApi(KubeApi);
 
 impl FromRequestParts<KubeApi> for UserApi {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn from_request_parts(parts: &mut Parts, api: &KubeApi) -> Result<Self, Self::Rejection> {
         let mut api = api.clone();

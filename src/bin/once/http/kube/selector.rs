@@ -129,7 +129,7 @@ fn field_rule(term: &str) -> Option<(&str, Rule)> {
     let is_negated = field.ends_with('!');
     let (field, value) = match field.strip_suffix('!') {
         Some(field) => (field, value),
-        None => (field, value.strip_prefix('=').unwrap_or(value)),
+        None => (field, value.trim_prefix('=')),
     };
 
     // A task name may begin or end with a space, so only `field = value` is trimmed.
@@ -194,7 +194,7 @@ fn label_rule(text: &str) -> Result<(&str, Rule), String> {
     };
 
     let list = |values: &str| {
-        let list = values.trim().strip_prefix('(')?.strip_suffix(')')?;
+        let list = values.trim().strip_circumfix('(', ')')?;
         if list.trim().is_empty() {
             return None;
         }

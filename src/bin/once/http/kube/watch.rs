@@ -1,7 +1,6 @@
 //! `kubectl get -w`, `kubectl wait` and informers: filters the feed into one client's events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -136,7 +135,7 @@ fn respond(initial_watch: KubeWatch, deadline: Instant) -> Response {
             Ok(Ok(None)) | Err(_) => return None,
         };
 
-        Some((Ok::<_, Infallible>(format!("{event}\n")), next_state))
+        Some((Ok::<_, !>(format!("{event}\n")), next_state))
     });
     let headers = [(CONTENT_TYPE, "application/json")];
     (headers, Body::from_stream(lines)).into_response()

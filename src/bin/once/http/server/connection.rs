@@ -3,7 +3,6 @@
 //! A connection carries no credential from one request to the next. Even a client certificate is
 //! verified again for each.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -135,7 +134,7 @@ impl Connection {
         routes: &Router,
         client_chain: &[CertificateDer<'static>],
         is_body_unread: &Arc<AtomicBool>,
-    ) -> Result<Response, Infallible> {
+    ) -> Result<Response, !> {
         // Only the front proxy may name a user. The header is ignored from any other client.
         let proxy = self.front_proxy_of(client_chain);
         if let Some(proxy) = &proxy

@@ -3,7 +3,6 @@
 //! The files are polled and compared by content. That also notices a replaced symbolic link, which
 //! is how Kubernetes and certbot renew a certificate.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::Read;
 use std::ops::RangeInclusive;
@@ -87,7 +86,7 @@ impl OperatorCertificate {
     }
 
     /// Reloads the files forever. While they are unusable, the last good certificate stays in use.
-    pub(crate) async fn keep_current(self: &Arc<Self>, metrics: &HttpMetrics) -> Infallible {
+    pub(crate) async fn keep_current(self: &Arc<Self>, metrics: &HttpMetrics) -> ! {
         let expiry = metrics.certificate_expiry();
         let mut last_error = None;
         let mut logged_error = None;

@@ -1,6 +1,5 @@
 //! An HTTP listener, which accepts connections as long as it has permits for them.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -80,7 +79,7 @@ impl Port {
         timeouts: Timeouts,
         routes: Router,
         metrics: Arc<HttpMetrics>,
-    ) -> Infallible {
+    ) -> ! {
         // This builds each route once, instead of for every request.
         let routes = routes.with_state(());
         let capacity = Capacity::new(self.connections_max, timeouts, metrics);

@@ -136,10 +136,7 @@ async fn new_watch_omits_deleted_and_expired_tasks() {
     task.delete().await.unwrap();
 
     let expired = tasks.task("b").ttl(Duration::ZERO);
-    let _ = expired
-        .run(|_| async { Ok::<_, Infallible>(()) })
-        .await
-        .unwrap();
+    let _ = expired.run(|_| async { Ok::<_, !>(()) }).await.unwrap();
     let mut events = watch(&api, "sendInitialEvents=true").await;
     assert_eq!(next(&mut events).await.0, "BOOKMARK ");
 }
