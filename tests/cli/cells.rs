@@ -95,11 +95,8 @@ async fn first_value_of_a_cell_stays_in_a_cluster_and_rust_programs_read_it() {
 #[tokio::main(flavor = "current_thread")]
 #[apply(test_case!)]
 async fn self_describing_values_are_shown_as_json() {
-    let mut voter = Voter::start(":", "");
-    let line = format!("ticket --may admin {} --secret-file secret", voter.voters);
-    let admin = voter.lab.once(&line).expect(0);
-    voter.lab.write_private("admin", &admin);
-    voter.lab.ticket = Some(voter.lab.path("admin"));
+    let voter = Voter::start(":", "");
+    let admin = voter.ticket("--may admin");
     let network = Network::join(admin.parse::<Ticket>().unwrap());
     let network = network.await.unwrap();
     let config = OnceConfig::new().encoding(Encoding::SelfDescribing);
@@ -121,11 +118,8 @@ async fn self_describing_values_are_shown_as_json() {
 #[apply(test_case!)]
 fn cell_needs_a_ticket_that_may_write() {
     let mut voter = Voter::start(":", "");
-    let line = format!("ticket --may read {} --secret-file secret", voter.voters);
-    let reader = voter.lab.once(&line).expect(0);
-    voter.lab.write_private("reader", &reader);
     voter.lab.once("cell seed s").expect(0);
-    voter.lab.ticket = Some(voter.lab.path("reader"));
+    voter.use_ticket("--may read");
     assert_eq!(voter.lab.once("cell seed").expect(0), "s");
     expect_error(voter.lab.once("cell seed t"), 1, "--may run");
     voter.process.kill().unwrap();

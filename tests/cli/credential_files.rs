@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use crate::http_voter::HttpVoter;
 use crate::support::once::Lab;
 use crate::voter::Voter;
 
@@ -15,8 +14,8 @@ fn mode(lab: &Lab, name: &str) -> u32 {
 
 #[apply(test_case!)]
 fn redirected_credential_is_closed_to_others_but_not_to_a_chosen_group() {
-    let voter = HttpVoter::start(":", "");
-    let lab = voter.lab();
+    let voter = Voter::with_http("");
+    let lab = &voter.lab;
     for line in [
         "secret",
         "ticket --secret-file secret",
@@ -62,7 +61,7 @@ fn ticket_in_utf_16_is_read() {
 
 #[apply(test_case!)]
 fn token_with_a_byte_order_mark_is_the_same_token() {
-    let voter = HttpVoter::start(&format!("{ADD_MARK} token > new; mv new token"), "");
+    let voter = Voter::with_http_after(&format!("{ADD_MARK} token > new; mv new token"), "");
     let response = voter.connect().request("PUT /api/cells/a", "1");
     assert_eq!(response.status, 200);
 }

@@ -6,10 +6,10 @@ use std::time::SystemTime;
 
 use nix::sys::signal::Signal;
 
-use super::web::Node;
 use crate::supervision::signals::catches_sigterm;
 use crate::support::once::{Lab, ended, signal};
 use crate::support::wait::until;
+use crate::voter::Voter;
 
 /// Takes all turns of the processes that [`start`] starts.
 fn hold_turns(lab: &Lab) -> Vec<File> {
@@ -31,19 +31,19 @@ fn start(lab: &Lab, line: &str) -> Child {
 
 #[apply(test_case!)]
 fn command_runs_although_its_turn_never_comes() {
-    let node = Node::start(1, "");
-    let _turns = hold_turns(&node.lab);
-    let child = start(&node.lab, "run a -- echo ran");
+    let voter = Voter::start(":", "");
+    let _turns = hold_turns(&voter.lab);
+    let child = start(&voter.lab, "run a -- echo ran");
     assert_eq!(ended(child).expect(0), "ran\n");
 }
 
 #[apply(test_case!)]
 fn signal_ends_the_wait_for_a_turn() {
-    let node = Node::start(1, "");
-    let turns = hold_turns(&node.lab);
+    let voter = Voter::start(":", "");
+    let turns = hold_turns(&voter.lab);
     for subcommand in ["run", "lock"] {
         let line = format!("--answer-within 1h {subcommand} a -- echo ran");
-        let mut child = start(&node.lab, &line);
+        let mut child = start(&voter.lab, &line);
         until("it catches signals", || catches_sigterm(&child));
         signal(&child, Signal::SIGTERM);
         until("the signal ends it", || {

@@ -1,7 +1,7 @@
 //! Tests of the `once` command, which run the real binary in separate processes.
 //!
 //! Tasks, locks, cells and the manual are tested at this level, and the other subjects each have a
-//! directory. `voter`, `web` and `http_voter` are shared fixtures.
+//! directory. `voter` and `web` are shared fixtures.
 
 #[macro_use(apply)]
 extern crate macro_rules_attribute;
@@ -21,7 +21,6 @@ mod exit_codes;
 mod exported_tasks;
 mod hanging_dns;
 mod http;
-mod http_voter;
 mod jobs;
 mod koncli_check;
 mod kube;

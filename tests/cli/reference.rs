@@ -5,17 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Stdio};
 
 use raft_once::{Limits, Network};
 use serde_json::Value;
 
-use crate::support::once::Lab;
-use crate::support::ports::free_addr;
-use crate::support::wait::until;
+use crate::voter::Voter;
 
 const PAGE: &str = "docs/reference.md";
 
@@ -241,51 +236,8 @@ fn limits_have_the_values_of_their_constants() {
     }
 }
 
-/// One voter with its HTTP API, and a lab with an admin ticket.
-struct Voter {
-    lab: Lab,
-    process: Child,
-    http: String,
-}
-
-impl Voter {
-    fn start() -> Self {
-        let mut lab = Lab::new();
-        let http = until("a port is free", || {
-            Some(free_addr()).filter(|addr| TcpListener::bind(addr).is_ok())
-        });
-        let voters = format!("a={}", free_addr());
-        lab.once("secret --out secret").expect(0);
-        let cluster = format!("--voters {voters} --secret-file secret");
-        let ticket = lab.once(&format!("ticket --may admin {cluster}")).expect(0);
-        lab.write_private("ticket", &ticket);
-        lab.script(&format!("once ticket --name web {cluster} > web"))
-            .expect(0);
-        let mut serve = lab.command(env!("CARGO_BIN_EXE_once"));
-        serve.args(format!("serve --http {http} {cluster}").split(' '));
-        let process = serve.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        lab.ticket = Some(lab.path("ticket"));
-        let process = process.expect("once starts");
-        Self { lab, process, http }
-    }
-
-    fn openapi(&self) -> Value {
-        until("the API responds", || {
-            let mut stream = TcpStream::connect(&self.http).ok()?;
-            let request = format!("GET /api/openapi.json HTTP/1.0\r\nHost: {}", self.http);
-            stream.write_all((request + "\r\n\r\n").as_bytes()).ok()?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).ok()?;
-            serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
-        })
-    }
-}
-
-impl Drop for Voter {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+fn openapi(voter: &Voter) -> Value {
+    voter.request("GET", "/api/openapi.json").expect(200)
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -298,7 +250,7 @@ fn keys(object: &Value) -> Names {
 
 #[apply(test_case!)]
 fn every_endpoint_and_field_of_the_api_is_listed() {
-    let api = Voter::start().openapi();
+    let api = openapi(&Voter::with_http(""));
     let mut real = BTreeSet::new();
     for (path, methods) in entries(&api["paths"]) {
         for (method, operation) in entries(methods) {
@@ -398,8 +350,9 @@ fn every_json_field_of_the_command_is_listed() {
         let forms = [format!("\"{name}\""), format!(" {name}: ")];
         assert!(forms.iter().any(|form| source.contains(form)), "{field}");
     }
-    let voter = Voter::start();
-    let status = keys(&voter.openapi()["components"]["schemas"]["Status"]["properties"]);
+    let voter = Voter::with_http("");
+    voter.lab.write_private("web", &voter.ticket("--name web"));
+    let status = keys(&openapi(&voter)["components"]["schemas"]["Status"]["properties"]);
     fields.get_mut("status").unwrap().extend(status);
     let status = fields["task status"].iter();
     let status: Names = status.map(|field| format!("status.{field}")).collect();

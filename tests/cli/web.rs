@@ -1,26 +1,15 @@
-//! A voter with the HTTP API, and a minimal client.
+//! A minimal HTTP client.
 
 use std::fmt::Write as _;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::once::{KillOnDrop, Lab, three_voters};
+use crate::support::once::Lab;
 use crate::support::wait::{HANG_TIMEOUT, until};
 
 pub const TOKEN: &str = "0123456789abcdef";
-
-/// Voter `a`. There is a ticket for its cluster.
-pub struct Node {
-    // Before the lab, so that the voter stops before its directory is removed.
-    _process: KillOnDrop,
-    pub lab: Lab,
-    pub addr: SocketAddr,
-    /// As `--voters` names them.
-    pub voters: String,
-}
 
 /// Waits until a voter logs the address of its API, and returns it.
 pub fn addr_of(lab: &Lab, log: &str) -> SocketAddr {
@@ -30,59 +19,6 @@ pub fn addr_of(lab: &Lab, log: &str) -> SocketAddr {
         let (at, _) = found?.1.split_once('/')?;
         at.parse().ok()
     })
-}
-
-/// Returns the address of the health port, which the voter has already written to `log`.
-pub fn health_addr(lab: &Lab) -> SocketAddr {
-    let log = lab.lines("log").concat();
-    let (_, rest) = log.split_once("probes at ").unwrap();
-    rest.split(',').next().unwrap().parse().unwrap()
-}
-
-impl Node {
-    /// Starts only the first of `voters` voters. The file `token` holds its API token.
-    pub fn start(voters: usize, more: &str) -> Self {
-        let mut lab = Lab::new();
-        let voters = three_voters()[..voters].join(",");
-        lab.write_private("token", TOKEN);
-        lab.once("secret --out secret").expect(0);
-        let cluster = format!("--voters {voters} --secret-file secret");
-        let ticket = lab.once(&format!("ticket --may admin {cluster}")).expect(0);
-        lab.write_private("ticket", &ticket);
-        let mut command = lab.command(env!("CARGO_BIN_EXE_once"));
-        let args = format!(
-            "serve --voter a {cluster} --data-dir data --http 127.0.0.1:0 \
-             --http-token-file token {more}"
-        );
-        let log = std::fs::File::create(lab.path("log")).unwrap();
-        let child = command
-            .args(args.split_whitespace())
-            .stdout(Stdio::null())
-            .stderr(log);
-        let process = KillOnDrop(child.spawn().unwrap());
-        lab.ticket = Some(lab.path("ticket"));
-        let addr = addr_of(&lab, "log");
-        Self {
-            _process: process,
-            lab,
-            addr,
-            voters,
-        }
-    }
-
-    pub fn request(&self, method: &str, path: &str) -> Response {
-        request(self.addr, method, path, &[], None)
-    }
-
-    pub fn create(&self, job: &Value) -> Response {
-        request(
-            self.addr,
-            "POST",
-            "/api/jobs",
-            &[JSON],
-            Some(&job.to_string()),
-        )
-    }
 }
 
 /// For a request without the token.
@@ -187,4 +123,35 @@ pub fn raw(addr: SocketAddr, request: &[u8]) -> Response {
     stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
     let _ = stream.write_all(request);
     Response::read(stream)
+}
+
+/// A client that keeps its connection.
+pub struct Connection(pub TcpStream);
+
+impl Connection {
+    pub fn open(addr: SocketAddr) -> Self {
+        let stream = TcpStream::connect(addr).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        Self(stream)
+    }
+
+    /// Sends a request's head, which announces a body of `length` bytes, and then `body`.
+    pub fn send(&mut self, line: &str, bearer: &str, length: usize, body: &str) -> io::Result<()> {
+        let head = format!("Host: x\r\nAuthorization: Bearer {bearer}\r\nContent-Length: {length}");
+        (self.0).write_all(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes())
+    }
+
+    /// Reads a response. Its status is 0 if the connection was closed instead.
+    pub fn receive(&self) -> Response {
+        Response::read(&self.0)
+    }
+
+    pub fn request_as(&mut self, bearer: &str, line: &str, body: &str) -> Response {
+        let _ = self.send(line, bearer, body.len(), body);
+        self.receive()
+    }
+
+    pub fn request(&mut self, line: &str, body: &str) -> Response {
+        self.request_as(TOKEN, line, body)
+    }
 }

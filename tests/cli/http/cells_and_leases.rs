@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 
 use crate::jobs::api::Contract;
 use crate::support::wait::until;
-use crate::web::{NO_TOKEN, Node, Response, TOKEN, raw, request};
+use crate::voter::Voter;
+use crate::web::{NO_TOKEN, Response, TOKEN, raw, request};
 
-fn put(node: &Node, path: &str, value: &str) -> Response {
-    request(node.addr, "PUT", path, &[], Some(value))
+fn put(voter: &Voter, path: &str, value: &str) -> Response {
+    request(voter.api(), "PUT", path, &[], Some(value))
 }
 
 #[track_caller]
@@ -28,66 +29,66 @@ fn expect_value(response: &Response, value: &str, won: Option<&str>) {
 
 #[apply(test_case!)]
 fn first_value_wins_and_retries_get_the_same_value() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for path in ["/api/cells/seed", "/api/maps/owners/shard%2F7"] {
-        node.request("GET", path).expect(404);
+        voter.request("GET", path).expect(404);
         for won in ["true", "false"] {
-            expect_value(&put(&node, path, "web-1"), "web-1", Some(won));
+            expect_value(&put(&voter, path, "web-1"), "web-1", Some(won));
         }
-        expect_value(&put(&node, path, "web-2"), "web-1", Some("false"));
-        expect_value(&node.request("GET", path), "web-1", None);
+        expect_value(&put(&voter, path, "web-2"), "web-1", Some("false"));
+        expect_value(&voter.request("GET", path), "web-1", None);
     }
     // A client that retries needs an ID to learn whether it won.
     for (id, won) in [("a", "true"), ("b", "false"), ("a", "true")] {
-        let response = put(&node, &format!("/api/cells/done?id={id}"), "yes");
+        let response = put(&voter, &format!("/api/cells/done?id={id}"), "yes");
         expect_value(&response, "yes", Some(won));
     }
-    put(&node, "/api/cells/none", "").expect(400);
+    put(&voter, "/api/cells/none", "").expect(400);
     let long = "x".repeat(1024 * 1024);
-    put(&node, "/api/cells/none", &long).expect(413);
-    let longest = put(&node, "/api/cells/long", &long[5..]);
+    put(&voter, "/api/cells/none", &long).expect(413);
+    let longest = put(&voter, "/api/cells/long", &long[5..]);
     assert_eq!((longest.status, longest.body.len()), (200, long.len() - 5));
-    node.request("GET", "/api/cells/none").expect(404);
+    voter.request("GET", "/api/cells/none").expect(404);
 }
 
 #[apply(test_case!)]
 fn binary_value_is_stored_unchanged() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let head = format!(
         "PUT /api/cells/key HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: 3\r\n\r\n"
     );
-    let response = raw(node.addr, &[head.as_bytes(), &[0xff, 0, 0xfe]].concat());
+    let response = raw(voter.api(), &[head.as_bytes(), &[0xff, 0, 0xfe]].concat());
     assert_eq!(
         response.header("content-type"),
         Some("application/octet-stream")
     );
     assert_eq!(response.header("content-length"), Some("3"));
-    let cell = node.lab.json("cell key --json");
+    let cell = voter.lab.json("cell key --json");
     assert_eq!(cell["base64"], "/wD+");
 }
 
 #[apply(test_case!)]
 fn waiting_readers_are_limited_and_do_not_block_writes() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let start_get = |path: &str| {
-        let mut stream = TcpStream::connect(node.addr).unwrap();
+        let mut stream = TcpStream::connect(voter.api()).unwrap();
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n");
         std::io::Write::write_all(&mut stream, request.as_bytes()).unwrap();
         stream
     };
-    let shared = &node;
+    let shared = &voter;
     thread::scope(|scope| {
         let read = |path| scope.spawn(move || shared.request("GET", path));
         let readers = ["/api/cells/late?wait=50s", "/api/maps/m/late?wait=50s"].map(read);
         let mut waiting = Vec::new();
         until("the limit of waiting requests is reached", || {
             waiting.extend((0..128).map(|_| start_get("/api/cells/never?wait=50s")));
-            let refused = node.request("GET", "/api/cells/never?wait=1s").status;
+            let refused = voter.request("GET", "/api/cells/never?wait=1s").status;
             (refused == 429).then_some(())
         });
         for path in ["/api/cells/late", "/api/maps/m/late"] {
-            put(&node, path, "now").expect_text("now");
+            put(&voter, path, "now").expect_text("now");
         }
         for wait in readers {
             wait.join().unwrap().expect_text("now");
@@ -96,7 +97,7 @@ fn waiting_readers_are_limited_and_do_not_block_writes() {
     });
     // Disconnected clients release their permits.
     until("a request may wait again", || {
-        let late = node.request("GET", "/api/cells/never?wait=1s").status;
+        let late = voter.request("GET", "/api/cells/never?wait=1s").status;
         (late == 404).then_some(())
     });
 }
@@ -111,11 +112,11 @@ fn lease(response: &Response) -> (Value, u64, Value) {
 
 #[apply(test_case!)]
 fn one_client_holds_a_lease_until_release_or_expiry() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let path = "/api/leases/leader";
-    let hold = |id: &str, value: &str| lease(&put(&node, &format!("{path}?ttl=2s&{id}"), value));
+    let hold = |id: &str, value: &str| lease(&put(&voter, &format!("{path}?ttl=2s&{id}"), value));
     assert_eq!(
-        lease(&node.request("GET", path)),
+        lease(&voter.request("GET", path)),
         (Value::Null, 0, Value::Null)
     );
     let (holder, first, mine) = hold("id=a", "web-1:80");
@@ -130,7 +131,7 @@ fn one_client_holds_a_lease_until_release_or_expiry() {
     assert!(second > first);
 
     let release =
-        |id: &str| lease(&node.request("POST", &format!("{path}/release?id={id}&token={second}")));
+        |id: &str| lease(&voter.request("POST", &format!("{path}/release?id={id}&token={second}")));
     assert_eq!(release("b"), (json!("web-1:81"), second, json!(false)));
     for _ in 0..2 {
         assert_eq!(release("a"), (Value::Null, 0, json!(false)));
@@ -140,20 +141,20 @@ fn one_client_holds_a_lease_until_release_or_expiry() {
 
     // Without renewals, the lease expires.
     let wait = format!("{path}?wait=50s&token={third}");
-    assert_eq!(lease(&node.request("GET", &wait)).0, Value::Null);
+    assert_eq!(lease(&voter.request("GET", &wait)).0, Value::Null);
     let (_, fourth, mine) = hold("id=b", "web-2:80");
     assert!(fourth > third && mine == json!(true));
 }
 
 #[apply(test_case!)]
 fn rust_and_http_clients_share_cells_and_leases() {
-    let node = Node::start(1, "");
-    put(&node, "/api/cells/seed", "s").expect_text("s");
-    put(&node, "/api/maps/owners/7", "web-1").expect_text("web-1");
-    let held = lease(&put(&node, "/api/leases/leader?id=a", "web-1:80"));
+    let voter = Voter::with_http("");
+    put(&voter, "/api/cells/seed", "s").expect_text("s");
+    put(&voter, "/api/maps/owners/7", "web-1").expect_text("web-1");
+    let held = lease(&put(&voter, "/api/leases/leader?id=a", "web-1:80"));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let ticket = std::fs::read_to_string(node.lab.path("ticket")).unwrap();
+        let ticket = std::fs::read_to_string(voter.lab.path("ticket")).unwrap();
         let network = Network::join(ticket.parse::<Ticket>().unwrap());
         let network = network.await.unwrap();
         let seed = Once::<String>::reader(&network, "seed");
@@ -168,32 +169,26 @@ fn rust_and_http_clients_share_cells_and_leases() {
         );
         assert!(leases.try_acquire("leader").await.unwrap().is_none());
         let mine = leases.acquire("other").await.unwrap();
-        let other = lease(&put(&node, "/api/leases/other?id=a", "x"));
+        let other = lease(&put(&voter, "/api/leases/other?id=a", "x"));
         assert_eq!(other, (json!("rust"), mine.token().as_u64(), json!(false)));
         network.shutdown().await;
     });
     // `once lock` competes for the same lease.
-    node.lab.once("lock leader --no-wait -- true").expect(75);
+    voter.lab.once("lock leader --no-wait -- true").expect(75);
 }
 
 /// Sends a request with a ticket instead of the API token, and returns the status.
-fn status_with(node: &Node, ticket: &str, method: &str, path: &str) -> u16 {
+fn status_with(voter: &Voter, ticket: &str, method: &str, path: &str) -> u16 {
     let bearer = format!("Bearer {}", ticket.trim());
     let body = (method == "PUT").then_some("x");
     let headers = [("Authorization", &*bearer)];
-    request(node.addr, method, path, &headers, body).status
+    request(voter.api(), method, path, &headers, body).status
 }
 
 #[apply(test_case!)]
 fn ticket_has_the_same_permissions_over_http() {
-    let node = Node::start(1, "");
-    let ticket = |args: &str| {
-        let line = format!(
-            "ticket --voters {} --secret-file secret {args}",
-            node.voters
-        );
-        node.lab.once(&line).expect(0)
-    };
+    let voter = Voter::with_http("");
+    let ticket = |options| voter.ticket(options);
     let (cell, lease) = ("/api/cells/c", "/api/leases/l?id=a&namespace=shop");
     let web = ticket("--name web");
     for (ticket, expected) in [
@@ -216,26 +211,26 @@ fn ticket_has_the_same_permissions_over_http() {
             ("GET", "/api/jobs"),
             ("GET", "/api/overview"),
         ];
-        let statuses = requests.map(|(method, path)| status_with(&node, &ticket, method, path));
+        let statuses = requests.map(|(method, path)| status_with(&voter, &ticket, method, path));
         assert_eq!(statuses, expected, "{ticket}");
     }
     // No ticket deletes tasks by `kubectl`.
     let task = "/apis/konductor.io/v1/namespaces/default/onces/t";
-    assert_eq!(status_with(&node, &web, "DELETE", task), 401);
+    assert_eq!(status_with(&voter, &web, "DELETE", task), 401);
     let listed = until("its use was noted", || {
-        let listed = node.lab.once("tickets").expect(0);
+        let listed = voter.lab.once("tickets").expect(0);
         listed.contains("web").then_some(listed)
     });
     assert!(listed.contains("good"), "{listed}");
-    node.lab.once("tickets revoke web").expect(0);
-    assert_eq!(status_with(&node, &web, "GET", cell), 401);
-    let other_cluster = Node::start(1, "");
+    voter.lab.once("tickets revoke web").expect(0);
+    assert_eq!(status_with(&voter, &web, "GET", cell), 401);
+    let other_cluster = Voter::with_http("");
     assert_eq!(status_with(&other_cluster, &web, "GET", cell), 401);
 }
 
 /// Sends a request with the required parameters to an operation of the description.
 fn request_as_described(
-    node: &Node,
+    voter: &Voter,
     (path, method): &(String, String),
     query: &str,
     headers: &[(&str, &str)],
@@ -254,14 +249,14 @@ fn request_as_described(
     };
     let body = (method == "PUT").then_some("x");
     let url = format!("{url}?{required}&{query}");
-    request(node.addr, method, &url, headers, body)
+    request(voter.api(), method, &url, headers, body)
 }
 
 #[apply(test_case!)]
 #[requires(PYTHON_JSONSCHEMA)]
 fn openapi_description_matches_cells_and_leases() {
-    let node = Node::start(1, "");
-    let mut contract = Contract::of(&node);
+    let voter = Voter::with_http("");
+    let mut contract = Contract::of(&voter);
     let operations = contract.cell_and_lease_operations();
     assert_eq!(operations.len(), 15);
     for operation in &operations {
@@ -283,15 +278,16 @@ fn openapi_description_matches_cells_and_leases() {
         if method == "GET" {
             cases.push(("wait=1s", vec![], found));
             cases.push(("wait=51s", vec![], 400));
+            cases.push(("wait=1ms&wait=1ms", vec![], 400));
         }
         for (query, headers, status) in cases {
-            let response = request_as_described(&node, operation, query, &headers);
+            let response = request_as_described(&voter, operation, query, &headers);
             let response = contract.check(method, path, response);
             assert_eq!(response.status, status, "{method} {path}?{query}");
         }
     }
     // This voter never has a quorum.
-    let alone = Node::start(3, "");
+    let alone = Voter::without_quorum();
     let mut offline = Contract::of(&alone);
     let responses = thread::scope(|scope| {
         let requests = operations.iter();

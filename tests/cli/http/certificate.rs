@@ -4,9 +4,9 @@ use std::fs;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
-use crate::http_voter::HttpVoter;
 use crate::support::once::Lab;
 use crate::support::wait::until;
+use crate::voter::Voter;
 
 const OPTIONS: &str = "--http-cert-file chain.pem --http-key-file key.pem";
 
@@ -49,20 +49,20 @@ fn certificate_is_replaced_when_both_files_match_and_kubeconfig_keeps_its_own() 
     issue(&files, "new");
     let dir = files.path("").display().to_string();
     let setup = format!("ln -s {dir}/old.chain chain.pem; ln -s {dir}/old.key key.pem");
-    let voter = HttpVoter::start(&setup, OPTIONS);
+    let voter = Voter::with_http_after(&setup, OPTIONS);
     let verifies = |host: &str, root: &str| {
         let line = format!(
             "curl -sf --noproxy '*' --cacert {root} --connect-to ::{} https://{host}/well.svg",
-            voter.api
+            voter.api()
         );
-        voter.lab().script(&line).code == Some(0)
+        voter.lab.script(&line).code == Some(0)
     };
     let has_root = |name: &str| verifies("voter.example", &format!("{dir}/{name}.root"));
     assert!(has_root("old") && !has_root("new"));
     assert!(verifies("once", "data/http.tls"));
 
     voter
-        .lab()
+        .lab
         .script(&format!("ln -sf {dir}/new.chain chain.pem"))
         .expect(0);
     until("the mismatch is logged", || {
@@ -70,7 +70,7 @@ fn certificate_is_replaced_when_both_files_match_and_kubeconfig_keeps_its_own() 
     });
     assert!(has_root("old"));
     voter
-        .lab()
+        .lab
         .script(&format!("ln -sf {dir}/new.key key.pem"))
         .expect(0);
     until("the new certificate is served", || has_root("new"));
@@ -124,10 +124,10 @@ fn whole_chain_is_served_however_a_tool_has_written_it() {
         let setup = format!(
             "cp {dir}/a.* .; cp a.key key.pem; tail -c +4 a.chain | tr -d '\\r' > plain; {commands}"
         );
-        let voter = HttpVoter::start(&setup, OPTIONS);
-        let curl = voter.lab().script(&format!(
+        let voter = Voter::with_http_after(&setup, OPTIONS);
+        let curl = voter.lab.script(&format!(
             "curl -sSf --noproxy '*' --cacert a.root --connect-to ::{} https://voter.example/well.svg",
-            voter.api
+            voter.api()
         ));
         assert_eq!(curl.code, Some(0), "{commands}: {}", curl.err);
     }
@@ -147,13 +147,13 @@ fn expired_certificate_is_served_with_a_warning_but_never_replaces_a_valid_one()
         params.not_after.unix_timestamp() as u64
     });
     let setup = format!("cp {}/* .; cp 2001 chain.pem", files.path("").display());
-    let voter = HttpVoter::start(&setup, OPTIONS);
+    let voter = Voter::with_http_after(&setup, OPTIONS);
     until("the voter warns", || {
         voter.has_logged("serving an invalid HTTP certificate")
     });
     assert_eq!(voter.metric(EXPIRY, ""), expired);
 
-    voter.lab().script("cp 2999 chain.pem").expect(0);
+    voter.lab.script("cp 2999 chain.pem").expect(0);
     until("the valid one is served", || {
         voter.metric(EXPIRY, "") == valid
     });
@@ -169,7 +169,7 @@ fn expired_certificate_is_served_with_a_warning_but_never_replaces_a_valid_one()
         ("2999 2001", "chain.pem: certificate 2 of the chain expired"),
     ] {
         voter
-            .lab()
+            .lab
             .script(&format!("cat {files} > new; mv new chain.pem"))
             .expect(0);
         until(reason, || voter.has_logged(reason));

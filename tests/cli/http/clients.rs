@@ -2,20 +2,20 @@
 
 use std::fs;
 
-use crate::http_voter::HttpVoter;
 use crate::support::once::{KillOnDrop, Lab};
 use crate::support::ports::free_addr;
+use crate::voter::Voter;
 use crate::web::TOKEN;
 
 #[apply(test_case!)]
 #[requires(CURL)]
 fn curl_sends_several_requests_on_one_connection_with_and_without_tls() {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
     for scheme in ["http", "https"] {
-        let connects = voter.lab().script(&format!(
+        let connects = voter.lab.script(&format!(
             "curl -sf --noproxy '*' --cacert data/http.tls -H 'Authorization: Bearer {TOKEN}' \
              -X PUT -d x -w '%{{num_connects}} ' '{scheme}://{}/api/cells/{scheme}[1-3]'",
-            voter.api
+            voter.api()
         ));
         assert_eq!(connects.expect(0).trim(), "x1 x0 x0", "{scheme}");
     }
@@ -40,11 +40,11 @@ async def main():
 
 asyncio.run(main())
 "#;
-    let voter = HttpVoter::start(":", "");
-    fs::write(voter.lab().path("burst.py"), SCRIPT).unwrap();
-    let (host, port) = (voter.api.ip(), voter.api.port());
+    let voter = Voter::with_http("");
+    fs::write(voter.lab.path("burst.py"), SCRIPT).unwrap();
+    let (host, port) = (voter.api().ip(), voter.api().port());
     let statuses = voter
-        .lab()
+        .lab
         .script(&format!("python3 burst.py {host} {port} {TOKEN}"));
     assert_all_got_responses(&statuses.expect(0), 900);
 }
@@ -59,11 +59,11 @@ const put = async (_, number) => (await fetch(`http://${addr}/api/cells/${number
 console.log((await Promise.all(Array.from({ length: 400 }, put))).join(" "));
 process.exit();
 "#;
-    let voter = HttpVoter::start(":", "");
-    fs::write(voter.lab().path("burst.mjs"), SCRIPT).unwrap();
+    let voter = Voter::with_http("");
+    fs::write(voter.lab.path("burst.mjs"), SCRIPT).unwrap();
     let statuses = voter
-        .lab()
-        .script(&format!("node burst.mjs {} {TOKEN}", voter.api));
+        .lab
+        .script(&format!("node burst.mjs {} {TOKEN}", voter.api()));
     assert_all_got_responses(&statuses.expect(0), 400);
 }
 
@@ -78,12 +78,12 @@ fn assert_all_got_responses(statuses: &str, count: usize) {
 #[apply(test_case!)]
 #[requires(WRK)]
 fn wrk_keeps_hundreds_of_connections_without_an_error() {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
     let line = format!(
         "wrk -t1 -c500 -d2s --timeout 60s http://{}/well.svg",
-        voter.api
+        voter.api()
     );
-    let report = voter.lab().script(&line).expect(0);
+    let report = voter.lab.script(&line).expect(0);
     assert!(report.contains(" requests in "), "{report}");
     assert!(
         !report.contains("errors") && !report.contains("Non-2xx"),
@@ -110,7 +110,7 @@ pub(crate) fn start_nginx(lab: &Lab, config: &str) -> KillOnDrop {
 #[apply(test_case!)]
 #[requires(NGINX, CURL)]
 fn nginx_reuses_its_upstream_connection() {
-    let (voter, proxy) = (HttpVoter::start(":", ""), free_addr());
+    let (voter, proxy) = (Voter::with_http(""), free_addr());
     let config = format!(
         "upstream once {{ server {}; keepalive 32; }}
          server {{
@@ -121,10 +121,10 @@ fn nginx_reuses_its_upstream_connection() {
              proxy_set_header Connection '';
            }}
          }}",
-        voter.api
+        voter.api()
     );
-    let _nginx = start_nginx(voter.lab(), &config);
-    let values = voter.lab().script(&format!(
+    let _nginx = start_nginx(&voter.lab, &config);
+    let values = voter.lab.script(&format!(
         "for n in 1 2 3 4 5; do
            curl -sf --noproxy '*' --retry 7 --retry-connrefused -X PUT -d $n \
              -H 'Authorization: Bearer {TOKEN}' http://{proxy}/api/cells/$n

@@ -7,24 +7,20 @@ use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::http_voter::{Connection, HttpVoter};
 use crate::support::once::signal;
 use crate::support::wait::until;
-use crate::web::{JSON, TOKEN, request};
+use crate::voter::Voter;
+use crate::web::{Connection, JSON, TOKEN, request};
 
 #[apply(test_case!)]
 fn each_request_of_a_connection_is_authenticated_by_itself() {
-    let voter = HttpVoter::start(":", "");
-    let line = format!(
-        "ticket {} --secret-file secret --name web",
-        voter.voter.voters
-    );
-    let ticket = voter.lab().once(&line).expect(0);
+    let voter = Voter::with_http("");
+    let ticket = voter.ticket("--name web");
     let mut connection = voter.connect();
     connection.request("PUT /api/cells/c", "x").expect_text("x");
     let mut get = |bearer: &str| connection.request_as(bearer, "GET /api/cells/c", "").status;
     assert_eq!([get("wrong"), get(ticket.trim())], [401, 200]);
-    voter.lab().once("tickets revoke web").expect(0);
+    voter.lab.once("tickets revoke web").expect(0);
     assert_eq!([get(ticket.trim()), get(TOKEN)], [401, 200]);
 
     let labels = r#"route="/api/cells/{name}",status="401""#;
@@ -34,7 +30,7 @@ fn each_request_of_a_connection_is_authenticated_by_itself() {
 
 #[apply(test_case!)]
 fn unread_body_is_never_taken_for_the_next_request() {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
     let inner = format!(
         "PUT /api/cells/inner HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\
          Content-Length: 1\r\n\r\nx"
@@ -56,10 +52,10 @@ fn unread_body_is_never_taken_for_the_next_request() {
 
 #[apply(test_case!)]
 fn request_whose_client_has_left_is_not_started() {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
     // The requests wait in the backlog, as they do at a voter that has no free connection.
-    signal(&voter.voter.process, Signal::SIGSTOP);
-    let pid = Pid::from_raw(voter.voter.process.id() as i32);
+    signal(&voter.process, Signal::SIGSTOP);
+    let pid = Pid::from_raw(voter.process.id() as i32);
     waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
     for number in 0..20 {
         let line = format!("PUT /api/cells/{number}");
@@ -67,7 +63,7 @@ fn request_whose_client_has_left_is_not_started() {
     }
     // This handshake follows the last FIN through the kernel.
     let mut connection = voter.connect();
-    signal(&voter.voter.process, Signal::SIGCONT);
+    signal(&voter.process, Signal::SIGCONT);
     connection
         .request("PUT /api/cells/last", "x")
         .expect_text("x");
@@ -80,7 +76,7 @@ fn request_whose_client_has_left_is_not_started() {
 
 #[apply(test_case!)]
 fn more_clients_than_descriptors_stop_neither_the_voter_nor_prompt_clients() {
-    let voter = HttpVoter::start("ulimit -n 256", "--jobs default");
+    let voter = Voter::with_http_after("ulimit -n 256", "--jobs default");
     assert!(voter.metric("raft_once_http_connections_max", "") < 100);
     let mut flood = Vec::new();
     for number in 0..600 {
@@ -94,7 +90,7 @@ fn more_clients_than_descriptors_stop_neither_the_voter_nor_prompt_clients() {
         };
         flood.push(connection);
     }
-    flood.extend((0..100).map(|_| Connection::open(voter.health)));
+    flood.extend((0..100).map(|_| Connection::open(voter.health())));
 
     // Together, these fill a segment of the log, so the storage must open a file.
     let value = "x".repeat(1_000_000);
@@ -110,7 +106,7 @@ fn more_clients_than_descriptors_stop_neither_the_voter_nor_prompt_clients() {
         });
     }
     until("the voter is live", || {
-        request(voter.health, "GET", "/livez", &[], None).status == 200
+        request(voter.health(), "GET", "/livez", &[], None).status == 200
     });
     assert!(voter.metric("raft_once_http_refusals_total", "evicted") > 0);
     assert!(voter.has_logged("the limit on open files is low"));
@@ -119,13 +115,13 @@ fn more_clients_than_descriptors_stop_neither_the_voter_nor_prompt_clients() {
 
 #[apply(test_case!)]
 fn voter_raises_its_soft_limit_but_not_that_of_its_commands() {
-    let voter = HttpVoter::start("ulimit -Sn 200", "--jobs default --allow-commands");
+    let voter = Voter::with_http_after("ulimit -Sn 200", "--jobs default --allow-commands");
     assert!(voter.metric("raft_once_http_connections_max", "") > 200);
     let command = ["sh", "-c", "ulimit -Sn > new; mv new limit"];
     let job = json!({"schedule": "* * * * * *", "isRecurring": false,
         "type": "AT_LEAST_ONCE", "command": command});
     request(
-        voter.api,
+        voter.api(),
         "POST",
         "/api/jobs",
         &[JSON],
@@ -133,7 +129,7 @@ fn voter_raises_its_soft_limit_but_not_that_of_its_commands() {
     )
     .expect(201);
     assert_eq!(
-        until("the job has run", || voter.lab().lines("limit").pop()),
+        until("the job has run", || voter.lab.lines("limit").pop()),
         "200"
     );
 }

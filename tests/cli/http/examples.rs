@@ -9,7 +9,8 @@ use crate::support::once::Cluster;
 use crate::support::once::kill;
 use crate::support::wait::until;
 use crate::support::webhook::Webhook;
-use crate::web::{Node, addr_of, request};
+use crate::voter::Voter;
+use crate::web::{addr_of, request};
 
 fn example(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "examples/http", name]
@@ -68,27 +69,22 @@ fn leader_in_python_is_replaced_when_it_dies() {
 #[apply(test_case!)]
 #[requires(PYTHON_REQUESTS)]
 fn leader_in_python_skips_proxies_of_dead_voters_and_uses_its_namespace() {
-    let node = Node::start(1, "");
-    let line = format!(
-        "ticket --voters {} --secret-file secret -n shop",
-        node.voters
-    );
-    node.lab
-        .write_private("shop", &node.lab.once(&line).expect(0));
+    let voter = Voter::with_http("");
+    voter.lab.write_private("shop", &voter.ticket("-n shop"));
     let proxies =
         ["502 Bad Gateway", "504 Gateway Timeout"].map(|status| Webhook::start(move |_| status));
-    let urls = [proxies[0].addr, proxies[1].addr, node.addr].map(|addr| format!("http://{addr}"));
-    let mut command = node.lab.command("python3");
+    let urls = [proxies[0].addr, proxies[1].addr, voter.api()].map(|addr| format!("http://{addr}"));
+    let mut command = voter.lab.command("python3");
     command.arg(example("leader.py")).arg("web-1");
     command
         .env("ONCE_URLS", urls.join(","))
         .env("ONCE_TICKET_FILE", "shop")
         .env("ONCE_NAMESPACE", "shop");
-    let log = std::fs::File::create(node.lab.path("out")).unwrap();
+    let log = std::fs::File::create(voter.lab.path("out")).unwrap();
     let mut leader = command.stdout(log).spawn().unwrap();
     until("it leads", || {
         assert_eq!(leader.try_wait().unwrap(), None);
-        !node.lab.lines("out").is_empty()
+        !voter.lab.lines("out").is_empty()
     });
     kill(leader);
     assert!(proxies.iter().all(|proxy| !proxy.received().is_empty()));
@@ -98,10 +94,10 @@ fn leader_in_python_skips_proxies_of_dead_voters_and_uses_its_namespace() {
 #[apply(test_case!)]
 #[requires(PYTHON_REQUESTS)]
 fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let lease = "/api/leases/leader";
     request(
-        node.addr,
+        voter.api(),
         "PUT",
         &format!("{lease}?id=a&ttl=1h"),
         &[],
@@ -113,11 +109,11 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     let urls = format!(
         "http://{},http://{}",
         frozen.local_addr().unwrap(),
-        node.addr
+        voter.api()
     );
-    let mut command = node.lab.command("python3");
+    let mut command = voter.lab.command("python3");
     command.arg(example("leader.py")).arg("web-1");
-    let log = std::fs::File::create(node.lab.path("out")).unwrap();
+    let log = std::fs::File::create(voter.lab.path("out")).unwrap();
     let standby = command.env("ONCE_URLS", urls).env("TTL", "15").stdout(log);
     let standby = standby.spawn().unwrap();
     let receive = || {
@@ -135,10 +131,11 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     )
     .unwrap();
     let (_unanswered, poll) = receive();
-    let token = node.request("GET", lease).expect(200)["token"].clone();
-    node.request("POST", &format!("{lease}/release?id=a&token={token}"))
+    let token = voter.request("GET", lease).expect(200)["token"].clone();
+    voter
+        .request("POST", &format!("{lease}/release?id=a&token={token}"))
         .expect(200);
-    node.lab.until_written("out");
+    voter.lab.until_written("out");
     frozen.set_nonblocking(true).unwrap();
     let has_returned = frozen.accept().is_ok();
     kill(standby);

@@ -11,7 +11,8 @@ use crate::jobs::api::Contract;
 use crate::support::once::{Cluster, KillOnDrop, Lab};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
-use crate::web::{Node, Response, TOKEN, addr_of, request};
+use crate::voter::Voter;
+use crate::web::{Response, TOKEN, addr_of, request};
 
 const ROUTE: &str = "/api/expiring-maps/{name}/{key}";
 
@@ -46,10 +47,10 @@ impl Client {
     }
 }
 
-fn start() -> (Node, Client) {
-    let node = Node::start(1, "");
-    let client = Client::new(node.addr, TOKEN);
-    (node, client)
+fn start() -> (Voter, Client) {
+    let voter = Voter::with_http("");
+    let client = Client::new(voter.api(), TOKEN);
+    (voter, client)
 }
 
 /// Checks the response to a write, and returns its version.
@@ -111,7 +112,7 @@ fn reader_waits_for_the_entry_after_an_expired_one() {
 
 #[apply(test_case!)]
 fn invalid_requests_write_neither_map() {
-    let (node, client) = start();
+    let (voter, client) = start();
     for (query, field, reason) in [
         ("", "ttl", "is required"),
         ("ttl=", "ttl", "at least 1ms"),
@@ -130,25 +131,23 @@ fn invalid_requests_write_neither_map() {
     client.put("k?ttl=1h", "").expect(400);
     client.put("k?ttl=1h", &"x".repeat(1 << 20)).expect(413);
     client.get("k?ttl=1h").expect(400);
-    request(node.addr, "PUT", "/api/maps/m/k?ttl=1h", &[], Some("x")).expect(400);
+    request(voter.api(), "PUT", "/api/maps/m/k?ttl=1h", &[], Some("x")).expect(400);
     client.get("k").expect(404);
 
     let largest = "x".repeat(1_048_571);
     assert!(client.put("k?ttl=36500d", &largest).body == largest);
-    node.request("GET", "/api/maps/m/k").expect(404);
+    voter.request("GET", "/api/maps/m/k").expect(404);
 }
 
 #[apply(test_case!)]
 fn tickets_have_the_permissions_that_they_have_for_cells() {
-    let (node, _) = start();
+    let (voter, _) = start();
     for (scope, statuses) in [
         ("--may run", [200, 200]),
         ("--may read", [403, 200]),
         ("--may admin --namespace m", [403, 403]),
     ] {
-        let voters = &node.voters;
-        let line = format!("ticket --voters {voters} --secret-file secret {scope}");
-        let client = Client::new(node.addr, &node.lab.once(&line).expect(0));
+        let client = Client::new(voter.api(), &voter.ticket(scope));
         let responses = [client.put("k?ttl=1h", "x"), client.get("k")];
         assert_eq!(responses.map(|it| it.status), statuses, "{scope}");
     }
@@ -157,9 +156,9 @@ fn tickets_have_the_permissions_that_they_have_for_cells() {
 #[tokio::main]
 #[apply(test_case!)]
 async fn rust_and_http_share_a_map() {
-    let (node, client) = start();
+    let (voter, client) = start();
     let by_http = expect_write(&client.put("a%2Fb?ttl=1h", "http"), "http", true);
-    let ticket: Ticket = node.lab.lines("ticket")[0].parse().unwrap();
+    let ticket: Ticket = voter.lab.lines("ticket")[0].parse().unwrap();
     let network = Network::join(ticket).await.unwrap();
     let map = OnceMap::<String, String>::expiring(&network, "m", Duration::from_secs(3_600));
     let claim = async |key: &str| map.claim(key.into(), "rust".to_string()).await.unwrap();

@@ -3,10 +3,9 @@
 use std::io::Read;
 use std::thread;
 
-use crate::http_voter::Connection;
 use crate::support::once::{Cluster, NAMES};
 use crate::support::wait::until;
-use crate::web::addr_of;
+use crate::web::{Connection, addr_of};
 
 #[apply(test_case!)]
 fn large_values_at_a_follower_are_stored_or_get_429_without_effect() {

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::support::output::Finished;
-use crate::web::{JSON, Node, Response, request};
+use crate::voter::Voter;
+use crate::web::{JSON, Response, request};
 
 const JOB: &str = r#"{"schedule": "@yearly", "isRecurring": false,
     "type": "AT_MOST_ONCE", "command": ["true"]}"#;
@@ -35,21 +36,19 @@ enum Verdict {
 }
 
 struct Client<'a> {
-    node: &'a Node,
+    voter: &'a Voter,
     name: &'a str,
 }
 
 impl<'a> Client<'a> {
-    fn new(node: &'a Node, name: &'a str, scope: &str) -> Self {
-        let voters = &node.voters;
-        let line = format!("ticket --voters {voters} --secret-file secret --name {name} {scope}");
-        node.lab
-            .write_private(name, &node.lab.once(&line).expect(0));
-        Self { node, name }
+    fn new(voter: &'a Voter, name: &'a str, scope: &str) -> Self {
+        let ticket = voter.ticket(&format!("--name {name} {scope}"));
+        voter.lab.write_private(name, &ticket);
+        Self { voter, name }
     }
 
     fn by_command(&self, operation: &Operation) -> Finished {
-        let lab = &self.node.lab;
+        let lab = &self.voter.lab;
         std::fs::write(
             lab.path("body"),
             operation.body.as_deref().unwrap_or_default(),
@@ -62,11 +61,11 @@ impl<'a> Client<'a> {
     }
 
     fn by_http(&self, operation: &Operation) -> Response {
-        let bearer = format!("Bearer {}", self.node.lab.lines(self.name)[0]);
+        let bearer = format!("Bearer {}", self.voter.lab.lines(self.name)[0]);
         let path = operation.path.replace("ID", &format!("{}-http", self.name));
         let headers = [("Authorization", &*bearer), JSON];
         let body = operation.body.as_deref();
-        request(self.node.addr, operation.method, &path, &headers, body)
+        request(self.voter.api(), operation.method, &path, &headers, body)
     }
 
     #[track_caller]
@@ -95,10 +94,10 @@ impl<'a> Client<'a> {
     }
 }
 
-fn node() -> Node {
-    let node = Node::start(1, "--allow-commands");
-    node.lab.once("cell known value").expect(0);
-    node
+fn voter() -> Voter {
+    let voter = Voter::with_http("--allow-commands");
+    voter.lab.once("cell known value").expect(0);
+    voter
 }
 
 /// Creates the job `ID` in a namespace.
@@ -121,7 +120,7 @@ fn change_job(subcommand: &str, job: &str) -> Operation {
 
 #[apply(test_case!)]
 fn each_ticket_allows_the_same_operations() {
-    let node = node();
+    let voter = voter();
     let clients = [
         ("read", "--may read"),
         ("run", "--may run"),
@@ -130,7 +129,7 @@ fn each_ticket_allows_the_same_operations() {
         ("shop-run", "--may run -n shop"),
         ("shop-admin", "--may admin -n shop"),
     ];
-    let clients = clients.map(|(name, scope)| Client::new(&node, name, scope));
+    let clients = clients.map(|(name, scope)| Client::new(&voter, name, scope));
     let read = |command, path: &str| operation(command, &format!("GET /api/{path}"), None);
     let write = |command, path: &str| operation(command, &format!("PUT /api/{path}"), Some("x"));
     // A letter for each of the clients that is allowed.
@@ -195,8 +194,8 @@ fn each_ticket_allows_the_same_operations() {
 #[apply(test_case!)]
 fn names_and_limits_are_the_same() {
     use Verdict::{Done, Invalid};
-    let node = node();
-    let client = Client::new(&node, "admin-2", "--may admin");
+    let voter = voter();
+    let client = Client::new(&voter, "admin-2", "--may admin");
     let encoded = |name: &str| {
         name.replace('é', "%C3%A9")
             .replace('/', "%2F")
@@ -248,20 +247,21 @@ fn names_and_limits_are_the_same() {
     ] {
         client.expect(&case, expected);
     }
-    node.lab.once(&format!("cell {} first", x(300))).expect(0);
-    node.request("GET", &format!("/api/cells/{}", x(300)))
+    voter.lab.once(&format!("cell {} first", x(300))).expect(0);
+    voter
+        .request("GET", &format!("/api/cells/{}", x(300)))
         .expect_text("first");
 }
 
 #[apply(test_case!)]
 fn history_names_the_ticket_and_the_deleted_job() {
-    let node = node();
-    let client = Client::new(&node, "maria", "--may admin -n shop");
+    let voter = voter();
+    let client = Client::new(&voter, "maria", "--may admin -n shop");
     client.expect(&apply_job("shop"), Verdict::Done);
     for subcommand in ["pause", "resume", "run-now", "delete"] {
         client.expect(&change_job(subcommand, "ID"), Verdict::Done);
     }
-    let history = node.lab.json("-n shop history --json");
+    let history = voter.lab.json("-n shop history --json");
     for job in ["maria-cli", "maria-http"] {
         let entries = history.as_array().unwrap().iter();
         let entries = entries.filter(|entry| entry["task"] == job && entry["by"] == "maria");

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use raft_once::{Network, Once, OnceMap, Reserve, Ticket};
 
-use crate::http_voter::{Connection, HttpVoter};
 use crate::support::once::Cluster;
 use crate::support::wait::{finish, until};
-use crate::web::{Node, Response, TOKEN, addr_of, request};
+use crate::voter::Voter;
+use crate::web::{Connection, Response, TOKEN, addr_of, request};
 
 /// The paths of a cell, a permanent key and an expiring key, without the end of their name.
 const KINDS: [&str; 3] = ["/api/cells/", "/api/maps/m/", "/api/expiring-maps/m/"];
@@ -71,9 +71,9 @@ fn with_quorum(request: impl Fn() -> Response) -> Response {
 
 #[apply(test_case!)]
 fn holder_renews_and_commits_while_duplicates_conflict_or_wait() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for kind in KINDS {
-        let client = Client::new(node.addr, TOKEN, kind, "k");
+        let client = Client::new(voter.api(), TOKEN, kind, "k");
         let token = granted(&client.reserve("id=a&hold=1h"));
         assert_eq!(granted(&client.reserve("id=a&hold=1h")), token);
         client.reserve("id=b").expect(409);
@@ -98,9 +98,9 @@ fn holder_renews_and_commits_while_duplicates_conflict_or_wait() {
 
 #[apply(test_case!)]
 fn waiter_takes_over_after_a_release_or_an_expiry() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for kind in KINDS {
-        let client = Client::new(node.addr, TOKEN, kind, "k");
+        let client = Client::new(voter.api(), TOKEN, kind, "k");
         let first = granted(&client.reserve("id=a&hold=1h"));
         let second = thread::scope(|scope| {
             let waiting = scope.spawn(|| client.reserve("id=b&hold=1s&wait=50s"));
@@ -127,8 +127,8 @@ fn waiter_takes_over_after_a_release_or_an_expiry() {
 
 #[apply(test_case!)]
 fn expired_entry_is_reserved_again() {
-    let node = Node::start(1, "");
-    let client = Client::new(node.addr, TOKEN, KINDS[2], "k");
+    let voter = Voter::with_http("");
+    let client = Client::new(voter.api(), TOKEN, KINDS[2], "k");
     granted(&client.reserve("id=a&hold=1h"));
     let path = format!("{}?id=a&ttl=1ms", client.path);
     client.send("PUT", &path, Some("old")).expect_text("old");
@@ -137,22 +137,20 @@ fn expired_entry_is_reserved_again() {
 
 #[apply(test_case!)]
 fn requests_need_a_ticket_that_may_write_and_valid_parameters() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for (scope, statuses) in [
         ("--may read", [403, 403]),
         ("--may admin --namespace raft-once.init", [403, 403]),
         ("--may run", [202, 204]),
     ] {
-        let voters = &node.voters;
-        let line = format!("ticket --voters {voters} --secret-file secret {scope}");
-        let ticket = node.lab.once(&line).expect(0);
+        let ticket = voter.ticket(scope);
         for kind in KINDS {
-            let client = Client::new(node.addr, &ticket, kind, "k");
+            let client = Client::new(voter.api(), &ticket, kind, "k");
             let responses = [client.reserve("id=a"), client.release("a")];
             assert_eq!(responses.map(|it| it.status), statuses, "{scope}: {kind}");
         }
     }
-    let client = Client::new(node.addr, TOKEN, KINDS[2], "k");
+    let client = Client::new(voter.api(), TOKEN, KINDS[2], "k");
     for (query, field) in [
         ("", "id"),
         ("id=a&id=b", "id"),
@@ -166,7 +164,8 @@ fn requests_need_a_ticket_that_may_write_and_valid_parameters() {
     assert_eq!(client.reservations(), 0);
 
     // Each of these characters has four bytes.
-    let key_of = |kind, length| Client::new(node.addr, TOKEN, kind, &"%F0%9F%A6%80".repeat(length));
+    let key_of =
+        |kind, length| Client::new(voter.api(), TOKEN, kind, &"%F0%9F%A6%80".repeat(length));
     for kind in &KINDS[1..] {
         granted(&key_of(kind, 255).reserve("id=a"));
         key_of(kind, 255).put("a", "x").expect_text("x");
@@ -177,8 +176,8 @@ fn requests_need_a_ticket_that_may_write_and_valid_parameters() {
 #[tokio::main]
 #[apply(test_case!)]
 async fn rust_and_http_callers_exclude_each_other() {
-    let node = Node::start(1, "");
-    let ticket: Ticket = node.lab.lines("ticket")[0].parse().unwrap();
+    let voter = Voter::with_http("");
+    let ticket: Ticket = voter.lab.lines("ticket")[0].parse().unwrap();
     let network = Network::join(ticket).await.unwrap();
     let hour = Duration::from_secs(3_600);
     let maps = [
@@ -190,7 +189,7 @@ async fn rust_and_http_callers_exclude_each_other() {
     // In Rust, a store ID has only one map.
     let kinds = [KINDS[0], KINDS[1], "/api/expiring-maps/e/"];
     for (kind, map) in kinds.into_iter().zip(maps) {
-        let client = Client::new(node.addr, TOKEN, kind, "k");
+        let client = Client::new(voter.api(), TOKEN, kind, "k");
         let try_reserve = async || match &map {
             Some(map) => map.try_reserve("k".into()).await.unwrap(),
             None => cell.try_reserve().await.unwrap(),
@@ -302,10 +301,10 @@ fn reservations_of_overdue_entries_do_not_block_local_reads_without_a_quorum() {
 
 #[apply(test_case!)]
 fn claims_are_counted_for_every_kind_of_slot() {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
     let counts = || ["won", "lost"].map(|it| voter.metric("raft_once_claims_total", it));
     for kind in KINDS {
-        let client = Client::new(voter.api, TOKEN, kind, "k");
+        let client = Client::new(voter.api(), TOKEN, kind, "k");
         with_quorum(|| client.put("a", "first")).expect_text("first");
         client.put("b", "second").expect_text("first");
     }

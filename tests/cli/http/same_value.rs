@@ -1,12 +1,13 @@
 //! `Once-Won` when several requests write the same bytes.
 
-use crate::web::{Node, request};
+use crate::voter::Voter;
+use crate::web::request;
 
 #[apply(test_case!)]
 fn only_one_request_or_id_wins() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let has_won = |path: &str| {
-        let response = request(node.addr, "PUT", path, &[], Some("same"));
+        let response = request(voter.api(), "PUT", path, &[], Some("same"));
         response.expect_text("same");
         response.header("once-won") == Some("true")
     };

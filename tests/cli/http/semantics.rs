@@ -7,14 +7,11 @@ use serde_json::json;
 
 use crate::support::once::Cluster;
 use crate::support::wait::{HANG_TIMEOUT, until};
-use crate::web::{JSON, Node, Response, TOKEN, addr_of, raw, request};
+use crate::voter::Voter;
+use crate::web::{JSON, Response, TOKEN, addr_of, raw, request};
 
-fn bearer(node: &Node, options: &str) -> String {
-    let line = format!(
-        "ticket --voters {} --secret-file secret {options}",
-        node.voters
-    );
-    format!("Bearer {}", node.lab.once(&line).expect(0).trim())
+fn bearer(voter: &Voter, options: &str) -> String {
+    format!("Bearer {}", voter.ticket(options).trim())
 }
 
 /// Sends a request, and leaves its response to be read later.
@@ -29,28 +26,28 @@ fn send(addr: SocketAddr, request: &str, bearer: &str, body: &str) -> std::io::R
 
 #[apply(test_case!)]
 fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for path in [
         "/api/cells/empty",
         "/api/leases/free",
         "/api/jobs",
         "/api/nothing",
     ] {
-        let response = node.request("GET", path);
+        let response = voter.request("GET", path);
         assert_eq!(response.header("cache-control"), Some("no-store"), "{path}");
     }
-    let anonymous = raw(node.addr, b"GET /api/jobs HTTP/1.1\r\nHost: x\r\n\r\n");
+    let anonymous = raw(voter.api(), b"GET /api/jobs HTTP/1.1\r\nHost: x\r\n\r\n");
     assert_eq!(
         anonymous.header("www-authenticate"),
         Some(r#"Bearer realm="once""#)
     );
     for (credential, status, error) in [
         ("Bearer wrong".into(), 401, "invalid_token"),
-        (bearer(&node, "--expires 1ms"), 401, "invalid_token"),
-        (bearer(&node, "--may read"), 403, "insufficient_scope"),
+        (bearer(&voter, "--expires 1ms"), 401, "invalid_token"),
+        (bearer(&voter, "--may read"), 403, "insufficient_scope"),
     ] {
         let refused = request(
-            node.addr,
+            voter.api(),
             "GET",
             "/api/jobs",
             &[("Authorization", &credential)],
@@ -62,7 +59,7 @@ fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
             (status, Some(&*challenge))
         );
     }
-    let offline = Node::start(3, "").request("GET", "/api/leases");
+    let offline = Voter::without_quorum().request("GET", "/api/leases");
     assert_eq!(
         (offline.status, offline.header("retry-after")),
         (503, Some("1"))
@@ -71,10 +68,10 @@ fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
 
 #[apply(test_case!)]
 fn strict_request_for_a_held_lease_fails_with_409() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let hold = |query: &str| {
         let path = format!("/api/leases/leader?ttl=1h&{query}");
-        request(node.addr, "PUT", &path, &[], Some("web"))
+        request(voter.api(), "PUT", &path, &[], Some("web"))
     };
     let held = hold("id=a&strict=true").expect(200);
     assert_eq!(hold("id=a&strict=true").expect(200), held);
@@ -85,7 +82,7 @@ fn strict_request_for_a_held_lease_fails_with_409() {
 
 #[apply(test_case!)]
 fn unencoded_slash_is_not_taken_for_an_empty_cell() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for path in [
         "cells/a/b",
         "maps/a/b/c",
@@ -93,30 +90,30 @@ fn unencoded_slash_is_not_taken_for_an_empty_cell() {
         "expiring-maps/a/b/c",
         "leases/a/b",
     ] {
-        let refused = node.request("GET", &format!("/api/{path}")).expect(400);
+        let refused = voter.request("GET", &format!("/api/{path}")).expect(400);
         assert!(refused.to_string().contains("%2F"), "{path}: {refused}");
     }
 }
 
 #[apply(test_case!)]
 fn location_of_a_new_job_includes_its_namespace() {
-    let node = Node::start(1, "--allow-commands");
+    let voter = Voter::with_http("--allow-commands");
     let job = json!({"schedule": "@yearly", "isRecurring": false,
         "type": "AT_MOST_ONCE", "command": ["true"]});
     let path = "/api/jobs?namespace=shop";
-    let created = request(node.addr, "POST", path, &[JSON], Some(&job.to_string()));
-    let found = node.request("GET", created.header("location").unwrap());
+    let created = request(voter.api(), "POST", path, &[JSON], Some(&job.to_string()));
+    let found = voter.request("GET", created.header("location").unwrap());
     assert_eq!(found.expect(200)["id"], created.expect(201)["id"]);
 }
 
 /// Many clients report a failed write as a network error, without reading the response.
 #[apply(test_case!)]
 fn client_can_finish_sending_a_refused_body() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let body = "x".repeat(8 << 20);
     for (credential, status) in [(TOKEN, 413), ("wrong", 401)] {
         let sent = send(
-            node.addr,
+            voter.api(),
             "PUT /api/cells/big",
             &format!("Bearer {credential}"),
             &body,
@@ -127,13 +124,13 @@ fn client_can_finish_sending_a_refused_body() {
 
 #[apply(test_case!)]
 fn truncated_body_gets_400_and_is_not_stored() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for request in [
         "PUT /api/cells/c",
         "PUT /api/expiring-maps/m/k?ttl=1h",
         "POST /api/jobs",
     ] {
-        let mut stream = TcpStream::connect(node.addr).unwrap();
+        let mut stream = TcpStream::connect(voter.api()).unwrap();
         stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
         let head = format!(
             "{request} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\
@@ -144,14 +141,14 @@ fn truncated_body_gets_400_and_is_not_stored() {
         let refused = Response::read(stream).expect(400);
         assert_eq!(refused["error"]["message"], "the body is incomplete");
     }
-    node.request("GET", "/api/cells/c").expect(404);
-    node.request("GET", "/api/expiring-maps/m/k").expect(404);
+    voter.request("GET", "/api/cells/c").expect(404);
+    voter.request("GET", "/api/expiring-maps/m/k").expect(404);
 }
 
 #[apply(test_case!)]
 fn revocation_ends_waiting_requests() {
-    let node = Node::start(1, "");
-    let ticket = bearer(&node, "--name old");
+    let voter = Voter::with_http("");
+    let ticket = bearer(&voter, "--name old");
     let waiting = [
         "cells/later",
         "cells/never",
@@ -159,12 +156,20 @@ fn revocation_ends_waiting_requests() {
         "expiring-maps/m/k",
         "leases/free",
     ]
-    .map(|path| send(node.addr, &format!("GET /api/{path}?wait=50s"), &ticket, "").unwrap());
-    until("the voter has accepted the ticket", || {
-        node.lab.once("tickets").out.contains("old")
+    .map(|path| {
+        send(
+            voter.api(),
+            &format!("GET /api/{path}?wait=50s"),
+            &ticket,
+            "",
+        )
+        .unwrap()
     });
-    node.lab.once("tickets revoke old").expect(0);
-    node.lab.once("cell later secret").expect(0);
+    until("the voter has accepted the ticket", || {
+        voter.lab.once("tickets").out.contains("old")
+    });
+    voter.lab.once("tickets revoke old").expect(0);
+    voter.lab.once("cell later secret").expect(0);
     for stream in waiting {
         Response::read(stream).expect(401);
     }
@@ -211,7 +216,7 @@ fn without_a_quorum_known_values_are_served_first_and_unknown_ones_are_unavailab
 
 #[apply(test_case!)]
 fn errors_name_no_rust_types() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for (field, value, expected) in [
         ("onFailure", json!("x"), "expected an object"),
         ("headers", json!(1), "expected an object"),
@@ -222,12 +227,12 @@ fn errors_name_no_rust_types() {
             "expected a non-negative integer",
         ),
     ] {
-        let refused = node.create(&json!({field: value})).expect(400);
+        let refused = voter.create(&json!({field: value})).expect(400);
         let message = refused["error"]["message"].as_str().unwrap();
         assert!(message.ends_with(expected), "{field}: {message}");
     }
     let manifest = "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name:\n";
-    std::fs::write(node.lab.path("m.yaml"), manifest).unwrap();
-    let refused = node.lab.once("apply -f m.yaml");
+    std::fs::write(voter.lab.path("m.yaml"), manifest).unwrap();
+    let refused = voter.lab.once("apply -f m.yaml");
     assert!(refused.err.contains("expected a string"), "{refused:?}");
 }

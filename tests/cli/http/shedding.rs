@@ -1,22 +1,14 @@
 //! A voter refuses the requests that its cluster cannot serve, and keeps serving the others.
 
+use std::mem::DropGuard;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
-use crate::http_voter::{Connection, HttpVoter};
 use crate::support::once::Cluster;
 use crate::support::wait::until;
-use crate::web::addr_of;
-
-/// Stops the writers even if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
+use crate::voter::Voter;
+use crate::web::{Connection, addr_of};
 
 #[apply(test_case!)]
 #[requires(PRELOAD)]
@@ -26,7 +18,7 @@ fn excess_writes_get_429_without_effect_while_renewals_and_local_reads_succeed()
     let setup = format!(
         "cc -shared -fPIC -o stall.so '{source}'; export LD_PRELOAD=$PWD/stall.so; ulimit -n 400"
     );
-    let voter = HttpVoter::start(&setup, "");
+    let voter = Voter::with_http_after(&setup, "");
     let (mut connection, renewal) = (voter.connect(), "PUT /api/leases/l?id=a&ttl=1h");
     connection
         .request("PUT /api/cells/known", "x")
@@ -36,9 +28,7 @@ fn excess_writes_get_429_without_effect_while_renewals_and_local_reads_succeed()
     for key in 0..10 {
         connection.request(&reserve(key), "").expect(202);
     }
-    let slow_disk = voter
-        .lab()
-        .path(&format!("slow-{}", voter.voter.process.id()));
+    let slow_disk = voter.lab.path(&format!("slow-{}", voter.process.id()));
     fs::write(&slow_disk, "").unwrap();
 
     let (stop, results) = (AtomicBool::new(false), Mutex::new(Vec::new()));
@@ -62,7 +52,8 @@ fn excess_writes_get_429_without_effect_while_renewals_and_local_reads_succeed()
             .count()
     };
     thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
+        // Stops the writers even if the test fails.
+        let _stop = DropGuard::new(&stop, |stop| stop.store(true, Ordering::Relaxed));
         for writer in 0..220 {
             scope.spawn(move || write_until_stopped(writer));
         }

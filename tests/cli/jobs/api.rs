@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::support::once::Lab;
 use crate::support::output::Finished;
 use crate::support::wait::until;
-use crate::web::{JSON, NO_TOKEN, Node, Response, TOKEN, addr_of, health_addr, raw, request};
+use crate::voter::Voter;
+use crate::web::{JSON, NO_TOKEN, Response, TOKEN, addr_of, raw, request};
 
 /// The OpenAPI description, and the statuses observed for each operation.
 pub(crate) struct Contract {
@@ -21,8 +22,8 @@ pub(crate) struct Contract {
 }
 
 impl Contract {
-    pub(crate) fn of(node: &Node) -> Self {
-        Self::at(node.addr)
+    pub(crate) fn of(voter: &Voter) -> Self {
+        Self::at(voter.api())
     }
 
     pub(crate) fn at(addr: SocketAddr) -> Self {
@@ -139,9 +140,9 @@ fn once_a_day() -> Value {
 #[requires(PYTHON_JSONSCHEMA)]
 #[expect(clippy::too_many_lines, reason = "a flat list of cases")]
 fn openapi_description_matches_the_running_server() {
-    let node = Node::start(1, "--allow-commands");
-    let mut contract = Contract::of(&node);
-    node.lab.once("run t -- true").expect(0);
+    let voter = Voter::with_http("--allow-commands");
+    let mut contract = Contract::of(&voter);
+    voter.lab.once("run t -- true").expect(0);
     let id = contract
         .request("POST", "/api/jobs", &Value::Null, "")
         .expect(201)["id"]
@@ -157,14 +158,14 @@ fn openapi_description_matches_the_running_server() {
         let schema = json!({"$ref": "#/components/schemas/NewJob"});
         contract.bodies.push((schema, job.clone()));
         contract
-            .check("POST", "/api/jobs", node.create(job))
+            .check("POST", "/api/jobs", voter.create(job))
             .expect(201);
     }
     // Exactly the described fields are accepted.
     let known = contract.description["components"]["schemas"]["NewJob"]["properties"].clone();
     let known = known.as_object().unwrap();
     for name in known.keys().map(String::as_str).chain(["retries"]) {
-        let refused = node.create(&json!({name: {}})).expect(400).to_string();
+        let refused = voter.create(&json!({name: {}})).expect(400).to_string();
         assert_eq!(
             refused.contains("no such field"),
             !known.contains_key(name),
@@ -175,7 +176,7 @@ fn openapi_description_matches_the_running_server() {
     for (headers, body, status) in [(&[JSON][..], &long, 413), (&[], &job, 415)] {
         for (method, path) in [("POST", "/api/jobs"), ("PUT", "/api/jobs/{id}")] {
             let url = path.replace("{id}", "daily");
-            let refused = request(node.addr, method, &url, headers, Some(body));
+            let refused = request(voter.api(), method, &url, headers, Some(body));
             contract.check(method, path, refused).expect(status);
         }
     }
@@ -186,7 +187,7 @@ fn openapi_description_matches_the_running_server() {
             .check(
                 &method,
                 &path,
-                request(node.addr, &method, &url, &cross, Some(&job)),
+                request(voter.api(), &method, &url, &cross, Some(&job)),
             )
             .expect(403);
         contract
@@ -229,7 +230,7 @@ fn openapi_description_matches_the_running_server() {
     for (path, _) in &described {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             if !described.contains(&(path.clone(), method.into())) {
-                let refused = node.request(method, &path.replace("{id}", "1"));
+                let refused = voter.request(method, &path.replace("{id}", "1"));
                 refused.expect(405);
                 assert!(!refused.header("allow").unwrap().contains(method));
             }
@@ -242,24 +243,25 @@ fn openapi_description_matches_the_running_server() {
         "/api/jobs/1/history/2",
         "/x",
     ] {
-        node.request("GET", path).expect(404);
+        voter.request("GET", path).expect(404);
     }
 
     for (path, method) in contract.operations() {
         let url = path.replace("{id}", "1");
-        let refused = request(node.addr, &method, &url, &[NO_TOKEN, JSON], Some(&job));
+        let refused = request(voter.api(), &method, &url, &[NO_TOKEN, JSON], Some(&job));
         contract.check(&method, &path, refused).expect(401);
     }
     // This voter never has a quorum.
-    let alone = Node::start(3, "");
-    let mut offline = Contract::of(&alone);
+    let alone = Voter::without_quorum();
+    let addr = alone.api();
+    let mut offline = Contract::at(addr);
     let mut operations = offline.operations();
     operations.retain(|(path, _)| path != "/api/status");
     // Concurrently, because each request waits for a quorum until it times out.
     let responses = std::thread::scope(|scope| {
         let requests = operations.iter().map(|(path, method)| {
             let id = if method == "PUT" { "daily" } else { "1" };
-            scope.spawn(move || request_as_described(alone.addr, method, path, &json!(id), ""))
+            scope.spawn(move || request_as_described(addr, method, path, &json!(id), ""))
         });
         let requests: Vec<_> = requests.collect();
         let responses = requests
@@ -293,7 +295,7 @@ fn openapi_description_matches_the_running_server() {
 
 #[apply(test_case!)]
 fn invalid_job_is_refused_and_the_field_is_named() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let with = |name: &str, value: Value| {
         let mut job = once_a_day();
         job[name] = value;
@@ -310,7 +312,7 @@ fn invalid_job_is_refused_and_the_field_is_named() {
         ("timeout", with("timeout", json!("1000h"))),
         ("timezone", with("timezone", json!("Mars/Olympus"))),
     ] {
-        let refused = node.create(&job).expect(400);
+        let refused = voter.create(&job).expect(400);
         assert_eq!(refused["error"]["field"], field, "{refused}");
         assert!(
             refused["error"]["message"].as_str().unwrap().len() > 10,
@@ -318,35 +320,35 @@ fn invalid_job_is_refused_and_the_field_is_named() {
         );
     }
     for body in ["", "{", "[]", "\"x\"", "{\"schedule\": \"\u{0}\"}"] {
-        request(node.addr, "POST", "/api/jobs", &[JSON], Some(body)).expect(400);
+        request(voter.api(), "POST", "/api/jobs", &[JSON], Some(body)).expect(400);
     }
     assert_eq!(
-        node.request("GET", "/api/jobs").expect(200),
+        voter.request("GET", "/api/jobs").expect(200),
         json!({"jobs": [], "next": null})
     );
 }
 
 #[apply(test_case!)]
 fn command_is_refused_by_a_voter_that_does_not_allow_commands() {
-    let node = Node::start(1, "--jobs default");
+    let voter = Voter::with_http("--jobs default");
     let job = json!({"schedule": "* * * * * *", "isRecurring": false,
             "type": "AT_MOST_ONCE", "command": ["touch", "out"]});
-    let refused = node.create(&job).expect(400)["error"].clone();
+    let refused = voter.create(&job).expect(400)["error"].clone();
     assert_eq!(refused["field"], "command");
     let message = refused["message"].as_str().unwrap();
     assert!(message.contains("--allow-commands"), "{message}");
     assert_eq!(
-        node.request("GET", "/api/jobs").expect(200)["jobs"],
+        voter.request("GET", "/api/jobs").expect(200)["jobs"],
         json!([])
     );
 }
 
 #[apply(test_case!)]
 fn idempotency_key_deduplicates_jobs_and_lists_are_paginated() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let create = |key: &str, job: &Value| {
         request(
-            node.addr,
+            voter.api(),
             "POST",
             "/api/jobs",
             &[JSON, ("Idempotency-Key", key)],
@@ -362,7 +364,7 @@ fn idempotency_key_deduplicates_jobs_and_lists_are_paginated() {
     assert_eq!(refused["error"]["field"], "idempotency-key");
     create(&"x".repeat(256), &other).expect(400);
     // Pagination.
-    let first = node.request("GET", "/api/jobs?limit=1").expect(200);
+    let first = voter.request("GET", "/api/jobs?limit=1").expect(200);
     assert_eq!(
         (
             &first["jobs"][0]["id"],
@@ -370,7 +372,7 @@ fn idempotency_key_deduplicates_jobs_and_lists_are_paginated() {
         ),
         (&id, 1)
     );
-    let second = node
+    let second = voter
         .request("GET", &format!("/api/jobs?limit=9&from={}", first["next"]))
         .expect(200);
     assert_eq!(
@@ -378,7 +380,7 @@ fn idempotency_key_deduplicates_jobs_and_lists_are_paginated() {
         (1, &Value::Null)
     );
     for name in ["c", "a", "b"] {
-        node.lab.once(&format!("create {name}")).expect(0);
+        voter.lab.once(&format!("create {name}")).expect(0);
     }
     let names = |page: &Value| -> Vec<String> {
         let tasks = page["tasks"].as_array().unwrap().iter();
@@ -386,34 +388,39 @@ fn idempotency_key_deduplicates_jobs_and_lists_are_paginated() {
             .map(|task| task["metadata"]["name"].as_str().unwrap().into())
             .collect()
     };
-    let first = node.request("GET", "/api/tasks?limit=2").expect(200);
+    let first = voter.request("GET", "/api/tasks?limit=2").expect(200);
     assert_eq!(
         (names(&first), &first["next"]),
         (vec!["a".into(), "b".into()], &json!("c"))
     );
-    let second = node.request("GET", "/api/tasks?limit=2&from=c").expect(200);
+    let second = voter
+        .request("GET", "/api/tasks?limit=2&from=c")
+        .expect(200);
     assert_eq!(
         (names(&second), &second["next"]),
         (vec!["c".into()], &Value::Null)
     );
     // Another namespace has no jobs.
     assert_eq!(
-        node.request("GET", "/api/jobs?namespace=other").expect(200)["jobs"],
+        voter
+            .request("GET", "/api/jobs?namespace=other")
+            .expect(200)["jobs"],
         json!([])
     );
 }
 
 #[apply(test_case!)]
 fn job_created_over_http_is_listed_by_the_cli_and_runs() {
-    let node = Node::start(1, "--jobs default --allow-commands");
+    let voter = Voter::with_http("--jobs default --allow-commands");
     let job = json!({"schedule": "0 0 12 * * *", "type": "AT_MOST_ONCE", "isRecurring": true,
         "command": ["sh", "-c", "echo $ONCE_IDEMPOTENCY_KEY >> out"]});
-    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
-    assert_eq!(node.lab.json(&format!("jobs get {id}"))["createdBy"], "a");
-    node.request("POST", &format!("/api/jobs/{id}/run-now"))
+    let id = voter.create(&job).expect(201)["id"].as_u64().unwrap();
+    assert_eq!(voter.lab.json(&format!("jobs get {id}"))["createdBy"], "a");
+    voter
+        .request("POST", &format!("/api/jobs/{id}/run-now"))
         .expect(200);
     let history = until("it was run", || {
-        let history = node
+        let history = voter
             .request("GET", &format!("/api/jobs/{id}/history"))
             .expect(200);
         let history = history["executions"].clone();
@@ -423,33 +430,33 @@ fn job_created_over_http_is_listed_by_the_cli_and_runs() {
         (&history[0]["id"], &history[0]["retryCount"]),
         (&json!(id), &json!(0))
     );
-    assert_eq!(node.lab.lines("out").len(), 1);
-    node.lab.once(&format!("jobs pause {id}")).expect(0);
+    assert_eq!(voter.lab.lines("out").len(), 1);
+    voter.lab.once(&format!("jobs pause {id}")).expect(0);
     assert_eq!(
-        node.request("GET", &format!("/api/jobs/{id}")).expect(200)["state"],
+        voter.request("GET", &format!("/api/jobs/{id}")).expect(200)["state"],
         "PAUSED"
     );
 }
 
 #[apply(test_case!)]
 fn malformed_request_is_refused() {
-    let node = Node::start(1, "");
-    assert_eq!(raw(node.addr, b"\0\0\0 hello\r\n\r\n").status, 400);
+    let voter = Voter::with_http("");
+    assert_eq!(raw(voter.api(), b"\0\0\0 hello\r\n\r\n").status, 400);
     let long = format!(
         "GET / HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n",
         "x".repeat(100_000)
     );
-    assert!([400, 431, 0].contains(&raw(node.addr, long.as_bytes()).status));
-    let log = node.lab.lines("log").concat();
+    assert!([400, 431, 0].contains(&raw(voter.api(), long.as_bytes()).status));
+    let log = voter.lab.lines("log").concat();
     assert!(!log.contains("panicked"), "{log}");
 }
 
 /// Idle connections beyond the connection limit must block neither port.
 #[apply(test_case!)]
 fn idle_connections_do_not_block_requests() {
-    let node = Node::start(1, "--health 127.0.0.1:0");
-    let health = health_addr(&node.lab);
-    for addr in [node.addr, health] {
+    let voter = Voter::with_http("");
+    let health = voter.health();
+    for addr in [voter.api(), health] {
         let idle: Vec<_> = (0..600)
             .map(|_| std::net::TcpStream::connect(addr).unwrap())
             .collect();
@@ -537,9 +544,9 @@ fn token_that_is_short_repetitive_or_open_to_others_is_refused() {
 
 #[apply(test_case!)]
 fn request_with_two_hosts_is_refused() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let hosts = "Host: localhost\r\nHost: evil.example\r\n";
     let request =
         format!("GET /api/status HTTP/1.1\r\n{hosts}Authorization: Bearer {TOKEN}\r\n\r\n");
-    assert_eq!(raw(node.addr, request.as_bytes()).status, 400);
+    assert_eq!(raw(voter.api(), request.as_bytes()).status, 400);
 }

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::support::ports::free_port;
 use crate::support::wait::until;
-use crate::web::{JSON, Node, TOKEN, request};
+use crate::voter::Voter;
+use crate::web::{JSON, TOKEN, request};
 
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -34,14 +35,14 @@ impl Drop for Browser {
 }
 
 impl Browser {
-    pub(super) fn start(node: &Node, fragment: &str) -> Self {
-        let log = node.lab.path("chromedriver.log");
+    pub(super) fn start(voter: &Voter, fragment: &str) -> Self {
+        let log = voter.lab.path("chromedriver.log");
         // Not port 0: the driver needs the same port on both loopback addresses.
         let port = free_port(&["127.0.0.1"]).unwrap();
         let driver = Command::new("chromedriver")
             .arg(format!("--port={port}"))
             .arg(format!("--log-path={}", log.display()))
-            .stdout(std::fs::File::create(node.lab.path("chromedriver.out")).unwrap())
+            .stdout(std::fs::File::create(voter.lab.path("chromedriver.out")).unwrap())
             .stderr(Stdio::null())
             .spawn();
         let driver = driver.expect("the driver starts");
@@ -52,12 +53,12 @@ impl Browser {
             session: String::new(),
         };
         until("the driver listens", || {
-            let lines = node.lab.lines("chromedriver.out");
+            let lines = voter.lab.lines("chromedriver.out");
             lines
                 .into_iter()
                 .find(|line| line.contains("successfully on port"))
         });
-        let dir = node.lab.path("chromium");
+        let dir = voter.lab.path("chromium");
         let args = [
             "--headless=new".into(),
             // Containers lack what the sandbox needs, and have little shared memory.
@@ -85,7 +86,7 @@ impl Browser {
         );
         browser.act(
             "url",
-            json!({"url": format!("http://{}/{fragment}", node.addr)}),
+            json!({"url": format!("http://{}/{fragment}", voter.api())}),
         );
         browser
     }
@@ -153,10 +154,10 @@ impl Browser {
 }
 
 /// A job that is due at the turn of the year, so that only a button runs it.
-fn create(node: &Node, description: &str, command: &[&str]) -> u64 {
+fn create(voter: &Voter, description: &str, command: &[&str]) -> u64 {
     let job = json!({"schedule": "0 0 0 1 1 *", "type": "AT_MOST_ONCE", "isRecurring": true,
         "description": description, "command": command});
-    node.create(&job).expect(201)["id"].as_u64().unwrap()
+    voter.create(&job).expect(201)["id"].as_u64().unwrap()
 }
 
 /// A button of a job in the list of jobs.
@@ -167,11 +168,11 @@ fn button(id: u64, act: &str) -> String {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn failures_are_shown_first_until_they_are_resolved() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     browser.until_shows("#summary", "All is well");
     assert_eq!(browser.script("return location.hash"), "");
-    let id = create(&node, "Charges everybody", &["sh", "-c", "test -e go"]);
+    let id = create(&voter, "Charges everybody", &["sh", "-c", "test -e go"]);
     browser.click(&button(id, "run-now"));
     browser.until_shows("#summary", "1 job failed");
     let entry = format!("[data-trouble='job {id}']");
@@ -180,7 +181,7 @@ fn failures_are_shown_first_until_they_are_resolved() {
     let is_first = "const top = (id) => document.getElementById(id).getBoundingClientRect().top; \
                     return top('now') < top('trouble') && top('trouble') < top('jobs')";
     assert_eq!(browser.script(is_first), true);
-    std::fs::write(node.lab.path("go"), "").unwrap();
+    std::fs::write(voter.lab.path("go"), "").unwrap();
     browser.click(&format!(
         "{entry} [data-act='run-now'][aria-disabled='false']"
     ));
@@ -190,24 +191,24 @@ fn failures_are_shown_first_until_they_are_resolved() {
     // The API lists tasks by name, so these come before the failed one.
     let task = "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: a";
     let tasks: Vec<_> = (0..100).map(|n| format!("{task}{n}\n")).collect();
-    std::fs::write(node.lab.path("tasks.yaml"), tasks.join("---\n")).unwrap();
-    node.lab.once("apply -f tasks.yaml").expect(0);
-    node.lab.once("run migration -- exit 3").expect(3);
+    std::fs::write(voter.lab.path("tasks.yaml"), tasks.join("---\n")).unwrap();
+    voter.lab.once("apply -f tasks.yaml").expect(0);
+    voter.lab.once("run migration -- exit 3").expect(3);
     browser.until_shows("#summary", "1 task failed");
     browser.click("[data-trouble='task migration'] [data-act='advice']");
     browser.until_shows("[data-trouble='task migration']", "once reset migration");
-    node.lab.once("delete migration").expect(0);
+    voter.lab.once("delete migration").expect(0);
     browser.until_shows("#summary", "All is well");
 }
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn buttons_pause_resume_and_run_a_job_and_open_its_history() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     browser.until_shows("#jobs", "No jobs yet");
-    let id = create(&node, "Says hello", &["echo", "hello"]);
-    let state = || node.request("GET", &format!("/api/jobs/{id}")).expect(200)["state"].clone();
+    let id = create(&voter, "Says hello", &["echo", "hello"]);
+    let state = || voter.request("GET", &format!("/api/jobs/{id}")).expect(200)["state"].clone();
     let job = format!("#jobs li[data-job='{id}']");
     browser.until_shows(&job, "Says hello");
     browser.until_shows(&job, "0 0 0 1 1 *");
@@ -230,7 +231,8 @@ fn buttons_pause_resume_and_run_a_job_and_open_its_history() {
     browser.element(&format!("{job} .marks .SUCCESS"));
     browser.click(&button(id, "history"));
     browser.until_is_gone(&history);
-    node.request("DELETE", &format!("/api/jobs/{id}"))
+    voter
+        .request("DELETE", &format!("/api/jobs/{id}"))
         .expect(204);
     browser.until_is_gone(&job);
 }
@@ -238,9 +240,9 @@ fn buttons_pause_resume_and_run_a_job_and_open_its_history() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn stuck_job_and_refused_click_are_explained() {
-    let node = Node::start(1, "--allow-commands");
-    let id = create(&node, "", &["true"]);
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let voter = Voter::with_http("--allow-commands");
+    let id = create(&voter, "", &["true"]);
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     browser.until_shows("#summary", "1 job stuck");
     browser.until_shows("#trouble", "--jobs default");
     browser.click(&button(id, "run-now"));
@@ -252,9 +254,9 @@ fn stuck_job_and_refused_click_are_explained() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn double_click_runs_a_job_once() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
-    let id = create(&node, "Charges everybody", &["true"]);
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
+    let id = create(&voter, "Charges everybody", &["true"]);
     let run = button(id, "run-now");
     let element = browser.element(&run);
     for _ in 0..2 {
@@ -262,7 +264,7 @@ fn double_click_runs_a_job_once() {
     }
     // It can be clicked again when both clicks have had their effect.
     browser.element(&format!("{run}[aria-disabled='false']"));
-    let history = node.request("GET", &format!("/api/jobs/{id}/history"));
+    let history = voter.request("GET", &format!("/api/jobs/{id}/history"));
     let runs = history.expect(200)["executions"].clone();
     assert_eq!(runs.as_array().unwrap().len(), 1, "{runs}");
 }
@@ -270,9 +272,9 @@ fn double_click_runs_a_job_once() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn dismissed_failure_is_hidden_until_the_next_one() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
-    let id = create(&node, "Charges everybody", &["false"]);
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
+    let id = create(&voter, "Charges everybody", &["false"]);
     let fails = || {
         browser.click(&format!("{}[aria-disabled='false']", button(id, "run-now")));
         browser.until_shows("#summary", "1 job failed");
@@ -288,15 +290,16 @@ fn dismissed_failure_is_hidden_until_the_next_one() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn job_among_a_thousand_others_is_found_and_its_failure_is_shown() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     for n in 0..1_050 {
-        create(&node, &format!("Greets customer {n}"), &["true"]);
+        create(&voter, &format!("Greets customer {n}"), &["true"]);
     }
-    let id = create(&node, "Bills everybody", &["false"]);
+    let id = create(&voter, "Bills everybody", &["false"]);
     browser.until_shows("#jobs-count", "1,051");
     browser.until_shows("#jobs .more", "Show the first 1,000 of 1,051");
-    node.request("POST", &format!("/api/jobs/{id}/run-now"))
+    voter
+        .request("POST", &format!("/api/jobs/{id}/run-now"))
         .expect(200);
     browser.until_shows("#summary", "1 job failed");
     browser.until_shows(&format!("[data-trouble='job {id}']"), "xit code 1");
@@ -308,12 +311,12 @@ fn job_among_a_thousand_others_is_found_and_its_failure_is_shown() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn markup_is_escaped_and_long_texts_fit_on_a_phone() {
-    let node = Node::start(1, "--jobs default --allow-commands");
+    let voter = Voter::with_http("--jobs default --allow-commands");
     let long = "x".repeat(600);
     let image = "<img src=x onerror='window.isHostile=1'>";
-    let id = create(&node, &format!("{image}{long}"), &["echo", &long, image]);
-    node.lab.once("create a\u{202e}b").expect(0);
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let id = create(&voter, &format!("{image}{long}"), &["echo", &long, image]);
+    voter.lab.once("create a\u{202e}b").expect(0);
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     let phone = json!({"width": 400, "height": 800, "deviceScaleFactor": 1, "mobile": false});
     browser.chromium("Emulation.setDeviceMetricsOverride", phone);
     browser.until_shows("#tasks", "a\\u{202e}b");
@@ -322,11 +325,11 @@ fn markup_is_escaped_and_long_texts_fit_on_a_phone() {
     browser.until_shows(&format!("[data-history='{id}']"), &long);
     browser.script("document.querySelectorAll('details').forEach((one) => (one.open = true))");
     browser.until_shows("#voters", "shows this page");
-    let mut lock = node.lab.start_line("lock deploy -- until_go");
+    let mut lock = voter.lab.start_line("lock deploy -- until_go");
     browser.until_shows("#leases-title", "1 lease");
     browser.script("document.querySelectorAll('details').forEach((one) => (one.open = true))");
     browser.until_shows("#leases", "deploy");
-    std::fs::write(node.lab.path("go"), "").unwrap();
+    std::fs::write(voter.lab.path("go"), "").unwrap();
     lock.wait().unwrap();
     let width = browser.script("return document.documentElement.scrollWidth");
     assert!(width.as_u64().unwrap() <= 400, "{width}");
@@ -340,9 +343,9 @@ fn markup_is_escaped_and_long_texts_fit_on_a_phone() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn unreachable_voter_is_reported_and_stale_data_stays() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
-    let id = create(&node, "Says hello", &["echo", "hello"]);
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
+    let id = create(&voter, "Says hello", &["echo", "hello"]);
     let job = format!("#jobs li[data-job='{id}']");
     browser.until_shows(&job, "Says hello");
     let set_offline = |is_offline: bool| {
@@ -361,9 +364,9 @@ fn unreachable_voter_is_reported_and_stale_data_stays() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn namespace_comes_from_the_url() {
-    let node = Node::start(1, "");
-    node.lab.once("-n shop create migration").expect(0);
-    let browser = Browser::start(&node, &format!("?namespace=shop#{TOKEN}"));
+    let voter = Voter::with_http("");
+    voter.lab.once("-n shop create migration").expect(0);
+    let browser = Browser::start(&voter, &format!("?namespace=shop#{TOKEN}"));
     browser.until_shows("#tasks", "migration");
     browser.until_shows("#source", "namespace shop");
 }
@@ -371,8 +374,8 @@ fn namespace_comes_from_the_url() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn login_requires_the_api_token() {
-    let node = Node::start(1, "");
-    let browser = Browser::start(&node, "");
+    let voter = Voter::with_http("");
+    let browser = Browser::start(&voter, "");
     browser.until_shows("#summary", "This voter asks for its token");
     browser.until_shows("#login", "once page");
     browser.write("#token", "not the token");
@@ -388,14 +391,17 @@ fn login_requires_the_api_token() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn link_of_once_page_logs_in_and_does_not_show_the_token() {
-    let node = Node::start(1, "");
-    let link = node.lab.once("page --data-dir data").expect(0);
+    let voter = Voter::with_http("");
+    let link = voter.lab.once("page --data-dir data").expect(0);
     assert!(link.starts_with("file:///") && !link.contains(TOKEN));
-    let file = node.lab.path("data/http.html").metadata().unwrap();
+    let file = voter.lab.path("data/http.html").metadata().unwrap();
     assert_eq!(file.permissions().mode() & 0o777, 0o600);
-    let shown = node.lab.once("page --data-dir data --with-token").expect(0);
-    assert_eq!(shown, format!("http://{}/#{TOKEN}\n", node.addr));
-    let browser = Browser::start(&node, "");
+    let shown = voter
+        .lab
+        .once("page --data-dir data --with-token")
+        .expect(0);
+    assert_eq!(shown, format!("http://{}/#{TOKEN}\n", voter.api()));
+    let browser = Browser::start(&voter, "");
     browser.act("url", json!({"url": link.trim()}));
     browser.until_shows("#summary", "All is well");
 }
@@ -403,20 +409,20 @@ fn link_of_once_page_logs_in_and_does_not_show_the_token() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn tables_have_headings_times_have_zones_and_an_undelivered_notification_is_shown() {
-    let node = Node::start(1, "--jobs default --allow-commands");
+    let voter = Voter::with_http("--jobs default --allow-commands");
     let job = json!({"schedule": "0 0 12 1 1 *", "timezone": "Europe/Berlin", "isRecurring": true,
         "type": "AT_MOST_ONCE", "command": ["false"], "onFailure": {"command": ["false"]}});
-    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
-    node.lab.once("run migrate -- true").expect(0);
+    let id = voter.create(&job).expect(201)["id"].as_u64().unwrap();
+    voter.lab.once("run migrate -- true").expect(0);
     request(
-        node.addr,
+        voter.api(),
         "PUT",
         "/api/leases/l?id=1&ttl=1h",
         &[],
         Some("web"),
     )
     .expect(200);
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     let wide = json!({"width": 1200, "height": 900, "deviceScaleFactor": 1, "mobile": false});
     browser.chromium("Emulation.setDeviceMetricsOverride", wide);
     browser.click(&button(id, "run-now"));
@@ -449,18 +455,18 @@ fn tables_have_headings_times_have_zones_and_an_undelivered_notification_is_show
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn blocked_job_has_no_countdown_and_its_button_stops_the_run() {
-    let node = Node::start(1, "--jobs default --allow-commands");
+    let voter = Voter::with_http("--jobs default --allow-commands");
     let job = json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE", "isRecurring": true,
         "command": ["sh", "-c", "if mkdir ran; then sleep 300; fi"]});
-    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let id = voter.create(&job).expect(201)["id"].as_u64().unwrap();
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     browser.until_shows("#summary", "1 job stuck");
     browser.until_shows("#jobs li[data-job] .next strong", "blocked");
     assert_eq!(browser.text("#next"), "");
     browser.element(&button(id, "stop"));
     browser.click("#trouble [data-act='stop']");
     until("the run is stopped", || {
-        let history = node.request("GET", &format!("/api/jobs/{id}/history"));
+        let history = voter.request("GET", &format!("/api/jobs/{id}/history"));
         history.body.contains("stopped by a")
     });
 }
@@ -468,17 +474,18 @@ fn blocked_job_has_no_countdown_and_its_button_stops_the_run() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn traceback_keeps_its_lines_times_use_one_zone_and_jobs_are_on_the_first_screen_of_a_phone() {
-    let node = Node::start(1, "--jobs default --allow-commands");
+    let voter = Voter::with_http("--jobs default --allow-commands");
     let script = "echo Traceback:; echo '  in <b>main</b>'; echo KeyError; exit 1";
     let job = json!({"schedule": "0 0 12 1 6 *", "isRecurring": false,
         "timezone": "Asia/Tokyo", "type": "AT_MOST_ONCE",
         "command": ["sh", "-c", script]});
-    let ids = [(); 7].map(|()| node.create(&job).expect(201)["id"].as_u64().unwrap());
+    let ids = [(); 7].map(|()| voter.create(&job).expect(201)["id"].as_u64().unwrap());
     for id in ids {
-        node.request("POST", &format!("/api/jobs/{id}/run-now"))
+        voter
+            .request("POST", &format!("/api/jobs/{id}/run-now"))
             .expect(200);
     }
-    let browser = Browser::start(&node, "");
+    let browser = Browser::start(&voter, "");
     let phone = json!({"width": 400, "height": 800, "deviceScaleFactor": 1, "mobile": false});
     browser.chromium("Emulation.setDeviceMetricsOverride", phone);
     browser.chromium(
@@ -487,7 +494,7 @@ fn traceback_keeps_its_lines_times_use_one_zone_and_jobs_are_on_the_first_screen
     );
     browser.act(
         "url",
-        json!({"url": format!("http://{}/?#{TOKEN}", node.addr)}),
+        json!({"url": format!("http://{}/?#{TOKEN}", voter.api())}),
     );
     browser.until_shows("#summary", "7 jobs failed");
     let lines = "Traceback:\n  in <b>main</b>\nKeyError";
@@ -519,14 +526,14 @@ fn refuse_one_call(body: String) -> String {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn alert_of_a_call_shows_the_status_above_a_long_body() {
-    let node = Node::start(1, "--jobs default --allow-local-calls");
+    let voter = Voter::with_http("--jobs default --allow-local-calls");
     let body = json!({"error": {"cause": "the card has expired", "details": {"links": []}}});
     let url = refuse_one_call(format!("{body:#}"));
     let job = json!({"schedule": "0 0 0 1 1 *", "isRecurring": false,
         "type": "AT_MOST_ONCE", "api": url});
-    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
+    let id = voter.create(&job).expect(201)["id"].as_u64().unwrap();
 
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     browser.click(&button(id, "run-now"));
     browser.until_shows("#summary", "1 job failed");
 
@@ -538,14 +545,14 @@ fn alert_of_a_call_shows_the_status_above_a_long_body() {
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn run_that_waits_for_a_retry_is_explained_and_the_retries_are_counted() {
-    let node = Node::start(1, "--jobs default --allow-commands");
+    let voter = Voter::with_http("--jobs default --allow-commands");
     let job = json!({"name": "import", "schedule": "0 0 0 1 1 *", "isRecurring": false,
         "type": "AT_LEAST_ONCE",
         "maxRetryCount": 3, "retryDelay": "1h", "command": ["false"]});
-    let id = node.create(&job).expect(201)["id"].as_u64().unwrap();
-    node.lab.once("jobs run-now import").expect(0);
+    let id = voter.create(&job).expect(201)["id"].as_u64().unwrap();
+    voter.lab.once("jobs run-now import").expect(0);
 
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     browser.until_shows("#jobs li[data-job] .next", "waiting to retry");
     browser.click(&button(id, "run-now"));
     browser.until_shows(

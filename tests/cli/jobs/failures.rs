@@ -6,7 +6,7 @@ use crate::support::once::Cluster;
 use crate::support::once::Lab;
 use crate::support::wait::until;
 use crate::voter::Voter;
-use crate::web::{JSON, Node, request};
+use crate::web::{JSON, request};
 
 /// Returns an `onFailure` command that appends each notification to `file`.
 fn notifier(file: &str) -> String {
@@ -175,28 +175,28 @@ fn backup_keeps_outputs_and_notification_settings() {
 
 #[apply(test_case!)]
 fn api_explains_a_schedule_as_the_command_does() {
-    let node = Node::start(1, "--jobs default");
+    let voter = Voter::with_http("--jobs default");
     let job = r#"{"schedule": "0 0 9 13 * FRI", "api": "http://192.0.2.1/", "type": "AT_MOST_ONCE", "isRecurring": true}"#;
-    let put = |job: &str| request(node.addr, "PUT", "/api/jobs/x", &[JSON], Some(job));
+    let put = |job: &str| request(voter.api(), "PUT", "/api/jobs/x", &[JSON], Some(job));
     let created = put(job).expect(201);
     let explained: Vec<_> = created["explained"].as_array().unwrap().iter().collect();
-    std::fs::write(node.lab.path("y.json"), job).unwrap();
-    let stderr = node.lab.once("jobs apply -f y.json").err;
+    std::fs::write(voter.lab.path("y.json"), job).unwrap();
+    let stderr = voter.lab.once("jobs apply -f y.json").err;
     assert!(explained[0].as_str().unwrap().contains("runs next on "));
     for text in explained {
         let text = text.as_str().unwrap().replace("job x", "job y");
         assert!(stderr.contains(&text), "{text}: {stderr}");
     }
-    let history = node.request("GET", "/api/jobs/x/history").expect(200);
+    let history = voter.request("GET", "/api/jobs/x/history").expect(200);
     assert_eq!(history["explained"], created["explained"]);
     // Cron implementations interpret this schedule differently.
     let refused = put(&job.replace("13 * FRI", "*/2 * MON")).expect(400);
     std::fs::write(
-        node.lab.path("y.json"),
+        voter.lab.path("y.json"),
         job.replace("13 * FRI", "*/2 * MON"),
     )
     .unwrap();
-    let stderr = node.lab.once("jobs apply -f y.json").err;
+    let stderr = voter.lab.once("jobs apply -f y.json").err;
     let message = refused["error"]["message"].as_str().unwrap();
     assert!(stderr.contains(message), "{message}: {stderr}");
 }

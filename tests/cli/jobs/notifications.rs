@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use crate::support::once::{Cluster, Lab};
 use crate::support::wait::until;
 use crate::support::webhook::{NO_RESPONSE, OK, RATE_LIMITED, UNAVAILABLE, Webhook};
-use crate::web::{Node, health_addr, request};
+use crate::voter::Voter;
+use crate::web::request;
 
-const WORKER: &str = "--jobs default --allow-commands --allow-local-calls --health 127.0.0.1:0";
+const WORKER: &str = "--jobs default --allow-commands --allow-local-calls";
 
 fn failing(api: impl Into<Value>) -> Value {
     json!({"schedule": "@yearly", "isRecurring": false,
@@ -39,8 +40,8 @@ fn notification_error(lab: &Lab, name: &str) -> Option<String> {
     job["notificationError"].as_str().map(Into::into)
 }
 
-fn attempts(node: &Node, outcome: &str) -> u64 {
-    let addr = health_addr(&node.lab);
+fn attempts(voter: &Voter, outcome: &str) -> u64 {
+    let addr = voter.health();
     let metrics = request(addr, "GET", "/metrics", &[], None).body;
     let mut series = metrics.lines();
     let found = series.find(|line| {
@@ -52,21 +53,21 @@ fn attempts(node: &Node, outcome: &str) -> u64 {
 #[apply(test_case!)]
 fn refused_notification_is_retried_with_the_same_key_and_then_starts_the_quiet_period() {
     let webhook = Webhook::scripted(&[RATE_LIMITED, UNAVAILABLE]);
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     for name in ["backup", "later"] {
-        apply(&node.lab, name, &failing(webhook.url()));
+        apply(&voter.lab, name, &failing(webhook.url()));
     }
-    fail(&node.lab, "backup");
+    fail(&voter.lab, "backup");
     webhook.accepted(1);
     until("the error is cleared", || {
-        notification_error(&node.lab, "backup").is_none()
+        notification_error(&voter.lab, "backup").is_none()
     });
     let keys: BTreeSet<_> = webhook.received().into_iter().map(|one| one.key).collect();
     assert_eq!((webhook.received().len(), keys.len()), (3, 1));
-    assert_eq!(attempts(&node, "retried"), 2);
+    assert_eq!(attempts(&voter, "retried"), 2);
 
-    fail(&node.lab, "backup");
-    fail(&node.lab, "later");
+    fail(&voter.lab, "backup");
+    fail(&voter.lab, "later");
     assert_eq!(webhook.accepted(2)[1].body["job"], "later");
 }
 
@@ -77,41 +78,41 @@ fn notification_whose_delivery_is_unknown_is_retried_with_the_same_key() {
         &["500 Internal Server Error"],
         &["504 Gateway Timeout"],
     ];
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     let webhooks = RESPONSES.map(Webhook::scripted);
     for (number, webhook) in webhooks.iter().enumerate() {
         let name = format!("backup-{number}");
-        apply(&node.lab, &name, &failing(webhook.url()));
-        fail(&node.lab, &name);
+        apply(&voter.lab, &name, &failing(webhook.url()));
+        fail(&voter.lab, &name);
     }
     for webhook in &webhooks {
         let retry = webhook.accepted(1).remove(0);
         assert_eq!(retry.key, webhook.received()[0].key);
     }
-    assert_eq!(attempts(&node, "retried"), 3);
-    assert_eq!(attempts(&node, "failed"), 0);
+    assert_eq!(attempts(&voter, "retried"), 3);
+    assert_eq!(attempts(&voter, "failed"), 0);
 }
 
 #[apply(test_case!)]
 fn failed_notification_command_is_shown_and_retried_with_the_same_key() {
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     let mut job = failing("");
     let script = "echo $ONCE_IDEMPOTENCY_KEY >> keys; test -e go";
     job["onFailure"] = json!({"command": ["sh", "-c", script]});
-    apply(&node.lab, "backup", &job);
-    fail(&node.lab, "backup");
-    let error = until("it is shown", || notification_error(&node.lab, "backup"));
+    apply(&voter.lab, "backup", &job);
+    fail(&voter.lab, "backup");
+    let error = until("it is shown", || notification_error(&voter.lab, "backup"));
     assert_eq!(error, "notification failed, to be retried: exit code 1");
-    let listed = node.lab.once("jobs list");
+    let listed = voter.lab.once("jobs list");
     assert!(listed.err.contains(&error), "{listed:?}");
-    let overview = node.request("GET", "/api/overview").expect(200);
+    let overview = voter.request("GET", "/api/overview").expect(200);
     assert_eq!(overview["jobs"]["unreported"][0]["name"], "backup");
 
-    std::fs::write(node.lab.path("go"), "").unwrap();
+    std::fs::write(voter.lab.path("go"), "").unwrap();
     until("the error is cleared", || {
-        notification_error(&node.lab, "backup").is_none()
+        notification_error(&voter.lab, "backup").is_none()
     });
-    let keys = node.lab.lines("keys");
+    let keys = voter.lab.lines("keys");
     assert!(
         keys.len() > 1 && keys.iter().all(|key| *key == keys[0]),
         "{keys:?}"
@@ -124,32 +125,32 @@ fn notification_for_an_unreachable_webhook_goes_to_the_corrected_url() {
         .unwrap()
         .local_addr()
         .unwrap();
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     apply(
-        &node.lab,
+        &voter.lab,
         "backup",
         &failing(format!("http://{closed}/s3cret")),
     );
-    fail(&node.lab, "backup");
-    let error = until("it is shown", || notification_error(&node.lab, "backup"));
+    fail(&voter.lab, "backup");
+    let error = until("it is shown", || notification_error(&voter.lab, "backup"));
     assert!(error.contains("to be retried: cannot connect"), "{error}");
-    assert!(!node.lab.lines("log").concat().contains("s3cret"));
+    assert!(!voter.lab.lines("log").concat().contains("s3cret"));
 
     let webhook = Webhook::scripted(&[]);
-    apply(&node.lab, "backup", &failing(webhook.url()));
+    apply(&voter.lab, "backup", &failing(webhook.url()));
     assert_eq!(webhook.accepted(1)[0].body["status"], "FAILED");
 }
 
 #[apply(test_case!)]
 fn skipped_tick_does_not_suppress_the_failures_after_it() {
     let webhook = Webhook::scripted(&[]);
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     let mut job = failing(webhook.url());
     job["schedule"] = "* * * * * *".into();
     job["isRecurring"] = true.into();
     job["overlap"] = "skip".into();
     job["command"] = json!(["sh", "-c", "mkdir ran && sleep 3"]);
-    apply(&node.lab, "sync", &job);
+    apply(&voter.lab, "sync", &job);
     let accepted = webhook.accepted(2);
     let statuses: Vec<_> = accepted.iter().map(|one| &one.body["status"]).collect();
     assert_eq!(statuses, ["MISSED", "FAILED"]);
@@ -160,22 +161,22 @@ fn skipped_tick_does_not_suppress_the_failures_after_it() {
 #[apply(test_case!)]
 fn hanging_run_is_reported_while_it_blocks_its_job() {
     let webhook = Webhook::scripted(&["500 Internal Server Error"]);
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     let job = json!({"schedule": "@every 1s", "type": "AT_LEAST_ONCE", "isRecurring": true,
         "command": ["sleep", "300"], "onFailure": {"api": webhook.url()}});
-    apply(&node.lab, "sync", &job);
+    apply(&voter.lab, "sync", &job);
     let retry = webhook.accepted(1).remove(0);
     assert_eq!(retry.body["status"], "BLOCKED");
     assert_eq!(retry.key, webhook.received()[0].key);
-    let listed = node.lab.once("jobs list --failed");
+    let listed = voter.lab.once("jobs list --failed");
     assert!(
         listed.out.contains(" blocked ") && listed.err.contains("once jobs stop sync"),
         "{listed:?}"
     );
-    let overview = node.request("GET", "/api/overview").expect(200)["jobs"].clone();
+    let overview = voter.request("GET", "/api/overview").expect(200)["jobs"].clone();
     assert_eq!(overview["stuck"][0]["job"]["isBlocked"], true);
     assert_eq!(overview["next"], Value::Null);
-    node.lab.once("jobs delete sync").expect(0);
+    voter.lab.once("jobs delete sync").expect(0);
 }
 
 #[apply(test_case!)]
@@ -234,8 +235,8 @@ fn hundred_jobs_that_fail_at_one_tick_stay_within_the_rate_limit() {
 #[apply(test_case!)]
 fn webhook_url_is_masked_everywhere_and_can_be_in_a_file() {
     let webhook = Webhook::scripted(&[]);
-    let node = Node::start(1, &format!("{WORKER} --job-secrets ."));
-    let lab = &node.lab;
+    let voter = Voter::with_http(&format!("{WORKER} --job-secrets ."));
+    let lab = &voter.lab;
     apply(lab, "literal", &failing(webhook.url()));
     lab.write_private("default", &json!({"api": webhook.url()}).to_string());
     lab.once("jobs on-failure -f default").expect(0);
@@ -244,16 +245,17 @@ fn webhook_url_is_masked_everywhere_and_can_be_in_a_file() {
         lab.once("jobs get literal").out,
         lab.once("jobs apply -f literal.json --json").out,
         lab.once("jobs on-failure").out,
-        node.request("GET", "/api/jobs/literal").body,
+        voter.request("GET", "/api/jobs/literal").body,
     ] {
         assert!(
             shown.contains(&masked) && !shown.contains("s3cret"),
             "{shown}"
         );
     }
-    let refused = node.create(&failing(masked)).expect(400);
+    let refused = voter.create(&failing(masked)).expect(400);
     assert_eq!(refused["error"]["field"], "onFailure.api");
-    node.create(&failing(json!({"file": "../secret"})))
+    voter
+        .create(&failing(json!({"file": "../secret"})))
         .expect(400);
 
     lab.write_private("slack", &format!("{}\n", webhook.url()));
@@ -275,8 +277,8 @@ fn stop_does_not_mute_a_failure_that_follows_it() {
             let is_up = is_up.clone();
             move |_| [UNAVAILABLE, OK][usize::from(is_up.load(Ordering::Relaxed))]
         });
-        let node = Node::start(1, WORKER);
-        let lab = &node.lab;
+        let voter = Voter::with_http(WORKER);
+        let lab = &voter.lab;
         let mut job = failing(webhook.url());
         let script = "[ -e out ] && exit 3; echo x > out; exec sleep 150";
         job["command"] = json!(["sh", "-c", script]);
@@ -296,20 +298,20 @@ fn stop_does_not_mute_a_failure_that_follows_it() {
 #[apply(test_case!)]
 fn hung_run_is_reported_although_overlap_is_allowed() {
     let webhook = Webhook::scripted(&[]);
-    let node = Node::start(1, WORKER);
+    let voter = Voter::with_http(WORKER);
     let mut job = failing(webhook.url());
     // Only the first run hangs, so no worker becomes full.
     job["command"] = json!(["sh", "-c", "! mkdir first || exec sleep 150"]);
     job["schedule"] = "@every 1s".into();
     job["isRecurring"] = true.into();
-    apply(&node.lab, "hangs", &job);
+    apply(&voter.lab, "hangs", &job);
     let report = until("it is reported", || {
         let mut bodies = webhook.received().into_iter().map(|it| it.body);
         bodies.find(|body| body["status"] == "BLOCKED")
     });
     let tick = report["tick"].as_str().unwrap();
     assert!(report["error"].as_str().unwrap().contains(tick), "{report}");
-    let listed = node.lab.once("jobs list --failed");
+    let listed = voter.lab.once("jobs list --failed");
     assert!(format!("{listed:?}").contains(tick), "{listed:?}");
-    node.lab.once("jobs delete hangs").expect(0);
+    voter.lab.once("jobs delete hangs").expect(0);
 }

@@ -2,17 +2,17 @@
 
 use serde_json::json;
 
-use crate::web::Node;
+use crate::voter::Voter;
 
 #[apply(test_case!)]
 fn job_with_a_second_tick_needs_the_field_to_be_created_or_changed() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let mut job =
         json!({"schedule": "@monthly", "type": "AT_MOST_ONCE", "api": "http://a.invalid"});
     let silent = job.clone();
     let send = |subcommand: &str, job: &serde_json::Value| {
-        node.lab.write_private("x.json", &job.to_string());
-        node.lab.once(&format!("jobs {subcommand} -f x.json"))
+        voter.lab.write_private("x.json", &job.to_string());
+        voter.lab.once(&format!("jobs {subcommand} -f x.json"))
     };
 
     for subcommand in ["create", "apply"] {
@@ -22,7 +22,7 @@ fn job_with_a_second_tick_needs_the_field_to_be_created_or_changed() {
         }
         refused.expect(64);
     }
-    let refused = node.create(&silent).expect(400);
+    let refused = voter.create(&silent).expect(400);
     assert_eq!(refused["error"]["field"], "isRecurring");
 
     // This is how a job that was created without the field is stored.
@@ -36,5 +36,5 @@ fn job_with_a_second_tick_needs_the_field_to_be_created_or_changed() {
 
     let mut single = silent;
     single["schedule"] = "2999-01-01T09:00:00".into();
-    node.create(&single).expect(201);
+    voter.create(&single).expect(201);
 }

@@ -8,13 +8,14 @@ use data_encoding::BASE64;
 use serde_json::json;
 
 use super::dashboard::Browser;
-use crate::web::{Node, TOKEN};
+use crate::voter::Voter;
+use crate::web::TOKEN;
 
 #[apply(test_case!)]
 #[requires(CHROMEDRIVER)]
 fn dashboard_shows_the_scene_of_the_manual() {
-    let node = Node::start(1, "--jobs default --allow-commands");
-    let browser = Browser::start(&node, &format!("#{TOKEN}"));
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
     let fails = "echo the mail server does not answer; exit 1";
     for (name, description, script) in [
         ("invoices", "Mails the invoices of the year", fails),
@@ -22,11 +23,11 @@ fn dashboard_shows_the_scene_of_the_manual() {
     ] {
         let job = json!({"name": name, "description": description, "schedule": "0 0 3 1 1 *",
             "type": "AT_MOST_ONCE", "isRecurring": true, "command": ["sh", "-c", script]});
-        node.create(&job).expect(201);
-        node.lab.once(&format!("jobs run-now {name}")).expect(0);
+        voter.create(&job).expect(201);
+        voter.lab.once(&format!("jobs run-now {name}")).expect(0);
     }
     let migrate = "run migrate-v42 --as web-1 -- true";
-    node.lab.once(migrate).expect(0);
+    voter.lab.once(migrate).expect(0);
     browser.until_shows("#summary", "1 job failed");
     browser.until_shows("body", "migrate-v42");
     let size = json!({"width": 1100, "height": 760, "deviceScaleFactor": 1, "mobile": false});

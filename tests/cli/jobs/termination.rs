@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::once::{Cluster, Lab};
 use crate::support::wait::until;
+use crate::voter::Voter;
 
 /// Logs its start and its cleanup to `out`, and exits with 0 on SIGTERM.
 const HANGS: &str =
@@ -21,8 +22,8 @@ fn last_execution(lab: &Lab) -> Value {
 
 #[apply(test_case!)]
 fn command_cleans_up_after_a_timeout_and_still_fails() {
-    let node = crate::web::Node::start(1, "--jobs default --allow-commands");
-    let lab = &node.lab;
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let lab = &voter.lab;
     apply(
         lab,
         json!({"schedule": "@every 1s", "isRecurring": false,

@@ -2,19 +2,20 @@
 
 use serde_json::json;
 
-use crate::web::{JSON, Node, Response, request};
+use crate::voter::Voter;
+use crate::web::{JSON, Response, request};
 
 const TASK: &str = "/apis/konductor.io/v1/namespaces/default/onces/a";
 
-fn delete(node: &Node, query: &str, body: &str) -> Response {
+fn delete(voter: &Voter, query: &str, body: &str) -> Response {
     let path = format!("{TASK}?{query}");
-    request(node.addr, "DELETE", &path, &[JSON], Some(body))
+    request(voter.api(), "DELETE", &path, &[JSON], Some(body))
 }
 
 #[apply(test_case!)]
 fn unmet_malformed_or_unknown_option_keeps_the_task() {
-    let node = Node::start(1, "");
-    node.lab.once("run a -- true").expect(0);
+    let voter = Voter::with_http("");
+    voter.lab.once("run a -- true").expect(0);
     for (query, body, status) in [
         ("", r#"{"preconditions": {"uid": "other"}}"#, 409),
         ("", r#"{"preconditions": {"resourceVersion": "1"}}"#, 409),
@@ -40,10 +41,10 @@ fn unmet_malformed_or_unknown_option_keeps_the_task() {
         ),
         ("dryRun=All", r#"{"dryRun": []}"#, 200),
     ] {
-        assert_eq!(delete(&node, query, body).status, status, "{query} {body}");
-        assert_eq!(node.request("GET", TASK).status, 200, "{query} {body}");
+        assert_eq!(delete(&voter, query, body).status, status, "{query} {body}");
+        assert_eq!(voter.request("GET", TASK).status, 200, "{query} {body}");
     }
-    let metadata = &node.request("GET", TASK).expect(200)["metadata"];
+    let metadata = &voter.request("GET", TASK).expect(200)["metadata"];
     let body = json!({
         "kind": "DeleteOptions",
         "apiVersion": "meta.k8s.io/v1",
@@ -51,32 +52,32 @@ fn unmet_malformed_or_unknown_option_keeps_the_task() {
         "gracePeriodSeconds": 0,
         "preconditions": { "uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"] },
     });
-    let deleted = delete(&node, "timeout=30s", &body.to_string());
+    let deleted = delete(&voter, "timeout=30s", &body.to_string());
     assert_eq!((deleted.status, deleted.header("warning")), (200, None));
-    node.request("GET", TASK).expect(404);
+    voter.request("GET", TASK).expect(404);
 }
 
 #[apply(test_case!)]
 fn option_without_an_effect_on_tasks_is_reported() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for (query, body) in [
         ("gracePeriodSeconds=30", ""),
         ("orphanDependents=true", ""),
         ("", r#"{"propagationPolicy": "Foreground"}"#),
     ] {
-        node.lab.once("create a").expect(0);
-        let deleted = delete(&node, query, body);
+        voter.lab.once("create a").expect(0);
+        let deleted = delete(&voter, query, body);
         let warning = deleted.header("warning").unwrap_or_default();
         assert!(warning.contains("has no effect"), "{deleted:?}");
-        node.request("GET", TASK).expect(404);
+        voter.request("GET", TASK).expect(404);
     }
 }
 
 #[apply(test_case!)]
 fn collection_deletion_honors_selectors_and_limits() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     for name in ["a", "b", "db/migrate"] {
-        node.lab.once(&format!("create {name}")).expect(0);
+        voter.lab.once(&format!("create {name}")).expect(0);
     }
     let tasks = TASK.strip_suffix("/a").unwrap();
     for (query, status, left) in [
@@ -89,9 +90,9 @@ fn collection_deletion_honors_selectors_and_limits() {
         ("limit=1", 200, 1),
         ("", 200, 0),
     ] {
-        let deleted = node.request("DELETE", &format!("{tasks}?{query}"));
+        let deleted = voter.request("DELETE", &format!("{tasks}?{query}"));
         assert_eq!(deleted.status, status, "{query}");
-        let listed = node.lab.once("list -o name").expect(0);
+        let listed = voter.lab.once("list -o name").expect(0);
         assert_eq!(listed.lines().count(), left, "{query}");
     }
 }
@@ -99,8 +100,8 @@ fn collection_deletion_honors_selectors_and_limits() {
 /// `kubectl delete all --all` deletes the resources of the category `all`.
 #[apply(test_case!)]
 fn tasks_are_in_no_category() {
-    let node = Node::start(1, "");
-    let discovery = node.request("GET", "/apis/konductor.io/v1").expect(200);
+    let voter = Voter::with_http("");
+    let discovery = voter.request("GET", "/apis/konductor.io/v1").expect(200);
     assert_eq!(discovery["resources"][0]["name"], "onces");
     assert_eq!(discovery["resources"][0].get("categories"), None);
 }

@@ -8,7 +8,8 @@ use crate::support::once::Cluster;
 use crate::support::once::ended;
 use crate::support::output::Finished;
 use crate::support::wait::until;
-use crate::web::{JSON, Node, request};
+use crate::voter::Voter;
+use crate::web::{JSON, request};
 
 struct Kubectl {
     cluster: Cluster,
@@ -244,18 +245,18 @@ fn second_apply_with_explicit_defaults_changes_nothing() {
 /// Sends the options that clients other than `kubectl` use.
 #[apply(test_case!)]
 fn request_options_have_kubernetes_semantics() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let tasks = "/apis/konductor.io/v1/namespaces/default/onces";
-    node.lab.once("run a -- true").expect(0);
+    voter.lab.once("run a -- true").expect(0);
     let delete = |query: &str, body: &str| {
         let path = format!("{tasks}/a{query}");
-        request(node.addr, "DELETE", &path, &[JSON], Some(body)).status
+        request(voter.api(), "DELETE", &path, &[JSON], Some(body)).status
     };
     assert_eq!(delete("?dryRun=false", "{}"), 422);
     assert_eq!(delete("", r#"{"dryRun": ["Some"]}"#), 422);
     assert_eq!(delete("?dryRun=All", "{}"), 200);
     assert_eq!(delete("", r#"{"dryRun": ["All"]}"#), 200);
-    let found = node.request("GET", &format!("{tasks}/a")).expect(200);
+    let found = voter.request("GET", &format!("{tasks}/a")).expect(200);
     for condition in found["status"]["conditions"].as_array().unwrap() {
         assert!(condition["lastTransitionTime"].is_string(), "{condition}");
     }
@@ -263,13 +264,22 @@ fn request_options_have_kubernetes_semantics() {
     let mut old = found.clone();
     old["metadata"]["uid"] = "x".into();
     let path = format!("{tasks}/a");
-    let replaced =
-        |object: &Value| request(node.addr, "PUT", &path, &[JSON], Some(&object.to_string()));
+    let replaced = |object: &Value| {
+        request(
+            voter.api(),
+            "PUT",
+            &path,
+            &[JSON],
+            Some(&object.to_string()),
+        )
+    };
     assert_eq!(replaced(&old).expect(409)["reason"], "Conflict");
     replaced(&found).expect(200);
     assert_eq!(delete("", r#"{"dryRun": []}"#), 200);
-    node.request("GET", &path).expect(404);
-    let unknown = node.request("GET", "/apis/apps/v1/deployments").expect(404);
+    voter.request("GET", &path).expect(404);
+    let unknown = voter
+        .request("GET", "/apis/apps/v1/deployments")
+        .expect(404);
     assert_eq!(unknown["kind"], "Status");
 }
 

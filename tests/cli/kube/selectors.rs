@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::web::Node;
+use crate::voter::Voter;
 
 const TASKS: &str = "/apis/konductor.io/v1/namespaces/default/onces";
 
@@ -15,9 +15,9 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[apply(test_case!)]
 fn list_applies_every_field_requirement() {
-    let node = Node::start(1, "");
-    node.lab.once("create a").expect(0);
-    node.lab.once("create b=c,d").expect(0);
+    let voter = Voter::with_http("");
+    voter.lab.once("create a").expect(0);
+    voter.lab.once("create b=c,d").expect(0);
     for (selector, expected) in [
         ("metadata.namespace=default", &["a", "b=c,d"][..]),
         ("metadata.namespace=shop", &[]),
@@ -27,7 +27,7 @@ fn list_applies_every_field_requirement() {
     ] {
         let path = format!("{TASKS}?fieldSelector={selector}");
         assert_eq!(
-            names(&node.request("GET", &path).expect(200)),
+            names(&voter.request("GET", &path).expect(200)),
             expected,
             "{path}"
         );
@@ -37,16 +37,18 @@ fn list_applies_every_field_requirement() {
         "labelSelector=app=web&labelSelector=",
         "labelSelector=app!=db),tier=front",
     ] {
-        node.request("GET", &format!("{TASKS}?{query}")).expect(400);
+        voter
+            .request("GET", &format!("{TASKS}?{query}"))
+            .expect(400);
     }
 }
 
 #[apply(test_case!)]
 fn event_list_applies_every_requirement() {
-    let node = Node::start(1, "");
-    node.lab.once("run a -- false").expect(1);
-    node.lab.once("create b").expect(0);
-    let list = |query| node.request("GET", &format!("/api/v1/namespaces/default/events?{query}"));
+    let voter = Voter::with_http("");
+    voter.lab.once("run a -- false").expect(1);
+    voter.lab.once("create b").expect(0);
+    let list = |query| voter.request("GET", &format!("/api/v1/namespaces/default/events?{query}"));
     for (query, expected) in [
         ("fieldSelector=type=Warning", &["a.failed"][..]),
         ("fieldSelector=involvedObject.name==b", &["b.created"]),

@@ -3,17 +3,18 @@
 
 use serde_json::{Value, json};
 
-use crate::web::{Node, Response, request};
+use crate::voter::Voter;
+use crate::web::{Response, request};
 
 const TASK: &str = "/apis/konductor.io/v1/namespaces/default/onces/a";
 const APPLY: &str = "application/apply-patch+yaml";
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE: &str = "application/merge-patch+json";
 
-fn patch(node: &Node, media_type: &str, query: &str, body: &str) -> Response {
+fn patch(voter: &Voter, media_type: &str, query: &str, body: &str) -> Response {
     let headers = [("Content-Type", media_type)];
     request(
-        node.addr,
+        voter.api(),
         "PATCH",
         &format!("{TASK}?{query}"),
         &headers,
@@ -27,9 +28,9 @@ fn manifest(metadata: &str) -> String {
 
 #[apply(test_case!)]
 fn malformed_patch_changes_nothing() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     let good = manifest("labels: {app: web}");
-    let created = patch(&node, APPLY, "fieldManager=m", &good).expect(201);
+    let created = patch(&voter, APPLY, "fieldManager=m", &good).expect(201);
     let doubling = json!({ "op": "copy", "from": "/metadata", "path": "/metadata/copy" });
     let doublings = Value::from(vec![doubling; 100]).to_string();
     for (media_type, query, body, status) in [
@@ -52,10 +53,10 @@ fn malformed_patch_changes_nothing() {
         (JSON_PATCH, "", "{}", 400),
         (JSON_PATCH, "", &doublings, 422),
     ] {
-        let response = patch(&node, media_type, query, body);
+        let response = patch(&voter, media_type, query, body);
         assert_eq!(response.status, status, "{query} {body}: {response:?}");
         assert_eq!(
-            node.request("GET", TASK).expect(200),
+            voter.request("GET", TASK).expect(200),
             created,
             "{query} {body}"
         );
@@ -64,13 +65,13 @@ fn malformed_patch_changes_nothing() {
 
 #[apply(test_case!)]
 fn ownership_gives_way_to_annotations_except_in_an_apply() {
-    let node = Node::start(1, "");
-    node.lab.once("create a").expect(0);
+    let voter = Voter::with_http("");
+    voter.lab.once("create a").expect(0);
     let long = "x".repeat(8_191);
     let config = manifest(&format!("annotations: {{a: {long}}}"));
-    patch(&node, APPLY, "fieldManager=m", &config).expect(422);
+    patch(&voter, APPLY, "fieldManager=m", &config).expect(422);
     let body = json!({ "metadata": { "annotations": { "a": long } } });
-    let merged = patch(&node, MERGE, "", &body.to_string());
+    let merged = patch(&voter, MERGE, "", &body.to_string());
     let warning = merged.header("warning").unwrap_or_default();
     assert!(warning.contains("managedFields is dropped"), "{merged:?}");
     assert_eq!(merged.expect(200)["metadata"]["annotations"]["a"], long);
@@ -78,8 +79,8 @@ fn ownership_gives_way_to_annotations_except_in_an_apply() {
 
 #[apply(test_case!)]
 fn managed_field_time_is_normalized_so_that_every_client_can_parse_it() {
-    let node = Node::start(1, "");
-    patch(&node, APPLY, "fieldManager=m", &manifest("labels: {a: b}")).expect(201);
+    let voter = Voter::with_http("");
+    patch(&voter, APPLY, "fieldManager=m", &manifest("labels: {a: b}")).expect(201);
     for (sent, shown) in [
         ("2024-01-15 11:30+01", json!("2024-01-15T10:30:00Z")),
         ("-000001-01-01T00:00:00Z", Value::Null),
@@ -87,25 +88,25 @@ fn managed_field_time_is_normalized_so_that_every_client_can_parse_it() {
     ] {
         let body =
             json!([{ "op": "add", "path": "/metadata/managedFields/0/time", "value": sent }]);
-        let task = patch(&node, JSON_PATCH, "", &body.to_string()).expect(200);
+        let task = patch(&voter, JSON_PATCH, "", &body.to_string()).expect(200);
         assert_eq!(task["metadata"]["managedFields"][0]["time"], shown);
     }
 }
 
 #[apply(test_case!)]
 fn concurrent_managers_lose_no_field() {
-    let node = Node::start(1, "");
+    let voter = Voter::with_http("");
     std::thread::scope(|scope| {
         for manager in 0..8 {
-            let node = &node;
+            let voter = &voter;
             scope.spawn(move || {
                 let config = manifest(&format!("labels: {{of-{manager}: x}}"));
-                let applied = patch(node, APPLY, &format!("fieldManager={manager}"), &config);
+                let applied = patch(voter, APPLY, &format!("fieldManager={manager}"), &config);
                 assert!([200, 201].contains(&applied.status), "{applied:?}");
             });
         }
     });
-    let metadata = &node.request("GET", TASK).expect(200)["metadata"];
+    let metadata = &voter.request("GET", TASK).expect(200)["metadata"];
     assert_eq!(metadata["labels"].as_object().unwrap().len(), 8);
     assert_eq!(metadata["managedFields"].as_array().unwrap().len(), 8);
 }

@@ -186,15 +186,12 @@ fn scrape_sole_voter(addr: &str, metric: &str) -> Scrape {
 #[apply(test_case!)]
 #[requires(PROMTOOL)]
 fn sole_voter_raises_no_alert_until_it_refuses_a_ticket() {
-    let (mut voter, addr) = sole_voter(":", "");
+    let (voter, addr) = sole_voter(":", "");
     let mut history = History::default();
     history.hold(scrape_sole_voter(&addr, "raft_once_has_leader"), LONG);
     history.assert_fired(&[]);
 
-    let issue = format!("ticket --expires 1s {} --secret-file secret", voter.voters);
-    let ticket = voter.lab.once(&issue).expect(0);
-    voter.lab.write_private("expiring", &ticket);
-    voter.lab.ticket = Some(voter.lab.path("expiring"));
+    voter.use_ticket("--expires 1s");
     until("the ticket is refused", || {
         voter.lab.once("list").err.contains("has expired")
     });

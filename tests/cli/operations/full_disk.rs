@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::http_voter::HttpVoter;
 use crate::support::prerequisites::unshare_mounts;
 use crate::support::wait::until;
+use crate::voter::Voter;
 use crate::web::request;
 
 const MIB: u64 = 1024 * 1024;
@@ -16,22 +16,22 @@ END
 :";
 
 /// Fills the rest of the voter's disk with another file, until `free_bytes` are left.
-fn leave_free(voter: &HttpVoter, free_bytes: u64) {
-    let data = format!("/proc/{}/cwd/data", voter.voter.process.id());
+fn leave_free(voter: &Voter, free_bytes: u64) {
+    let data = format!("/proc/{}/cwd/data", voter.process.id());
     let script = format!(
         "set -e; rm -f {data}/ballast
          fallocate -l $(($(stat -f -c '%a * %S' {data}) - {free_bytes})) {data}/ballast"
     );
-    voter.lab().script(&script).expect(0);
+    voter.lab.script(&script).expect(0);
 }
 
 #[apply(test_case!)]
 #[requires(MOUNT_NAMESPACES)]
 fn operator_is_warned_before_new_data_is_refused_and_a_reservation_still_commits() {
     let wrapper = format!("{} sh mounted", unshare_mounts());
-    let voter = HttpVoter::start_under(&wrapper, ON_SMALL_DISK, "");
-    let lab = voter.lab();
-    let send = |method, path, body| request(voter.api, method, path, &[], body);
+    let voter = Voter::with_http_under(&wrapper, ON_SMALL_DISK, "");
+    let lab = &voter.lab;
+    let send = |method, path, body| request(voter.api(), method, path, &[], body);
     let value = "x".repeat(1_000_000);
     for path in ["/api/cells/a", "/api/cells/b", "/api/cells/c"] {
         assert_eq!(send("PUT", path, Some(&value)).status, 200);

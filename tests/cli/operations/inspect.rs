@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use raft_once::{Network, Once, OnceMap, Ticket};
 use serde_json::{Value, json};
 
-use crate::http_voter::HttpVoter;
 use crate::support::once::{Cluster, Lab, ended};
 use crate::support::wait::until;
 use crate::voter::Voter;
@@ -93,8 +92,8 @@ async fn with_network(lab: &Lab, work: impl AsyncFnOnce(&Network)) {
 
 #[apply(test_case!)]
 fn newest_copy_of_one_history_loses_nothing() {
-    let mut http = HttpVoter::start("true", "");
-    let lab = http.lab().clone();
+    let mut http = Voter::with_http("");
+    let lab = http.lab.clone();
     fs::write(lab.path("job.json"), JOB).unwrap();
     let put = |key: &str, ttl: &str, value: &str| {
         let line = format!("PUT /api/expiring-maps/m/{key}?ttl={ttl}");
@@ -120,7 +119,7 @@ fn newest_copy_of_one_history_loses_nothing() {
         "once finish finished --claim $(cat claim); once delete deleted; once reset reset
          once jobs delete $(cat job); once cell second 2",
     );
-    http.voter.kill();
+    http.kill();
     let before = files(&lab.path("data"));
 
     let compared = report(&lab, "old data");
@@ -270,8 +269,8 @@ fn smaller_loss_decides_between_clusters() {
 
 #[apply(test_case!)]
 fn single_source_is_exported_with_its_values() {
-    let mut http = HttpVoter::start("true", "");
-    let lab = http.lab().clone();
+    let mut http = Voter::with_http("");
+    let lab = http.lab.clone();
     run(
         &lab,
         r"once cell text 'Zoë'; printf '\377\000' | once cell binary - > /dev/null
@@ -291,7 +290,7 @@ fn single_source_is_exported_with_its_values() {
         let _ = shards.claim(7, "owner".to_string()).await.unwrap();
     });
     lab.once("backup saved").expect(0);
-    http.voter.kill();
+    http.kill();
 
     let all = entries(&lab, "--name orders --name shop saved");
     assert_eq!(all, entries(&lab, "--name orders --name shop data"));

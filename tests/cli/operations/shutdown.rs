@@ -8,10 +8,10 @@ use std::thread;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::http_voter::{Connection, HttpVoter};
 use crate::support::once::{Build, Cluster, Lab, ended, kill, signal};
 use crate::support::wait::until;
 use crate::voter::Voter;
+use crate::web::Connection;
 
 const STAYS: &str = "stays for the work of another node";
 
@@ -179,7 +179,7 @@ fn notification_that_the_shutdown_would_cut_off_waits_for_the_next_worker() {
 
 #[apply(test_case!)]
 fn busy_http_clients_do_not_keep_a_stopping_voter() {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
     let served = AtomicUsize::new(0);
 
     // Each reservation leaves a background commit, and those of many clients overlap.
@@ -203,7 +203,7 @@ fn busy_http_clients_do_not_keep_a_stopping_voter() {
             served.load(Ordering::Relaxed) > 200
         });
 
-        signal(&voter.voter.process, Signal::SIGTERM);
+        signal(&voter.process, Signal::SIGTERM);
         until("the shutdown begins", || {
             voter.has_logged("shutting down on")
         });

@@ -7,7 +7,6 @@ use std::net::{SocketAddr, TcpStream};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::http_voter::HttpVoter;
 use crate::support::once::signal;
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
@@ -62,31 +61,31 @@ fn livez_fails_while_the_thread_is_stuck_but_not_while_the_disk_is() {
         let source = format!("{}/tests/cli/{name}.c", env!("CARGO_MANIFEST_DIR"));
         let setup =
             format!("cc -shared -fPIC -o stall.so '{source}'; export LD_PRELOAD=$PWD/stall.so");
-        HttpVoter::start(&setup, "")
+        Voter::with_http_after(&setup, "")
     });
-    let marker = format!("stall-{}", slow_disk.voter.process.id());
-    fs::write(slow_disk.lab().path(&marker), "").unwrap();
+    let marker = format!("stall-{}", slow_disk.process.id());
+    fs::write(slow_disk.lab.path(&marker), "").unwrap();
     let write = slow_disk.connect().request("PUT /api/cells/a", "x");
     write.expect(503);
 
-    fs::write(stuck.lab().path("stuck"), "").unwrap();
+    fs::write(stuck.lab.path("stuck"), "").unwrap();
     let failure = until("/livez fails", || {
         std::thread::sleep(std::time::Duration::from_millis(200));
-        Some(get(stuck.health, "/livez")).filter(|it| it.status == 503)
+        Some(get(stuck.health(), "/livez")).filter(|it| it.status == 503)
     });
     assert!(failure.body.contains("thread is stuck"), "{failure:?}");
-    get(slow_disk.health, "/livez").expect_text("ok\n");
+    get(slow_disk.health(), "/livez").expect_text("ok\n");
 
-    fs::remove_file(stuck.lab().path("stuck")).unwrap();
+    fs::remove_file(stuck.lab.path("stuck")).unwrap();
     until("/livez recovers", || {
-        get(stuck.health, "/livez").status == 200
+        get(stuck.health(), "/livez").status == 200
     });
 }
 
 #[apply(test_case!)]
 fn stopping_voter_takes_no_more_requests_while_a_job_cleans_up() {
-    let mut voter = HttpVoter::start(":", "--jobs default --allow-commands --drain 1ms");
-    let lab = voter.lab().clone();
+    let mut voter = Voter::with_http("--jobs default --allow-commands --drain 1ms");
+    let lab = voter.lab.clone();
     let script = "trap 'echo > cleaning; while [ ! -e go ]; do sleep 0.05; done; \
                   echo > cleaned; exit' TERM; sleep 300 & echo > started; wait";
     let job = json!({"schedule": "@yearly", "isRecurring": false,
@@ -96,23 +95,23 @@ fn stopping_voter_takes_no_more_requests_while_a_job_cleans_up() {
         .expect(0);
     lab.until_written("started");
     let request = b"GET /page.css HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let mut persistent = TcpStream::connect(voter.api).unwrap();
+    let mut persistent = TcpStream::connect(voter.api()).unwrap();
     persistent.write_all(request).unwrap();
     persistent.peek(&mut [0]).unwrap();
 
     // The end of `--drain` closes the port and signals the job, in either order. The job cannot
     // finish its cleanup until the port has closed, so a port that stays open gets it killed.
-    signal(&voter.voter.process, Signal::SIGTERM);
+    signal(&voter.process, Signal::SIGTERM);
     lab.until_written("cleaning");
     until("new connections are refused", || {
-        TcpStream::connect(voter.api)
+        TcpStream::connect(voter.api())
             .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     });
     let response = io::read_to_string(persistent).unwrap().to_lowercase();
     assert!(response.starts_with("http/1.1 200") && !response.contains("connection: close"));
 
     fs::write(lab.path("go"), "").unwrap();
-    assert!(until("it exits", || voter.voter.process.try_wait().unwrap()).success());
+    assert!(until("it exits", || voter.process.try_wait().unwrap()).success());
     assert!(
         lab.path("cleaned").exists(),
         "the port or the connection stayed open for the job's whole grace period"

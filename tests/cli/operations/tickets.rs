@@ -6,9 +6,7 @@ use crate::voter::Voter;
 
 /// Makes a ticket, which the next commands use.
 fn take_ticket(voter: &mut Voter, args: &str) {
-    let line = format!("ticket {args} {} --secret-file secret", voter.voters);
-    let ticket = voter.lab.once(&line).expect(0);
-    voter.lab.write_private("other-ticket", &ticket);
+    voter.lab.write_private("other-ticket", &voter.ticket(args));
     voter.lab.ticket = Some(voter.lab.path("other-ticket"));
 }
 

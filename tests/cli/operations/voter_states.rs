@@ -4,16 +4,15 @@ use std::collections::BTreeSet;
 
 use nix::sys::signal::Signal;
 
-use crate::http_voter::{Connection, HttpVoter};
-use crate::support::once::{KillOnDrop, Lab, signal};
-use crate::support::ports::free_addr;
+use crate::support::once::signal;
 use crate::support::wait::until;
-use crate::web::{TOKEN, addr_of};
+use crate::voter::Voter;
+use crate::web::TOKEN;
 
 /// Stops a voter while a request waits at each kind of route, and returns the routes that responded.
 /// The process may exit before it has read a request or sent a response.
 fn stop_while_requests_wait() -> Vec<&'static str> {
-    let voter = HttpVoter::start(":", "");
+    let voter = Voter::with_http("");
 
     let waiting = [
         ("cell", "GET /api/cells/empty?wait=30s"),
@@ -30,7 +29,7 @@ fn stop_while_requests_wait() -> Vec<&'static str> {
         200
     );
 
-    signal(&voter.voter.process, Signal::SIGTERM);
+    signal(&voter.process, Signal::SIGTERM);
 
     let mut responded = Vec::new();
     for (route, connection) in waiting {
@@ -59,21 +58,9 @@ fn waiting_requests_are_told_that_the_voter_is_stopping() {
 
 #[apply(test_case!)]
 fn voter_that_waits_for_bootstrap_names_the_missing_voter() {
-    let lab = Lab::new();
-    lab.once("secret --out secret").expect(0);
-    lab.write_private("token", TOKEN);
-    let script = format!(
-        "exec $0 serve --voter a --voters a={},absent={},c={} --secret-file secret \
-         --data-dir data --http 127.0.0.1:0 --http-token-file token 2> log",
-        free_addr(),
-        free_addr(),
-        free_addr()
-    );
-    let mut serve = lab.command("sh");
-    serve.args(["-c", &script, env!("CARGO_BIN_EXE_once")]);
-    let _voter = KillOnDrop(serve.spawn().unwrap());
+    let voter = Voter::without_quorum();
 
-    let response = Connection::open(addr_of(&lab, "log")).request("PUT /api/cells/cell", "1");
+    let response = voter.connect().request("PUT /api/cells/cell", "1");
 
     assert_eq!(response.status, 503, "{}", response.body);
     for part in ["this voter has not joined", "absent"] {
