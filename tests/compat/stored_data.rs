@@ -21,7 +21,7 @@ use crate::support::webhook::{RATE_LIMITED, Webhook};
 use raft_once::{Network, Once, Ticket};
 use serde_json::{Map, Value, json};
 use store::lab::{Lab, NAMES, ended, until};
-use store::{conversion, level_2, level_3, look, reservations, stops, values};
+use store::{conversion, level_2, level_3, level_4, look, reservations, stops, values};
 use tempfile::TempDir;
 
 const ONCE: &str = env!("CARGO_BIN_EXE_once");
@@ -154,6 +154,9 @@ impl Stored {
         if let Some(then) = self.then.get(level_3::VALUES_KEY) {
             assert_eq!(*then, level_3::read_values(&network).await);
             assert!(level_3::has_overdue_entry_expired(&network).await);
+        }
+        if let Some(then) = self.then.get(level_4::KEY) {
+            assert_eq!(*then, level_4::read(&network).await);
         }
         let count = self.then["acknowledged"].as_u64().expect("a number");
         let numbers = values::read_numbered(&network, count).await;
@@ -371,6 +374,7 @@ tests_of_releases! {
     v0_1_6: "0.1.6" + interrupted_conversion_loses_nothing,
     v0_1_7: "0.1.7" + interrupted_conversion_loses_nothing,
     v0_1_8: "0.1.8" + interrupted_conversion_loses_nothing,
+    v0_2_0: "0.2.0" + interrupted_conversion_loses_nothing,
 }
 
 #[apply(test_case!)]

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use futures::TryStreamExt;
-use raft_once::{Network, OnceMap, UniqueId, Version};
+use raft_once::{Network, OnceConfig, OnceMap, UniqueId, Version};
 use serde_json::{Value, json};
 
 use super::lab::{Lab, ended, until};
@@ -120,7 +120,10 @@ fn maps(network: &Network) -> (OnceMap<Version, u8>, OnceMap<UniqueId, u8>) {
 }
 
 pub async fn write_maps(network: &Network) {
-    let (by_version, by_id) = maps(network);
+    let (_, by_id) = maps(network);
+    let beside = OnceConfig::new().beside(std::any::type_name::<(UniqueId, u8)>());
+    let by_version = OnceMap::<Version, u8>::writer_with_config(network, "own types", beside);
+
     let version = by_id.write(UniqueId::from("key"), 1).await;
     let written = by_version.write(version.expect("a write"), 2).await;
     written.expect("a write");

@@ -20,7 +20,7 @@ pub const KEY: &str = "level 3";
 pub const VALUES_KEY: &str = "values of level 3";
 
 /// Outlasts every build that will open the data.
-const LONG_TTL: Duration = Duration::from_secs(20_000 * 24 * 3600);
+pub const LONG_TTL: Duration = Duration::from_secs(20_000 * 24 * 3600);
 
 /// Outlasts the recording, so the entry is stored, but has passed when a later build opens it.
 const SHORT_TTL: Duration = Duration::from_secs(300);

@@ -7,6 +7,7 @@ pub(crate) mod conversion;
 pub(crate) mod lab;
 pub(crate) mod level_2;
 pub(crate) mod level_3;
+pub(crate) mod level_4;
 pub(crate) mod reservations;
 pub(crate) mod stops;
 pub(crate) mod values;
@@ -46,7 +47,7 @@ const EXECUTIONS: usize = 18;
 
 /// `store ONCE FOLDER` fills the folder.
 #[allow(dead_code, reason = "tests have this file as a module")]
-fn main() {
+pub(crate) fn main() {
     let mut args = std::env::args_os().skip(1).map(PathBuf::from);
     let (Some(once), Some(out)) = (args.next(), args.next()) else {
         panic!("usage: store ONCE FOLDER");
@@ -106,11 +107,12 @@ fn read_with_command(lab: &Lab, once: &Path) -> Map<String, Value> {
     expected
 }
 
-async fn read_with_library(network: &Network) -> [(String, Value); 3] {
+async fn read_with_library(network: &Network) -> [(String, Value); 4] {
     [
         ("values", values::read(network).await),
         (level_2::MAPS_KEY, level_2::read_maps(network).await),
         (level_3::VALUES_KEY, level_3::read_values(network).await),
+        (level_4::KEY, level_4::read(network).await),
     ]
     .map(|(key, value)| (key.into(), value))
 }
@@ -258,6 +260,7 @@ fn store_in_cluster(mut lab: Lab, once: &Path, archive: &Path) -> Map<String, Va
     runtime.block_on(level_3::write_values(&network, ticket));
     level_3::write(&lab, once);
     level_3::write_in_cluster(&lab, once);
+    runtime.block_on(level_4::write(&network));
     let executions = if count == 1 { EXECUTIONS } else { 1 };
     store_jobs(&lab, once, executions);
     stops::write(&lab, once);
