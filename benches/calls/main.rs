@@ -1,5 +1,5 @@
 //! The cost of every call that does work, through each interface that offers it, at a usual size
-//! and at a large one: `cargo bench --all-features --bench calls [-- SUBJECT[/CALL]...]`.
+//! and at a large one: `cargo bench -p calls [-- SUBJECT[/CALL]...]`.
 //!
 //! A [subject](subjects) fills a new [cluster] to a size and then times its [rows](row) there. The
 //! [table] compares each row's CPU time with that of a plain claim, and with its own at the other

@@ -138,12 +138,3 @@ where
     }
     Ok(Samples::new(all, start.elapsed()))
 }
-
-/// Returns the mean duration of a call that is too short to time individually, in nanoseconds.
-pub fn mean_nanos<T>(calls: u64, call: impl Fn() -> T) -> f64 {
-    let start = Instant::now();
-    for _ in 0..calls {
-        std::hint::black_box(call());
-    }
-    start.elapsed().as_nanos() as f64 / calls as f64
-}

@@ -27,10 +27,17 @@ impl Drop for Servers {
     }
 }
 
-/// Returns a command for the build of `once` that `BENCH_ONCE` names.
+/// Returns a command for the `once` that was built beside this benchmark, or for the one that
+/// `BENCH_ONCE` names.
 pub fn once(state: &Path) -> Command {
-    let program = std::env::var_os("BENCH_ONCE");
-    let mut command = Command::new(program.expect("BENCH_ONCE is the absolute path of `once`"));
+    let built = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../release/once");
+    let program = std::env::var_os("BENCH_ONCE").map_or(built, PathBuf::from);
+    assert!(
+        program.exists(),
+        "{program:?} is missing: run `cargo build --profile bench --features cli`"
+    );
+
+    let mut command = Command::new(program);
     command.env("ONCE_STATE_DIR", state);
     command
 }

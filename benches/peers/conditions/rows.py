@@ -2,7 +2,6 @@
 
 import math
 import os
-import resource
 import shutil
 import signal
 import statistics
@@ -12,7 +11,6 @@ from dataclasses import dataclass
 
 from burst_rows import SlowLinkBurst
 from clusters import OUTAGE_S, Etcd, Once, new_key, poll
-from http_rows import Burst, FewFiles, FixedRate
 from lab import CLIENT, FIVE_VOTERS, VOTERS, background
 
 LAN_MS = 2
@@ -175,35 +173,6 @@ class Pauses:
         return {"Elections": str(writers.elections), "Failed writes": writers.failures()}
 
 
-class StuckLeader:
-    """The leader cannot save its state, and stops applying once its memory for changes is full."""
-
-    VALUES = 200
-    VALUE_BYTES = 1_000_000
-    is_cpu_bound = True
-
-    def __str__(self):
-        return f"the leader can open no file while {self.VALUES} values of 1 MB are written"
-
-    def measure(self, cluster, _rounds):
-        start_healthy(cluster)
-        leader = cluster.leader()
-        follower = VOTERS.replace(leader, "")[0]
-        pid = cluster.processes[leader].pid
-        _, hard = resource.prlimit(pid, resource.RLIMIT_NOFILE)
-        resource.prlimit(pid, resource.RLIMIT_NOFILE, (0, hard))
-
-        longest = 0
-        for _ in range(self.VALUES):
-            key, value = new_key(), os.urandom(self.VALUE_BYTES // 2).hex()
-            start = time.monotonic()
-            if not poll(lambda: cluster.put(follower, key, value), OUTAGE_S):
-                longest = math.inf
-                break
-            longest = max(longest, time.monotonic() - start)
-        return {"Longest time without a write (s)": seconds(longest)}
-
-
 class LockContention:
     PROCESSES = 180
     is_cpu_bound = True
@@ -226,29 +195,6 @@ class LockContention:
             "CPU time (s)": seconds(statistics.median(cpu_times)),
             "Failed commands": f"{failed} of {rounds * self.PROCESSES}",
         }
-
-
-class LockOrder:
-    WAITERS = 12
-    INTERVAL_S = 0.6
-    is_cpu_bound = False
-
-    def __str__(self):
-        return f"{self.WAITERS} processes queue for a lock, {self.INTERVAL_S} s apart"
-
-    def measure(self, cluster, _rounds):
-        start_healthy(cluster)
-        lab, lock = cluster.lab, cluster.lock_command("k")
-        processes = [lab.spawn(CLIENT, "lock", *lock, "sleep", str((self.WAITERS + 2) * self.INTERVAL_S))]
-        order = lab.directory / "order"
-        for number in range(self.WAITERS):
-            time.sleep(self.INTERVAL_S)
-            processes.append(lab.spawn(CLIENT, "lock", *lock, "sh", "-c", f'echo {number} >>"$0"', order))
-        for process in processes:
-            process.wait()
-        served = order.read_text().split()
-        in_turn = sum(number == str(turn) for turn, number in enumerate(served))
-        return {"Served in FIFO order": f"{in_turn} of {self.WAITERS}"}
 
 
 class CatchUp:
@@ -341,13 +287,7 @@ ROWS = {
     "burst5-2m": SlowLinkBurst(FIVE_VOTERS, 2_000, values=160),
     "burst5-2m-short-queue": SlowLinkBurst(FIVE_VOTERS, 2_000, values=160, queue_packets=100),
     "pauses": Pauses(),
-    "stuck-leader": StuckLeader(),
-    "lock-order": LockOrder(),
     "lock-contention": LockContention(),
     "catch-up": CatchUp(),
     "emptied-disk": EmptiedDisk(),
-    "http-1200": FixedRate(1_200),
-    "http-3000": FixedRate(3_000),
-    "http-burst": Burst(),
-    "http-few-files": FewFiles(),
 }

@@ -30,13 +30,12 @@ mod plan;
 mod prober;
 mod report;
 mod run;
-mod surge;
 mod systems;
 mod worker;
 mod workloads;
 mod zone;
 
-// Shared with the benchmarks of the root package.
+// Shared with benches/calls.
 #[path = "../../harness/format.rs"]
 mod format;
 #[path = "../../harness/load.rs"]
@@ -45,7 +44,7 @@ mod load;
 mod ports;
 #[path = "../../harness/proc.rs"]
 mod proc;
-#[allow(dead_code, reason = "some methods serve only the root package")]
+#[allow(dead_code, reason = "some methods serve only benches/calls")]
 #[path = "../../harness/samples.rs"]
 mod samples;
 
@@ -193,10 +192,7 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
 }
 
 fn time_limit(options: &Options, workload: &str, elapsed: Duration) -> Duration {
-    if workload == "steady" {
-        let steady = options.plan().steady;
-        2 * steady.interval * steady.intervals + TIME_LIMIT
-    } else if workload == "tails" || !options.sizes.is_empty() {
+    if workload == "tails" || !options.sizes.is_empty() {
         TIME_LIMIT_OF_CUSTOM
     } else if options.quick {
         TIME_LIMIT_OF_QUICK.saturating_sub(elapsed)
@@ -217,12 +213,9 @@ async fn perform(workload: &str, run: &mut Run) -> Result<Vec<Section>> {
         "idempotency" => workloads::idempotency::measure(run).await,
         "tails" => workloads::tails::measure(run).await,
         "overload" => workloads::overload::measure(run).await,
-        "concurrency" => workloads::concurrency::measure(run).await,
-        "steady" => workloads::steady::measure(run).await,
         "claims" => workloads::claims::measure(run).await,
         "failover" => workloads::failover::measure(run).await,
         "outage" => workloads::outage::measure(run).await,
-        "reads" => workloads::reads::measure(run).await,
         _ => bail!("{workload}: no such workload"),
     }
 }

@@ -15,8 +15,7 @@ Measures raft-once beside etcd, hiqlite and Redis on this machine, and prints Ma
   cargo run --release --manifest-path benches/peers/Cargo.toml [-- OPTIONS]
 
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, outage,
-                   expiring, idempotency, overload, concurrency, steady, tails, claims, reads
-                   [default: all but steady and tails]
+                   expiring, idempotency, overload, tails, claims [default: all but tails]
   --out DIR        Also save the report as DIR/benchmarks.md
   --baseline FILE  Instead, compare CPU per claim in loopback and zone with another build of this
                    program, in 20 turns or --rounds, and print the result
@@ -26,7 +25,7 @@ Measures raft-once beside etcd, hiqlite and Redis on this machine, and prints Ma
   --operations N   End a turn after N claims [default: 5000 in claims]
   --kills N        Raft leaders killed in failover [default: 5]
   --sizes N,...    Cell counts in footprint, ascending [default: 20000,100000]
-  --minutes N      Duration of steady [default: 20], or of a voter's downtime in tails [default: 10]
+  --minutes N      Duration of a voter's downtime in tails [default: 10]
   --entries N,...  Map sizes in tails, ascending [default: 1000000]
   --expiring N     Entries that expire together in tails [default: 1000000]
   --events NAME,.. Run only these events of tails: none, follower-restart, leader-restart,
@@ -98,14 +97,13 @@ impl Options {
             ensure!(is_selectable, "{name}: no such event; see --help");
         }
         let has = |option| options.sizes.contains_key(option);
-        ensure!(
-            !has("--minutes") || options.runs("steady") || options.runs("tails"),
-            "--minutes needs --only steady or --only tails"
-        );
-        let is_for_tails = has("--entries") || has("--expiring") || options.keep.is_some();
+        let is_for_tails = ["--minutes", "--entries", "--expiring"]
+            .into_iter()
+            .any(has)
+            || options.keep.is_some();
         ensure!(
             !is_for_tails && options.events.is_empty() || options.runs("tails"),
-            "--entries, --expiring, --events and --keep need --only tails"
+            "--minutes, --entries, --expiring, --events and --keep need --only tails"
         );
         if options.baseline.is_some() {
             let sizes = &mut options.sizes;
@@ -129,7 +127,7 @@ impl Options {
 
     pub fn runs(&self, workload: &str) -> bool {
         if self.only.is_empty() {
-            return !["steady", "tails"].contains(&workload);
+            return workload != "tails";
         }
         self.only.iter().any(|name| name == workload)
     }
@@ -151,10 +149,7 @@ impl Options {
                 }
                 "--kills" => plan.kills = number as usize,
                 "--sizes" => plan.sizes = numbers.iter().copied().map(u64::from).collect(),
-                "--minutes" => {
-                    plan.steady.intervals = number;
-                    plan.tails.downtime = number * Duration::from_secs(60);
-                }
+                "--minutes" => plan.tails.downtime = number * Duration::from_secs(60),
                 "--entries" => {
                     plan.tails.entries = numbers.iter().copied().map(u64::from).collect()
                 }
@@ -196,10 +191,10 @@ mod tests {
 
     #[test]
     fn options_are_parsed_or_rejected() {
-        let options = parse("--quick --only http,reads").expect("both workloads exist");
-        assert!(options.quick && options.runs("reads") && !options.runs("claims"));
+        let options = parse("--quick --only http,zone").expect("both workloads exist");
+        assert!(options.quick && options.runs("zone") && !options.runs("claims"));
         let options = parse("").expect("none is needed");
-        assert!(options.runs("claims") && !options.runs("steady"));
+        assert!(options.runs("claims") && !options.runs("tails"));
         let options = parse("--kills 3 --sizes 5,7").expect("numbers");
         assert_eq!(options.plan().kills, 3);
         assert_eq!(options.plan().sizes, [5, 7]);

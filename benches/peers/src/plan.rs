@@ -67,15 +67,6 @@ impl Tails {
     }
 }
 
-/// An open-loop load that runs for a number of reporting intervals.
-#[derive(Debug, Clone, Copy)]
-pub struct Steady {
-    pub intervals: u32,
-    pub interval: Duration,
-    pub claims_per_second: u32,
-    pub ttl: Duration,
-}
-
 /// Clients with one claim in flight each.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientPool {
@@ -107,20 +98,13 @@ pub struct Plan {
     pub warm_up: u64,
     /// The wait before measuring an idle cluster, which takes a snapshot after 10 s without writes.
     pub settle: Duration,
-    /// The window over which CPU use without a quorum is measured.
-    pub watch: Duration,
     /// Leaders killed.
     pub kills: usize,
-    /// Reads in a measurement.
-    pub reads: u64,
     /// The cell counts at which `footprint` measures, ascending.
     pub sizes: Vec<u64>,
-    pub steady: Steady,
     pub tails: Tails,
     /// How long each overload lasts.
     pub overload: Duration,
-    /// The calls that one node starts together.
-    pub concurrent_calls: u64,
 }
 
 impl Plan {
@@ -138,18 +122,9 @@ impl Plan {
             clients: 64,
             warm_up: 50,
             settle: Duration::from_secs(15),
-            watch: Duration::from_secs(10),
             kills: 5,
-            reads: 20_000_000,
             sizes: vec![20_000, 100_000],
             overload: Duration::from_secs(30),
-            concurrent_calls: 10_000,
-            steady: Steady {
-                intervals: 20,
-                interval: Duration::from_secs(60),
-                claims_per_second: 2_000,
-                ttl: Duration::from_secs(60),
-            },
             tails: Tails {
                 entries: vec![1_000_000],
                 expiring: 1_000_000,
@@ -172,18 +147,9 @@ impl Plan {
             turn_operations: 500,
             warm_up: 5,
             settle: Duration::from_secs(1),
-            watch: Duration::from_secs(1),
             kills: 1,
-            reads: 1_000_000,
             sizes: vec![200, 500],
             overload: Duration::from_millis(500),
-            concurrent_calls: 100,
-            steady: Steady {
-                intervals: 7,
-                interval: Duration::from_secs(1),
-                claims_per_second: 50,
-                ttl: Duration::from_secs(2),
-            },
             tails: Tails {
                 entries: vec![5_000],
                 expiring: 2_000,

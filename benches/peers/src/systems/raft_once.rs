@@ -16,7 +16,6 @@ use crate::ours::{Store, VOTERS};
 use crate::ports;
 use crate::proc;
 use crate::samples::Samples;
-use crate::surge;
 
 /// Where a client is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,21 +121,6 @@ impl RaftOnce {
             None => proc::metered(&ids, voter::claim(&self.observer, store, load)).await,
             Some(name) => proc::metered(&ids, self.samples(name, &request, load)).await,
         }
-    }
-
-    /// Runs [`surge::run`] on the node of `client`.
-    pub async fn surge(
-        &mut self,
-        client: Client,
-        kind: &str,
-        first: u64,
-        count: u64,
-    ) -> Result<String> {
-        let Some(name) = self.voter_of(client).await? else {
-            return surge::run(&self.observer, kind, first, count).await;
-        };
-        let (request, within) = (format!("surge {kind} {first} {count}"), surge::TIME_LIMIT);
-        self.voter(name)?.request_within(&request, 2 * within).await
     }
 
     async fn samples(&mut self, name: &str, what: &str, load: Load) -> Result<Samples> {

@@ -10,7 +10,6 @@ use crate::ours::{self, Store, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
 use crate::prober::Prober;
 use crate::samples::Samples;
-use crate::surge;
 use crate::worker;
 
 /// The hidden subcommand that makes this program a voter.
@@ -97,9 +96,6 @@ impl Voter {
                 };
                 let samples = load::offer(Load::from_words(load)?, per_second.parse()?, claim);
                 Ok(samples.await?.to_line())
-            }
-            ["surge", kind, first, count] => {
-                surge::run(&self.network, kind, first.parse()?, count.parse()?).await
             }
             ["probe", first] => {
                 self.prober = Some(probe(&self.network, first.parse()?));

@@ -2,7 +2,6 @@
 //! affecting the others.
 
 pub mod claims;
-pub mod concurrency;
 pub mod expiring;
 pub mod failover;
 pub mod footprint;
@@ -11,8 +10,6 @@ pub mod idempotency;
 pub mod native;
 pub mod outage;
 pub mod overload;
-pub mod reads;
-pub mod steady;
 pub mod tails;
 mod turns;
 
@@ -22,7 +19,7 @@ use crate::format;
 use crate::systems::{ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
-pub const ALL: [(&str, &[&str]); 14] = [
+pub const ALL: [(&str, &[&str]); 11] = [
     ("loopback", &[OURS, ETCD]),
     ("zone", &[OURS, ETCD]),
     ("http", &[ONCE, ETCD]),
@@ -30,13 +27,10 @@ pub const ALL: [(&str, &[&str]); 14] = [
     ("failover", &[OURS, ETCD]),
     ("outage", &[OURS, ETCD]),
     ("overload", &[OURS, ETCD]),
-    ("concurrency", &[OURS]),
     ("expiring", &[OURS, ETCD, REDIS]),
     ("idempotency", &[OURS, ONCE, ETCD, REDIS]),
-    ("steady", &[OURS]),
     ("tails", &[ONCE, ETCD]),
     ("claims", &[OURS, ETCD, HIQLITE, REDIS]),
-    ("reads", &[]),
 ];
 
 pub fn names() -> [&'static str; ALL.len()] {
