@@ -15,7 +15,7 @@ concurrency:
   cancel-in-progress: true
 
 env:
-  # The api stage reads rustdoc JSON, whose format changes with the compiler.
+  # The lint stage reads rustdoc JSON, whose format changes with the compiler.
   RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
@@ -29,7 +29,7 @@ jobs:
         # The scheduled run adds the stages of `.ci/run long`.
         stage: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["gate", "slow", "bugs", "seeds", "features", "newest", "platforms", "releases", "system", "package", "dist", "benches"]'
+          && '["gate", "slow", "bugs", "seeds", "fuzz", "features", "newest", "platforms", "releases", "system", "package", "dist", "benches"]'
           || '["gate"]') }}
     steps:
       - uses: actions/checkout@v7
@@ -51,6 +51,34 @@ jobs:
       - name: Hand the build artifacts back to the cache
         if: always()
         run: sudo chown -R "$USER" . ~/.cargo ~/.rustup
+
+  # Not in .ci/run, because a new advisory fails every commit, and its database needs GitHub.
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny
+      - run: cargo deny --locked check advisories
+
+  # A report for the reviewer: the changelog must have a step for each break of the manual.
+  semver:
+    runs-on: ubuntu-24.04
+    continue-on-error: true
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-semver-checks
+      - run: >-
+          cargo semver-checks -p raft-once --release-type minor
+          --only-explicit-features --features jobs,testing,uuid
+          --baseline-rev "$(tail -n 1 tests/released/commits.txt | cut -d ' ' -f 2)"
 
   macos:
     runs-on: macos-15
