@@ -1,10 +1,13 @@
 //! Serialization. This is the only module that depends on bincode.
 //!
 //! This file encodes user values, which go through serde into bincode or a [`self_describing`]
-//! format. Internal wire and disk types use bincode's own traits: see `wire.rs`.
+//! format. A write is checked by `round_trip`, a read by `renamed_fields`, and `failure` explains a
+//! value that does not decode. Internal wire and disk types use bincode's own traits: see `wire`.
 
 mod at_most;
 mod extended;
+mod failure;
+mod msgpack;
 #[cfg(test)]
 pub(crate) mod released;
 mod renamed_fields;
@@ -19,6 +22,8 @@ pub use at_most::AtMost;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 pub(crate) use bincode::{Decode, Encode};
 pub(crate) use extended::Extended;
+use failure::Failure;
+use round_trip::Nulls;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use wire::{MalformedError, Unused};
@@ -51,9 +56,6 @@ pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// names. Growing the buffer incrementally would cost more than the encoding itself.
 const INITIAL_CAPACITY: usize = 384;
 
-/// The [`DecodeError::reason`] if a type's `Deserialize` panicked.
-pub(crate) const DESERIALIZE_PANICKED: &str = "its Deserialize panicked";
-
 const VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_DECODE_BYTES_MAX>();
 const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
@@ -65,12 +67,12 @@ const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Encoding {
-    /// Uses `Bincode` for primitives, `String`, and any `Vec`, `Option`, tuple or array of them,
-    /// and `SelfDescribing` for all other types. A value that only bincode can hold, such as
-    /// `Some(None)`, is stored in that.
+    /// Uses `Bincode` for a *standard* type: a primitive, `String`, or any `Vec`, `Option`, tuple or
+    /// array of them. All other types are `SelfDescribing`. If you set a
+    /// [`type_name`](crate::OnceConfig::type_name), that name decides instead of the type.
     ///
     /// Reading fails with a [`DecodeError`] if a field may have been renamed: the type ignores a
-    /// stored field, and has another one in the same struct that was not stored.
+    /// stored field, and another one in the same struct was not stored and would accept its value.
     #[default]
     Auto,
     /// Stores every value in MessagePack with the names of its fields and variants, behind a header
@@ -78,10 +80,10 @@ pub enum Encoding {
     /// `#[serde(default)]`, keep a renamed one's stored name with `#[serde(rename)]`, and reorder
     /// freely.
     ///
-    /// Unlike with `Auto`, one field may be removed and another added together.
+    /// Unlike with `Auto`, a field may be removed and another of the same type added.
     SelfDescribing,
-    /// Stores a value in bincode, which is compact but identifies fields and variants by position.
-    /// **If they are reordered later, the value is misread.**
+    /// Stores a value in bincode, which is compact but records neither names nor types. **If fields
+    /// or variants are reordered later, or their types change, the value is misread.**
     ///
     /// A value that bincode cannot carry, such as a `serde_json::Value` or a type with `tag`,
     /// `untagged`, `flatten` or `skip_serializing_if`, is stored as with `SelfDescribing`.
@@ -93,7 +95,11 @@ pub enum Encoding {
 #[non_exhaustive]
 pub enum EncodeError {
     /// The encoded value is larger than the cell allows.
-    #[error("the encoded value is larger than {bytes_max} bytes; {}", size_advice(*bytes_max))]
+    #[error(
+        "the encoded value is larger than {bytes_max} bytes; {}. If it is stored with names, \
+         Encoding::Bincode is smaller, but its type must then never change",
+        size_advice(*bytes_max)
+    )]
     TooLarge {
         /// The applicable limit, in bytes.
         bytes_max: usize,
@@ -117,17 +123,17 @@ pub enum EncodeError {
     /// Its `Serialize` and `Deserialize` disagree, or it is ambiguous in the self-describing
     /// encoding, which excludes:
     ///
-    /// - `Some(None)`, `Some(())` and `Some(Value::Null)`, which would be read as `None`;
+    /// - `Some(None)` and `Some(())`, which would be read as `None`. A value that bincode cannot
+    ///   carry either, such as `Some(Value::Null)`, is stored as in JSON and read as `None`;
     /// - an `untagged` variant that an earlier variant also accepts. If their contents are
     ///   identical, this is detected only at the top level of the value;
     /// - a value that its type normalizes on deserialization, unless bincode could carry it.
     ///
-    /// In a tuple struct, the check cannot see a `skip_deserializing` field being read as a
+    /// The message names [`Encoding::Bincode`] if that can store the value, and never quotes the
+    /// value. The check skips a field that is serialized differently each time, as an encrypted one
+    /// is. In a tuple struct, it cannot see a `skip_deserializing` field being read as a
     /// `skip_serializing` field of the same type.
-    #[error(
-        "no node could read this value as it was written: {0}; make sure that its type \
-         deserializes what it serializes"
-    )]
+    #[error("no node could read this value as it was written: {0}")]
     Unreadable(String),
 }
 
@@ -143,68 +149,52 @@ fn size_advice(bytes_max: usize) -> &'static str {
 }
 
 /// Why a committed value could not be decoded as the reader's type.
+///
+/// It contains no part of the value and no key of a map, so it is safe to log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DecodeError {
     /// The name of the requested type.
     pub type_name: &'static str,
     /// The size of the committed value, in bytes.
     pub bytes: usize,
-    /// The decoder's description of the mismatch. It can quote the stored value verbatim, so the
-    /// error's message escapes it and shows at most 1,024 characters.
+    /// What does not fit, and what to do about it.
     pub reason: String,
+    store_id: Option<Box<str>>,
 }
 
 debug_is_display!(DecodeError);
 
 impl DecodeError {
-    fn of<T>(bytes: &[u8], reason: String) -> Self {
+    pub(crate) fn of<T>(bytes: &[u8], reason: String) -> Self {
         Self {
             type_name: std::any::type_name::<T>(),
             bytes: bytes.len(),
             reason,
+            store_id: None,
         }
+    }
+
+    fn of_failure<T>(bytes: &[u8], failure: &Failure) -> Self {
+        Self::of::<T>(bytes, format!("{failure}; {}", failure.advice()))
+    }
+
+    pub(crate) fn in_store(mut self, store_id: impl fmt::Display) -> Self {
+        self.store_id = Some(store_id.to_string().into());
+        self
     }
 }
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            type_name,
-            bytes,
-            reason,
-        } = self;
-
-        let reason = printable(reason);
-        write!(
-            f,
-            "the committed value ({bytes} bytes) is not a {type_name}: {reason}; open the cell \
-             with a type that can read it. A new field needs #[serde(default)], and a value in \
-             bincode needs the type that wrote it"
-        )
+        write!(f, "the committed value ({} bytes)", self.bytes)?;
+        if let Some(store_id) = &self.store_id {
+            write!(f, " under the store ID {store_id:?}")?;
+        }
+        write!(f, " is not a {}: {}", self.type_name, self.reason)
     }
 }
 
 impl std::error::Error for DecodeError {}
-
-/// Makes a decoder's reason safe for a log or a terminal. serde quotes an unknown variant or field
-/// verbatim, and whoever wrote the value chose that name.
-fn printable(reason: &str) -> String {
-    const CHARS_MAX: usize = 1024;
-
-    let mut chars = reason.chars();
-    let mut text = String::new();
-    for c in chars.by_ref().take(CHARS_MAX) {
-        match c {
-            '"' | '\'' | '\\' => text.push(c),
-            _ => text.extend(c.escape_debug()),
-        }
-    }
-
-    if chars.next().is_some() {
-        text.push_str("...");
-    }
-    text
-}
 
 /// A writer with a size limit, so that an unbounded value cannot exhaust memory.
 struct BoundedWriter {
@@ -268,21 +258,19 @@ pub(crate) fn encode_readable_value<T: Serialize + DeserializeOwned>(
     encoding: Encoding,
     bytes_max: usize,
 ) -> Result<Vec<u8>, EncodeError> {
-    let named = || encode_named(value, bytes_max);
-    let positional = || match encode_positional(value, bytes_max) {
-        Err(EncodeError::Unreadable(_) | EncodeError::Serialize(_)) => None,
-        encoded => Some(encoded.map(|(bytes, _)| bytes)),
-    };
-    let counted = || {
-        let mut bytes = named()?;
-        self_describing::record_omitted(&mut bytes, round_trip::count_omitted(value), bytes_max);
-        Ok(bytes)
-    };
-
     match encoding {
-        Encoding::Auto => counted().or_else(|error| positional().unwrap_or(Err(error))),
-        Encoding::SelfDescribing => named(),
-        Encoding::Bincode => positional().unwrap_or_else(named),
+        Encoding::Auto => {
+            let mut bytes = encode_named(value, bytes_max)?;
+            let omitted = round_trip::count_omitted(value);
+            self_describing::record_omitted(&mut bytes, omitted, bytes_max);
+            Ok(bytes)
+        }
+        Encoding::SelfDescribing => encode_named(value, bytes_max),
+        Encoding::Bincode => match encode_positional(value, bytes_max) {
+            Ok((bytes, _)) => Ok(bytes),
+            Err(too_large @ EncodeError::TooLarge { .. }) => Err(too_large),
+            Err(_) => encode_named(value, bytes_max),
+        },
     }
 }
 
@@ -292,17 +280,31 @@ fn encode_named<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
 ) -> Result<Vec<u8>, EncodeError> {
     let bytes = self_describing::encode(value, bytes_max)?;
-    let decoded = read_back(&bytes)?;
-    run_check(|| {
-        round_trip::verify_named(value, &decoded).or_else(|mismatch| {
-            // The value differs after decoding, but a type may normalize its input. bincode's check
-            // can prove that, so accept the value if both formats decode to the same result.
-            let (_, normalized) =
-                encode_positional(value, VALUE_BYTES_CAP).map_err(|_| mismatch)?;
-            round_trip::verify_named(&normalized, &decoded)
-        })
-    })?;
+    let decoded = decode_any::<T>(&bytes);
+    let compare_with = |original: &T, nulls| match &decoded {
+        Ok(read) => run_check(|| round_trip::verify_named(original, read, nulls)),
+        Err(failure) => Err(failure.to_string()),
+    };
+    if compare_with(value, Nulls::Compared).is_ok() {
+        return Ok(bytes);
+    }
 
+    let (result, advice) = match encode_positional(value, VALUE_BYTES_CAP) {
+        // A type may normalize its input. bincode's check has proven that it loses nothing else, so
+        // the value is accepted if both formats decode to the same result.
+        Ok((_, normalized)) => (
+            compare_with(&normalized, Nulls::Compared),
+            "OnceConfig::encoding(Encoding::Bincode) can store it, but its type must then never \
+             change",
+        ),
+        // No format can do better than JSON, which does not distinguish the kinds of null.
+        Err(_) => (
+            compare_with(value, Nulls::Ignored),
+            "make sure that its type deserializes what it serializes",
+        ),
+    };
+
+    result.map_err(|reason| EncodeError::Unreadable(format!("{reason}; {advice}")))?;
     Ok(bytes)
 }
 
@@ -317,23 +319,18 @@ fn encode_positional<T: Serialize + DeserializeOwned>(
         return Err(EncodeError::Unreadable(reason.into()));
     }
 
-    let decoded = read_back(&bytes)?;
-    run_check(|| round_trip::verify(value, &decoded))?;
+    let decoded = decode_any(&bytes).map_err(|it| EncodeError::Unreadable(it.to_string()))?;
+    run_check(|| round_trip::verify(value, &decoded)).map_err(EncodeError::Unreadable)?;
     Ok((bytes, decoded))
-}
-
-fn read_back<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodeError> {
-    decode_value(bytes).map_err(|error| EncodeError::Unreadable(error.reason))
 }
 
 /// Runs a round-trip check, which calls `Serialize` on a value that the type's author may never
 /// have passed to it.
-fn run_check<E: ToString>(check: impl FnOnce() -> Result<(), E>) -> Result<(), EncodeError> {
-    let result = match catch_unwind(AssertUnwindSafe(check)) {
+fn run_check<E: ToString>(check: impl FnOnce() -> Result<(), E>) -> Result<(), String> {
+    match catch_unwind(AssertUnwindSafe(check)) {
         Ok(result) => result.map_err(|mismatch| mismatch.to_string()),
         Err(_) => Err("its Serialize or Deserialize panicked".into()),
-    };
-    result.map_err(EncodeError::Unreadable)
+    }
 }
 
 /// Returns whether a stored value is in the self-describing format.
@@ -345,25 +342,21 @@ pub fn is_self_describing(bytes: &[u8]) -> bool {
 /// Decodes a user's value in either format. Bytes left over are an error, and so is a panic of its
 /// `Deserialize`.
 pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let decoded = catch_panic(|| match self_describing::body(bytes) {
-        Some(body) => self_describing::decode(body),
-        None => decode_positional(bytes),
-    });
-    decoded.map_err(|reason| DecodeError::of::<T>(bytes, reason))
+    decode_any(bytes).map_err(|failure| DecodeError::of_failure::<T>(bytes, &failure))
 }
 
-/// A function that decodes a user's value: see [`decoder`].
-pub(crate) type Decoder<T> = fn(&[u8]) -> Result<T, DecodeError>;
+/// A function that decodes a user's value: see [`decode_fn`].
+pub(crate) type DecodeFn<T> = fn(&[u8]) -> Result<T, DecodeError>;
 
 /// Returns how a handle with this encoding reads values, whichever format they have.
-pub(crate) fn decoder<T: Serialize + DeserializeOwned>(encoding: Encoding) -> Decoder<T> {
+pub(crate) fn decode_fn<T: Serialize + DeserializeOwned>(encoding: Encoding) -> DecodeFn<T> {
     match encoding {
         Encoding::SelfDescribing => decode_value,
         Encoding::Auto | Encoding::Bincode => decode_unless_renamed,
     }
 }
 
-/// Works like [`decode_value`], but fails if the value has lost a field to a rename.
+/// Works like [`decode_value`], but fails if the value may have lost a field to a rename.
 fn decode_unless_renamed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let value = decode_value(bytes)?;
     let Some(body) = self_describing::body(bytes) else {
@@ -372,30 +365,35 @@ fn decode_unless_renamed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Resul
 
     // A type whose `Serialize` panics can still be read.
     let omitted = self_describing::recorded_omitted(bytes);
-    let find = || renamed_fields::find(body, omitted, &value);
-    match catch_unwind(AssertUnwindSafe(find)) {
-        Ok(Some(renamed)) => Err(DecodeError::of::<T>(bytes, renamed.to_string())),
-        Ok(None) | Err(_) => Ok(value),
+    let check = || renamed_fields::check(body, omitted, &value);
+    match catch_unwind(AssertUnwindSafe(check)) {
+        Ok(Err(failure)) => Err(DecodeError::of_failure::<T>(bytes, &failure)),
+        Ok(Ok(())) | Err(_) => Ok(value),
     }
 }
 
-fn catch_panic<T>(decode: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+fn decode_any<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+    let decode = || match self_describing::body(bytes) {
+        Some(body) => self_describing::decode(body),
+        None => decode_positional(bytes),
+    };
+
     // Unwind safety: any state that the panic leaves behind is dropped with the value.
-    catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_| Err(DESERIALIZE_PANICKED.into()))
+    catch_unwind(AssertUnwindSafe(decode)).unwrap_or(Err(Failure::Panicked))
 }
 
-fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+fn decode_positional<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     let decoded = if bytes.len() <= SMALL_VALUE_BYTES_MAX {
         bincode::serde::decode_from_slice(bytes, SMALL_VALUE_CONFIG)
     } else {
         bincode::serde::decode_from_slice(bytes, VALUE_CONFIG)
     };
 
-    let (value, consumed) = decoded.map_err(|error| error.to_string())?;
-    match bytes.len() - consumed {
-        0 => Ok(value),
-        trailing => Err(format!("{trailing} bytes are left over")),
+    let (value, consumed) = decoded.map_err(|error| Failure::of_bincode(&error))?;
+    if consumed < bytes.len() {
+        return Err(Failure::Positional("has bytes left over"));
     }
+    Ok(value)
 }
 
 #[cfg(test)]

@@ -1,80 +1,61 @@
-//! Finds a field that was renamed after a self-describing value was stored.
+//! Finds a field that may have been renamed after a self-describing value was stored.
 //!
-//! serde ignores the stored field and, if the new one is optional, fills that with its default. Two
-//! steps notice this, also inside `flatten`, `tag` and `untagged`, where a wrapper around the
+//! serde ignores the stored field and, if the new one is optional, fills that with its default.
+//! Three steps notice this, also inside `flatten`, `tag` and `untagged`, where a wrapper around the
 //! deserializer would see nothing:
 //!
 //! 1. The decoded value is encoded again. Almost always, that gives the stored bytes.
-//! 2. Otherwise the two are compared map by map. If a map has both lost and gained keys, the value
-//!    of each lost key is replaced by one that no type accepts. If the whole still decodes, that
-//!    key is ignored, and if not, it is an alias or an entry of a collection.
+//! 2. Otherwise the two are read side by side, to find a map that has both lost and gained keys.
+//! 3. *Probes* decode altered copies of the stored bytes. The value is ambiguous if the type
+//!    ignores a lost key, and a gained field would accept its value and be changed by it.
 //!
 //! A field that `skip_serializing_if` leaves out of both encodings may be new, or may have been
 //! left out by the writer too. It counts as gained only if the writer has left out fewer fields.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io::Cursor;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
+use super::failure::Failure;
+use super::msgpack::{Entry, Head, NIL, Reader, is_empty};
 use super::round_trip::{OmittedFields, count_omitted};
 use super::{FRAME_BYTES_MAX, self_describing};
 
 /// A MessagePack extension, which serde's data model lacks.
 const UNACCEPTABLE: &[u8] = &[0xd4, 0x7f, 0];
 
-/// Each probe decodes the whole value, so the search ends after this many.
-const PROBES_MAX: usize = 64;
-
-pub(super) struct RenamedField {
-    ignored: String,
-    missing: String,
-}
-
-impl fmt::Display for RenamedField {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { ignored, missing } = self;
-        write!(
-            f,
-            "the stored field `{ignored}` would be ignored, and the field `{missing}` was not \
-             stored. If it was renamed, add #[serde(rename = \"{ignored}\")]; if the two are \
-             unrelated, set OnceConfig::encoding(Encoding::SelfDescribing)"
-        )
-    }
-}
+/// Each probe may decode the whole value, so the search ends after this many.
+const PROBES_MAX: usize = 128;
 
 /// Compares `decoded` with the MessagePack from which it was read, and from which its writer has
 /// left out `stored_omitted` fields.
-pub(super) fn find<T>(
+pub(super) fn check<T: Serialize + DeserializeOwned>(
     stored: &[u8],
     stored_omitted: Option<usize>,
     decoded: &T,
-) -> Option<RenamedField>
-where
-    T: Serialize + DeserializeOwned,
-{
-    let encoded = self_describing::encode(decoded, FRAME_BYTES_MAX).ok()?;
-    let current = self_describing::body(&encoded)?;
+) -> Result<(), Failure> {
+    let encoded = self_describing::encode(decoded, FRAME_BYTES_MAX).unwrap_or_default();
+    let Some(current) = self_describing::body(&encoded) else {
+        return Ok(());
+    };
     if is_same_in_any_order(stored, current) {
-        return None;
+        return Ok(());
     }
 
-    let omits_more = stored_omitted.is_some_and(|count| count < count_omitted(decoded));
-    let omitted = if omits_more {
-        OmittedFields::of(decoded)?
-    } else {
-        OmittedFields::default()
-    };
-
+    let omitted = LazyCell::new(|| {
+        let omits_more = stored_omitted.is_some_and(|count| count < count_omitted(decoded));
+        omits_more.then(|| OmittedFields::of(decoded)).flatten()
+    });
     let mut search = Search {
         stored,
-        is_decodable: |bytes| self_describing::decode::<T>(bytes).is_ok(),
-        omitted,
+        is_decodable: self_describing::is_decodable::<T>,
+        omitted: &|| LazyCell::force(&omitted).as_ref(),
         probes: BTreeMap::new(),
     };
-    search.compare(stored, current).err()
+    search.compare(&mut Reader(stored), &mut Reader(current))
 }
 
 /// Returns whether two encodings have the same bytes. A hash container writes its entries in
@@ -90,140 +71,194 @@ fn is_same_in_any_order(stored: &[u8], current: &[u8]) -> bool {
     stored == current || (stored.len() == current.len() && histogram(stored) == histogram(current))
 }
 
-/// The encoded keys and values of a map.
-type Entries<'a> = BTreeMap<&'a [u8], &'a [u8]>;
+/// A stored map that has lost keys.
+#[derive(Clone, Copy)]
+struct StoredMap<'a> {
+    /// Starts at its first entry.
+    entries: Reader<'a>,
+    /// A hash of its keys. The rows of a table have the same, and share their probes.
+    shape: u64,
+}
+
+/// How a probe alters the entry with a lost key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Probe<'a> {
+    /// Makes its value unacceptable. That decodes only if the key is ignored.
+    Spoil,
+    /// Gives it the name of a gained field.
+    Rename(&'a str),
+    RenameAndSpoil(&'a str),
+}
 
 struct Search<'a> {
     /// The whole stored value, of which every stored slice here is a part.
     stored: &'a [u8],
     is_decodable: fn(&[u8]) -> bool,
-    omitted: OmittedFields,
-    /// Whether a key is ignored, by that key and the others of its map.
-    probes: BTreeMap<(&'a [u8], Vec<&'a [u8]>), bool>,
+    /// Returns the omitted fields, if they count as gained.
+    omitted: &'a dyn Fn() -> Option<&'a OmittedFields>,
+    /// Whether each probe has decoded, by the shape of its map and its key.
+    probes: BTreeMap<(u64, &'a [u8], Probe<'a>), bool>,
 }
 
 impl<'a> Search<'a> {
-    fn compare(&mut self, stored: &'a [u8], current: &[u8]) -> Result<(), RenamedField> {
-        if stored == current {
+    /// Reads one value from each side.
+    fn compare(
+        &mut self,
+        stored: &mut Reader<'a>,
+        current: &mut Reader<'a>,
+    ) -> Result<(), Failure> {
+        let (old, new) = (stored.head(), current.head());
+        let paired = match (old, new) {
+            (Head::Map(old_len), Head::Map(new_len)) => {
+                return self.compare_maps(stored, old_len, current, new_len);
+            }
+            (Head::Array(old_len), Head::Array(new_len)) => old_len.min(new_len),
+            _ => 0,
+        };
+
+        for _ in 0..paired {
+            self.compare(stored, current)?;
+        }
+        stored.values(old.values() - paired);
+        current.values(new.values() - paired);
+        Ok(())
+    }
+
+    fn compare_values(&mut self, stored: &'a [u8], current: &'a [u8]) -> Result<(), Failure> {
+        self.compare(&mut Reader(stored), &mut Reader(current))
+    }
+
+    /// Reads the entries of two maps.
+    fn compare_maps(
+        &mut self,
+        stored: &mut Reader<'a>,
+        old_len: usize,
+        current: &mut Reader<'a>,
+        new_len: usize,
+    ) -> Result<(), Failure> {
+        let (stored_start, current_start) = (*stored, *current);
+
+        // Most keys are in the same order on both sides, so their values are read only once. If the
+        // next keys differ, the longer side skips an entry, which realigns them after an insertion.
+        let (mut old_left, mut new_left) = (old_len, new_len);
+        let (mut skipped, mut gained) = (Vec::new(), Vec::new());
+        while old_left > 0 || new_left > 0 {
+            let (mut old, mut new) = (*stored, *current);
+            if old_left > 0 && new_left > 0 && old.values(1) == new.values(1) {
+                (*stored, *current) = (old, new);
+                self.compare(stored, current)?;
+                old_left -= 1;
+                new_left -= 1;
+            } else if old_left > new_left {
+                skipped.push(stored.entry());
+                old_left -= 1;
+            } else {
+                gained.push(current.entry());
+                new_left -= 1;
+            }
+        }
+        if skipped.is_empty() {
             return Ok(());
         }
 
-        match (Node::parse(stored), Node::parse(current)) {
-            (Some(Node::Map(old)), Some(Node::Map(new))) => self.compare_maps(&old, &new),
-            (Some(Node::Array(old)), Some(Node::Array(new))) => {
-                let mut pairs = old.into_iter().zip(new);
-                pairs.try_for_each(|(old_item, new_item)| self.compare(old_item, new_item))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn compare_maps(
-        &mut self,
-        stored: &Entries<'a>,
-        current: &Entries<'_>,
-    ) -> Result<(), RenamedField> {
+        // Pair the skipped entries that have only moved.
+        let mut unpaired: HashMap<_, _> = gained.iter().map(|it| (it.key, it.value)).collect();
         let mut lost = Vec::new();
-        for (key, value) in stored {
-            match current.get(key) {
-                Some(current_value) => self.compare(value, current_value)?,
-                None => lost.push(*key),
+        for entry in skipped {
+            match unpaired.remove(entry.key) {
+                Some(value) => self.compare_values(entry.value, value)?,
+                None => lost.push(entry),
             }
         }
         if lost.is_empty() {
             return Ok(());
         }
 
+        let gained = gained.iter().filter(|it| unpaired.contains_key(it.key));
+        let gained = gained.filter_map(|it| Some((it.name()?, it.value)));
+        let mut fields: Vec<_> = gained.take(PROBES_MAX).collect();
+
         // `skip_serializing_if` keeps a field that has received its default out of `current`.
-        let written: BTreeSet<&str> = current.keys().map(|key| text(key)).collect();
-        let omitted = self.omitted.beside(&written);
-        let was_stored: BTreeSet<&str> = stored.keys().map(|key| text(key)).collect();
-        let fields = written.iter().copied().chain(omitted);
-        let gained: Vec<&str> = fields.filter(|it| !was_stored.contains(it)).collect();
-        if gained.is_empty() {
+        if let Some(omitted) = (self.omitted)() {
+            let written = current_start.entries(new_len).filter_map(|it| it.name());
+            let names = omitted.beside(&written.collect::<Vec<_>>());
+            fields.extend(names.into_iter().map(|name| (name, NIL)));
+        }
+        if fields.is_empty() {
             return Ok(());
         }
 
-        let (ignored, read): (Vec<_>, Vec<_>) = lost
-            .into_iter()
-            .partition(|key| self.is_ignored(key, stored));
-        let value_of = |field: &str| current.iter().find(|(key, _)| text(key) == field);
+        let mut keys = DefaultHasher::new();
+        for entry in stored_start.entries(old_len) {
+            entry.key.hash(&mut keys);
+        }
+        let map = StoredMap {
+            entries: stored_start,
+            shape: keys.finish(),
+        };
+        lost.into_iter()
+            .try_for_each(|entry| self.check_lost(map, entry, &fields))
+    }
 
-        // Each lost key that was read is an alias, and accounts for one of the gained fields.
-        if let Some(ignored) = ignored.first()
-            && gained.len() > read.len()
-        {
-            let is_alias = |field: &&&str| {
-                value_of(field).is_some_and(|(_, value)| read.iter().any(|it| stored[it] == *value))
-            };
-            let missing = gained.iter().find(|it| !is_alias(it)).unwrap_or(&gained[0]);
-            return Err(RenamedField {
-                ignored: text(ignored).into(),
-                missing: (*missing).into(),
-            });
+    /// Fails if `lost` may be the former name of one of the `gained` fields, which come with their
+    /// current values.
+    fn check_lost(
+        &mut self,
+        map: StoredMap<'a>,
+        lost: Entry<'a>,
+        gained: &[(&'a str, &'a [u8])],
+    ) -> Result<(), Failure> {
+        // The probe that fails for an unrelated field comes first, because a failure is quick.
+        for &(name, value) in gained {
+            let would_change = lost.value != value && !(is_empty(lost.value) && is_empty(value));
+            if would_change && self.decodes(map, lost, Probe::Rename(name)) {
+                if !self.decodes(map, lost, Probe::Spoil) {
+                    break;
+                }
+
+                // A field with `skip_deserializing` is written, but would accept nothing.
+                if !self.decodes(map, lost, Probe::RenameAndSpoil(name)) {
+                    return Err(Failure::RenamedField(name.into()));
+                }
+            }
         }
 
-        if let ([alias], [field]) = (&read[..], &gained[..])
-            && let Some((_, value)) = value_of(field)
+        // A lost key that is read is an alias, whose value can contain renamed fields too.
+        let has_parts = |value: &[u8]| Reader(value).head().values() > 0;
+        if let [(_, value)] = *gained
+            && has_parts(lost.value)
+            && has_parts(value)
+            && !self.decodes(map, lost, Probe::Spoil)
         {
-            self.compare(stored[alias], value)?;
+            self.compare_values(lost.value, value)?;
         }
         Ok(())
     }
 
-    /// Returns whether the type ignores `key` of the stored `map`.
-    fn is_ignored(&mut self, key: &'a [u8], map: &Entries<'a>) -> bool {
+    /// Returns whether the stored value still decodes after `probe` has altered `entry`.
+    fn decodes(&mut self, map: StoredMap<'a>, entry: Entry<'a>, probe: Probe<'a>) -> bool {
         if self.probes.len() == PROBES_MAX {
             return false;
         }
 
-        let shape = (key, map.keys().copied().collect());
-        *self.probes.entry(shape).or_insert_with(|| {
-            let value = map[key];
-            let start = value.as_ptr().addr() - self.stored.as_ptr().addr();
-            let (before, after) = (&self.stored[..start], &self.stored[start + value.len()..]);
-            (self.is_decodable)(&[before, UNACCEPTABLE, after].concat())
-        })
-    }
-}
+        let id = (map.shape, entry.key, probe);
+        *self.probes.entry(id).or_insert_with(|| {
+            let encode = |name: &str| rmp_serde::to_vec(name).unwrap_or_default();
+            let (key, value) = match probe {
+                Probe::Spoil => (entry.key.to_vec(), UNACCEPTABLE),
+                Probe::Rename(name) => (encode(name), entry.value),
+                Probe::RenameAndSpoil(name) => (encode(name), UNACCEPTABLE),
+            };
 
-/// Returns the text of an encoded key, which is empty unless the key is a string.
-fn text(key: &[u8]) -> &str {
-    rmp_serde::from_slice(key).unwrap_or_default()
-}
+            // The entry moves to the front of its map, so that a failure comes early.
+            let stored = self.stored;
+            let offset = |part: &[u8]| part.as_ptr().addr() - stored.as_ptr().addr();
+            let (front, start) = (offset(map.entries.0), offset(entry.key));
+            let end = offset(entry.value) + entry.value.len();
 
-/// A MessagePack container, with the encodings of its parts.
-enum Node<'a> {
-    Map(Entries<'a>),
-    Array(Vec<&'a [u8]>),
-}
-
-impl<'a> Node<'a> {
-    /// Splits exactly one encoded value. Returns `None` for a scalar.
-    fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let (is_map, header_bytes) = match bytes.first()? {
-            0x80..=0x8f => (true, 1),
-            0xde => (true, 3),
-            0xdf => (true, 5),
-            0x90..=0x9f => (false, 1),
-            0xdc => (false, 3),
-            0xdd => (false, 5),
-            _ => return None,
-        };
-
-        let mut rest = bytes.get(header_bytes..)?;
-        let mut parts = Vec::new();
-        while !rest.is_empty() {
-            let mut scan = rmp_serde::Deserializer::new(Cursor::new(rest));
-            IgnoredAny::deserialize(&mut scan).ok()?;
-            parts.push(rest.split_off(..scan.position() as usize)?);
-        }
-
-        Some(if is_map {
-            let (pairs, _) = parts.as_chunks();
-            Self::Map(pairs.iter().map(|&[key, value]| (key, value)).collect())
-        } else {
-            Self::Array(parts)
+            let (before, earlier, after) =
+                (&stored[..front], &stored[front..start], &stored[end..]);
+            (self.is_decodable)(&[before, &key, value, earlier, after].concat())
         })
     }
 }

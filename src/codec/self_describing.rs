@@ -5,15 +5,17 @@
 //! MessagePack also carries NaN, byte strings and map keys of any type.
 //!
 //! The header is a run of `0xFF` and a signature. In bincode, `0xFF` is valid only inside a `u8`,
-//! an `i8` or a float, so hardly any value begins like that. Every release since 0.1.2 accepts a
-//! longer run, so its length can carry a number: see [`record_omitted`].
+//! an `i8` or a float, so hardly any value begins like that. The run has at least 41 bytes. Any
+//! reader accepts a longer one, so its length can carry a number: see [`record_omitted`].
 
 use std::io::{self, Cursor};
 use std::iter::repeat_n;
 
+use rmp_serde::decode::Error as MsgpackError;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use super::failure::Failure;
 use super::{BoundedWriter, EncodeError};
 
 const PADDING: u8 = 0xFF;
@@ -27,7 +29,7 @@ const OMITTED_MAX: usize = 255;
 const SIGNATURE: &[u8] = b"MSGPACK1";
 
 /// How deeply arrays and maps may nest, as in serde_json. Decoding recurses once per level.
-pub(super) const DEPTH_MAX: usize = 128;
+const DEPTH_MAX: usize = 128;
 
 /// Returns the MessagePack in `bytes`, or `None` if they hold bincode.
 pub(crate) fn body(bytes: &[u8]) -> Option<&[u8]> {
@@ -66,31 +68,32 @@ pub(super) fn recorded_omitted(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Decodes a [`body`].
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     // rmp-serde does not count the depth of enums, and types allocate for the lengths that the
     // input claims. An untyped pass bounds both before the type sees anything.
     let mut scan = rmp_serde::Deserializer::new(Cursor::new(body));
     // rmp-serde fails on reaching its limit, so add one.
     scan.set_max_depth(DEPTH_MAX + 1);
-    IgnoredAny::deserialize(&mut scan).map_err(describe)?;
-
-    let trailing = body.len() as u64 - scan.position();
-    if trailing > 0 {
-        return Err(format!("{trailing} bytes are left over"));
+    match IgnoredAny::deserialize(&mut scan) {
+        Ok(_) if scan.position() == body.len() as u64 => {}
+        Err(MsgpackError::DepthLimitExceeded) => return Err(Failure::TooDeep(DEPTH_MAX)),
+        Ok(_) | Err(_) => return Err(Failure::Malformed),
     }
 
-    let mut typed = rmp_serde::Deserializer::new(body).with_human_readable();
-    typed.set_max_depth(DEPTH_MAX + 1);
-    T::deserialize(&mut typed).map_err(describe)
+    let mut unread = body;
+    decode_scanned(&mut unread)
+        .map_err(|error| Failure::of_msgpack::<T>(&error, body, body.len() - unread.len()))
 }
 
-fn describe(error: rmp_serde::decode::Error) -> String {
-    match error {
-        rmp_serde::decode::Error::DepthLimitExceeded => {
-            format!("it is nested more than {DEPTH_MAX} levels deep")
-        }
-        other => other.to_string(),
-    }
+/// Returns whether an altered copy of a [`body`] that has been decoded is a `T` too.
+pub(super) fn is_decodable<T: DeserializeOwned>(mut body: &[u8]) -> bool {
+    decode_scanned::<T>(&mut body).is_ok()
+}
+
+fn decode_scanned<T: DeserializeOwned>(unread: &mut &[u8]) -> Result<T, MsgpackError> {
+    let mut typed = rmp_serde::Deserializer::new(unread).with_human_readable();
+    typed.set_max_depth(DEPTH_MAX + 1);
+    T::deserialize(&mut typed)
 }
 
 impl io::Write for BoundedWriter {
@@ -144,7 +147,7 @@ mod tests {
         decode::<List>(&nested(DEPTH_MAX)).unwrap();
         for depth in [DEPTH_MAX + 1, 300_000] {
             let error = decode::<List>(&nested(depth)).unwrap_err();
-            assert!(error.contains("128 levels"), "{error}");
+            assert_eq!(error, Failure::TooDeep(128));
         }
     }
 
@@ -152,6 +155,6 @@ mod tests {
     fn claimed_lengths_and_trailing_bytes_are_errors() {
         assert!(decode::<Vec<u64>>(b"\xdd\xff\xff\xff\xff\x01").is_err());
         assert!(decode::<String>(b"\xdb\xff\xff\xff\xffa").is_err());
-        assert!(decode::<u8>(b"\x01\x01").unwrap_err().contains("left over"));
+        assert_eq!(decode::<u8>(b"\x01\x01"), Err(Failure::Malformed));
     }
 }

@@ -96,11 +96,11 @@ fn small_value_with_huge_length_prefix_is_rejected() {
     let error = decode_value::<String>(&length_prefix(limit))
         .unwrap_err()
         .reason;
-    assert!(error.contains("LimitExceeded"), "{error}");
+    assert!(error.contains("too much memory"), "{error}");
     let error = decode_value::<String>(&length_prefix(limit / 2))
         .unwrap_err()
         .reason;
-    assert!(error.contains("UnexpectedEnd"), "{error}");
+    assert!(error.contains("ends too early"), "{error}");
 }
 
 #[test]

@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{
-    DESERIALIZE_PANICKED, VALUE_BYTES_CAP, decode_value, encode_value, self_describing,
-};
+use crate::codec::{VALUE_BYTES_CAP, decode_value, encode_value, self_describing};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Shape {
@@ -48,7 +46,7 @@ fn check_self_describing<T: DeserializeOwned>(body: &[u8]) {
     bytes.pop();
     bytes.extend_from_slice(body);
     if let Err(error) = decode_value::<T>(&bytes) {
-        assert_ne!(error.reason, DESERIALIZE_PANICKED);
+        assert!(!error.reason.contains("panicked"), "{error}");
         assert!(!error.to_string().contains(char::is_control));
     }
 }

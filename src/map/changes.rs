@@ -11,12 +11,11 @@ use futures::stream::{BoxStream, StreamExt, try_unfold};
 
 use super::dispatcher::{Dispatcher, Page, read_page};
 use super::key::{MapKey, decode_key};
-use crate::codec::Decoder;
 use crate::engine::node_state::RequestError;
 use crate::engine::state_machine::{Decided, Range};
 use crate::error::OnceError;
 use crate::id::Version;
-use crate::once::{Decision, SlotMap};
+use crate::once::{Decision, Decoder, SlotMap};
 use crate::subscription::{KeyWatcher, Subscription, impl_stream};
 
 /// A decided slot, as yielded by [`Changes`].
@@ -64,7 +63,7 @@ where
     K: MapKey + 'static,
     V: 'static,
 {
-    pub(super) fn new(map: &SlotMap, since: Version, range: Range, decode: Decoder<V>) -> Self {
+    pub(super) fn new(map: &SlotMap, since: Version, range: Range, decoder: Decoder<V>) -> Self {
         let pages = ChangePages {
             subscription: map.subscription.clone(),
             dispatcher: Dispatcher::of(&map.subscription),
@@ -85,7 +84,7 @@ where
         // Decode outside the `try_unfold`, so that its future holds no `K` or `V` and a decode
         // error does not end the stream.
         let decoded = changes
-            .map(move |next| next.and_then(|(slot, name)| decode_change(&slot, name, decode)));
+            .map(move |next| next.and_then(|(slot, name)| decode_change(&slot, name, &decoder)));
         Self(decoded.boxed())
     }
 }
@@ -93,11 +92,11 @@ where
 fn decode_change<K: MapKey, V>(
     (slot, record): &Decided,
     winner_name: Option<String>,
-    decode: Decoder<V>,
+    decoder: &Decoder<V>,
 ) -> Result<Change<K, V>, OnceError> {
     Ok(Change {
-        key: decode_key(slot)?,
-        value: decode(&record.proposal.value)?,
+        key: decode_key(slot).map_err(|error| decoder.locate(error))?,
+        value: decoder.decode(record)?,
         version: record.version,
         decision: Decision::new(record, winner_name),
     })

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt, unfold};
 
 use super::key::{MapKey, decode_key};
-use crate::codec::Decoder;
 use crate::engine::client::SlotsResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Decided, Range};
 use crate::error::OnceError;
-use crate::once::{Intent, SlotMap};
+use crate::once::{Decoder, Intent, SlotMap};
 use crate::subscription::impl_stream;
 
 /// A stream of decided slots in key order. Returned by [`OnceMap::iter`](crate::OnceMap::iter).
@@ -31,26 +30,29 @@ where
     K: MapKey + Send + 'static,
     V: Send + 'static,
 {
-    pub(super) fn new(map: Arc<SlotMap>, range: Range, decode: Decoder<V>) -> Self {
+    pub(super) fn new(map: Arc<SlotMap>, range: Range, decoder: Decoder<V>) -> Self {
         let pages = EntryPages {
             map,
             page: VecDeque::new(),
             remaining: Some(range),
         };
-        let entries = unfold(pages, move |mut pages| async move {
-            let next = pages.next().await?;
-            Some((next.and_then(|slot| decode_entry(&slot, decode)), pages))
+        let slots = unfold(pages, |mut pages| async move {
+            Some((pages.next().await?, pages))
         });
-        Self(entries.boxed())
+        Self(
+            slots
+                .map(move |slot| decode_entry(&slot?, &decoder))
+                .boxed(),
+        )
     }
 }
 
 fn decode_entry<K: MapKey, V>(
     (slot, record): &Decided,
-    decode: Decoder<V>,
+    decoder: &Decoder<V>,
 ) -> Result<(K, V), OnceError> {
-    let key = decode_key(slot)?;
-    Ok((key, decode(&record.proposal.value)?))
+    let key = decode_key(slot).map_err(|error| decoder.locate(error))?;
+    Ok((key, decoder.decode(record)?))
 }
 
 impl EntryPages {

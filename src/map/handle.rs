@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{DecodeError, Decoder};
+use crate::codec::DecodeError;
 use crate::engine::client::CountResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey};
@@ -21,7 +21,7 @@ use crate::node::Network;
 use crate::node::drain::Activity;
 use crate::once::init::{self, InOutage};
 use crate::once::{
-    Claim, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, Slot,
+    Claim, Decoder, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, Slot,
     SlotKind, SlotMap, WRITER, When, propose, reserve,
 };
 use crate::subscription::Subscription;
@@ -102,7 +102,7 @@ use super::key::{MapKey, decode_key, encode_key, encode_range};
 /// for it. Streams yield the error instead of the slot, and continue.
 pub struct OnceMap<K, V, const IS_WRITER: bool = WRITER> {
     shared: Arc<SharedMap>,
-    decode: Decoder<V>,
+    decoder: Decoder<V>,
     types: PhantomData<fn(K) -> (K, V)>,
 }
 
@@ -259,7 +259,8 @@ where
         config: OnceConfig,
         ttl: Option<Duration>,
     ) -> Self {
-        let config = config.resolve_encoding::<(K, V), V>();
+        let config = config.resolve_encoding::<V>();
+        let decoder = Decoder::new(&store_id, &config);
         let types = MapTypes::new(store_id, config.type_name_of::<(K, V)>(), ttl.is_some());
         let is_key = |slot: &[u8]| decode_key::<K>(slot).is_ok();
         let types = types.with_key::<K>(is_key, config.siblings());
@@ -267,7 +268,7 @@ where
 
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());
         Self {
-            decode: config.decoder(),
+            decoder,
             shared: Arc::new(SharedMap {
                 kind: SlotKind::of_map(&map),
                 map,
@@ -304,7 +305,7 @@ impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER> {
     }
 
     fn decode(&self, record: &Record) -> Result<V, DecodeError> {
-        (self.decode)(&record.proposal.value)
+        self.decoder.decode(record)
     }
 }
 
@@ -470,7 +471,11 @@ where
     /// # }
     /// ```
     pub fn range(&self, range: impl RangeBounds<K>) -> Entries<K, V> {
-        Entries::new(self.shared.map.clone(), encode_range(range), self.decode)
+        Entries::new(
+            self.shared.map.clone(),
+            encode_range(range),
+            self.decoder.clone(),
+        )
     }
 
     /// Returns a stream of the slots whose keys are in `range`, in commit order: first the existing
@@ -482,7 +487,12 @@ where
     /// Resumes [`changes`](Self::changes) after `version`. Pass the
     /// [`version`](crate::Change::version) of the last [`Change`](crate::Change) that you handled.
     pub fn changes_since(&self, version: Version, range: impl RangeBounds<K>) -> Changes<K, V> {
-        Changes::new(&self.shared.map, version, encode_range(range), self.decode)
+        Changes::new(
+            &self.shared.map,
+            version,
+            encode_range(range),
+            self.decoder.clone(),
+        )
     }
 }
 
@@ -635,7 +645,7 @@ where
     pub async fn reserve(&self, key: K) -> Result<Reserve<V>, OnceError> {
         let slot = self.slot(encode_key(&key)?);
         let reserved = reserve::reserve(slot, Activity::Reservation).await?;
-        Reserve::new(reserved, self.decode)
+        Reserve::new(reserved, &self.decoder)
     }
 
     /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the
@@ -664,7 +674,9 @@ where
     pub async fn try_reserve(&self, key: K) -> Result<Option<Reserve<V>>, OnceError> {
         let slot = encode_key(&key)?;
         let reserved = reserve::try_reserve(self.slot(slot)).await?;
-        reserved.map(|it| Reserve::new(it, self.decode)).transpose()
+        reserved
+            .map(|it| Reserve::new(it, &self.decoder))
+            .transpose()
     }
 
     fn slot(&self, key: SlotKey) -> Slot<'_> {
@@ -682,7 +694,7 @@ impl<K, V, const IS_WRITER: bool> Clone for OnceMap<K, V, IS_WRITER> {
     fn clone(&self) -> Self {
         Self {
             shared: self.shared.clone(),
-            decode: self.decode,
+            decoder: self.decoder.clone(),
             types: PhantomData,
         }
     }

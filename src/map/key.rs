@@ -3,7 +3,6 @@
 //! Invariant: encodings are prefix-free and sort bytewise like their keys, so tuples can
 //! concatenate them and a key range is a byte range.
 
-use std::any::type_name;
 use std::ops::RangeBounds;
 
 use crate::codec::{DecodeError, EncodeError};
@@ -86,11 +85,11 @@ pub(super) fn decode_key<K: MapKey>(slot: &[u8]) -> Result<K, DecodeError> {
     let mut remaining = slot;
     match K::decode(&mut remaining) {
         Some(key) if remaining.is_empty() => Ok(key),
-        _ => Err(DecodeError {
-            type_name: type_name::<K>(),
-            bytes: slot.len(),
-            reason: "the slot's key has a different type".into(),
-        }),
+        _ => {
+            let reason =
+                "it is a key of another type; open the map with the key type that wrote it";
+            Err(DecodeError::of::<K>(slot, reason.into()))
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use futures::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{DecodeError, Decoder};
+use crate::codec::DecodeError;
 use crate::engine::client::View;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
@@ -16,6 +16,7 @@ use crate::node::Network;
 
 use super::cell_types::CellTypes;
 use super::config::OnceConfig;
+use super::decoder::Decoder;
 use super::map_types::Intent;
 use super::slot::{Slot, SlotKind};
 use super::when::When;
@@ -29,7 +30,7 @@ pub(super) struct Cell<T> {
     /// Separate from `decoded`, so that reading a decoded value takes a single check.
     value: OnceLock<T>,
     decoded: OnceLock<Result<(), DecodeError>>,
-    pub(super) decode: Decoder<T>,
+    pub(super) decoder: Decoder<T>,
     subscription: Arc<Subscription>,
     pub(super) when: When,
     config: OnceConfig,
@@ -41,7 +42,7 @@ impl<T> Cell<T> {
     where
         T: Serialize + DeserializeOwned,
     {
-        let config = config.resolve_encoding::<T, T>();
+        let config = config.resolve_encoding::<T>();
         let type_name = config.type_name_of::<T>();
         let group = GroupId::of_once(store_id, type_name);
         let name = CellName::new(store_id.clone(), type_name);
@@ -59,7 +60,7 @@ impl<T> Cell<T> {
                 .map_or(SlotKind::Unchecked, SlotKind::Cell),
             value: OnceLock::new(),
             decoded: OnceLock::new(),
-            decode: config.decoder(),
+            decoder: Decoder::new(store_id, &config),
             when: When::new(subscription.view().clone(), subscription.clone()),
             subscription,
             config,
@@ -121,23 +122,15 @@ impl<T> Cell<T> {
 
     /// Decodes the decided record on the first call, and returns the cached result afterwards.
     pub(super) fn decode_once(&self, record: &Record) -> Result<&T, &DecodeError> {
-        let bytes = &record.proposal.value;
         let decoded = self.decoded.get_or_init(|| {
-            match (self.decode)(bytes) {
+            match self.decoder.decode(record) {
                 Ok(value) => {
                     // Cannot fail: only this closure sets the value, and it runs once.
                     let _ = self.value.set(value);
                     Ok(())
                 }
                 Err(error) => {
-                    // The error's reason can quote the value, so it is left out.
-                    tracing::warn!(
-                        store_id = self.view().name.as_ref().map(CellName::store),
-                        group = ?self.group(),
-                        type_name = error.type_name,
-                        bytes = error.bytes,
-                        "cannot decode the value of a cell; Once::wait returns the reason"
-                    );
+                    tracing::warn!(%error, "cannot decode the value of a cell");
                     Err(error)
                 }
             }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{self, Decoder, EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
+use crate::codec::{self, DecodeFn, EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
 use crate::type_name::is_standard;
 
 /// Configuration of a cell, for [`Once::writer_with_config`] and [`Once::reader_with_config`].
@@ -82,6 +82,9 @@ impl OnceConfig {
     ///
     /// A name that you set from the first release on survives every refactoring. A map's default
     /// name is that of `(K, V)`.
+    ///
+    /// Values under the name of a [standard type](Encoding::Auto) are in bincode, which records no
+    /// type. Under the name `u32`, an `i64` reads 7 as -4, so keep such a type and convert.
     #[must_use]
     pub fn type_name(mut self, name: impl Into<String>) -> Self {
         self.type_name = Some(name.into());
@@ -147,21 +150,20 @@ impl OnceConfig {
         self
     }
 
-    /// Settles what `Auto` means for values of type `V` in a cell or map that is named after `T`.
+    /// Settles what `Auto` means for values of type `V`.
     ///
-    /// The names decide, and not what serde sees of a value: the HTTP API shares the cells that are
-    /// named like a `String`, and a transparent newtype looks like its contents.
-    pub(crate) fn resolve_encoding<T, V>(mut self) -> Self {
-        if self.encoding == Encoding::Auto
-            && (is_standard(self.type_name_of::<T>()) || is_standard(std::any::type_name::<V>()))
-        {
+    /// bincode records no type, so it is safe only under a name that changes with the type. A name
+    /// that the user has set does not, unless it is a standard one: the HTTP API shares the cells
+    /// that are named like a `String`, and they must keep their bytes.
+    pub(crate) fn resolve_encoding<V>(mut self) -> Self {
+        if self.encoding == Encoding::Auto && is_standard(self.type_name_of::<V>()) {
             self.encoding = Encoding::Bincode;
         }
         self
     }
 
-    pub(crate) fn decoder<T: Serialize + DeserializeOwned>(&self) -> Decoder<T> {
-        codec::decoder(self.encoding)
+    pub(super) fn decode_fn<T: Serialize + DeserializeOwned>(&self) -> DecodeFn<T> {
+        codec::decode_fn(self.encoding)
     }
 
     /// Returns the type names that [`beside`](Self::beside) has declared.

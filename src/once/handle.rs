@@ -766,7 +766,7 @@ where
     /// stays held until you drop the future.
     pub async fn reserve(&self) -> Result<Reserve<T>, OnceError> {
         let reserved = reserve::reserve(self.cell.slot(), Activity::Reservation).await?;
-        Reserve::new(reserved, self.cell.decode)
+        Reserve::new(reserved, &self.cell.decoder)
     }
 
     /// Works like [`reserve`](Self::reserve), but returns `None` while another caller holds the
@@ -783,7 +783,7 @@ where
     pub async fn try_reserve(&self) -> Result<Option<Reserve<T>>, OnceError> {
         let reserved = reserve::try_reserve(self.cell.slot()).await?;
         reserved
-            .map(|it| Reserve::new(it, self.cell.decode))
+            .map(|it| Reserve::new(it, &self.cell.decoder))
             .transpose()
     }
 }

@@ -18,6 +18,7 @@ mod commit;
 mod config;
 mod decided;
 mod decision;
+mod decoder;
 mod error;
 pub(crate) mod expiring;
 mod grant;
@@ -44,6 +45,7 @@ pub use handle::Once;
 pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
+pub(crate) use decoder::Decoder;
 #[cfg(all(feature = "cli", unix))]
 pub(crate) use map_types::KEY_TYPE_SUFFIX;
 pub(crate) use map_types::{Intent, MapTypes};

@@ -8,10 +8,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::Instrument;
 
+use super::decoder::Decoder;
 use super::grant::Grant;
 use super::propose::new_proposal;
 use super::reserve::DecidedOr;
-use crate::codec::{Decoder, EncodeError};
+use crate::codec::EncodeError;
 use crate::error::OnceError;
 use crate::id::Version;
 
@@ -31,13 +32,13 @@ pub enum Reserve<T> {
 impl<T> Reserve<T> {
     pub(crate) fn new(
         reserved: DecidedOr<Box<Grant>>,
-        decode: Decoder<T>,
+        decoder: &Decoder<T>,
     ) -> Result<Self, OnceError> {
         Ok(match reserved {
-            Break(record) => Self::Decided(decode(&record.proposal.value)?),
+            Break(record) => Self::Decided(decoder.decode(&record)?),
             Continue(grant) => Self::Granted(Reservation {
                 grant,
-                decode,
+                decoder: decoder.clone(),
                 value: PhantomData,
             }),
         })
@@ -72,7 +73,7 @@ impl<T> Reserve<T> {
 #[must_use = "a reservation is released when it is dropped"]
 pub struct Reservation<T> {
     grant: Box<Grant>,
-    decode: Decoder<T>,
+    decoder: Decoder<T>,
     value: PhantomData<fn(T) -> T>,
 }
 
@@ -164,7 +165,7 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
     /// A timeout therefore bounds only the caller's wait.
     pub fn commit(self, value: T) -> impl Future<Output = Result<T, CommitError<T>>> {
         // This runs outside the future, so that the commit starts even if that is never polled.
-        let decode = self.decode;
+        let decoder = self.decoder.clone();
         let proposal = new_proposal(&self.grant.slot.as_slot(), &value);
         let started = match proposal {
             Ok(encoded) => Ok(self.grant.commit(encoded)),
@@ -175,7 +176,7 @@ impl<T: Serialize + DeserializeOwned> Reservation<T> {
             let record = started?.await?;
 
             // The winner also returns the decoded value, because serde may skip fields.
-            Ok(decode(&record.proposal.value).map_err(OnceError::Decode)?)
+            Ok(decoder.decode(&record).map_err(OnceError::Decode)?)
         }
     }
 }

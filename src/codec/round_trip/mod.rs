@@ -31,9 +31,10 @@ use std::mem::discriminant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(super) use digest::Nulls;
 use digest::OrderedDigest;
 pub(super) use omitted::{OmittedFields, count_omitted};
-use tokens::{Mismatch, Trace, tokenize, tokenize_named};
+use tokens::{Mismatch, SerdeToken, Trace, tokenize, tokenize_named};
 
 /// Checks that `decoded`, which was read from the encoding of `value`, has the same meaning.
 pub(super) fn verify<T: Serialize + DeserializeOwned>(
@@ -70,21 +71,38 @@ pub(super) fn verify<T: Serialize + DeserializeOwned>(
 /// and an untagged variant like any other that accepts its contents. Both values must therefore
 /// serialize to the same tokens, in some order. Nested untagged variants with identical contents
 /// escape this check.
-pub(super) fn verify_named<T: Serialize>(value: &T, decoded: &T) -> Result<(), Mismatch> {
+pub(super) fn verify_named<T: Serialize>(
+    value: &T,
+    decoded: &T,
+    nulls: Nulls,
+) -> Result<(), Mismatch> {
     // Untagged variants with identical contents have the same tokens, but different discriminants.
-    if discriminant(value) != discriminant(decoded) {
-        return Err(Mismatch::Changed);
-    }
-
     // The ordered comparison allocates nothing, so try it first.
-    if tokenize_named::<OrderedDigest>(value)? == tokenize_named::<OrderedDigest>(decoded)? {
+    let is_same_variant = discriminant(value) == discriminant(decoded);
+    let ordered = |item: &T| tokenize_named::<OrderedDigest>(item);
+    if is_same_variant && ordered(value)? == ordered(decoded)? {
         return Ok(());
     }
 
-    let unordered = |item: &T| digest::unordered(&tokenize_named(item)?);
-    if unordered(value)? == unordered(decoded)? {
-        Ok(())
-    } else {
-        Err(Mismatch::Changed)
+    // An `Option` changes its variant if it has contained a null.
+    let trace: Trace = tokenize_named(value)?;
+    if !is_same_variant && trace.cursor().peek() != Some(SerdeToken::Some) {
+        return Err(Mismatch::Changed);
     }
+
+    let digests = |item: &T| digest::unordered_by_name(&tokenize_named(item)?, nulls);
+    let (written, read) = (digest::unordered_by_name(&trace, nulls)?, digests(decoded)?);
+    if written == read {
+        return Ok(());
+    }
+
+    // A field that is serialized differently each time, as an encrypted one is, proves nothing.
+    let written_again = digests(value)?;
+    let is_changed = |name: &&'static str| {
+        written.get(name) != read.get(name) && written.get(name) == written_again.get(name)
+    };
+    if written.keys().chain(read.keys()).any(is_changed) {
+        return Err(Mismatch::Changed);
+    }
+    Ok(())
 }

@@ -25,8 +25,8 @@ impl TokenSink for OmittedCount {
 
 #[derive(Default)]
 pub(in crate::codec) struct OmittedFields {
-    /// The fields that structs have left out, by the fields that they have written.
-    omitted: BTreeMap<BTreeSet<&'static str>, BTreeSet<&'static str>>,
+    /// The fields that structs have left out, by the fields that they have written, in order.
+    omitted: BTreeMap<Vec<&'static str>, BTreeSet<&'static str>>,
     /// The containers that have not ended, the innermost last.
     open: Vec<Fields>,
     /// Whether the last token was a field, so that a further name is that of its type.
@@ -35,8 +35,8 @@ pub(in crate::codec) struct OmittedFields {
 
 #[derive(Default)]
 struct Fields {
-    written: BTreeSet<&'static str>,
-    omitted: BTreeSet<&'static str>,
+    written: Vec<&'static str>,
+    omitted: Vec<&'static str>,
 }
 
 impl OmittedFields {
@@ -45,12 +45,10 @@ impl OmittedFields {
     }
 
     /// Returns the fields that were left out by a struct that has written exactly these.
-    pub(in crate::codec) fn beside(&self, written: &BTreeSet<&str>) -> BTreeSet<&'static str> {
+    pub(in crate::codec) fn beside(&self, written: &[&str]) -> Vec<&'static str> {
         let mut structs = self.omitted.iter();
-        let found = structs.find(|(fields, _)| fields.iter().eq(written));
-        found
-            .map(|(_, omitted)| omitted.clone())
-            .unwrap_or_default()
+        let found = structs.find(|(fields, _)| **fields == written);
+        found.map_or(Vec::new(), |(_, omitted)| omitted.iter().copied().collect())
     }
 }
 
@@ -63,10 +61,8 @@ impl TokenSink for OmittedFields {
         );
 
         match (token, self.open.last_mut()) {
-            (SerdeToken::Field(name), Some(fields)) if !is_type_name => {
-                fields.written.insert(name);
-            }
-            (SerdeToken::Omitted(name), Some(fields)) => drop(fields.omitted.insert(name)),
+            (SerdeToken::Field(name), Some(fields)) if !is_type_name => fields.written.push(name),
+            (SerdeToken::Omitted(name), Some(fields)) => fields.omitted.push(name),
             (SerdeToken::Seq(_) | SerdeToken::Map(_) | SerdeToken::Tuple, _) => {
                 self.open.push(Fields::default());
             }

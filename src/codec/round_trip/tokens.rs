@@ -60,8 +60,9 @@ pub(in crate::codec) enum Mismatch {
     Changed,
     #[error("it has more than {TRACE_TOKENS_MAX} parts, too many to verify")]
     TooManyParts,
-    #[error("{0}")]
-    Custom(String),
+    /// The type's own message is dropped, because it can quote the value.
+    #[error("its Serialize or Deserialize fails")]
+    Custom,
 }
 
 impl Mismatch {
@@ -76,14 +77,14 @@ impl Mismatch {
 }
 
 impl ser::Error for Mismatch {
-    fn custom<T: Display>(message: T) -> Self {
-        Self::Custom(message.to_string())
+    fn custom<T: Display>(_: T) -> Self {
+        Self::Custom
     }
 }
 
 impl de::Error for Mismatch {
-    fn custom<T: Display>(message: T) -> Self {
-        Self::Custom(message.to_string())
+    fn custom<T: Display>(_: T) -> Self {
+        Self::Custom
     }
 }
 
@@ -134,6 +135,18 @@ impl<'a> TraceCursor<'a> {
             self.tokens = &self.tokens[1..];
         }
         is_next
+    }
+
+    /// Consumes the next value if JSON would write it as `null`, and returns whether it did.
+    pub(super) fn skip_null(&mut self) -> bool {
+        let is_wrapper = |it: &&SerdeToken| matches!(it, SerdeToken::Some | SerdeToken::Field(_));
+        let wrappers = self.tokens.iter().take_while(is_wrapper).count();
+        let [SerdeToken::None | SerdeToken::Unit, rest @ ..] = &self.tokens[wrappers..] else {
+            return false;
+        };
+
+        self.tokens = rest;
+        true
     }
 
     /// Consumes the contents of the [`SerdeToken::Bytes`] that was just read.

@@ -376,7 +376,6 @@ async fn warning_about_a_value_of_another_type_does_not_quote_it() {
 
     let role = Once::<Role>::reader_with_config(cluster.voter(0), "db", config);
     let error = role.wait().await.unwrap_err();
-    assert!(error.to_string().contains("hunter2"), "{error}");
-    assert_eq!(logs.lines_with("cannot decode").len(), 1);
+    assert_eq!(logs.lines_with(&error.to_string()).len(), 1);
     assert_eq!(logs.lines_with("hunter2"), [""; 0]);
 }

@@ -1,9 +1,10 @@
-//! With default settings, a value is read correctly or not at all after its type is edited.
+//! With default settings, a read refuses a field that may have been renamed, and nothing else. No
+//! error reveals what is stored.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 
-use raft_once::{DecidedCells, Encoding, Network, Once, OnceConfig, OnceError, OnceMap, Reserve};
+use raft_once::{Encoding, Once, OnceConfig, OnceError, OnceMap, Reserve};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -26,14 +27,14 @@ macro_rules! values {
 async fn edited<New: Value>(old: impl Value, encoding: Encoding) -> Result<New, OnceError> {
     let network = network().await;
     let config = OnceConfig::new().type_name("orders.Value");
-    let cell = Once::writer_with_config(&network, "cell", config.clone());
+    let cell = Once::writer_with_config(&network, "users", config.clone());
     cell.write(old.clone()).await.unwrap();
-    let map = OnceMap::writer_with_config(&network, "map", config.clone());
+    let map = OnceMap::writer_with_config(&network, "users", config.clone());
     map.write(1_u8, old).await.unwrap();
 
     let config = config.encoding(encoding);
-    let cell = Once::<New>::writer_with_config(&network, "cell", config.clone());
-    let map = OnceMap::<u8, New>::writer_with_config(&network, "map", config);
+    let cell = Once::<New>::writer_with_config(&network, "users", config.clone());
+    let map = OnceMap::<u8, New>::writer_with_config(&network, "users", config);
     let decided = |reserve| match reserve {
         Reserve::Decided(value) => value,
         Reserve::Granted(_) => panic!("the slot is decided"),
@@ -63,12 +64,7 @@ async fn assert_renamed<New: Value>(old: impl Value) {
         .await
         .unwrap_err();
     let message = error.to_string();
-    for part in [
-        "`email`",
-        "`contact`",
-        "#[serde(rename = \"email\")]",
-        "SelfDescribing",
-    ] {
+    for part in ["`contact`", "#[serde(rename = ", "SelfDescribing"] {
         assert!(message.contains(part), "{message}");
     }
     edited::<New>(old, Encoding::SelfDescribing).await.unwrap();
@@ -85,36 +81,28 @@ fn user(id: u32) -> User {
 }
 
 #[tokio::test]
-async fn reordered_fields_and_variants_keep_their_meaning() {
+async fn removed_field_is_no_rename_unless_an_added_one_would_be_changed_by_it() {
     values! {
-        struct Old { min: u32, max: u32, plan: OldPlan }
-        struct New { max: u32, min: u32, plan: NewPlan }
-        enum OldPlan { Free, Pro }
-        enum NewPlan { Free, Trial, Pro }
+        struct Old<T> { id: u32, created: T }
+        struct New<T> { alg: Option<T>, id: u32 }
+        struct Flag { id: u32, #[serde(default)] active: bool }
+        struct Computed { id: u32, #[serde(skip_deserializing)] age: u64 }
+        struct Id { id: u32 }
     }
-    let old = Old {
-        min: 1,
-        max: 100,
-        plan: OldPlan::Pro,
-    };
-    assert_eq!(
-        read::<New>(old).await,
-        New {
-            max: 100,
-            min: 1,
-            plan: NewPlan::Pro
-        }
-    );
-}
+    fn old<T>(created: T) -> Old<T> {
+        Old { id: 1, created }
+    }
+    let new = New { alg: None, id: 1 };
 
-#[tokio::test]
-async fn field_that_is_only_added_or_only_removed_is_no_error() {
-    values! { struct Id { id: u32 } }
-    assert_eq!(read::<Id>(user(7)).await, Id { id: 7 });
-    assert_eq!(
-        read::<User>(Id { id: 7 }).await,
-        User { id: 7, email: None }
-    );
+    // The new field has another type, the old one is empty, or the new one has its value anyway.
+    assert_eq!(read::<New<String>>(old(1_700_u64)).await, new);
+    assert_eq!(read::<New<String>>(old(None::<String>)).await, new);
+    assert_eq!(read::<New<String>>(old(String::new())).await, new);
+    assert!(!read::<Flag>(old(false)).await.active);
+    assert_eq!(read::<Computed>(old(1_700_u64)).await.age, 0);
+
+    let table: Vec<_> = (0..1_000_u64).map(old).collect();
+    assert_eq!(read::<Vec<New<String>>>(table).await, vec![new; 1_000]);
 
     // The two changes are in different structs.
     let moved = read::<(Id, User)>((user(1), Id { id: 2 })).await;
@@ -139,7 +127,12 @@ async fn renamed_optional_field_is_an_error_wherever_it_is() {
     assert_renamed::<Renamed>(user(1)).await;
     assert_renamed::<Skipping>(user(1)).await;
     assert_renamed::<OnlyNew>(OnlyOld { email: Some(1) }).await;
-    assert_renamed::<Vec<Renamed>>((0..20).map(user).collect::<Vec<_>>()).await;
+
+    // Only the last row of the table has anything to lose.
+    let mut table: Vec<_> = (0..1_000).map(|id| User { id, email: None }).collect();
+    table.push(user(1));
+    assert_renamed::<Vec<Renamed>>(table).await;
+
     assert_renamed::<HashMap<u32, Skipping>>(HashMap::from([(1, user(1)), (2, user(2))])).await;
     assert_renamed::<Event<Renamed>>(Event::Joined(user(1))).await;
     assert_renamed::<Tagged<Renamed>>(Tagged::Joined(user(1))).await;
@@ -180,18 +173,22 @@ async fn field_that_the_writer_has_left_out_too_is_no_rename() {
 }
 
 #[tokio::test]
-async fn rename_is_an_error_whatever_the_old_value_and_the_default_are() {
+async fn rename_is_an_error_whenever_the_default_differs_from_the_old_value() {
     values! {
         struct Old<T> { email: T }
         struct New<T: Default> { #[serde(default)] contact: T }
         struct Two { #[serde(default)] contact: bool, #[serde(default = "yes")] verified: bool }
+        struct Preset { #[serde(default = "three")] contact: Option<u8> }
+    }
+    fn three() -> Option<u8> {
+        Some(3)
     }
     fn yes() -> bool {
         true
     }
     let email = HashMap::from([("bob".to_string(), 5_u8)]);
     assert_renamed::<New<HashMap<String, u8>>>(Old { email }).await;
-    assert_renamed::<New<Option<u8>>>(Old { email: None::<u8> }).await;
+    assert_renamed::<Preset>(Old { email: None::<u8> }).await;
     assert_renamed::<Two>(Old { email: true }).await;
 }
 
@@ -277,50 +274,73 @@ async fn order_of_a_hash_container_is_no_change() {
     assert_eq!(read::<New>(old).await.roles.len(), 40);
 }
 
-/// Writes `value`, checks that it is read back, and returns the size at which it is stored.
-async fn stored_bytes<T: Value>(network: &Network, id: &str, value: T, config: OnceConfig) -> u64 {
-    let cell = Once::writer_with_config(network, id, config);
-    cell.write(value.clone()).await.unwrap();
-    assert_eq!(cell.read(), Some(value));
-    DecidedCells::new(network, id)
-        .next()
-        .await
-        .unwrap()
-        .unwrap()
-        .bytes
+/// Asserts that `New` cannot read `old`, and that the error has these parts but no secret.
+async fn assert_explained<New: Value>(old: impl Value, parts: &[&str]) {
+    let error = edited::<New>(old, Encoding::Auto).await.unwrap_err();
+    assert!(std::error::Error::source(&error).is_none());
+    assert_eq!(format!("{error:?}"), error.to_string());
+
+    let message = error.to_string();
+    for part in parts.iter().chain(&["the store ID \"users\""]) {
+        assert!(message.contains(part), "{message}");
+    }
+    for secret in ["hunter2", "4711"] {
+        assert!(!message.contains(secret), "{message}");
+    }
+
+    let is_about_a_new_field = parts.contains(&"#[serde(default)]");
+    assert_eq!(message.contains("default"), is_about_a_new_field);
 }
 
 #[tokio::test]
-async fn bincode_is_kept_for_standard_names_on_request_and_where_nothing_else_fits() {
+async fn decode_error_names_the_store_id_and_the_field_but_no_value_or_key() {
     values! {
-        struct Id { id: u8 }
-        struct Nested(Option<Option<u8>>);
-        struct Blob(Vec<u8>);
-        struct Sparse { #[serde(skip_serializing_if = "Option::is_none")] note: Option<u8> }
+        struct Config<T> { id: u8, secret: T }
+        struct Longer { secret: String, zone: u8 }
+        #[serde(deny_unknown_fields)]
+        struct Strict { id: Option<u8> }
+        struct Optional { contact: Option<String> }
+        enum Role { Admin }
+        #[serde(try_from = "String")]
+        struct Quoting;
     }
-    let network = network().await;
-    let auto = OnceConfig::new;
+    impl TryFrom<String> for Quoting {
+        type Error = String;
 
-    assert_eq!(stored_bytes(&network, "a", Id { id: 1 }, auto()).await, 55);
-    let sparse = vec![Sparse { note: None }; 1_000];
-    assert_eq!(stored_bytes(&network, "s", sparse, auto()).await, 1_052);
-    assert_eq!(
-        stored_bytes(&network, "b", Id { id: 1 }, auto().type_name("u8")).await,
-        1
-    );
-    assert_eq!(
-        stored_bytes(&network, "c", 1_u8, auto().type_name("orders.Id")).await,
-        1
-    );
-    let compact = auto().encoding(Encoding::Bincode);
-    assert_eq!(stored_bytes(&network, "d", Id { id: 1 }, compact).await, 1);
-    assert_eq!(
-        stored_bytes(&network, "e", Nested(Some(None)), auto()).await,
-        2
-    );
-    assert_eq!(
-        stored_bytes(&network, "f", Blob(vec![200; 900_000]), auto()).await,
-        900_005
-    );
+        fn try_from(text: String) -> Result<Self, String> {
+            Err(format!("missing field `scheme` in `{text}`"))
+        }
+    }
+    fn config<T>(secret: T) -> Config<T> {
+        Config { id: 1, secret }
+    }
+    let text = || config("hunter2".to_string());
+    let map = || HashMap::from([("hunter2".to_string(), "hunter2".to_string())]);
+
+    let other_type = ["`secret`", "the type that wrote it"];
+    assert_explained::<Config<Vec<String>>>(text(), &other_type).await;
+    assert_explained::<Config<u8>>(config(4711), &other_type).await;
+    assert_explained::<Config<Role>>(text(), &["`secret`", "newer build"]).await;
+    assert_explained::<Config<Quoting>>(text(), &["the type that wrote it"]).await;
+    assert_explained::<Longer>(text(), &["`zone`", "#[serde(default)]"]).await;
+
+    // The keys of a map look like the fields of a struct.
+    assert_explained::<HashMap<String, u8>>(map(), &["the type that wrote it"]).await;
+    assert_explained::<Strict>(map(), &["deny_unknown_fields"]).await;
+    assert_explained::<Optional>(map(), &["`contact`", "SelfDescribing"]).await;
+}
+
+#[tokio::test]
+async fn decode_error_of_a_value_in_bincode_reveals_nothing_either() {
+    values! { enum Role { Admin } }
+    let network = network().await;
+    let config = || OnceConfig::new().type_name("u32");
+    let pin = Once::writer_with_config(&network, "pin", config());
+    pin.write(4711_u32).await.unwrap();
+
+    let role = Once::<Role>::reader_with_config(&network, "pin", config());
+    let message = role.wait().await.unwrap_err().to_string();
+    assert!(message.contains("in bincode"), "{message}");
+    assert!(!message.contains("4711"), "{message}");
     network.shutdown().await;
 }

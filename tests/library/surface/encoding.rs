@@ -1,14 +1,12 @@
-//! Any serde type can be stored, and evolves under `Encoding::SelfDescribing`.
+//! Which encoding a value gets, and which values are refused.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::net::IpAddr;
 
-use raft_once::{
-    DecidedCells, EncodeError, Encoding, Error, Network, Once, OnceConfig, OnceError, OnceMap,
-};
+use raft_once::{DecidedCells, EncodeError, Encoding, Error, Network, Once, OnceConfig, OnceMap};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
 use super::network;
@@ -100,85 +98,169 @@ async fn types_that_need_a_self_describing_format_are_stored() {
     network.shutdown().await;
 }
 
-/// Writes `old`, and reads it as a `New` with the same type name.
-async fn evolved<New: Value>(network: &Network, old: impl Value) -> Result<New, OnceError> {
-    let config = self_describing().type_name("evolving");
-    let id = format!("{old:?}");
-    let writer = Once::writer_with_config(network, &*id, config.clone());
-    writer.write(old).await.unwrap();
-    let reader = Once::<New>::reader_with_config(network, &*id, config);
-    reader.await_value().await
+/// Writes `value` to a new cell, and returns what is read back and the bytes that are stored.
+async fn stored<T: Value>(value: T, config: OnceConfig) -> (T, Vec<u8>) {
+    let network = network().await;
+    let cell = Once::writer_with_config(&network, "cell", config);
+    cell.write(value).await.unwrap();
+
+    let decided = DecidedCells::new(&network, "cell").next().await;
+    let bytes = decided.unwrap().unwrap().encoded_value(&network).await;
+    let read = cell.read().unwrap();
+    network.shutdown().await;
+    (read, bytes.unwrap())
+}
+
+fn has_names(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[0xff; 41])
 }
 
 #[tokio::test]
-async fn changed_type_reads_the_old_meaning_or_an_error() {
+async fn bincode_is_used_only_under_a_standard_name_or_on_request() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    enum OldPlan {
-        Free,
-        Pro,
+    struct Id {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        id: Option<u8>,
     }
+    let id = || Id { id: Some(7) };
+    let auto = OnceConfig::new;
+
+    let standard = (300_u32, Some(None::<u8>), "é".to_string());
+    let bytes = stored(standard, auto()).await.1;
+    assert_eq!(bytes, [251, 44, 1, 1, 0, 2, 0xC3, 0xA9]);
+    assert_eq!(stored(id(), auto().type_name("u8")).await.1, [1, 7]);
+    let compact = auto().encoding(Encoding::Bincode);
+    assert_eq!(stored(id(), compact).await.1, [1, 7]);
+
+    assert!(has_names(&stored(id(), auto()).await.1));
+    assert!(has_names(&stored(7_u8, auto().type_name("Id")).await.1));
+
+    // The header has no room to count so many omitted fields.
+    let sparse = vec![Id { id: None }; 1_000];
+    assert_eq!(stored(sparse, auto()).await.1.len(), 1_052);
+}
+
+/// Asserts that the default refuses `value`, and that the encoding which it advises stores it.
+async fn assert_needs_bincode<T: Value>(value: T, config: OnceConfig) {
+    let network = network().await;
+    let error = refusal(&network, value.clone(), config.clone()).await;
+    assert!(error.to_string().contains("Encoding::Bincode"), "{error}");
+    network.shutdown().await;
+
+    let advised = config.encoding(Encoding::Bincode);
+    assert_eq!(stored(value.clone(), advised).await.0, value);
+}
+
+#[tokio::test]
+async fn value_that_only_bincode_can_hold_is_refused_with_that_advice() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    enum Plan {
-        Free,
-        Trial,
-        Pro,
-    }
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    struct Old {
+    struct Limits {
         min: u32,
         max: u32,
-        tier: OldPlan,
-        dropped: Vec<u8>,
+        note: Option<Option<String>>,
     }
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    struct New {
-        #[serde(default)]
-        region: Option<String>,
-        max: u64,
-        min: u32,
-        #[serde(alias = "tier")]
-        plan: Plan,
+    #[serde(rename_all(serialize = "camelCase"))]
+    struct OneSided<T> {
+        user_id: T,
     }
+    let limits = |note| Limits {
+        min: 1,
+        max: 100,
+        note,
+    };
+    let auto = OnceConfig::new;
+
+    assert_needs_bincode(limits(Some(None)), auto()).await;
+    assert_needs_bincode(limits(None), auto().value_bytes_max(20)).await;
+    assert_needs_bincode(OneSided { user_id: 7 }, auto()).await;
+    assert_needs_bincode(OneSided { user_id: Some(7) }, auto()).await;
+    assert_needs_bincode(vec![200_u8; 900_000], auto().type_name("Blob")).await;
+}
+
+#[tokio::test]
+async fn field_that_encrypts_itself_is_stored_with_names_and_hides_no_other_loss() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Account {
+        #[serde(serialize_with = "encrypt", deserialize_with = "decrypt")]
+        pin: u64,
+        #[serde(default, rename(serialize = "Quota"))]
+        quota: u8,
+    }
+    fn encrypt<S: Serializer>(pin: &u64, to: S) -> Result<S::Ok, S::Error> {
+        let nonce: u64 = rand::random();
+        (nonce, pin ^ nonce).serialize(to)
+    }
+    fn decrypt<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+        <(u64, u64)>::deserialize(from).map(|(nonce, cipher)| nonce ^ cipher)
+    }
+    let account = |quota| Account { pin: 4711, quota };
+
+    let (read, bytes) = stored(account(0), OnceConfig::new()).await;
+    assert_eq!(read, account(0));
+    assert!(has_names(&bytes));
+
+    // This quota would be read as 0.
     let network = network().await;
-    let old = Old {
-        min: 1,
-        max: 9,
-        tier: OldPlan::Pro,
-        dropped: vec![1],
-    };
-    let new = New {
-        region: None,
-        max: 9,
-        min: 1,
-        plan: Plan::Pro,
-    };
-    assert_eq!(evolved(&network, old).await, Ok(new));
-    let unknown = evolved::<OldPlan>(&network, Plan::Trial).await.unwrap_err();
-    assert!(unknown.to_string().contains("`Trial`"), "{unknown}");
+    let error = refusal(&network, account(5), OnceConfig::new()).await;
+    assert!(matches!(error, EncodeError::Unreadable(_)), "{error}");
     network.shutdown().await;
 }
 
+/// Asserts that `value` is read back as it would be from JSON.
+async fn assert_stored_as_in_json<T: Value>(value: T) {
+    let from_json: T = serde_json::from_value(json!(value)).unwrap();
+    assert_ne!(from_json, value);
+    assert_eq!(stored(value, OnceConfig::new()).await.0, from_json);
+}
+
 #[tokio::test]
-async fn decode_error_quotes_the_stored_value_as_one_short_line() {
+async fn nulls_that_no_encoding_distinguishes_are_stored_as_in_json() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    enum Plan {
-        Free,
+    struct Reply {
+        body: Option<serde_json::Value>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        trailer: Option<serde_json::Value>,
     }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Flat {
+        status: u16,
+        #[serde(flatten)]
+        reply: Option<Reply>,
+    }
+    let null = || Some(json!(null));
+
+    assert_stored_as_in_json(null()).await;
+    assert_stored_as_in_json(Reply {
+        body: null(),
+        trailer: null(),
+    })
+    .await;
+    assert_stored_as_in_json(Flat {
+        status: 204,
+        reply: None,
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn refusal_of_an_unreadable_value_does_not_quote_it() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Login {
+        #[serde(deserialize_with = "reject")]
+        password: String,
+    }
+    fn reject<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+        Err(serde::de::Error::custom(String::deserialize(from)?))
+    }
+
     let network = network().await;
-
-    let name = "é\"\nERROR \u{1b}[2J\u{202e}";
-    let result = evolved::<Plan>(&network, name.to_string()).await;
-    let Err(OnceError::Decode(error)) = result else {
-        panic!("{result:?}");
-    };
-    assert!(error.reason.contains(name), "{error}");
-    let escaped = r#"`é"\nERROR \u{1b}[2J\u{202e}`, expected `Free`;"#;
-    assert!(error.to_string().contains(escaped), "{error}");
-
-    let result = evolved::<Plan>(&network, "é".repeat(100_000)).await;
-    let message = result.unwrap_err().to_string();
-    assert!(message.chars().count() < 1_500, "{message}");
-    assert!(message.contains("é...; open the cell"), "{message}");
+    let password = "hunter2".into();
+    let error = refusal(&network, Login { password }, OnceConfig::new()).await;
+    assert!(matches!(error, EncodeError::Unreadable(_)), "{error}");
+    for absent in ["hunter2", "Bincode"] {
+        assert!(!format!("{error} {error:?}").contains(absent), "{error}");
+    }
     network.shutdown().await;
 }
 
@@ -210,12 +292,18 @@ async fn ambiguous_deep_and_large_values_are_refused() {
         User(u32),
         Group(u32),
     }
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Sparse {
+        A { a: Option<u8> },
+        B { b: Option<u8> },
+    }
     let network = network().await;
     let deep = (0..129).fold(json!(1), |inner, _| json!([inner]));
     let auto = OnceConfig::new;
     for error in [
         refusal(&network, Some(None::<u8>), self_describing()).await,
-        refusal(&network, Some(json!(null)), auto()).await,
+        refusal(&network, vec![Sparse::B { b: None }], auto()).await,
         refusal(&network, vec![Amount::Yen(Yen(5))], auto()).await,
         refusal(&network, Id::Group(5), auto()).await,
         refusal(&network, deep, auto()).await,
@@ -227,23 +315,6 @@ async fn ambiguous_deep_and_large_values_are_refused() {
         let error = refusal(&network, "x".repeat(90), config).await;
         assert_eq!(error, EncodeError::TooLarge { bytes_max });
     }
-    network.shutdown().await;
-}
-
-#[tokio::test]
-async fn value_of_a_standard_type_keeps_its_bytes() {
-    let network = network().await;
-    let cell = Once::writer(&network, "cell");
-    cell.write((300_u32, Some(None::<u8>), "é".to_string()))
-        .await
-        .unwrap();
-    let decided = DecidedCells::new(&network, "cell")
-        .next()
-        .await
-        .unwrap()
-        .unwrap();
-    let bytes = decided.encoded_value(&network).await.unwrap();
-    assert_eq!(bytes, [251, 44, 1, 1, 0, 2, 0xC3, 0xA9]);
     network.shutdown().await;
 }
 

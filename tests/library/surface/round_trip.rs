@@ -18,7 +18,12 @@ async fn network() -> Network {
 
 /// Writes `value` to a new cell, and returns what the cell then holds or why it refused the value.
 async fn store<T: Value>(network: &Network, value: T) -> Result<T, String> {
-    let cell = Once::<T>::writer(network, format!("{value:?}"));
+    store_in(network, value, Encoding::Auto).await
+}
+
+async fn store_in<T: Value>(network: &Network, value: T, encoding: Encoding) -> Result<T, String> {
+    let config = OnceConfig::new().encoding(encoding);
+    let cell = Once::<T>::writer_with_config(network, format!("{value:?}"), config);
     match cell.write(value).await {
         Ok(_) => Ok(cell.read().unwrap()),
         Err(Error::Encoding(_, EncodeError::Unreadable(reason))) => {
@@ -167,7 +172,8 @@ async fn hash_containers_nan_and_skipped_fields_are_stored() {
     let network = network().await;
     let tiers = (0..20).flat_map(|n| [Tier::FreeTrial(n), Tier::Paid { seats: n.into() }]);
     let tiers: HashSet<_> = tiers.collect();
-    assert_eq!(store(&network, tiers.clone()).await, Ok(tiers));
+    let stored = store_in(&network, tiers.clone(), Encoding::Bincode).await;
+    assert_eq!(stored, Ok(tiers));
 
     let addrs: HashSet<_> = (0..20).map(|port| ([127, 0, 0, 1], port).into()).collect();
     let peers: HashMap<_, _> = (0..20).map(|n| (n.to_string(), addrs.clone())).collect();
