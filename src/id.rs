@@ -294,18 +294,13 @@ impl NetworkId {
 
     /// Returns the ID of a new cluster whose founders all support `level`.
     ///
-    /// The level is part of the ID because every founder stores the ID before the first election,
-    /// and older releases keep it without interpreting it.
+    /// This build does not read the level, because it knows none above the floor. A release with a
+    /// higher level raises a new cluster to it, and every founder stores the ID before the first
+    /// election.
     pub(crate) fn founded_at(level: u32, mut random: [u8; 16]) -> Self {
         random[Self::LEVEL_MARK_BYTES].copy_from_slice(Self::LEVEL_MARK);
         random[Self::LEVEL_BYTE] = u8::try_from(level).unwrap_or(0);
         Self(random)
-    }
-
-    /// Returns the feature level that all founders supported, if this ID records it.
-    pub(crate) fn founding_level(self) -> Option<u32> {
-        let has_mark = self.0[Self::LEVEL_MARK_BYTES] == *Self::LEVEL_MARK;
-        has_mark.then_some(self.0[Self::LEVEL_BYTE].into())
     }
 }
 

@@ -4,11 +4,11 @@ groups:
 - name: raft-once
   rules:
   - alert: OnceAllVotersDown
-    # A dead voter has no series. The first part is for a cluster that had a voter within a day; its
-    # fsyncs show a voter before 0.1.3. The second is for a Prometheus that knows no node at all.
+    # A dead voter has no series. The first part is for a cluster that had a voter within a day.
+    # The second is for a Prometheus that knows no node at all.
     expr: >-
       (count by (network) (max_over_time(raft_once_is_voter[1d]) == 1)
-      unless count by (network) (raft_once_is_voter == 1 or raft_once_store_syncs_total > 0))
+      unless count by (network) (raft_once_is_voter == 1))
       or (absent(raft_once_links) unless on () count(max_over_time(raft_once_is_voter[1d]) == 1))
     for: 2m
     annotations:

@@ -28,17 +28,15 @@ use std::sync::Arc;
 ///
 /// # Limits
 ///
-/// - A replica of 0.1.8 is not checked, and neither is an HTTP client.
-/// - Until the upgrade from 0.1.8 is [finalized](crate::Network::finalize_upgrade), two types that
-///   claim an empty store ID at the same moment can both win.
+/// - An HTTP client is not checked.
 /// - Two types can both run an initializer at the same moment. Only one value is stored.
 /// - A read asks only one voter about other types. While that voter lags behind their first write,
 ///   the read reports an empty slot instead of this error.
 /// - A map's types are recorded before its first write, and stay even if that write or its
 ///   initializer fails.
-/// - Under a name that you have set, a map's key type is known only once 0.2.0 has written to it.
-///   Until then, a handle is refused only if it cannot decode the map's first keys, and the error
-///   calls their type `unrecorded`.
+/// - Under a name that you have set, a map's key type is known only once 0.2.0 or later has
+///   written to it. Until then, a handle is refused only if it cannot decode the map's first keys,
+///   and the error calls their type `unrecorded`.
 /// - The first cell goes unnoticed if its type name has more than 1,024 bytes, and the first map if
 ///   only 0.1.0, 0.1.1 or the HTTP API of a release before 0.2.0 has written it.
 ///

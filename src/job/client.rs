@@ -30,11 +30,6 @@ use crate::subscription::Subscription;
 /// Maximum attempts at a change that conflicts with concurrent ones.
 pub(super) const CONFLICT_RETRIES_MAX: u32 = 64;
 
-/// A new cluster raises its feature level shortly after its first election, and a leader of 0.1.8
-/// refuses some steps until then. These bound the retries.
-const LEVEL_RETRIES_MAX: u32 = 40;
-const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
 /// The backoff while no leader is reachable.
 const OFFLINE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -148,12 +143,10 @@ impl JobsClient {
 
         loop {
             let query = JobsQuery::Notifications { from, to };
-            let JobsResponse::Notifications(page) = self.query(query).await? else {
+            let JobsResponse::Notifications(Some(page)) = self.query(query).await? else {
                 return Err(RequestError::NO_RESPONSE);
             };
 
-            // A leader of 0.1.8 sends no page until its new cluster has raised the feature level.
-            let page = page.unwrap_or_default();
             queued.extend(page.queued);
             match page.next {
                 Some(next) => from = next,
@@ -318,8 +311,6 @@ impl JobsClient {
         job: JobId,
         step: impl Fn(Option<&Status>, Timestamp) -> Result<JobStep, JobsError>,
     ) -> Result<(JobReply, JobWorkers), JobsError> {
-        let mut level_retries = 0;
-
         for _ in 0..CONFLICT_RETRIES_MAX {
             let lookup = self.lookup(JobsQuery::Get { job }).await?;
             let version = lookup.version;
@@ -334,10 +325,6 @@ impl JobsClient {
             match reply.refusal {
                 None => return Ok((reply, workers)),
                 Some(JobRefusal::Changed) => {}
-                Some(JobRefusal::NotFinalized) if level_retries < LEVEL_RETRIES_MAX => {
-                    level_retries += 1;
-                    sleep(LEVEL_RETRY_INTERVAL).await;
-                }
                 Some(refusal) => return Err(JobsError::from_refusal(refusal, &programs)),
             }
         }

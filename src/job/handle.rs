@@ -15,11 +15,10 @@ use super::{
     Execution, JobError, JobId, JobsError, Status, StopError, document, running::worker, stop,
     webhook,
 };
-use crate::engine::client::KnownLevel;
 use crate::engine::protocol::{JobsQuery, JobsResponse};
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::job::{ALL_JOBS, JobStep};
 use crate::engine::state_machine::task::ACTOR_BYTES_MAX;
-use crate::engine::state_machine::{WatchKey, level};
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
@@ -271,20 +270,14 @@ impl Jobs {
         from: JobId,
         limit: usize,
     ) -> Result<(Vec<Status>, Option<JobId>), JobsError> {
-        let client = self.client().subscription.network().client();
-        let has_short_pages = KnownLevel::is_at_least(client, level::SHORT_PAGES);
-
         let mut page = Vec::new();
         let mut from = Some(from);
         while let Some(id) = from
             && page.len() < limit
         {
             let query = match u16::try_from(limit - page.len()) {
-                Ok(missing) if has_short_pages => JobsQuery::ShortPage {
-                    from: id,
-                    limit: missing,
-                },
-                _ => JobsQuery::Page { from: id },
+                Ok(limit) => JobsQuery::ShortPage { from: id, limit },
+                Err(_) => JobsQuery::Page { from: id },
             };
 
             match self.client().query(query).await? {

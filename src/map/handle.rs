@@ -371,8 +371,7 @@ where
     }
 
     /// Returns `true` if the slot is decided, even with a value that this node cannot decode. Like
-    /// [`get`](Self::get), this confirms a miss with a quorum. The value is not transferred, except
-    /// from a voter of 0.1.8.
+    /// [`get`](Self::get), this confirms a miss with a quorum. The value is not transferred.
     ///
     /// # Errors
     ///

@@ -15,8 +15,7 @@ use crate::engine::peer::reported_fault::BEHIND;
 use crate::engine::peer::{Diagnosis, Links, Purpose};
 use crate::engine::server::leader::cluster_clock::SKEW_TOLERANCE_MS;
 use crate::engine::server::{
-    DISK_REPORT_LEVEL, DiskHealthReport, DiskHealthRequest, FullHealthReport, FullHealthRequest,
-    HealthRequest, PROBE_TIMEOUT, Server, disk_health_report,
+    DiskHealthReport, DiskHealthRequest, HealthRequest, PROBE_TIMEOUT, Server, disk_health_report,
 };
 use crate::engine::storage::{DiskSpace, SLOW_FSYNC_THRESHOLD};
 use crate::id::NodeId;
@@ -234,11 +233,11 @@ impl HealthMonitor {
         response_times.sort_unstable();
 
         // An entry that any voter has applied is committed.
-        let applied = reports.values().map(|report| report.full.base.applied);
+        let applied = reports.values().map(|report| report.base.applied);
         let committed = applied.fold(committed, u64::max);
 
         let health = reports.into_iter().map(|(voter, disk)| {
-            let (full, report) = (disk.full, disk.full.base);
+            let report = disk.base;
             let health = VoterHealth {
                 lag: committed - report.applied,
                 is_behind: report.is_behind,
@@ -246,9 +245,9 @@ impl HealthMonitor {
                 fsync: report.fsync_us.map(Duration::from_micros),
                 is_disk_stalled: report.is_disk_stalled,
                 received_bytes: report.received_bytes,
-                state_verified_ago: full.verified_ms_ago.map(Duration::from_millis),
-                is_state_corrupt: full.is_state_corrupt,
-                clock_skew_ms: full.clock_skew_ms,
+                state_verified_ago: disk.verified_ms_ago.map(Duration::from_millis),
+                is_state_corrupt: disk.is_state_corrupt,
+                clock_skew_ms: disk.clock_skew_ms,
                 disk_room_bytes: disk.space.map(DiskSpace::headroom),
                 is_disk_low: disk.space.is_some_and(DiskSpace::is_low),
                 is_data_dir_missing: disk.is_data_dir_missing,
@@ -280,26 +279,12 @@ impl HealthMonitor {
         let link = self.links.voter_link(voter, Purpose::Requests);
         let link = timeout(request_timeout, link).await.ok()?.ok()?;
 
-        let reports_disk = self.links.peer(voter)?.level >= DISK_REPORT_LEVEL;
-        let frame = if reports_disk {
-            request.encode()
-        } else {
-            FullHealthRequest(request.base).encode()
-        };
-
         let sent_at = Instant::now();
-        let call = link.call(frame);
+        let call = link.call(request.encode());
         let response = timeout(request_timeout, call).await.ok()?.ok()?;
         let elapsed = sent_at.elapsed();
 
-        let report = if reports_disk {
-            DiskHealthReport::decode(&response).ok()?
-        } else {
-            DiskHealthReport {
-                full: FullHealthReport::decode(&response).ok()?,
-                ..DiskHealthReport::default()
-            }
-        };
+        let report = DiskHealthReport::decode(&response).ok()?;
         Some((voter, elapsed, report))
     }
 }

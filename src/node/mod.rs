@@ -463,7 +463,7 @@ impl Network {
     }
 
     /// Returns the pairs of voters that cannot reach each other, as reported by every connected
-    /// voter that supports the request. This method is cancel safe.
+    /// voter. This method is cancel safe.
     pub async fn broken_links(&self) -> Vec<BrokenLink> {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }

@@ -1,8 +1,7 @@
 //! Takes a voter out of service once its disk has turned out to be an old copy or to have diverged.
 //!
 //! The verdict is stored in the identity file, so it survives restarts even if the voters that
-//! could repeat it are gone. Earlier releases cannot decode that file, and so refuse the directory
-//! too.
+//! could repeat it are gone.
 
 use std::sync::Arc;
 use std::time::Duration;

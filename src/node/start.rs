@@ -33,6 +33,7 @@ use crate::engine::peer::{
 };
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
+use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::Transport;
 use crate::id::NodeId;
@@ -66,8 +67,6 @@ pub(super) struct NodeConfig {
     pub(super) access: Access,
     pub(super) ticket: Ticket,
     pub(super) transport: Arc<dyn Transport>,
-    /// The highest feature level that the node advertises.
-    pub(super) level: u32,
 
     pub(super) write_timeout: Duration,
     pub(super) shutdown_grace: Option<Duration>,
@@ -142,7 +141,7 @@ impl Node {
             voter,
             voters: config.voters,
             transport: config.transport.clone(),
-            level: config.level,
+            level: LEVEL,
             witness_timeout: config.timing.lease(),
             limits: config.limits,
             metrics: metrics.clone(),
@@ -544,7 +543,7 @@ async fn run_raft(
         Err(error) => return error.to_string(),
     };
     server.join(raft.clone());
-    server.finish_bootstrap();
+    server.start_raise_to_floor();
 
     if let Some(founding) = founding {
         raft::begin_first_election(&raft, founding.is_first).await;

@@ -2,8 +2,8 @@
 //! [`TypeConflict`].
 //!
 //! Voters record the type name of each decided cell, and a call that finds its own cell empty
-//! queries those. A write does so too below feature level 4. From then on `apply` decides, which
-//! saves the query and also covers two types that write at the same moment.
+//! queries those. A write is checked by `apply` instead, which saves the query and also covers two
+//! types that write at the same moment.
 //!
 //! Invariant: a conflict is reported only after a linearizable read has found this cell empty, so a
 //! decided cell always opens.
@@ -11,15 +11,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::try_join;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::config::OnceConfig;
 use crate::backoff::Backoff;
-use crate::engine::client::{KnownLevel, OtherTypesResponse};
+use crate::engine::client::OtherTypesResponse;
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
-use crate::engine::state_machine::level::CHECKED_TYPES;
 use crate::engine::state_machine::names::SIBLINGS_MAX;
 use crate::engine::state_machine::{CellName, Op, Proposal};
 use crate::error::{Difference, OnceError, TypeConflict};
@@ -87,13 +85,12 @@ impl CellTypes {
         Err(TypeConflict::new(Difference::CellType, &self.store_id, opened, existing).into())
     }
 
-    /// Returns the operation with which `apply` checks the write, if the cluster is known to have
-    /// it.
+    /// Returns the operation with which `apply` checks the write, unless the names exceed its
+    /// limits.
     pub(super) fn checked_write(&self, cell: &Subscription, proposal: &Proposal) -> Option<Op> {
         // A view has no name if that cannot be recorded.
         let name = cell.view().name.as_ref()?;
-        let has_level = KnownLevel::is_at_least(cell.network().client(), CHECKED_TYPES);
-        if !has_level || self.siblings.len() > SIBLINGS_MAX {
+        if self.siblings.len() > SIBLINGS_MAX {
             return None;
         }
 
@@ -103,18 +100,6 @@ impl CellTypes {
             name: Box::new(name.clone()),
             siblings: self.siblings.iter().map(group_of).collect(),
         })
-    }
-
-    /// Checks a write for which [`checked_write`](Self::checked_write) has returned nothing, and
-    /// finds out whether it would now.
-    pub(super) async fn check_write(
-        &self,
-        cell: &Subscription,
-        deadline: Instant,
-    ) -> Result<(), OnceError> {
-        let learning = async { Ok(KnownLevel::refresh(cell.network().client(), deadline).await?) };
-        try_join(self.check(cell, AsOf::Now, deadline), learning).await?;
-        Ok(())
     }
 
     /// Waits until the empty cell has a conflict. Race it against the cell's value.

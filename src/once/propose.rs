@@ -265,10 +265,7 @@ async fn write_op(
         }
 
         // Boxed, because every write's future would otherwise have room for these requests.
-        types.check_write(cell, deadline).boxed().await?;
-        if let Some(op) = types.checked_write(cell, proposal) {
-            return Ok(op);
-        }
+        types.check(cell, AsOf::Now, deadline).boxed().await?;
     }
 
     Ok(Op::Set {

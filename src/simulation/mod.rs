@@ -13,7 +13,7 @@
 //! - `liveness`: faults that never end, beside a quorum that must make progress
 //! - `lost_disks`: disks that are lost together or in turn, under each setting for an empty disk
 //! - `full_disks`: disks that fill while reservations are held
-//! - `twins`: two builds that name a type differently, through an upgrade of the voters
+//! - `twins`: two builds that name a type differently
 //! - `states`: checks each node's state against its errors and health checks
 //! - `run`: runs one seed and checks the result
 //!

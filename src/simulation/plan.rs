@@ -51,7 +51,7 @@ pub(super) struct Plan {
     pub(super) empty_disk: [Option<EmptyDisk>; MACHINES],
     /// Whether episodes of lost disks replace the other faults.
     pub(super) loses_disks: bool,
-    /// Whether the voters start at the previous feature level, and two builds race for store IDs.
+    /// Whether two builds race for store IDs.
     pub(super) renames_types: bool,
     /// Whether rounds in which disks fill replace the other faults.
     pub(super) fills_disks: bool,
@@ -245,7 +245,7 @@ impl Plan {
         }
     }
 
-    /// Adds two builds that name a type differently, and an upgrade of the voters.
+    /// Adds two builds that name a type differently.
     pub(super) fn with_renamed_types(self) -> Self {
         Self {
             renames_types: true,

@@ -124,11 +124,7 @@ const MIN_LOST_DISK_COVERAGE: [(&str, u64); 6] = [
 ];
 
 /// The minimum counts per 16 seeds with a renamed type.
-const MIN_TWIN_COVERAGE: [(&str, u64); 3] = [
-    ("twins refused before the finalization", 100),
-    ("twins before the finalization", 16),
-    ("twins refused after the finalization", 100),
-];
+const MIN_TWIN_COVERAGE: [(&str, u64); 1] = [("twins refused", 200)];
 
 const MIN_FULL_DISK_COVERAGE: [(&str, u64); 5] = [
     ("commits of held reservations on full disks", 100),

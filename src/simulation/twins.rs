@@ -1,29 +1,23 @@
-//! Two builds that name a type differently write the same store IDs, while the voters are upgraded
-//! from the previous feature level, and after the finalization. The usual workloads run throughout.
+//! Two builds that name a type differently write the same store IDs, beside the usual workloads.
 //!
-//! A store ID has *twins* if both builds have stored a value under it. That is allowed only for a
-//! cell, before the finalization, and if neither call began after the other had succeeded.
+//! A store ID has *twins* if both builds have stored a value under it, which must never happen.
 
 use std::time::Duration;
 
 use rand::RngExt;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::world::World;
-use crate::engine::state_machine::level::LEVEL;
 use crate::{Network, Once, OnceConfig, OnceError, OnceMap, Reserve};
 
 const NAMES: [&str; 2] = ["old::Owner", "new::Owner"];
 
 const RACES_PER_ROUND: usize = 8;
-const ROUNDS_AFTER_FINALIZATION: usize = 4;
+const ROUNDS: usize = 8;
 
 /// Bounds a call that would wait for a quorum.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Outlasts the time for which an observer relies on the level that it has last been told.
-const LEVEL_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Store {
@@ -44,9 +38,8 @@ struct Build {
 
 struct Call {
     build: Build,
-    began_at: Instant,
-    /// When the call succeeded, or its error. `None` if it timed out.
-    result: Option<Result<Instant, OnceError>>,
+    /// `None` if the call timed out.
+    result: Option<Result<(), OnceError>>,
 }
 
 pub(super) async fn check(world: &mut World) -> Result<(), String> {
@@ -55,28 +48,14 @@ pub(super) async fn check(world: &mut World) -> Result<(), String> {
         world.start_observer().await?;
     }
 
-    for n in 0..world.plan.voters {
-        play_round(world, false).await?;
-        world.crash(n, false);
-        world.voters[n].level = LEVEL;
-        world.power_up(n).await?;
-    }
-    play_round(world, false).await?;
-
-    let finalized = world.healthy_node().await?.finalize_upgrade().await;
-    if !finalized.as_ref().is_ok_and(|status| status.level == LEVEL) {
-        return Err(format!("the upgrade was not finalized: {finalized:?}"));
-    }
-    sleep(LEVEL_DELAY).await;
-
-    for _ in 0..ROUNDS_AFTER_FINALIZATION {
-        play_round(world, true).await?;
+    for _ in 0..ROUNDS {
+        play_round(world).await?;
     }
     Ok(())
 }
 
 /// Lets the builds race for new store IDs under faults, and checks what they have stored.
-async fn play_round(world: &mut World, is_finalized: bool) -> Result<(), String> {
+async fn play_round(world: &mut World) -> Result<(), String> {
     world.healthy_node().await?;
 
     let mut races = JoinSet::new();
@@ -107,7 +86,7 @@ async fn play_round(world: &mut World, is_finalized: bool) -> Result<(), String>
 
     let reader = world.healthy_node().await?;
     for (first, second) in races {
-        check_race(world, &reader, [first, second], is_finalized).await?;
+        check_race(world, &reader, [first, second]).await?;
     }
     Ok(())
 }
@@ -121,58 +100,37 @@ fn start_call(world: &mut World, build: Build) -> impl Future<Output = Call> + u
 
     async move {
         sleep(Duration::from_millis(delay_ms)).await;
-        let began_at = Instant::now();
         let result = timeout(CALL_TIMEOUT, build.store_value(&network, kind)).await;
         Call {
             build,
-            began_at,
-            result: result.ok().map(|stored| stored.map(|()| Instant::now())),
+            result: result.ok(),
         }
     }
 }
 
-async fn check_race(
-    world: &mut World,
-    reader: &Network,
-    calls: [Call; 2],
-    is_finalized: bool,
-) -> Result<(), String> {
+async fn check_race(world: &mut World, reader: &Network, calls: [Call; 2]) -> Result<(), String> {
     let mut has_value = [false; 2];
     for (call, found) in calls.iter().zip(&mut has_value) {
         *found = call.build.has_value(reader).await?;
     }
 
     for (own, other) in [(0, 1), (1, 0)] {
-        let Call {
-            build,
-            began_at,
-            result,
-        } = &calls[own];
+        let Call { build, result } = &calls[own];
         match result {
-            Some(Ok(_)) if !has_value[own] => return Err(format!("{build:?} lost its value")),
+            Some(Ok(())) if !has_value[own] => return Err(format!("{build:?} lost its value")),
             Some(Err(OnceError::TypeConflict(_))) => {
                 // A map's name is recorded before its first value, which may never follow.
                 if build.store == Store::Cell && !has_value[other] {
                     return Err(format!("{build:?} was refused without a reason"));
                 }
-                world.count(if is_finalized {
-                    "twins refused after the finalization"
-                } else {
-                    "twins refused before the finalization"
-                });
+                world.count("twins refused");
             }
             _ => {}
-        }
-
-        let was_later = matches!(calls[other].result, Some(Ok(at)) if at < *began_at);
-        let may_race = build.store == Store::Cell && !is_finalized && !was_later;
-        if has_value == [true; 2] && !may_race {
-            return Err(format!("{build:?} has a twin"));
         }
     }
 
     if has_value == [true; 2] {
-        world.count("twins before the finalization");
+        return Err(format!("{:?} has a twin", calls[0].build));
     }
     Ok(())
 }

@@ -25,7 +25,6 @@ use super::subscriber::run_change_stream;
 use super::tasks::run_task_worker;
 use crate::admin::Role;
 use crate::clock::Clock;
-use crate::engine::state_machine::level::{FLOOR, LEVEL};
 use crate::engine::storage::SimDisk;
 use crate::engine::transport::sim::SimNet;
 use crate::id::NodeId;
@@ -77,8 +76,6 @@ pub(super) struct Voter {
     /// The voter's own disk while a substitute is in use.
     pub(super) detached: Option<DetachedDisk>,
     pub(super) clock: MachineClock,
-    /// The highest feature level of the release that the machine runs.
-    pub(super) level: u32,
 }
 
 /// The kind of disk that stands in for a voter's own.
@@ -175,7 +172,6 @@ impl World {
                 backup: None,
                 detached: None,
                 clock: MachineClock::default(),
-                level: if plan.renames_types { FLOOR } else { LEVEL },
             }
         });
         let world = Self {
@@ -396,7 +392,6 @@ impl World {
         }
         let clock = self.voters[n].clock.clone();
         let mut node = self.node_builder(NAMES[n], &clock);
-        node.level = self.voters[n].level;
         let setting = if self.is_bootstrapped {
             self.plan.empty_disk[n]
         } else {

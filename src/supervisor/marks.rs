@@ -48,14 +48,6 @@ impl StopRequest {
 /// calls hold.
 pub const INSIDE_ENV: &str = "ONCE_INSIDE";
 
-/// The last word of [`INSIDE_ENV`]. Without it, a nested `once` of 0.1.8 does not handle
-/// [`StopRequest::CURRENT`].
-pub const CURRENT_OUTER: &str = "+";
-
-/// Does the same as [`CURRENT_OUTER`] for the command of a job. A worker cannot use [`INSIDE_ENV`],
-/// because scripts test that to learn whether they hold a lock.
-pub const CURRENT_WORKER_ENV: &str = "ONCE_WORKER_STOPS";
-
 /// The soft limits on file locks that mark an exemption: an arbitrary base, plus the ID of the
 /// process that was exempted.
 ///

@@ -45,11 +45,6 @@ pub trait TaskService {
     /// Generates a random ID for a claim or another step.
     fn new_claim_id(&self) -> ClaimId;
 
-    /// Returns whether the backend is known to serve `TasksQuery::ShortPage`.
-    fn has_short_pages(&self) -> bool {
-        false
-    }
-
     /// Sends a query and waits for its response.
     fn query(
         &self,
@@ -76,9 +71,7 @@ pub async fn page_at<B: TaskService>(
 
     // Only the first request is short. Expired tasks count toward its limit, and passing thousands
     // of them in short pages would take as many requests.
-    let mut short_limit = u16::try_from(limit)
-        .ok()
-        .filter(|_| backend.has_short_pages());
+    let mut short_limit = u16::try_from(limit).ok();
 
     while page.len() < limit
         && let Some(start) = cursor.take()
@@ -347,21 +340,11 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
-    /// Releases a claim whose action never started. Returns whether the task is claimable again.
+    /// Releases a claim whose action never started.
     #[cfg(feature = "cli")]
-    pub async fn release(&self, claim: ClaimId, outcome: Outcome) -> Result<bool, B::Error> {
+    pub async fn release(&self, claim: ClaimId, outcome: Outcome) -> Result<(), B::Error> {
         let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
-        let reply = self.commit(claim, Version::ZERO, step).await?;
-
-        // Only the row shows whether a leader of 0.1.8 has turned the release into a `Finish`,
-        // because both steps succeed without a refusal.
-        let last_attempt = reply.task.and_then(|row| row.base.attempt);
-        let end = last_attempt
-            .filter(|last| last.claim == claim)
-            .and_then(|attempt| attempt.end);
-        let has_outcome =
-            end.is_some_and(|end| matches!(end.result, task::AttemptResult::Ended(_)));
-        Ok(!has_outcome)
+        self.commit(claim, Version::ZERO, step).await.map(drop)
     }
 
     /// Returns the status that [`create`](Self::create) would give the task, without its versions,

@@ -137,10 +137,9 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::clock::system_time;
-use crate::engine::client::KnownLevel;
 use crate::engine::protocol::{Process, RequestBody, Response, TasksQuery, TasksResponse};
 use crate::engine::state_machine::task::{self, TaskCommand};
-use crate::engine::state_machine::{Op, WatchKey, job, level};
+use crate::engine::state_machine::{Op, WatchKey, job};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
 use crate::once::When;
@@ -383,10 +382,6 @@ impl TaskService for Tasks {
 
     fn new_claim_id(&self) -> ClaimId {
         ClaimId(self.subscription().network().random_id())
-    }
-
-    fn has_short_pages(&self) -> bool {
-        KnownLevel::is_at_least(self.subscription().network().client(), level::SHORT_PAGES)
     }
 
     async fn query(&self, query: TasksQuery) -> Result<TasksResponse, TaskError> {

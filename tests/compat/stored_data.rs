@@ -18,7 +18,7 @@ use crate::support::ports::free_addr;
 use crate::support::releases::{Release, recording};
 use crate::support::wait::{HANG_TIMEOUT, Polling, finish};
 use crate::support::webhook::{RATE_LIMITED, Webhook};
-use raft_once::{Network, Once, Ticket};
+use raft_once::{Network, Once, OnceConfig, Ticket};
 use serde_json::{Map, Value, json};
 use store::lab::{Lab, NAMES, ended, until};
 use store::{conversion, level_2, level_3, level_4, look, reservations, stops, values};
@@ -40,10 +40,10 @@ const COMPARISONS: Polling = Polling {
 };
 
 /// The feature level to which a Raft leader raises every cluster by itself.
-const FLOOR: u64 = 3;
+const FLOOR: u64 = 4;
 
-/// The releases whose data is below the floor.
-const BELOW_FLOOR: [&str; 2] = ["0.1.0", "0.1.1"];
+/// The releases whose data has no queue of notifications.
+const BELOW_LEVEL_3: [&str; 2] = ["0.1.0", "0.1.1"];
 
 /// What a release has stored, in a directory of our own.
 struct Stored {
@@ -163,6 +163,18 @@ impl Stored {
         assert_eq!(numbers, (0..count).map(Some).collect::<Vec<_>>());
         let cell = Once::<String>::writer(&network, new);
         cell.write(new.into()).await.expect("a write");
+        network.shutdown().await;
+    }
+
+    /// A Raft leader of the latest release cannot check a type until its cluster is finalized.
+    #[tokio::main]
+    async fn check_refusal_of_own_type(&self) {
+        let network = self.join().await;
+        let config = OnceConfig::new().type_name("own::Count");
+        let cell = Once::<u32>::writer_with_config(&network, "own", config);
+
+        let refusal = cell.claim(7).await.expect_err("a refusal").to_string();
+        assert!(refusal.contains("never finalized"), "{refusal}");
         network.shutdown().await;
     }
 
@@ -465,7 +477,7 @@ fn tickets_of_every_release_stay_valid() {
 /// The queue of notifications, and a webhook's URL in a file, need feature level 3.
 #[apply(test_case!)]
 fn notifications_are_retried_in_a_cluster_that_was_below_the_floor() {
-    for version in BELOW_FLOOR {
+    for version in BELOW_LEVEL_3 {
         let mut stored = Stored::unpack(version, "three");
         stored.move_voters(3);
         stored.serve_with("--jobs alerts --allow-commands --allow-local-calls --job-secrets .");
@@ -493,11 +505,12 @@ fn notifications_are_retried_in_a_cluster_that_was_below_the_floor() {
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
 fn cluster_below_the_floor_is_upgraded_from_the_latest_release_and_rolled_back() {
-    let mut stored = Stored::unpack("0.1.0", "three");
+    let mut stored = Stored::unpack("0.1.8", "three");
     stored.move_voters(3);
     stored.ignore_proposing_voter();
     (0..3).for_each(|at| stored.lab.serve(at, Build::Released.once(), store::SERVE));
-    assert_eq!(stored.level(), 1);
+    assert_eq!(stored.level(), 3);
+    stored.check_refusal_of_own_type();
 
     stored.roll_to(Build::Current);
     until("the cluster is at the floor", || {

@@ -4,7 +4,7 @@
 //! deadlock. It also must not fall back from the outer cluster to local state.
 
 use raft_once::internal::OUTER_CLUSTER;
-use raft_once::internal::supervisor::{CURRENT_OUTER, INSIDE_ENV};
+use raft_once::internal::supervisor::INSIDE_ENV;
 
 use crate::error::CliError;
 
@@ -25,13 +25,8 @@ pub(super) fn is_held_by_outer(id: &str) -> bool {
 /// Returns the environment variable for a command that runs while `id` is held.
 pub(super) fn env_var(id: &str) -> (&'static str, String) {
     let outer = outer_ids();
-    let held = outer
-        .split_whitespace()
-        .filter(|word| *word != CURRENT_OUTER);
-    let mut ids: Vec<&str> = held.chain([id]).collect();
+    let mut ids: Vec<&str> = outer.split_whitespace().chain([id]).collect();
     ids.drain(..ids.len().saturating_sub(NESTING_MAX));
-
-    ids.push(CURRENT_OUTER);
     (INSIDE_ENV, ids.join(" "))
 }
 

@@ -25,7 +25,6 @@ use tokio::time::{Instant, timeout};
 
 pub(crate) use requests::abandoned_claims::AbandonedClaims;
 pub(crate) use requests::admission::{Call, Permit};
-pub(crate) use requests::known_level::KnownLevel;
 #[cfg(feature = "jobs")]
 pub(crate) use requests::response::JobStepResponse;
 pub(crate) use requests::response::{
@@ -69,8 +68,6 @@ pub struct Client {
     server: Option<Arc<Server>>,
     views: Arc<Views>,
 
-    known_level: KnownLevel,
-
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) abandoned_claims: AbandonedClaims,
     pub(crate) type_checks: TypeChecks,
@@ -110,7 +107,6 @@ impl Client {
             links,
             state,
             server,
-            known_level: Default::default(),
             metrics,
             abandoned_claims: AbandonedClaims::default(),
             type_checks: TypeChecks::default(),

@@ -58,11 +58,9 @@ pub(crate) enum ControlRequest {
     /// Requests whether a stopping voter can rely on this one. `committed` is the highest index that
     /// the sender knows to be committed.
     Standing { committed: u64 },
-    /// Asks a voter to send `Permit` to all voters, if its list has these names. Releases before
-    /// 0.2.0 reject it.
+    /// Asks a voter to send `Permit` to all voters, if its list has these names.
     Init { voters: AtMost<String, VOTERS_MAX> },
-    /// Lifts a voter's guard for a moment, if its list has these names. Releases before 0.2.0
-    /// reject it.
+    /// Lifts a voter's guard for a moment, if its list has these names.
     Permit { voters: AtMost<String, VOTERS_MAX> },
 }
 

@@ -107,8 +107,8 @@ impl fmt::Display for Consent {
         match self {
             Self::NotConfigured => Ok(()),
             Self::Given => f.write_str(
-                ". With `rejoin`, a Raft leader of 0.1.8 or later replaces a lost disk by itself \
-                 after a minute, and `once members` shows what prevents that",
+                ". With `rejoin`, the Raft leader replaces a lost disk by itself after a minute, \
+                 and `once members` shows what prevents that",
             ),
             Self::TemporaryStorage(kind) => write!(
                 f,

@@ -75,12 +75,12 @@ impl Refusal {
     }
 }
 
-/// Returns the advice for a node whose feature level or handshake version is `found`. Every release
-/// has a handshake version above the floor.
+/// Returns the advice for a node whose feature level or handshake version is `found`. No release has
+/// a handshake version below the floor.
 fn upgrade_advice(found: u8) -> &'static str {
     if u32::from(found) < FLOOR {
-        "one of them runs 0.1.0 or 0.1.1: upgrade all nodes to 0.1.8 first, or stop them all and \
-         restart them on this release"
+        "one of them runs a release before 0.2.0: upgrade all nodes to 0.2.0 and finalize first, or \
+         stop them all and restart them on this release"
     } else {
         "run the newer release on both"
     }

@@ -1,7 +1,6 @@
 //! Why a data directory must never take part in its cluster again.
 //!
-//! A retired voter closes every connection, and gives the cause as the reason. All releases show
-//! that text, and this release also recognizes the close code.
+//! A retired voter closes every connection, and gives the cause as the reason and the close code.
 
 use super::advice::KEEP_DATA_ADVICE;
 use crate::codec::{Decode, Encode};

@@ -38,10 +38,9 @@ pub enum JobsQuery {
     GetByCreation { by: ClaimId },
     /// Gets the parts of a job that are stored outside its row.
     Details { job: JobId },
-    /// Lists the undelivered failure notifications of the jobs `from` to `to`. Requires feature
-    /// level 3.
+    /// Lists the undelivered failure notifications of the jobs `from` to `to`.
     Notifications { from: JobId, to: JobId },
-    /// A `Page` of at most `limit` jobs. Requires `level::SHORT_PAGES`.
+    /// A `Page` of at most `limit` jobs.
     ShortPage { from: JobId, limit: u16 },
 }
 
@@ -150,8 +149,8 @@ pub enum JobsResponse {
     /// The cluster time, in milliseconds since the Unix epoch.
     Time(u64),
     Details(Box<JobDetails>),
-    /// A page of undelivered notifications, or `None` from a leader of 0.1.8 whose cluster is
-    /// below the floor.
+    /// A page of undelivered notifications. It is never `None`, but the `Option` is part of the
+    /// wire format.
     Notifications(Option<NotificationPage>),
 }
 

@@ -57,9 +57,8 @@ pub enum LeasesResponse {
 
 /// A hint for the leader, encoded in the first bytes of the ID of a lease's claim.
 ///
-/// The state machine and earlier releases only compare IDs, so a hint needs no feature level. If a
-/// random ID happens to look like a hint, its claim is at worst delayed, or refused near the limit
-/// of reservations.
+/// The state machine only compares IDs, so a hint needs no feature level. If a random ID happens to
+/// look like a hint, its claim is at worst delayed, or refused near the limit of reservations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClaimHint {
     None,

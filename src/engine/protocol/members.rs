@@ -70,22 +70,6 @@ impl Levels {
         let levels: Option<Vec<u32>> = self.members.iter().map(|(_, level)| *level).collect();
         levels?.into_iter().min()
     }
-
-    /// Returns whether the bootstrap will still raise the cluster to the level of its founders. If
-    /// the voters have been upgraded or rolled back since, their operator decides instead.
-    pub(crate) fn awaits_bootstrap(&self, founding_level: u32) -> bool {
-        let is_unchanged = match self.common() {
-            Some(common) => common == founding_level,
-            None => {
-                // The lowest level is unknown while a member is not connected, so only a rollback
-                // of a connected member can be ruled out.
-                let mut connected = self.members.iter().filter_map(|(_, level)| *level);
-                connected.all(|level| level >= founding_level)
-            }
-        };
-
-        self.network < founding_level && is_unchanged
-    }
 }
 
 /// The role of a member in its cluster.
@@ -123,31 +107,5 @@ impl MemberStatus {
     #[doc(hidden)]
     pub fn fault(&self) -> Option<ReportedFault> {
         self.error.as_deref().map(ReportedFault::parse)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FOUNDING_LEVEL: u32 = 3;
-
-    fn awaits_bootstrap(network: u32, members: [Option<u32>; 2]) -> bool {
-        let members = members.map(|level| (String::new(), level)).to_vec();
-        Levels { network, members }.awaits_bootstrap(FOUNDING_LEVEL)
-    }
-
-    #[test]
-    fn bootstrap_is_awaited_until_the_cluster_has_the_founding_level() {
-        assert!(awaits_bootstrap(1, [Some(3), Some(3)]));
-        assert!(awaits_bootstrap(1, [Some(3), None]));
-        assert!(!awaits_bootstrap(3, [Some(3), Some(3)]));
-    }
-
-    #[test]
-    fn bootstrap_is_not_awaited_after_an_upgrade_or_a_rollback() {
-        assert!(!awaits_bootstrap(1, [Some(4), Some(4)]));
-        assert!(!awaits_bootstrap(1, [Some(3), Some(2)]));
-        assert!(!awaits_bootstrap(1, [Some(2), None]));
     }
 }

@@ -17,7 +17,7 @@ use crate::engine::peer::{Member, transfer_time};
 use crate::engine::raft::MembersRefused;
 use crate::engine::state_machine::expiring::EntryState;
 use crate::engine::state_machine::{
-    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, SlotKey, WatchKey, level,
+    CellName, Command, Decided, NamedCell, Op, Range, Record, Reply, SlotKey, WatchKey,
 };
 use crate::engine::storage::ENTRY_BYTES_MAX;
 use crate::id::{GroupId, NodeId, Version};
@@ -32,8 +32,8 @@ pub(crate) const HOPS_MAX: u8 = 2;
 /// The maximum number of keys in one frame of a watch stream.
 pub(crate) const FRAME_KEYS_MAX: usize = 256;
 
-/// The reason with which a leader refuses a command above the cluster's feature level. Clients
-/// compare it, so it is part of the wire format.
+/// The reason with which a leader of 0.2.0 refuses a command above the cluster's feature level.
+/// Clients compare it, so it is part of the wire format.
 pub(crate) const LEVEL_TOO_LOW: &str =
     "this needs a higher feature level: run `once upgrade --finalize`";
 
@@ -89,26 +89,6 @@ impl RequestBody {
         match self {
             Self::Commit(command) => transfer_time(command.len()),
             _ => Duration::ZERO,
-        }
-    }
-
-    /// Returns the feature level that a voter must support to decode this request. The level of a
-    /// command is the cluster's concern instead.
-    pub(crate) fn required_level(&self) -> u32 {
-        match self {
-            Self::Read {
-                query:
-                    StateQuery::ChangedKeys { .. }
-                    | StateQuery::LeaseChanges { .. }
-                    | StateQuery::TaskRemovals { .. }
-                    | StateQuery::Presence(_),
-                ..
-            }
-            | Self::Tasks {
-                query: TasksQuery::Time,
-                ..
-            } => level::NARROW_QUERIES,
-            _ => level::INITIAL,
         }
     }
 
@@ -278,8 +258,8 @@ pub enum Response {
         /// The version up to which `slots` is complete.
         upto: Version,
     },
-    /// The voter is too old for the query, or no longer knows the changes that it asks for. The
-    /// sender must do without the result.
+    /// The voter no longer knows the changes that the query asks for. The sender must do without
+    /// the result.
     Unavailable,
     Presence(Presence),
 }
@@ -365,6 +345,7 @@ mod tests {
     use super::*;
     use crate::engine::state_machine::job::{JobCommand, JobId, JobStep, Slot};
     use crate::engine::state_machine::lease::SessionId;
+    use crate::engine::state_machine::level;
     use crate::engine::state_machine::task::ClaimId;
 
     #[test]

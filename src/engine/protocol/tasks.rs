@@ -28,7 +28,7 @@ pub enum TasksQuery {
     },
     /// Gets the time by which the leader judges TTLs.
     Time,
-    /// A `Page` that reads at most `limit` rows. Requires `level::SHORT_PAGES`.
+    /// A `Page` that reads at most `limit` rows.
     ShortPage { from: TaskName, limit: u16 },
 }
 

@@ -103,9 +103,8 @@ impl Default for Timing {
 impl Timing {
     /// Scales the timers to a round trip.
     ///
-    /// Voters of earlier releases derive fixed timeouts from the same setting, so these ratios are
-    /// part of the protocol: they expect a heartbeat every 4 round trips, and those of 0.1.0 refuse
-    /// candidates for 12.
+    /// Every voter derives its timeouts from the same setting, so these ratios are part of the
+    /// protocol.
     pub(crate) fn for_round_trip_ms(round_trip_ms: u64) -> Self {
         let round_trip_ms = round_trip_ms.max(ROUND_TRIP_MS_MIN);
         Self {
@@ -183,7 +182,7 @@ mod tests {
         }
     }
 
-    /// Voters of earlier releases expect this rate.
+    /// Voters of other releases expect this rate.
     #[test]
     fn openraft_sends_a_heartbeat_every_four_round_trips() {
         let config = Timing::for_round_trip_ms(150).to_openraft_config();

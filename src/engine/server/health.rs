@@ -16,14 +16,8 @@ use crate::sync::lock;
 /// The first byte of the request and the report.
 pub(super) const FRAME: u8 = 4;
 
-/// The first byte of a [`FullHealthRequest`] and its report.
-pub(super) const FULL_FRAME: u8 = 5;
-
 /// The first byte of a [`DiskHealthRequest`] and its report.
 pub(super) const DISK_FRAME: u8 = 6;
-
-/// The feature level of the builds that know [`DISK_FRAME`].
-pub(crate) const DISK_REPORT_LEVEL: u32 = 4;
 
 /// How long a probe waits for the voter to catch up, and for its disk. Lag is judged by time,
 /// because a healthy follower of a busy cluster always lacks some entries.
@@ -56,23 +50,6 @@ pub(crate) struct HealthReport {
 
 versioned!(FRAME: HealthRequest, HealthReport);
 
-/// Requests a [`FullHealthReport`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FullHealthRequest(pub(crate) HealthRequest);
-
-/// A [`HealthReport`] with what only operators need to know.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FullHealthReport {
-    pub(crate) base: HealthReport,
-    /// The time since the last verification of the state ended.
-    pub(crate) verified_ms_ago: Option<u64>,
-    pub(crate) is_state_corrupt: bool,
-    /// How far the voter's clock is ahead of the median of a quorum.
-    pub(crate) clock_skew_ms: Option<i64>,
-}
-
-versioned!(FULL_FRAME: FullHealthRequest, FullHealthReport);
-
 /// Requests a [`DiskHealthReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct DiskHealthRequest {
@@ -81,10 +58,15 @@ pub(crate) struct DiskHealthRequest {
     pub(crate) measure: bool,
 }
 
-/// A [`FullHealthReport`] with the state of the data directory.
+/// A [`HealthReport`] with the state of the data directory and of the clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct DiskHealthReport {
-    pub(crate) full: FullHealthReport,
+    pub(crate) base: HealthReport,
+    /// The time since the last verification of the state ended.
+    pub(crate) verified_ms_ago: Option<u64>,
+    pub(crate) is_state_corrupt: bool,
+    /// How far the voter's clock is ahead of the median of a quorum.
+    pub(crate) clock_skew_ms: Option<i64>,
     pub(crate) space: Option<DiskSpace>,
     pub(crate) is_data_dir_missing: bool,
 }
@@ -100,30 +82,21 @@ pub(crate) async fn disk_health_report(
         raft => raft.and_then(|raft| raft.disk_space()),
     };
 
+    let base = health_report(server, request.base).await;
+    let voter = server.voter.get();
+    let verification = voter.and_then(|voter| voter.raft.last_verification());
+
     DiskHealthReport {
-        full: full_health_report(server, request.base).await,
+        base,
+        verified_ms_ago: verification.map(|last| last.at.elapsed().as_millis() as u64),
+        is_state_corrupt: verification.is_some_and(|last| last.is_corrupt),
+        clock_skew_ms: voter.and_then(|voter| voter.leader.clock.skew_ms()),
         space,
         is_data_dir_missing: server.metrics.data_dir_missing.get() > 0,
     }
 }
 
-pub(super) async fn full_health_report(
-    server: &Server,
-    request: HealthRequest,
-) -> FullHealthReport {
-    let base = health_report(server, request).await;
-    let voter = server.voter.get();
-    let verification = voter.and_then(|voter| voter.raft.last_verification());
-
-    FullHealthReport {
-        base,
-        verified_ms_ago: verification.map(|last| last.at.elapsed().as_millis() as u64),
-        is_state_corrupt: verification.is_some_and(|last| last.is_corrupt),
-        clock_skew_ms: voter.and_then(|voter| voter.leader.clock.skew_ms()),
-    }
-}
-
-async fn health_report(server: &Server, request: HealthRequest) -> HealthReport {
+pub(super) async fn health_report(server: &Server, request: HealthRequest) -> HealthReport {
     let applied = applied_index(server);
     let Some(raft) = server.raft() else {
         // The voter is still starting, for example replaying its log.
@@ -160,14 +133,10 @@ fn applied_index(server: &Server) -> u64 {
     applied.map_or(0, |at| at.index)
 }
 
-/// Responds to any kind of health request, or with an empty frame if it is malformed.
+/// Responds to either kind of health request, or with an empty frame if it is malformed.
 pub(super) async fn handle_request(server: &Server, frame: &[u8]) -> Vec<u8> {
     if let Ok(request) = DiskHealthRequest::decode(frame) {
         return disk_health_report(server, request).await.encode();
-    }
-
-    if let Ok(FullHealthRequest(request)) = FullHealthRequest::decode(frame) {
-        return full_health_report(server, request).await.encode();
     }
 
     let Ok(request) = HealthRequest::decode(frame) else {

@@ -34,7 +34,7 @@ impl Handler for Server {
                     raft.handle_request(&frame).await
                 }
                 (Some(&FRAME), _) => self.handle_frame(&from, &frame).await.encode(),
-                (Some(&(health::FRAME | health::FULL_FRAME | health::DISK_FRAME)), _) => {
+                (Some(&(health::FRAME | health::DISK_FRAME)), _) => {
                     health::handle_request(&self, &frame).await
                 }
                 // The sender cannot decode an empty frame, and therefore retries.

@@ -47,8 +47,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
 pub(crate) use health::{
-    DISK_REPORT_LEVEL, DiskHealthReport, DiskHealthRequest, FullHealthReport, FullHealthRequest,
-    HealthRequest, PROBE_TIMEOUT, disk_health_report,
+    DiskHealthReport, DiskHealthRequest, HealthRequest, PROBE_TIMEOUT, disk_health_report,
 };
 pub use leader::liveness::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS};
 pub(crate) use leader_contact::LeaderContact;
@@ -251,15 +250,10 @@ impl Server {
         context.spawn(contact_task);
     }
 
-    /// Starts raising the cluster's feature level to the floor, or to the level of its founders. A
-    /// voter calls this after every start, because the bootstrap may have been interrupted.
-    pub(crate) fn finish_bootstrap(self: &Arc<Self>) {
-        let network = self.links.local.identity().borrow().network;
-        let founding_level = network.and_then(|id| id.founding_level());
-        let level = founding_level.unwrap_or(level::FLOOR).max(level::FLOOR);
-
-        let finishing = leader::members::finish_bootstrap(self.clone(), level);
-        self.links.context.spawn(finishing);
+    /// Starts raising the cluster's feature level to the floor, unless it is there.
+    pub(crate) fn start_raise_to_floor(self: &Arc<Self>) {
+        let raising = leader::members::run_raise_to_floor(self.clone());
+        self.links.context.spawn(raising);
     }
 
     pub(crate) fn raft(&self) -> Option<&Arc<Raft>> {

@@ -15,7 +15,7 @@ use crate::codec::AtMost;
 use crate::engine::peer::{FrameReceiver, FrameSender, Links, Purpose};
 use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::raft::StreamKind;
-use crate::engine::state_machine::{Command, Proposal, Record, Reply, level};
+use crate::engine::state_machine::{Command, Proposal, Record, Reply};
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -104,14 +104,6 @@ impl RequestQueue {
                 request.body.is_heartbeat() || request.body == RequestBody::ReadIndex;
             let call = async {
                 let link = self.links.voter_link(to, Purpose::Requests).await?;
-
-                // An older voter would refuse the request as malformed, so respond in its place.
-                let required = request.body.required_level();
-                if required > level::FLOOR
-                    && self.links.peer(to).is_none_or(|peer| peer.level < required)
-                {
-                    return Ok(Response::Unavailable.encode());
-                }
                 link.call_for_client(frame, is_heartbeat).await
             };
 

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Server;
-use super::health::{DISK_REPORT_LEVEL, DiskHealthReport, DiskHealthRequest, HealthRequest};
+use super::health::{DiskHealthReport, DiskHealthRequest, HealthRequest};
 use crate::engine::peer::Purpose;
 use crate::engine::raft::{Members, Raft};
 use crate::engine::storage::DiskSpace;
@@ -37,7 +37,7 @@ const ROOM_PER_CREDIT: u64 = 8;
 /// The smallest credit, so that the last bytes of room are not handed out in ever smaller parts.
 const CREDIT_MIN: u64 = 256 * 1024;
 
-/// The room of a voter that reports none, because its release or its platform does not measure it.
+/// The room of a voter that reports none, because its platform does not measure it.
 const UNLIMITED: u64 = u64::MAX;
 
 #[derive(Default)]
@@ -139,11 +139,7 @@ async fn collect_rooms(
     let peers = voters.filter_map(|id| server.links.peer(*id));
 
     let rooms = peers.map(async |peer| {
-        let reported = if peer.level >= DISK_REPORT_LEVEL {
-            request_room(server, peer.id).await
-        } else {
-            Some(UNLIMITED)
-        };
+        let reported = request_room(server, peer.id).await;
         let room = reported.or_else(|| earlier.get(&peer.id).copied())?;
         Some((peer.id, room))
     });

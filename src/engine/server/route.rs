@@ -27,7 +27,7 @@ use super::leader::tasks::TaskLeader;
 use super::leader::{Leader, LeaderError, expiry, members};
 use super::{RunningVoter, STEP_TIMEOUT, Server, backpressure, tickets};
 use crate::engine::node_state::DISK_FULL;
-use crate::engine::protocol::{HOPS_MAX, LEVEL_TOO_LOW, Request, RequestBody, Response};
+use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op, level};
 use crate::id::NodeId;
@@ -298,10 +298,6 @@ async fn commit(
     command: Command,
 ) -> Result<Response, LeaderError> {
     let group = command.group;
-    if !leader.can_log(&command).await? {
-        return Ok(Response::refused(LEVEL_TOO_LOW));
-    }
-
     if command.is_operator_action() {
         // Log before committing, because this future may be canceled while the command still
         // commits.
@@ -312,13 +308,11 @@ async fn commit(
         Op::Task(step) => TaskLeader(leader).commit(group, step).boxed().await,
         Op::JobStep(step) => JobLeader(leader).commit(group, step).boxed().await,
         Op::Lease(step) => LeaseLeader(leader).commit(group, step).await,
-        Op::Expiring(_) => {
+        Op::Expiring(_) | Op::SetChecked { .. } => {
             leader.raise_to_floor().await?;
             write(leader, &command, &bytes).await
         }
-        Op::Set { .. } | Op::SetChecked { .. } | Op::Touch { .. } | Op::Level(_) => {
-            write(leader, &command, &bytes).await
-        }
+        Op::Set { .. } | Op::Touch { .. } | Op::Level(_) => write(leader, &command, &bytes).await,
         Op::Unused3(never) | Op::Unused4(never) => match never {},
     }
 }
@@ -326,9 +320,7 @@ async fn commit(
 /// Returns whether this is a slot write that the feature level is already known to permit.
 fn is_ready_slot_write(leader: &Leader, command: &Command) -> bool {
     match command.op {
-        Op::Expiring(_) | Op::SetChecked { .. } => {
-            leader.links.required_level() >= level::required_for(command)
-        }
+        Op::Expiring(_) | Op::SetChecked { .. } => leader.links.required_level() >= level::FLOOR,
         _ => command.op.is_slot_write(),
     }
 }

@@ -75,6 +75,12 @@ impl RecentChanges {
 
         Some(names.into_iter().cloned().collect())
     }
+
+    /// Forgets all changes, as a restart would.
+    #[cfg(test)]
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = Entries::default();
+    }
 }
 
 #[cfg(test)]

@@ -21,9 +21,7 @@ use super::supervised::{CommandRecord, GRACE_TIMEOUT, Supervised, warn_if_marker
 pub(crate) use super::supervised::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::engine::state_machine::task::{Failure, Outcome};
 use crate::job::outcome::{ActionResult, OutputTail};
-use crate::supervisor::{
-    CURRENT_WORKER_ENV, MARKER_ENV, ProcessEntry, SETTLE_TIMEOUT, describe, describe_first,
-};
+use crate::supervisor::{MARKER_ENV, ProcessEntry, SETTLE_TIMEOUT, describe, describe_first};
 
 /// Prefix of the voter's environment variables. They include secrets, so commands do not inherit
 /// them.
@@ -190,7 +188,6 @@ fn build_command(program: &str, arguments: &[String], key: &str, env: &[(&str, &
         .args(arguments)
         .env("ONCE_IDEMPOTENCY_KEY", key)
         .env(OUTER_CLUSTER, "1")
-        .env(CURRENT_WORKER_ENV, "1")
         .envs(env.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true);

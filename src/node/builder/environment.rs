@@ -232,8 +232,7 @@ fn configure(
 }
 
 /// Warns about a credential file that other users can read. The `once` command rejects such a file,
-/// but the library only warns, because release 0.1.0 accepted it and Kubernetes mounts secrets with
-/// these permissions by default.
+/// but the library only warns, because Kubernetes mounts secrets with these permissions by default.
 #[cfg(unix)]
 fn warn_if_readable_by_others(file: &str) {
     if std::fs::metadata(file).is_ok_and(|metadata| permissions::is_open_to_others(&metadata)) {
@@ -373,7 +372,6 @@ mod tests {
         }
     }
 
-    /// Services built with 0.1.0 accept such a file, so it must keep working.
     #[cfg(unix)]
     #[test]
     fn world_readable_secret_is_accepted_with_warning() {

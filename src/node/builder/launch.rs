@@ -226,7 +226,6 @@ async fn spawn_node(
             access,
             ticket,
             transport: transport.clone(),
-            level: builder.level,
             write_timeout: builder.write_timeout,
             shutdown_grace: builder.shutdown_grace,
             timing: builder.timing,

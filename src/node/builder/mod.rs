@@ -15,7 +15,6 @@ use crate::clock::Clock;
 use crate::engine::peer::voter_list::VoterList;
 use crate::engine::peer::{Contact, EmptyDisk, Secret, SecretError, Ticket, TicketScope};
 use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
-use crate::engine::state_machine::level::LEVEL;
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
 use crate::executor::in_runtime;
@@ -78,8 +77,6 @@ pub struct NetworkBuilder {
     job_rules: JobRules,
 
     clock: Clock,
-    /// The simulator lowers this to act as an older release.
-    pub(crate) level: u32,
     pub(super) link_config: LinkConfig,
     #[cfg(any(test, feature = "testing"))]
     sim: Option<crate::engine::transport::sim::SimNet>,
@@ -107,7 +104,6 @@ impl NetworkBuilder {
             limits: Limits::default(),
             job_rules: JobRules::default(),
             clock: Clock::default(),
-            level: LEVEL,
             link_config: LinkConfig::default(),
             #[cfg(any(test, feature = "testing"))]
             sim: None,

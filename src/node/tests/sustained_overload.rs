@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::machines::{SimCluster, settings};
 use crate::engine::peer::TicketScope;
-use crate::engine::state_machine::level::{FLOOR, LEVEL};
 use crate::{Network, Once, OnceMap, Reserve};
 
 /// The requests per second that the voter can serve.
@@ -26,15 +25,13 @@ const MEASURED_S: u32 = 4;
 #[derive(Clone, Serialize, Deserialize)]
 struct Own(u32);
 
-/// Returns how many calls succeed per second on an observer of a cluster at `level`.
-async fn goodput<F>(level: u32, call: impl Fn(Network, u32) -> F) -> u32
+/// Returns how many calls succeed per second on an observer.
+async fn goodput<F>(call: impl Fn(Network, u32) -> F) -> u32
 where
     F: Future<Output = bool> + Send + 'static,
 {
     let mut cluster = SimCluster::new(1);
-    let mut builder = settings("a");
-    builder.level = level;
-    let voter = cluster.start_with('a', builder).await.unwrap();
+    let voter = cluster.start_with('a', settings("a")).await.unwrap();
     cluster.ready('a').await;
 
     let ticket = voter.ticket_for(TicketScope::admin()).unwrap();
@@ -66,21 +63,14 @@ fn cell(node: &Network, number: u32) -> Once<Own> {
 #[tokio::test(start_paused = true)]
 async fn claims_do_not_all_start_just_before_their_deadline() {
     let claim = async |node, number| cell(&node, number).claim(Own(number)).await.is_ok();
-    let served = goodput(LEVEL, claim).await;
+    let served = goodput(claim).await;
     assert!(served >= CAPACITY * 9 / 10, "{served}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn claims_succeed_although_each_checks_its_type_first() {
-    let claim = async |node, number| cell(&node, number).claim(Own(number)).await.is_ok();
-    let served = goodput(FLOOR, claim).await;
-    assert!(served >= CAPACITY / 3, "{served}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn reads_of_empty_cells_wait_for_admission_once() {
     let read = async |node, number| cell(&node, number).read_linearizable().await.is_ok();
-    let served = goodput(LEVEL, read).await;
+    let served = goodput(read).await;
     assert!(served >= CAPACITY / 3, "{served}");
 }
 
@@ -93,7 +83,7 @@ async fn check_of_a_new_map_overtakes_the_calls_that_need_it() {
             _ => false,
         }
     };
-    let served = goodput(LEVEL, reserve).await;
+    let served = goodput(reserve).await;
     assert!(served >= CAPACITY / 10, "{served}");
 }
 
@@ -103,6 +93,6 @@ async fn checks_of_many_new_maps_leave_room_for_their_claims() {
         let map = OnceMap::<u32, u32>::writer(&node, format!("map {number}"));
         map.claim(0, 0).await.is_ok()
     };
-    let served = goodput(LEVEL, claim).await;
+    let served = goodput(claim).await;
     assert!(served >= CAPACITY / 40, "{served}");
 }

@@ -1,13 +1,8 @@
 //! Tests of a cluster's feature level, from bootstrap to the end of an upgrade.
 
-use std::sync::Arc;
-
 use super::machines::{SimCluster, raft};
 use super::*;
-use crate::engine::state_machine::level::{FLOOR, INITIAL, LEVEL};
-use crate::engine::storage::AtomicFile;
-use crate::id::NetworkId;
-use crate::node::voter_store::IDENTITY;
+use crate::engine::state_machine::level::{INITIAL, LEVEL};
 use crate::node::{AdminError, UpgradeStatus};
 
 async fn wait_for_current_level(network: &Network) -> UpgradeStatus {
@@ -79,7 +74,6 @@ async fn bootstrap_is_finished_after_every_founder_has_restarted() {
     }
 }
 
-/// After a restart, the leader has no link that still shows the missing founder's level.
 #[tokio::test(start_paused = true)]
 async fn bootstrap_is_finished_without_a_founder_that_stays_down() {
     let mut cluster = crashed_during_bootstrap("abc").await;
@@ -89,33 +83,4 @@ async fn bootstrap_is_finished_without_a_founder_that_stays_down() {
     let raised = wait_for_current_level(cluster.node('a'));
     let raised = tokio::time::timeout(Duration::from_secs(20), raised).await;
     assert!(raised.is_ok());
-}
-
-/// Makes a stopped voter's identity say that a later release founded its cluster.
-async fn mark_as_founded_by_a_later_release(cluster: &mut SimCluster, name: char) {
-    let voter = cluster.start(name, "abc").await;
-    let mut identity = voter.node.links.local.identity().borrow().clone();
-    cluster.kill(name);
-
-    let network = NetworkId::founded_at(LEVEL + 1, [7; 16]);
-    identity.network = Some(network);
-    identity.proposals[0].network = network;
-    let file = AtomicFile::new(Arc::new(cluster.disks[&name].clone()), IDENTITY);
-    file.replace(&identity.encode()).unwrap();
-}
-
-/// Raising the cluster to its founding level would lock out the voters that are running.
-#[tokio::test(start_paused = true)]
-async fn founders_that_were_rolled_back_raise_the_cluster_only_to_the_floor() {
-    let mut cluster = crashed_during_bootstrap("abc").await;
-    for name in ['a', 'b'] {
-        mark_as_founded_by_a_later_release(&mut cluster, name).await;
-    }
-
-    cluster.start('a', "abc").await;
-    cluster.start('b', "abc").await;
-    tokio::time::sleep(Duration::from_secs(20)).await;
-
-    assert_eq!(cluster.write('a', "cell", 7).await, 7);
-    assert_eq!(cluster.node('a').node.links.required_level(), FLOOR);
 }

@@ -229,5 +229,5 @@ fn cluster_with_data_of_feature_level_2_needs_no_finalizing() {
     let mut contract = Contract::at(client.addr);
     contract.check("GET", ROUTE, client.get("k")).expect(404);
     expect_write(&client.put("k?ttl=1h", "first"), "first", true);
-    assert_eq!(lab.json("upgrade --json")["level"], 3);
+    assert_eq!(lab.json("upgrade --json")["level"], 4);
 }

@@ -9,7 +9,6 @@ tests:
   - {series: 'raft_once_is_voter{network="shop",node="b"}', values: 1x10 stale}
   - {series: 'raft_once_is_voter{network="shop",node="observer"}', values: 0x60}
   - {series: 'raft_once_has_leader{network="shop",node="observer"}', values: 0x60}
-  - {series: 'raft_once_store_syncs_total{network="shop",node="observer"}', values: 0x60}
   - {series: 'raft_once_is_voter{network="bank",node="a"}', values: 1x60}
   - {series: 'raft_once_links{network="bank",node="a",kind="voter"}', values: 2x60}
   promql_expr_test:

@@ -122,7 +122,7 @@ async fn key_type_is_recorded_only_if_it_fits_the_keys_that_exist() {
     let (_cluster, [voter, observer]) = start().await;
     let config = || OnceConfig::new().type_name("orders.Owners");
 
-    // Like a replica of 0.1.8, a handle whose keys are not standard records no key type.
+    // Like a release before 0.2.0, a handle whose keys are not standard records no key type.
     let unrecorded = OnceMap::<UniqueId, u32>::writer_with_config(&voter, "owners", config());
     unrecorded
         .write(UniqueId::from_bytes([7; 32]), 1)

@@ -105,8 +105,7 @@ impl Run {
         self.started.insert(node);
         let mut spec = self.lab.spec(&self.network, node);
         spec.abort_after_changes = changes;
-        // Only a cluster that was bootstrapped by the earlier release admits its voters. Each
-        // restart then upgrades or rolls back.
+        // The earlier release bootstraps the cluster, and each restart upgrades or rolls back.
         if self.old.is_some() {
             self.is_old[node] = self.checks == 0 || !self.is_old[node];
         }

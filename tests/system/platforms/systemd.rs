@@ -86,7 +86,7 @@ const RUN_JOBS: &str = "printf '%s\\n' ONCE_JOBS=default ONCE_ALLOW_COMMANDS=/us
 const JOB: &str = r#"{"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "isRecurring": true,
     "command": ["/usr/bin/touch", "/var/lib/once/ran"]}"#;
 
-/// The filter of the unit that release 0.1.5 shipped, which operators have copied.
+/// A common hardening of units, which is stricter than ours.
 const STRICT_FILTER: &str = "mkdir /etc/systemd/system/once.service.d
 cat > /etc/systemd/system/once.service.d/strict.conf <<END
 [Service]

@@ -345,8 +345,8 @@ impl TaskStore {
 
         let task = self.task(name);
         let released = timeout(release_timeout, task.release(claim, outcome.clone())).await;
-        if let Ok(Ok(is_claimable)) = released {
-            return Ok(is_claimable);
+        if let Ok(Ok(())) = released {
+            return Ok(true);
         }
 
         // The release has failed or timed out.

@@ -8,7 +8,6 @@
 pub(super) mod abandoned_claims;
 pub(super) mod admission;
 mod hedge;
-pub(super) mod known_level;
 pub(super) mod recent_cells;
 pub(super) mod response;
 pub(super) mod sender;

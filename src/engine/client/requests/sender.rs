@@ -38,8 +38,12 @@ const OUTAGE_BACKOFF_FACTOR: u32 = 8;
 pub(crate) const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a command is retried while the cluster's feature level is too low for it. A new cluster
-/// raises its level shortly after its first election, and a leader of 0.1.8 refuses until then.
+/// raises its level shortly after its first election, and a leader of 0.2.0 refuses until then.
 const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Explains a [`LEVEL_TOO_LOW`] that outlasts `LEVEL_RAISE_TIMEOUT`.
+const NEVER_FINALIZED: &str = "the Raft leader runs 0.2.0, and the upgrade to that release was never \
+    finalized: bring every node to 0.2.0 or later, and run `once upgrade --finalize`";
 
 /// An attempt that the retry loop continues.
 pub(crate) struct FirstAttempt<'a> {
@@ -264,10 +268,7 @@ impl Sender {
                 Response::Refused { reason } if reason == DISK_FULL => {
                     return first_admitted(in_flight.map(|(_, other, _)| other)).await;
                 }
-                Response::Refused { reason } => {
-                    self.report_refusal(reason.clone());
-                    return Err(RequestError::Refused(reason.into()));
-                }
+                Response::Refused { reason } => return Err(self.report_refusal(reason)),
                 response => {
                     self.record_response(voter, body, &response);
                     return Ok(response);
@@ -289,12 +290,18 @@ impl Sender {
         }
     }
 
-    /// Records a refusal for the status, and logs it unless it repeats the last one.
-    fn report_refusal(&self, reason: String) {
+    /// Records a refusal for the status, and logs it unless it repeats the last one. Returns the
+    /// request's error.
+    fn report_refusal(&self, mut reason: String) -> RequestError {
+        if reason == LEVEL_TOO_LOW {
+            reason = NEVER_FINALIZED.into();
+        }
+
         let previous = lock(&self.last_refusal).replace(reason.clone());
         if previous.as_ref() != Some(&reason) {
             tracing::warn!(reason, "a voter refused a request; retrying will not help");
         }
+        RequestError::Refused(reason.into())
     }
 
     /// Returns why a voter last refused a request of this node.

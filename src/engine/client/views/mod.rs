@@ -5,7 +5,6 @@
 //! ```
 
 pub(super) mod contention;
-mod older_voter;
 mod own_writes;
 mod pending_loads;
 mod source;

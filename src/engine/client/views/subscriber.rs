@@ -14,7 +14,6 @@ use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
 use tokio::time::{Instant, sleep};
 
-use super::older_voter::StaleReads;
 use super::source::{Source, Visit};
 use super::type_warnings;
 use crate::engine::client::Client;
@@ -125,7 +124,6 @@ impl Subscriber {
 
         let mut failover = pin!(Fuse::terminated());
         let mut is_leaving = false;
-        let mut stale_reads = StaleReads::new(&client, remote_voter);
         let mut has_warned = false;
         let mut resubscribe_at = None;
         let mut next_change_at = Instant::now();
@@ -141,7 +139,6 @@ impl Subscriber {
                 update = visit.source.next() => {
                     let update = update?;
                     visit.is_usable = self.apply_update(&update, remote_voter.is_none()).await?;
-                    stale_reads.set_has_quorum(visit.is_usable);
                     if visit.is_usable {
                         self.failed_rounds = 0;
                         failover.set(Fuse::terminated());
@@ -164,7 +161,6 @@ impl Subscriber {
                 () = views.wait_for_changes(next_change_at) => {
                     let (added, removed) = views.take_changes();
                     type_warnings::check_empty_cells(&client, &added);
-                    stale_reads.add(&added);
                     if voter_check.is_terminated() && !added.is_empty() {
                         voter_check.set(check_voter());
                     }
@@ -181,7 +177,6 @@ impl Subscriber {
                     }
                     voter_check.set(check_voter());
                 }
-                () = stale_reads.run() => {}
                 () = &mut local_recovered => return None,
                 () = &mut failover => {
                     if !visit.source.is_mid_update() {

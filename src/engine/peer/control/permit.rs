@@ -97,9 +97,7 @@ pub(crate) async fn find_obstacle(
     match request(links, voter.id, message, limit).await {
         Some(ControlResponse::Accepted) => None,
         Some(ControlResponse::Blocked(obstacle)) => Some(obstacle),
-        // Such a voter still takes part unless it is guarded.
-        Some(_) => Some(format!("{voter} runs a release before 0.2.0; upgrade it")),
-        None => Some(format!("{voter} does not respond")),
+        _ => Some(format!("{voter} does not respond")),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::engine::peer::refusal::Refusal;
 use crate::engine::transport::{Closed, Connection};
 
 /// The reason that goes with [`code::STALE_DISK`], followed by the number. It is part of the
-/// protocol, and is text because earlier releases log it.
+/// protocol.
 pub(in crate::engine::peer) const STALE_DISK_REASON: &str =
     "the refused voter's disk is an old copy, which lacks record ";
 

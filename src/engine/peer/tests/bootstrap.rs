@@ -324,5 +324,5 @@ async fn cluster_id_records_lowest_level_of_its_founders() {
     });
     let [first, _b, _c] = voters;
     let network = first.wait_for_bootstrap().await.network;
-    assert_eq!(network.founding_level(), Some(4));
+    assert_eq!(network, NetworkId::founded_at(4, network.0));
 }

@@ -552,7 +552,7 @@ async fn peer_below_the_floor_is_refused_with_the_step_to_take() {
     ] {
         wait_until("the error names the step", || {
             let error = dialer.link_error(dialed).map(|error| error.to_string());
-            error.is_some_and(|error| error.contains("upgrade all nodes to 0.1.8 first"))
+            error.is_some_and(|error| error.contains("upgrade all nodes to 0.2.0 and finalize"))
         })
         .await;
     }

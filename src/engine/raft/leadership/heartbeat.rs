@@ -1,9 +1,8 @@
-//! Keeps heartbeats flowing at a fixed rate on slow links and disks, by retransmission.
+//! Keeps heartbeats flowing at a fixed rate on slow links, by retransmission.
 //!
 //! openraft sends a follower's next heartbeat only after the response to the last one, which takes
-//! a round trip, and on earlier releases also the follower's pending fsyncs. Because such gaps look
-//! like a dead leader to a follower, a heartbeat without a response is repeated on a new stream once
-//! per interval.
+//! a round trip. Because such gaps look like a dead leader to a follower, a heartbeat without a
+//! response is repeated on a new stream once per interval.
 //!
 //! Every copy is sent after the original, so a response to any of them proves what openraft
 //! concludes from it: that the follower accepted this leader after the original was sent.

@@ -31,8 +31,7 @@ const SYNC_BACKOFF: Duration = Duration::from_millis(200);
 /// It exceeds the error of a comparison, which is at most half of `STEP_TIMEOUT`.
 pub(crate) const SKEW_TOLERANCE_MS: u64 = 1_000;
 
-/// The jump of the local clock above which the time is unknown, in milliseconds. A leader of an
-/// earlier release trusts its own clock up to this skew.
+/// The jump of the local clock above which the time is unknown, in milliseconds.
 pub(crate) const SKEW_MS_MAX: u64 = 60_000;
 
 pub(crate) struct ClusterClock {

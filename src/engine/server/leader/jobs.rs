@@ -429,7 +429,7 @@ impl JobLeader<'_> {
                     outputs: job::outputs(&rows, group, job)?,
                 }))
             }
-            JobsQuery::Notifications { from, to } => self.notifications(group, from, to).await?,
+            JobsQuery::Notifications { from, to } => self.notifications(group, from, to)?,
         })
     }
 
@@ -448,15 +448,12 @@ impl JobLeader<'_> {
     }
 
     /// Returns a page of the queued notifications.
-    async fn notifications(
+    fn notifications(
         &self,
         group: GroupId,
         from: JobId,
         to: JobId,
     ) -> Result<JobsResponse, LeaderError> {
-        // A page promises a worker of 0.1.8 that every later failure is queued, under any leader.
-        self.0.raise_to_floor().await?;
-
         let rows = self.0.rows()?;
         let (queued, next) = job::notifications(&rows, group, from, to)?;
         let now_ms = self.0.now_ms()?;

@@ -12,9 +12,7 @@ use super::{Leader, LeaderError};
 use crate::engine::peer::bootstrap::wait_reason::unjoined_advice;
 use crate::engine::peer::is_responsive;
 use crate::engine::peer::reported_fault::CATCHING_UP;
-use crate::engine::protocol::{
-    Levels, MemberRole, MemberStatus, MembersRequest, RequestBody, Response,
-};
+use crate::engine::protocol::{Levels, MemberRole, MemberStatus, MembersRequest, Response};
 use crate::engine::raft::{ChangeError, MembersRefused, WriteError};
 use crate::engine::server::{QUORUM_TIMEOUT, Server};
 use crate::engine::state_machine::level::{self, FLOOR, Raise};
@@ -25,12 +23,8 @@ use crate::id::{GroupId, NodeId};
 /// client's timeout for one attempt.
 const CHANGE_STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long a follower waits for its leader to finish the bootstrap. After that the follower
-/// requests it, because a leader of 0.1.8 does so only if the cluster's ID records a level.
-const FOLLOWER_BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
-
-/// The bounds of the delay between attempts to finish the bootstrap. The delay is a tenth of the
-/// time since the start, because a voter may be missing for days.
+/// The bounds of the delay between attempts to raise the cluster to the floor. The delay is a tenth
+/// of the time since the start, because the quorum may be missing for days.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
@@ -91,10 +85,7 @@ async fn levels(leader: &Leader) -> Result<Levels, LeaderError> {
 /// Raises the feature level to the highest that all members are known to support.
 async fn raise_level(leader: &Leader) -> Result<Levels, LeaderError> {
     let current = levels(leader).await?;
-    let supported = current
-        .common()
-        .or_else(|| level_of_founders(leader, &current));
-    let Some(supported) = supported.filter(|supported| *supported > current.network) else {
+    let Some(supported) = current.common().filter(|level| *level > current.network) else {
         return Ok(current);
     };
 
@@ -104,62 +95,16 @@ async fn raise_level(leader: &Leader) -> Result<Levels, LeaderError> {
     levels(leader).await
 }
 
-/// Returns the level that a new cluster was founded at, if only founders are disconnected. Those
-/// have shown in the bootstrap that they support it, whereas any other member may not.
-fn level_of_founders(leader: &Leader, levels: &Levels) -> Option<u32> {
-    let identity = leader.links.local.identity().borrow().clone();
-    let founding_level = identity.network?.founding_level()?;
-
-    let members = leader.raft.status().borrow().members.clone();
-    let mut members = members.nodes.keys();
-    let is_known = |id: &NodeId| identity.is_founder(*id) || leader.links.is_linked(*id);
-
-    (members.all(is_known) && levels.awaits_bootstrap(founding_level)).then_some(founding_level)
-}
-
-/// Raises the cluster to `level`, which is the floor or a higher level that all its founders
-/// supported, so that its operator has no upgrade to finalize. Every voter runs this after each
-/// start, because the voter that began the bootstrap may have stopped.
-pub(crate) async fn finish_bootstrap(server: Arc<Server>, level: u32) {
-    let request = |request| {
-        let deadline = Instant::now() + QUORUM_TIMEOUT;
-        server.handle(RequestBody::Members(request), deadline)
-    };
-
+/// Raises the cluster to the floor whenever this voter leads it, so that an idle cluster gets there
+/// too. Returns once this voter has applied the raise.
+pub(crate) async fn run_raise_to_floor(server: Arc<Server>) {
     let started_at = Instant::now();
-    loop {
+    while server.links.required_level() < FLOOR {
         sleep((started_at.elapsed() / 10).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX)).await;
 
-        let voter = server.voter.get().filter(|voter| voter.raft.is_leader());
-        if let Some(voter) = voter {
+        if let Some(voter) = server.voter.get().filter(|voter| voter.raft.is_leader()) {
             // After a failure, the next round tries again.
             let _ = timeout(QUORUM_TIMEOUT, voter.leader.raise_to_floor()).await;
-        }
-        if server.links.required_level() >= level {
-            return;
-        }
-
-        let is_leader = voter.is_some();
-        if !is_leader && started_at.elapsed() < FOLLOWER_BOOTSTRAP_DELAY {
-            continue;
-        }
-
-        let Response::Levels(levels) = request(MembersRequest::Levels).await else {
-            continue;
-        };
-
-        // Stop if the level is reached, or if the voters have been upgraded or rolled back since
-        // the bootstrap, in which case their operator decides about any level above the floor.
-        let are_all_connected = levels.common().is_some();
-        let is_awaited = levels.awaits_bootstrap(level);
-        let is_left_to_operator = levels.network >= FLOOR && are_all_connected && !is_awaited;
-        if levels.network >= level || is_left_to_operator {
-            return;
-        }
-
-        // A leader that needs this follower's request also needs every voter to be connected.
-        if is_awaited && (is_leader || are_all_connected) {
-            request(MembersRequest::RaiseLevel).await;
         }
     }
 }

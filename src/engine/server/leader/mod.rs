@@ -80,7 +80,7 @@ impl From<WriteError> for LeaderError {
 impl Leader {
     /// Commits a command, after the raise to the floor if the command needs it.
     pub(super) async fn write(&self, command: Command) -> Result<Reply, LeaderError> {
-        if level::required_for(&command) >= FLOOR {
+        if level::needs_floor(&command.op) {
             self.raise_to_floor().await?;
         }
 
@@ -104,18 +104,6 @@ impl Leader {
             self.raft.write(raise).await?;
         }
         Ok(())
-    }
-
-    /// Returns whether this command may be logged without an operator finalizing an upgrade first.
-    pub(super) async fn can_log(&self, command: &Command) -> Result<bool, LeaderError> {
-        let required = level::required_for(command);
-        if required <= self.links.required_level().max(FLOOR) {
-            return Ok(true);
-        }
-
-        // Catch up and check again, because a previous leader may have raised the feature level.
-        self.confirm_leadership().await?;
-        Ok(required <= level::get(&self.rows()?)?)
     }
 
     pub(super) fn committed(&self, reply: Reply) -> Response {

@@ -9,7 +9,7 @@
 //! leaves. Some call at the deepest level can then always finish.
 //!
 //! Only the limit of the namespace is part of the state machine. The rest is the leader's policy,
-//! which it forgets when it restarts, and which claims of earlier releases bypass.
+//! which it forgets when it restarts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

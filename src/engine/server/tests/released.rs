@@ -1,7 +1,7 @@
 //! Pins the released encoding of the client protocol. See `codec/released.rs`.
 
 use super::super::backup::{BackupHead, BackupPiece};
-use super::super::health::{FullHealthReport, FullHealthRequest, HealthReport, HealthRequest};
+use super::super::health::{DiskHealthReport, DiskHealthRequest, HealthReport, HealthRequest};
 use super::super::request_batch::NumberedFrames;
 use super::super::{HEARTBEAT_INTERVAL_MS, LIVENESS_TIMEOUT_MS, tickets};
 use crate::codec::released::{Line, check, hex, line};
@@ -655,21 +655,26 @@ fn health_lines() -> Vec<Line> {
             HealthReport::decode,
         ),
         line(
-            "full health request",
-            &FullHealthRequest(request),
-            FullHealthRequest::encode,
-            FullHealthRequest::decode,
+            "disk health request",
+            &DiskHealthRequest {
+                base: request,
+                measure: false,
+            },
+            DiskHealthRequest::encode,
+            DiskHealthRequest::decode,
         ),
         line(
-            "full health report",
-            &FullHealthReport {
+            "disk health report",
+            &DiskHealthReport {
                 base: report,
                 verified_ms_ago: Some(8),
                 is_state_corrupt: true,
                 clock_skew_ms: Some(-2),
+                space: None,
+                is_data_dir_missing: true,
             },
-            FullHealthReport::encode,
-            FullHealthReport::decode,
+            DiskHealthReport::encode,
+            DiskHealthReport::decode,
         ),
     ]
 }

@@ -329,8 +329,8 @@ pub(crate) enum JobRefusal {
     CommandsNotAllowed,
     /// Another job has this name.
     NameTaken,
-    /// The command needs a higher feature level, and voters may still be rolled back to a release
-    /// that cannot read it.
+    /// The command needs a higher feature level. No voter sends this, but it is part of the wire
+    /// format.
     NotFinalized,
 }
 

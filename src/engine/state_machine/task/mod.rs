@@ -81,8 +81,7 @@ pub enum TaskStep {
     CreateWith(TaskSpec, TaskMetadata),
     /// Replaces the labels and annotations.
     SetMetadata(TaskMetadata),
-    /// Releases a claim whose action was never started. A leader of 0.1.8 whose cluster is still
-    /// below the floor logs the outcome as a `Finish` instead.
+    /// Releases a claim whose action was never started.
     Release(Outcome),
     /// Replaces the TTL, labels and annotations. The new TTL counts from the task's end.
     Update(Option<u64>, TaskMetadata),

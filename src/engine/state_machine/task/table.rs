@@ -34,8 +34,7 @@ pub fn get<R: Rows>(rows: &R, group: GroupId, name: &str) -> Result<Option<TaskR
     rows::find(rows, &rows::key(TASK, group, name.as_bytes()))
 }
 
-/// Returns a version at or after the last change of a task, including its removal. It is never
-/// zero, because a subscriber of 0.1.8 would then watch the whole namespace.
+/// Returns a version at or after the last change of a task, including its removal.
 pub(crate) fn changed_at<R: Rows>(
     rows: &R,
     group: GroupId,
@@ -43,7 +42,7 @@ pub(crate) fn changed_at<R: Rows>(
 ) -> Result<Version, R::Error> {
     Ok(match get(rows, group, name)? {
         Some(task) => task.version(),
-        None => totals(rows, group)?.removed.max(Version::new(1)),
+        None => totals(rows, group)?.removed,
     })
 }
 

@@ -21,8 +21,7 @@ use super::{KubeApi, UserApi, ok, tasks, watch};
 const CONCURRENT_READS: usize = 16;
 
 /// Separates the last name in a `continue` token from the version of the first page. It sorts
-/// before every character of a name, so the whole token is a valid start key for the next page,
-/// even at a voter of an older release.
+/// before every character of a name, so the whole token is a valid start key for the next page.
 const TOKEN_SEPARATOR: char = '\u{1}';
 
 /// The selected tasks of one page, each with its namespace.

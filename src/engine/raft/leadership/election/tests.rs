@@ -37,7 +37,6 @@ fn remaining(timer: &ElectionTimer) -> Duration {
     lock(&timer.state).deadline - Instant::now()
 }
 
-/// Followers of 0.1.0 refuse candidates for 300 ms, so an earlier campaign would be wasted.
 #[tokio::test(start_paused = true)]
 async fn follower_campaigns_after_three_or_four_missed_heartbeats() {
     let timer = follower_timer();

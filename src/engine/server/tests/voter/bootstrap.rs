@@ -1,12 +1,10 @@
-//! Tests how a cluster is raised to the floor, and to the feature level of its founders.
+//! Tests how a cluster is raised to the floor.
 
 use futures::future::join_all;
 
 use super::*;
 use crate::engine::client::Client;
 use crate::engine::node_state::{RequestError, StateCell};
-use crate::engine::protocol::{JobsQuery, JobsResponse, LEVEL_TOO_LOW, Levels, MembersRequest};
-use crate::engine::server::leader::members::finish_bootstrap;
 use crate::engine::state_machine::job::{JobCommand, JobId, JobStep};
 use crate::engine::state_machine::level::Raise;
 use crate::engine::state_machine::names::CellName;
@@ -39,6 +37,17 @@ fn job_command() -> Command {
     Command { group, op }
 }
 
+fn checked_write() -> Command {
+    let name = CellName::new("cell", "Own").unwrap();
+    let mut command = set(WatchKey::for_group(name.group()), 1);
+    command.op = Op::SetChecked {
+        proposal: command.op.proposal().unwrap().clone(),
+        name: name.into(),
+        siblings: Vec::new(),
+    };
+    command
+}
+
 /// Starts a cluster below the floor whose third voter is down. Returns the leader and the follower.
 async fn below_floor_without_a_voter() -> [Voter; 2] {
     let [leader, follower, down] = Voter::network(&new_net()).await;
@@ -60,9 +69,14 @@ async fn commit(voter: &Voter, command: &Command) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leader_logs_one_raise_to_the_floor_before_a_task_job_or_expiring_command() {
+async fn leader_logs_one_raise_to_the_floor_before_a_command_that_needs_it() {
     let expiring_claim = expiring::command(0, expiring::claim(1, 10, 60_000, 0));
-    for command in [task_command(), job_command(), expiring_claim] {
+    for command in [
+        task_command(),
+        job_command(),
+        expiring_claim,
+        checked_write(),
+    ] {
         let [leader, _follower] = below_floor_without_a_voter().await;
         let next_index = leader.log.last().unwrap().index + 1;
 
@@ -81,87 +95,18 @@ async fn leader_logs_one_raise_to_the_floor_before_a_task_job_or_expiring_comman
     }
 }
 
-/// A voter that is rolled back to 0.1.8 could not apply it.
-#[tokio::test(start_paused = true)]
-async fn leader_logs_a_checked_write_only_at_its_level() {
-    let [leader, _follower, _other] = Voter::network(&new_net()).await;
-    leader.server.finish_bootstrap();
-    let is_raised = || leader.server.links.required_level() == FLOOR;
-    wait_until("it is at the floor", is_raised).await;
-
-    let name = CellName::new("cell", "Own").unwrap();
-    let mut checked = set(WatchKey::for_group(name.group()), 1);
-    checked.op = Op::SetChecked {
-        proposal: checked.op.proposal().unwrap().clone(),
-        name: name.into(),
-        siblings: Vec::new(),
-    };
-
-    let last = leader.log.last();
-    let response = leader.request(RequestBody::Commit(checked.encode())).await;
-    assert_eq!(response, Response::refused(LEVEL_TOO_LOW));
-    assert_eq!(leader.log.last(), last);
-
-    let finalize = RequestBody::Members(MembersRequest::RaiseLevel);
-    leader.request(finalize).await;
-    commit(&leader, &checked).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn leader_raises_to_the_floor_before_it_lists_the_notification_queue() {
-    let [leader, _follower] = below_floor_without_a_voter().await;
-    let group = GroupId::of_jobs("jobs");
-    let (from, to) = (JobId::NONE, JobId::NONE);
-    let query = JobsQuery::Notifications { from, to };
-
-    let response = leader.request(RequestBody::Jobs { group, query }).await;
-
-    let has_page = matches!(
-        response,
-        Response::Jobs(JobsResponse::Notifications(Some(_)))
-    );
-    assert!(has_page, "{response:?}");
-    assert_eq!(leader.server.links.required_level(), FLOOR);
-}
-
-/// The cluster's ID records no level, as if an early release had founded it.
 #[tokio::test(start_paused = true)]
 async fn idle_cluster_is_raised_to_the_floor_while_a_voter_is_down() {
     let voters = below_floor_without_a_voter().await;
     for voter in &voters {
-        voter.server.finish_bootstrap();
+        voter.server.start_raise_to_floor();
     }
 
     let is_raised = |voter: &Voter| voter.server.links.required_level() == FLOOR;
     wait_until("both are raised", || voters.iter().all(is_raised)).await;
 }
 
-/// The fake leader stands for one of 0.1.8, which raises such a cluster only on request.
-#[tokio::test(start_paused = true)]
-async fn follower_requests_a_raise_only_if_that_ends_at_the_awaited_level() {
-    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
-    let next = FLOOR + 1;
-    for (awaited, network, level_of_c, raises, retries) in [
-        (FLOOR, INITIAL, Some(FLOOR), true, true),
-        (FLOOR, INITIAL, None, false, true),
-        (FLOOR, INITIAL, Some(next), false, true),
-        (FLOOR, FLOOR, Some(FLOOR), false, false),
-        (next, FLOOR, Some(next), true, true),
-        (next, FLOOR, Some(FLOOR), false, false),
-    ] {
-        let members = vec![("b".into(), Some(next)), ("c".into(), level_of_c)];
-        leader.respond_with(Response::Levels(Levels { network, members }));
-
-        let finish = finish_bootstrap(voter.server.clone(), awaited);
-        assert_eq!(timeout(TEST_TIMEOUT, finish).await.is_err(), retries);
-
-        let raise = RequestBody::Members(MembersRequest::RaiseLevel);
-        let requests = leader.take_requests();
-        assert_eq!(requests.iter().any(|request| request.body == raise), raises);
-    }
-}
-
-/// A leader of 0.1.8 refuses like this until it has raised its new cluster.
+/// A leader of 0.2.0 refuses like this until it has raised its new cluster, or is finalized.
 #[tokio::test(start_paused = true)]
 async fn client_retries_for_a_while_if_the_level_is_too_low() {
     let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
@@ -172,8 +117,10 @@ async fn client_retries_for_a_while_if_the_level_is_too_low() {
     let reason = "this needs a higher feature level: run `once upgrade --finalize`";
     leader.respond_with(Response::refused(reason));
 
-    let refused = RequestError::Refused(reason.into());
-    assert_eq!(request().await, Err(refused));
+    let Err(RequestError::Refused(advice)) = request().await else {
+        panic!("the request was not refused");
+    };
+    assert!(advice.contains("runs 0.2.0") && advice.contains("never finalized"));
 
     let served = Response::ReadIndex(Version::ZERO);
     let raise = async {
@@ -181,18 +128,4 @@ async fn client_retries_for_a_while_if_the_level_is_too_low() {
         leader.respond_with(served.clone());
     };
     assert_eq!(tokio::join!(request(), raise).0, Ok(served));
-}
-
-#[tokio::test(start_paused = true)]
-async fn follower_waits_briefly_for_its_leader_and_stops_if_that_has_raised_the_level() {
-    let (voter, leader) = Voter::with_fake_leader(&new_net(), LEVEL).await;
-    leader.respond_with(Response::Levels(Levels {
-        network: LEVEL,
-        members: vec![("b".into(), Some(LEVEL))],
-    }));
-    let started_at = Instant::now();
-    let finish = finish_bootstrap(voter.server.clone(), LEVEL);
-    timeout(TEST_TIMEOUT, finish).await.unwrap();
-    let elapsed = started_at.elapsed();
-    assert!((1..3).contains(&elapsed.as_secs()), "{elapsed:?}");
 }

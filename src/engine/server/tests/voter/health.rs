@@ -1,13 +1,13 @@
 //! Tests a voter's report on its own progress.
 
 use super::*;
-use crate::engine::server::health::{HealthReport, HealthRequest, full_health_report};
+use crate::engine::server::health::{HealthReport, HealthRequest, health_report};
 use crate::node::tests::tuned::TunedCluster;
 
 async fn report(server: &Server, committed: u64) -> HealthReport {
     let probe = false;
     let request = HealthRequest { committed, probe };
-    full_health_report(server, request).await.base
+    health_report(server, request).await
 }
 
 #[tokio::test(start_paused = true)]

@@ -464,13 +464,13 @@ fn created_task_is_pending_again_after_release() {
 }
 
 #[test]
-fn watched_version_is_never_zero_and_advances_with_each_change_including_removal() {
+fn watched_version_advances_with_each_change_including_removal() {
     let watched = |fixture: &TaskFixture| changed_at(&fixture.state, namespace(), "t").unwrap();
     let mut fixture = TaskFixture {
         version: 5,
         ..TaskFixture::default()
     };
-    let mut versions = vec![Version::ZERO, watched(&fixture)];
+    let mut versions = vec![watched(&fixture)];
     fixture.claim(1, Policy::AtMostOnce);
     versions.push(watched(&fixture));
     fixture.finish(1, true);

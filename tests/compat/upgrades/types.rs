@@ -1,4 +1,4 @@
-//! Users' own types before and after the upgrade from the latest release is finalized.
+//! Users' own types before and after the upgrade from the latest release, and after a rollback.
 
 use std::process::Command;
 
@@ -61,7 +61,7 @@ fn check_types(cluster: &Cluster, stage: &str) {
 
 #[apply(test_case!)]
 #[requires(LATEST_RELEASE)]
-fn own_types_work_at_every_stage_and_only_the_finalization_prevents_a_rollback() {
+fn own_types_work_at_every_stage() {
     let mut cluster = Cluster::of([Released; 3]);
     check_types(&cluster, "old voters");
 
@@ -70,18 +70,5 @@ fn own_types_work_at_every_stage_and_only_the_finalization_prevents_a_rollback()
 
     // This voter replays what the new release has logged.
     cluster.kill_and_change(0, Released);
-    let refused = cluster.lab.once("upgrade --finalize");
-    assert_ne!(refused.code, Some(0), "{}", refused.out);
     check_types(&cluster, "rolled back");
-
-    cluster.change(0, Current);
-    cluster.lab.once("upgrade --finalize").expect(0);
-    check_types(&cluster, "finalized");
-
-    cluster.stop(0);
-    cluster.serve_build(0, Released);
-    assert_ne!(cluster.wait_for_exit(0, false), Some(0));
-    cluster.serve_build(0, Current);
-    cluster.all_up();
-    assert_eq!(claim_with_old_replica(&cluster, "finalized/new"), "2 200");
 }
