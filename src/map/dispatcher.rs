@@ -8,6 +8,7 @@
 //! page stops waiting until it has yielded that page, so a slow one delays no other and holds only
 //! that page.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Notify, SetOnce};
@@ -24,6 +25,14 @@ use crate::sync::lock;
 /// Up to this many ranges are each read after every change. That costs little more than reading the
 /// keys first, and saves a round trip.
 const DIRECT_RANGES_MAX: usize = 4;
+
+/// The running dispatchers of all nodes in this process, by [`view_address`].
+static DISPATCHERS: Mutex<BTreeMap<usize, Weak<Dispatcher>>> = Mutex::new(BTreeMap::new());
+
+/// Identifies one map on one node, for as long as any subscription to it exists.
+fn view_address(subscription: &Subscription) -> usize {
+    Arc::as_ptr(subscription.view()).addr()
+}
 
 /// Decisions in a range, in commit order.
 #[derive(Clone)]
@@ -64,9 +73,9 @@ impl Drop for Waiter<'_> {
 impl Dispatcher {
     /// Returns this node's dispatcher of a map, and starts it if there is none.
     pub(super) fn of(subscription: &Arc<Subscription>) -> Arc<Self> {
-        let mut current = lock(&subscription.view().dispatcher);
-        let running = current.as_ref().and_then(Weak::upgrade);
-        if let Some(dispatcher) = running.and_then(|any| any.downcast().ok()) {
+        let address = view_address(subscription);
+        let mut dispatchers = lock(&DISPATCHERS);
+        if let Some(dispatcher) = dispatchers.get(&address).and_then(Weak::upgrade) {
             return dispatcher;
         }
 
@@ -80,8 +89,9 @@ impl Dispatcher {
             shared: shared.clone(),
             _task: stop.clone().drop_guard(),
         });
+        dispatchers.insert(address, Arc::downgrade(&dispatcher));
+        drop(dispatchers);
 
-        *current = Some(Arc::<Self>::downgrade(&dispatcher));
         subscription.network().spawn(async move {
             stop.run_until_cancelled(shared.run()).await;
         });
@@ -102,6 +112,21 @@ impl Dispatcher {
 
         let delivered = subscription.unless_refused(waiter.delivery.wait()).await?;
         delivered.clone()
+    }
+}
+
+impl Drop for Dispatcher {
+    fn drop(&mut self) {
+        let address = view_address(&self.shared.subscription);
+        let mut dispatchers = lock(&DISPATCHERS);
+
+        // A new feed may have started a successor since the last reference was dropped.
+        if dispatchers
+            .get(&address)
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            dispatchers.remove(&address);
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! This node's cached state of one watch key, with notifications for the callers that wait on it.
 
-use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Once, OnceLock, Weak};
@@ -67,8 +66,6 @@ pub struct View {
     pub(crate) initializing: LazyLock<Arc<Mutex<()>>>,
     /// The callers on this node that want a lease, if the key is a namespace of leases.
     pub(crate) contention: LazyLock<Box<Contention>>,
-    /// What this node's change feeds share, if the key is a map. Its type belongs to `map`.
-    pub(crate) dispatcher: std::sync::Mutex<Option<Weak<dyn Any + Send + Sync>>>,
 }
 
 impl View {
@@ -93,7 +90,6 @@ impl View {
             denied,
             initializing: LazyLock::default(),
             contention: LazyLock::default(),
-            dispatcher: Default::default(),
         })
     }
 
