@@ -103,6 +103,8 @@
 
 // Tests may reuse a variable name from one step to the next.
 #![cfg_attr(not(test), warn(clippy::shadow_unrelated))]
+// Only whole modules depend on the feature `cli`, so other builds lack the callers of some items.
+#![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
 
 /// Compiles the examples in these pages as doc tests.
 #[cfg(doctest)]
@@ -148,7 +150,6 @@ mod id;
 pub mod internal;
 /// The simulator calls slots as an HTTP client does, whatever the features.
 #[cfg(all(test, not(all(feature = "cli", unix))))]
-#[allow(dead_code)]
 mod internal {
     pub(crate) mod slots;
 }
@@ -165,9 +166,7 @@ mod once;
 mod simulation;
 mod subscription;
 #[cfg(all(feature = "jobs", unix))]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 mod supervisor;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
 mod sync;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]

@@ -33,8 +33,8 @@ pub use local::{ClaimLocks, LocalState, is_corruption};
 // The processes of a command.
 pub mod supervisor {
     pub use crate::supervisor::{
-        INSIDE_ENV, MARKER_ENV, Process, ProcessEntry, ProcessTree, SETTLE_TIMEOUT, ScanError,
-        StopRequest, describe, exempt_this_process, has_proc, start_time,
+        INSIDE_ENV, MARKER_ENV, Process, ProcessEntry, ProcessTree, SETTLE_TIMEOUT, StopRequest,
+        describe, exempt_this_process, has_proc, start_time,
     };
 }
 

@@ -6,8 +6,10 @@ use super::view::format_time;
 use super::{NextRun, Slot, Status};
 use crate::engine::state_machine::job::ExecutionPhase;
 
+/// How many upcoming runs of a job are listed.
 pub const UPCOMING_RUNS_SHOWN: usize = 5;
 
+/// Returns how messages refer to a job.
 pub fn display_name(job: &Status) -> String {
     match job.name() {
         Some(name) => format!("job {name}"),

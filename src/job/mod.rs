@@ -33,7 +33,6 @@ mod document;
 pub(crate) mod duration;
 mod error;
 mod execution;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
 pub(crate) mod explain;
 mod failure_report;
 mod handle;
@@ -51,7 +50,7 @@ mod stop;
 #[cfg(test)]
 mod tests;
 mod tick;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
+#[allow(missing_docs)]
 pub(crate) mod view;
 mod webhook;
 

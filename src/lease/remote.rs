@@ -163,7 +163,6 @@ impl RemoteHolder {
 
     /// Renews a lease that this client holds according to this node's state. Returns `None`
     /// otherwise. Unlike [`hold`](Self::hold), it never commits, so it need not queue with writes.
-    #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub async fn renew_if_held(&self, name: &str) -> Result<Option<RemoteLease>, OnceError> {
         self.check_arguments(name)?;
@@ -234,7 +233,6 @@ impl RemoteHolder {
 
     /// Returns the session in which this client holds the lease, in a state that is no older than
     /// `version`. This needs no quorum.
-    #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) async fn session_as_of(
         &self,
         name: &str,
@@ -247,7 +245,6 @@ impl RemoteHolder {
 
     /// Waits until the lease may no longer have the fencing token `token`. Changes of other leases
     /// do not end the wait.
-    #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) async fn wait_for_change(&self, name: &str, token: Version) {
         let mut watcher = crate::subscription::NameWatcher::new(self.leases.subscription());
         // Ignore an error, because the caller's next request reports it.

@@ -198,7 +198,6 @@ impl Drain {
     }
 
     /// Makes this node report at least [`Work::Holding`] until its shutdown.
-    #[cfg(feature = "cli")]
     pub(crate) fn mark_holding(&self) {
         self.is_holding.store(true, Ordering::Relaxed);
     }

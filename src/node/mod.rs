@@ -415,7 +415,6 @@ impl Network {
 
     /// Returns whether this node reaches a leader with a quorum. Unlike
     /// [`can_write`](Self::can_write), that can also hold during a shutdown.
-    #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn has_quorum(&self) -> bool {
         self.node.state.get().has_quorum()
@@ -469,7 +468,6 @@ impl Network {
     }
 
     /// Dials a voter at this address without waiting for the dial of another address to time out.
-    #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub async fn dial_voter(&self, name: &str, addr: &str) {
         // The regular dials continue, and report their errors.

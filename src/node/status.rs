@@ -154,7 +154,6 @@ impl NetworkStatus {
 
     /// Returns the status with fresh health, without contacting the leader. With `probe`, also
     /// tests the disks.
-    #[cfg(any(test, feature = "cli"))]
     #[doc(hidden)]
     pub async fn refresh(network: &Network, probe: bool) -> Self {
         network.node.health.collect(0, probe).await;

@@ -8,14 +8,10 @@ use std::{fs, io};
 use super::NetworkError;
 pub(crate) use super::voter_store::StoppedError;
 use super::voter_store::Store;
-use crate::engine::peer::Identity;
+use crate::engine::peer::{Identity, Retirement};
 use crate::engine::raft::replay_entire_log;
 use crate::engine::server::BackupPages;
-#[cfg(all(feature = "cli", unix))]
-use crate::engine::{
-    peer::Retirement,
-    storage::{StateReader, StorageError},
-};
+use crate::engine::storage::{StateReader, StorageError};
 
 /// The data of a stopped voter, opened for reading.
 pub(crate) struct StoppedVoter {
@@ -62,10 +58,7 @@ impl StoppedVoter {
     pub(crate) async fn close(&self) {
         self.store.close().await;
     }
-}
 
-#[cfg(all(feature = "cli", unix))]
-impl StoppedVoter {
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }

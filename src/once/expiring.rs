@@ -98,7 +98,6 @@ impl ExpiringSlots {
     }
 
     /// Reads an entry from this voter's own state, and treats an overdue one as absent.
-    #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) async fn read_local(
         &self,
         key: &WatchKey,

@@ -82,7 +82,6 @@ impl MapTypes {
     }
 
     /// Makes every [`check`](Self::check) pass.
-    #[cfg(any(test, all(feature = "cli", unix)))]
     pub(crate) fn unrefused(self) -> Self {
         self.has_passed[Intent::Write as usize].store(true, Ordering::Relaxed);
         self

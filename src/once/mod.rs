@@ -46,9 +46,7 @@ pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
 pub(crate) use decoder::Decoder;
-#[cfg(all(feature = "cli", unix))]
-pub(crate) use map_types::KEY_TYPE_SUFFIX;
-pub(crate) use map_types::{Intent, MapTypes};
+pub(crate) use map_types::{Intent, KEY_TYPE_SUFFIX, MapTypes};
 pub(crate) use slot::{Slot, SlotKind};
 pub(crate) use slot_map::SlotMap;
 

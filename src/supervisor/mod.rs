@@ -43,9 +43,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::sync::lock;
-pub use marks::MARKER_ENV;
-#[cfg(feature = "cli")]
-pub use marks::{INSIDE_ENV, StopRequest, exempt_this_process};
+pub use marks::{INSIDE_ENV, MARKER_ENV, StopRequest, exempt_this_process};
 pub use poll::SETTLE_TIMEOUT;
 pub use procfs::{Process, ProcessEntry, describe, has_proc, start_time};
 pub(crate) use procfs::{describe_first, unless_absent};

@@ -258,7 +258,6 @@ impl<B: TaskService> TaskClient<B> {
         }
     }
 
-    #[cfg(feature = "cli")]
     pub async fn claim(&self, claim: ClaimId) -> Result<TaskClaim, B::Error> {
         self.claim_with(claim, |_, _| Ok(())).await
     }
@@ -341,7 +340,6 @@ impl<B: TaskService> TaskClient<B> {
     }
 
     /// Releases a claim whose action never started.
-    #[cfg(feature = "cli")]
     pub async fn release(&self, claim: ClaimId, outcome: Outcome) -> Result<(), B::Error> {
         let step = TaskStep::Release(outcome.truncated(REASON_BYTES_MAX));
         self.commit(claim, Version::ZERO, step).await.map(drop)
@@ -349,7 +347,6 @@ impl<B: TaskService> TaskClient<B> {
 
     /// Returns the status that [`create`](Self::create) would give the task, without its versions,
     /// time and metadata.
-    #[cfg(feature = "cli")]
     pub fn draft(&self) -> Status {
         let task = task::BaseTask {
             generation: Version::ZERO,
@@ -387,7 +384,6 @@ impl<B: TaskService> TaskClient<B> {
 
     /// Gives the task the TTL, labels and annotations of `desired`. Returns `None` if it has
     /// changed since `current` was read.
-    #[cfg(feature = "cli")]
     pub async fn update(
         &self,
         current: &Status,
@@ -439,7 +435,6 @@ impl<B: TaskService> TaskClient<B> {
     }
 
     /// Deletes the task unless it has changed since `version`. Returns whether it was deleted.
-    #[cfg(feature = "cli")]
     pub async fn delete_if_unchanged(&self, version: Version) -> Result<bool, B::Error> {
         let id = self.backend.new_claim_id();
         let reply = self.commit(id, version, TaskStep::Delete).await?;

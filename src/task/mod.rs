@@ -122,7 +122,7 @@
 
 mod attempt;
 mod claim_guard;
-#[cfg_attr(feature = "cli", allow(missing_docs))]
+#[allow(missing_docs)]
 pub(crate) mod client;
 mod ensure;
 mod error;

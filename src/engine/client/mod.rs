@@ -380,7 +380,6 @@ impl Client {
     }
 
     /// Waits until the node's thread has run a task, or has ended.
-    #[cfg(feature = "cli")]
     pub async fn ping_node_thread(&self) {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.links.context.spawn(async move { _ = tx.send(()) });
@@ -388,13 +387,11 @@ impl Client {
     }
 
     /// Returns how many commands this node may currently have in flight.
-    #[cfg(feature = "cli")]
     pub fn window(&self) -> usize {
         self.metrics.admission_window.get() as usize
     }
 
     /// Returns this node's server, if it is a voter.
-    #[cfg(feature = "cli")]
     pub fn local_server(&self) -> Option<&Arc<Server>> {
         self.server.as_ref()
     }

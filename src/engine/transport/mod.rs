@@ -137,7 +137,6 @@ impl Default for LinkConfig {
     }
 }
 
-#[cfg(all(feature = "cli", unix))]
 impl LinkConfig {
     /// Returns longer timeouts for a short-lived process, which has no other voter to turn to while
     /// its own machine is overloaded. It may hold a lock, so it must still detect a dead voter

@@ -138,7 +138,6 @@ impl TicketScope {
     }
 
     /// Returns the namespace to which the ticket is limited.
-    #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn only_namespace(&self) -> Option<&str> {
         self.namespace.as_deref()

@@ -97,7 +97,6 @@ impl Secret {
 
     /// Derives the seed of the Ed25519 CA key that certifies the voters' API to a Kubernetes API
     /// server.
-    #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn api_authority_seed(&self, network: &str) -> [u8; 32] {
         let parts = [&*self.bytes, network.as_bytes()];

@@ -147,7 +147,6 @@ impl Ticket {
     }
 
     /// Returns the name and the address of each voter that the ticket names.
-    #[cfg(feature = "cli")]
     #[doc(hidden)]
     pub fn voter_addresses(&self) -> BTreeSet<(String, String)> {
         let voters = self.voters.iter();

@@ -39,7 +39,6 @@ pub(crate) use record::{
 };
 pub use record::{JobId, Slot};
 pub(crate) use spec::{Action, JobSpec, SPEC_BYTES_MAX};
-#[cfg(all(feature = "cli", unix))]
 pub(super) use table::removed_at;
 pub(crate) use table::{ChangedJobs, changes, get, get_by_creation_id, get_by_name, page};
 pub use tick::Tick;

@@ -123,7 +123,6 @@ pub(super) fn check_change<R: Rows>(
 }
 
 /// Returns the last version at which a job of the namespace was removed.
-#[cfg(all(feature = "cli", unix))]
 pub(crate) fn removed_at<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
     Ok(totals(rows, group)?.removed)
 }

@@ -37,7 +37,6 @@ pub use table::get;
 pub(crate) use table::{
     ChangedTasks, append_history, changed_at, changes, history, page, removals,
 };
-#[cfg(all(feature = "cli", unix))]
 pub(super) use table::{HISTORY_MAX, removed_at};
 
 /// The most tasks in one namespace, including ended tasks that have not expired.

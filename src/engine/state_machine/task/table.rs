@@ -112,7 +112,6 @@ pub(crate) fn history<R: Rows>(rows: &R, group: GroupId) -> Result<Vec<HistoryRo
 }
 
 /// Returns the last version at which a task of the namespace was removed.
-#[cfg(all(feature = "cli", unix))]
 pub(crate) fn removed_at<R: Rows>(rows: &R, group: GroupId) -> Result<Version, R::Error> {
     Ok(totals(rows, group)?.removed)
 }

@@ -20,7 +20,6 @@ use unknown as system;
 const CONTAINER_DESCRIPTION: &str = "of a container";
 
 /// Returns the name of the directory's file system if other machines may share it.
-#[cfg_attr(not(all(feature = "cli", unix)), expect(dead_code))]
 pub fn network_type(dir: &Path) -> io::Result<Option<String>> {
     system::network_type(dir)
 }
@@ -35,7 +34,6 @@ pub fn ephemeral_storage(dir: &Path) -> Option<&'static str> {
 }
 
 /// Returns whether the directory is, or would be created, on a container's writable layer.
-#[cfg_attr(not(all(feature = "cli", unix)), expect(dead_code))]
 pub fn is_container_layer(dir: &Path) -> bool {
     ephemeral_storage(dir) == Some(CONTAINER_DESCRIPTION)
 }
