@@ -6,6 +6,7 @@ mod jobs;
 mod load;
 mod locks;
 mod nesting;
+mod outage;
 mod rolling;
 mod shutdown;
 mod status;

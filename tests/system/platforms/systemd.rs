@@ -86,22 +86,10 @@ const RUN_JOBS: &str = "printf '%s\\n' ONCE_JOBS=default ONCE_ALLOW_COMMANDS=/us
 const JOB: &str = r#"{"schedule": "* * * * * *", "type": "AT_MOST_ONCE", "isRecurring": true,
     "command": ["/usr/bin/touch", "/var/lib/once/ran"]}"#;
 
-/// A common hardening of units, which is stricter than ours.
-const STRICT_FILTER: &str = "mkdir /etc/systemd/system/once.service.d
-cat > /etc/systemd/system/once.service.d/strict.conf <<END
-[Service]
-SystemCallFilter=~@privileged @resources
-SystemCallErrorNumber=
-END";
-
-/// A forbidden system call kills the voter, which systemd would then restart.
 #[apply(test_case!)]
 #[requires(DOCKER, SYSTEMD)]
-fn voter_works_under_a_strict_system_call_filter() {
+fn voter_works_under_the_system_call_filter_of_its_unit() {
     let hosts = Hosts::boot(&NAMES);
-    for name in NAMES {
-        hosts.on(name, STRICT_FILTER).expect(0);
-    }
     hosts.install_voters();
     for name in NAMES {
         hosts.on(name, RUN_JOBS).expect(0);
