@@ -107,10 +107,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::contention::{Contention, LineFor, PendingRelease};
 use super::held::ClaimState;
 use super::{Lease, LeaseKind, LeaseOptions, Leases, RECHECK_INTERVAL};
 use crate::backoff::Backoff;
-use crate::engine::client::{AcquireResponse, Call, FromResponse, LineFor, PendingRelease, Permit};
+use crate::engine::client::{AcquireResponse, Call, FromResponse, Permit};
 use crate::engine::node_state::{MaybeOffline, RequestError, State};
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::Op;
@@ -161,7 +162,7 @@ pub(super) async fn acquire(leases: &Leases, name: &str) -> Result<Lease, OnceEr
 
     // The callers in line must not learn of a refusal one timeout after another.
     let subscription = leases.subscription();
-    let contention = &subscription.view().contention;
+    let contention = Contention::of(subscription);
     let line = contention.in_line(LineFor::Lease(name), contend);
     subscription.unless_refused(line).await?
 }
@@ -269,7 +270,7 @@ impl Acquisition {
 
         // Wait until this node's abandoned claims of the lease are released. Otherwise a retry
         // after a failure could find the lease held by its own first attempt.
-        let contention = &subscription.view().contention;
+        let contention = Contention::of(subscription);
         if let Some(releases) = contention.pending_releases(&self.0.name) {
             let released = timeout(subscription.network().write_timeout(), releases.cancelled());
             if subscription.unless_down(released).await?.is_err() {
@@ -332,7 +333,7 @@ impl Acquisition {
 
         // The callers that share an allowance form one line, and only the one that opens it warns.
         let subscription = self.0.leases.subscription();
-        let contention = &subscription.view().contention;
+        let contention = Contention::of(subscription);
         let line = LineFor::Capacity(reserver);
         if !contention.has_line(line) {
             let store_id = self.0.label.as_deref();
@@ -408,7 +409,7 @@ impl Drop for Acquisition {
 
         // The request may still acquire the lease. Record that as a pending release, so that this
         // node's next `try_acquire` waits for it.
-        let contention = &self.0.leases.subscription().view().contention;
+        let contention = Contention::of(self.0.leases.subscription());
         requests.abandoned = Some(contention.begin_release(&self.0.name));
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Once};
 
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::contention::Contention;
 use super::session::Session;
 use crate::engine::node_state::RequestError;
 use crate::engine::node_state::State;
@@ -189,8 +190,7 @@ impl Drop for Lease {
 
         // Release the lease in the background. This node's `try_acquire` waits for `pending`, so
         // that it does not mistake this claim for another holder.
-        let contention = &state.subscription.view().contention;
-        let pending = contention.begin_release(&self.name);
+        let pending = Contention::of(&state.subscription).begin_release(&self.name);
         let release = state.propose_with_retry(self.release_step());
         state.subscription.network().spawn_cleanup(async move {
             release.await;

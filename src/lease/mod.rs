@@ -109,6 +109,7 @@
 mod acquire;
 mod assignment;
 mod changes;
+pub(crate) mod contention;
 mod held;
 pub(crate) mod pool;
 #[cfg_attr(feature = "cli", allow(missing_docs))]
@@ -120,6 +121,7 @@ mod share;
 #[cfg(test)]
 mod tests;
 mod watch;
+mod weak_map;
 
 use std::fmt;
 use std::ops::Range;

@@ -8,24 +8,27 @@
 //! a slow initializer delays that, the finished leases are released singly, because they count
 //! toward the namespace's limit and an expiring slot may be needed again.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::acquire::Acquisition;
+use super::contention::Contention;
 use super::held::ClaimState;
 use super::session::{FinishedLeases, Session};
-use super::{Lease, LeaseKind, Leases};
-use crate::engine::client::{Call, Contention};
+use super::{Lease, LeaseKind, Leases, SharedLeases};
+use crate::engine::client::Call;
 use crate::engine::node_state::State;
-use crate::engine::protocol::ClaimHint;
+use crate::engine::protocol::{ClaimHint, RESERVATION_NAMESPACE, RESERVATIONS};
+use crate::engine::state_machine::WatchKey;
 use crate::engine::state_machine::lease::LeaseStep;
 use crate::error::OnceError;
 use crate::executor::timeout;
 use crate::id::GroupId;
 use crate::node::Network;
+use crate::subscription::Subscription;
 use crate::sync::lock;
 
 /// Keeps `End` cheap to apply, and limits the finished leases that one node holds.
@@ -46,6 +49,11 @@ pub(crate) const RELEASE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct LeasePool(Leases);
 
+/// The pool that this node's reservations are using. It is held weakly, because it keeps the node
+/// running.
+#[derive(Default)]
+struct CurrentPool(Mutex<Weak<SharedLeases>>);
+
 /// The slot that a lease of the pool protects.
 pub(crate) struct Target {
     pub(crate) lease_name: String,
@@ -55,22 +63,28 @@ pub(crate) struct Target {
 }
 
 impl LeasePool {
-    pub(crate) fn of(network: &Network, namespace: &str) -> Self {
-        let shared = network.reservation_leases(|| {
-            let leases = Leases::new(network, namespace).derive(|options| {
-                options.kind = LeaseKind::Reservation {
-                    release_delay: RELEASE_DELAY,
-                };
-                options.session_acquisitions_max = SESSION_ACQUISITIONS_MAX;
-            });
-            leases.shared
+    /// Returns this node's pool, and opens it if no reservation is using it.
+    pub(crate) fn of(network: &Network) -> Self {
+        let namespace = Subscription::local(network, WatchKey::for_group(*RESERVATIONS), None);
+        let pool = namespace.view().extension::<CurrentPool>();
+        let mut current = lock(&pool.0);
+        if let Some(shared) = current.upgrade() {
+            return Self(Leases { shared });
+        }
+
+        let leases = Leases::new(network, RESERVATION_NAMESPACE).derive(|options| {
+            options.kind = LeaseKind::Reservation {
+                release_delay: RELEASE_DELAY,
+            };
+            options.session_acquisitions_max = SESSION_ACQUISITIONS_MAX;
         });
-        Self(Leases { shared })
+        *current = Arc::downgrade(&leases.shared);
+        Self(leases)
     }
 
     /// Returns the lines of this node's callers.
-    pub(crate) fn contention(&self) -> &Contention {
-        &self.0.subscription().view().contention
+    pub(crate) fn contention(&self) -> Arc<Contention> {
+        Contention::of(self.0.subscription())
     }
 
     /// Waits until the lease is acquired. Calls `on_wait` before it waits for anything.

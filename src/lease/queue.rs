@@ -23,10 +23,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::try_join_all;
 
+use super::contention::{Contention, LineFor};
 use super::queue_copy::{Entry, QueueCopy};
+use super::weak_map::WeakMap;
 use super::{Holder, Lease, Leases, RECHECK_INTERVAL, acquire, watch};
 use crate::backoff::Backoff;
-use crate::engine::client::{Call, LineFor};
+use crate::engine::client::Call;
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::WatchKey;
@@ -82,9 +84,9 @@ pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
     let mut queues: Vec<Queue> = held.collect();
 
     // The remaining waiters are at free leases.
-    let contention = &leases.subscription().view().contention;
+    let copies = leases.subscription().view().extension::<QueueCopies>();
     for (prefix, waiting) in waiters {
-        let copy = contention.find_queue::<Mutex<QueueCopy>>(&prefix);
+        let copy = lock(&copies.0).get(&prefix);
         queues.push(Queue {
             lease: copy.map(|copy| lock(&copy).lease.clone()),
             holder: None,
@@ -114,6 +116,10 @@ const ENTRY_NAMES_MAX: u128 = ENTRY_NAMES_MIN + 2 * HELD_MAX as u128;
 /// Checking a single entry costs about as much as listing this many.
 const ROWS_PER_CHECK: usize = 32;
 
+/// This node's copies of the queues of one namespace, by the prefixes of their entries.
+#[derive(Default)]
+struct QueueCopies(Mutex<WeakMap<Mutex<QueueCopy>>>);
+
 /// The queue for one lease.
 pub struct LeaseQueue<'a> {
     leases: &'a Leases,
@@ -138,8 +144,10 @@ impl Drop for OwnEntry {
 impl<'a> LeaseQueue<'a> {
     pub fn new(leases: &'a Leases, name: &'a str) -> Self {
         let prefix = entry_prefix(name);
-        let contention = &leases.subscription().view().contention;
-        let copy = contention.open_queue(&prefix, || Mutex::new(QueueCopy::new(name)));
+        let copies = leases.subscription().view().extension::<QueueCopies>();
+        let new_copy = || Arc::new(Mutex::new(QueueCopy::new(name)));
+        let copy = lock(&copies.0).get_or_insert(&prefix, new_copy);
+
         Self {
             leases,
             name,
@@ -191,7 +199,7 @@ impl<'a> LeaseQueue<'a> {
         };
 
         // The callers in line must not learn of a refusal one timeout after another.
-        let contention = &subscription.view().contention;
+        let contention = Contention::of(subscription);
         let line = contention.in_line(LineFor::Lease(&self.prefix), Box::pin(join));
         subscription.unless_refused(line).await?
     }

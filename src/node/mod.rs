@@ -37,10 +37,9 @@ mod tickets;
 mod upgrade;
 mod voter_store;
 
-use std::any::Any;
 use std::borrow::Borrow;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, Stream};
@@ -62,7 +61,6 @@ use crate::id::NetworkId;
 use crate::id::{NodeId, ProposalId};
 #[cfg(feature = "jobs")]
 use crate::limits::JobRules;
-use crate::sync::lock;
 
 pub use admin_error::AdminError;
 pub use builder::NetworkBuilder;
@@ -716,23 +714,6 @@ impl Network {
                 never = running => match never {},
             }
         }
-    }
-
-    /// Returns the leases that this node's initializers share, calling `open` if no
-    /// initializer is using them. The node holds them only weakly, because they keep it alive.
-    pub(crate) fn reservation_leases<T: Any + Send + Sync>(
-        &self,
-        open: impl FnOnce() -> Arc<T>,
-    ) -> Arc<T> {
-        let mut current = lock(&self.node.reservation_leases);
-        let in_use = current.as_ref().and_then(Weak::upgrade);
-        if let Some(Ok(leases)) = in_use.map(Arc::downcast) {
-            return leases;
-        }
-
-        let leases = open();
-        *current = Some(Arc::downgrade(&leases) as _);
-        leases
     }
 
     /// Returns the random ID of this incarnation of the node.

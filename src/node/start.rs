@@ -3,11 +3,10 @@
 //!
 //! Invariant: background tasks hold the node only weakly, so dropping the last handle stops it.
 
-use std::any::Any;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -105,8 +104,6 @@ pub(crate) struct Node {
 
     pub(super) drain: Arc<Drain>,
     shutdown_grace: Option<Duration>,
-    /// The leases of the reservations, whose type belongs to a higher layer.
-    pub(super) reservation_leases: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     pub(super) checked_maps: CheckedMaps,
     pub(super) retries: Retries,
 
@@ -197,7 +194,6 @@ impl Node {
             checked_maps: CheckedMaps::default(),
             retries: Retries::new(links.context.clone(), node_state.clone()),
             state: node_state,
-            reservation_leases: Mutex::default(),
             ticket: config.ticket,
             store,
             transport: config.transport,

@@ -28,13 +28,14 @@ use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
 use super::map_types::Intent;
 use super::slot::{OwnedSlot, Slot};
-use crate::engine::client::{Call, LineFor, watch_if_overdue};
+use crate::engine::client::{Call, watch_if_overdue};
 use crate::engine::node_state::{MaybeOffline, RequestError};
-use crate::engine::protocol::{AsOf, RESERVATION_NAMESPACE, reservation_name};
+use crate::engine::protocol::{AsOf, reservation_name};
 use crate::engine::state_machine::Record;
 use crate::error::OnceError;
 use crate::executor::timeout;
 use crate::lease::Lease;
+use crate::lease::contention::LineFor;
 use crate::lease::pool::{LeasePool, Target};
 use crate::node::Network;
 use crate::node::drain::{Activity, Origin};
@@ -57,7 +58,7 @@ pub(crate) async fn reserve(
         };
         let network = slot.subscription.network();
         let view = slot.subscription.view();
-        let pool = LeasePool::of(network, RESERVATION_NAMESPACE);
+        let pool = LeasePool::of(network);
 
         // Most calls never wait for another caller, so the slot is subscribed to only when this
         // call begins to wait.
@@ -99,7 +100,7 @@ pub(crate) async fn try_reserve(
             Continue(undecided) => undecided,
         };
 
-        let pool = LeasePool::of(network, RESERVATION_NAMESPACE);
+        let pool = LeasePool::of(network);
         let found = watch_if_overdue(network.client(), slot.subscription.view());
         let locked = tokio::select! {
             biased;
@@ -217,13 +218,14 @@ async fn lock(
     let target = target(slot);
     let wanted = LineFor::Lease(&target.lease_name);
     let has_quorum = slot.subscription.network().state_cell().get().has_quorum();
-    if !has_quorum || pool.contention().has_line(wanted) {
+    let contention = pool.contention();
+    if !has_quorum || contention.has_line(wanted) {
         on_wait();
         Call::restart();
     }
 
     let contend = lock_as_first(slot, pool, &target, on_wait);
-    let line = pool.contention().in_line(wanted, contend);
+    let line = contention.in_line(wanted, contend);
     slot.subscription.unless_down(line).await?
 }
 
@@ -329,7 +331,8 @@ async fn try_lock(
     // The attempt yields nothing if another caller of this node is in line, or if a lock is taken.
     let target = target(slot);
     let contend = try_lock_as_first(slot, pool, &target);
-    let attempt = pool.contention().if_first(&target.lease_name, contend);
+    let contention = pool.contention();
+    let attempt = contention.if_first(&target.lease_name, contend);
     if let Some(locks) = attempt.await.transpose()?.flatten() {
         return Ok(Some(match read_under(&locks.lease, slot).await? {
             Some(record) => Break(record),

@@ -31,7 +31,6 @@ pub(crate) use requests::response::{
     AcquireResponse, CellsResponse, CommitResponse, CountResponse, FromResponse, LeasePageResponse,
     MembersResponse, OtherTypesResponse, ReadIndexResponse, RenewResponse, SlotsResponse,
 };
-pub(crate) use views::contention::{Contention, LineFor, PendingRelease};
 pub(crate) use views::table::{Interest, ViewGuard};
 pub(crate) use views::type_warnings::TypeChecks;
 pub(crate) use views::view::View;

@@ -4,7 +4,6 @@
 //! source -> subscriber -> table -> view: the state of one key, which all its handles share
 //! ```
 
-pub(super) mod contention;
 mod own_writes;
 mod pending_loads;
 mod source;

@@ -1,5 +1,6 @@
 //! This node's cached state of one watch key, with notifications for the callers that wait on it.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Once, OnceLock, Weak};
@@ -7,7 +8,6 @@ use std::sync::{Arc, LazyLock, Once, OnceLock, Weak};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::contention::Contention;
 use super::pending_loads::{LoadFlag, PendingLoads};
 use crate::engine::client::requests::admission::Admission;
 use crate::engine::peer::Denied;
@@ -64,8 +64,8 @@ pub struct View {
     /// Held by the one caller on this node that may run an initializer for this slot. It is
     /// allocated on first use, which most views never see.
     pub(crate) initializing: LazyLock<Arc<Mutex<()>>>,
-    /// The callers on this node that want a lease, if the key is a namespace of leases.
-    pub(crate) contention: LazyLock<Box<Contention>>,
+    /// At most one value of each type: see [`extension`](Self::extension).
+    extensions: std::sync::Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
 }
 
 impl View {
@@ -89,8 +89,27 @@ impl View {
             is_awaited: AtomicBool::new(false),
             denied,
             initializing: LazyLock::default(),
-            contention: LazyLock::default(),
+            extensions: Default::default(),
         })
+    }
+
+    /// Returns the `T` that this node's callers share for this key, and creates it on first use.
+    ///
+    /// A handle is opened from a `Network` alone, so this is how the handles of a higher layer find
+    /// state that their own module defines. It lasts as long as the view. A `T` must therefore
+    /// refer to a subscription only weakly, or the view and the node would never be freed.
+    pub(crate) fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        let mut extensions = lock(&self.extensions);
+        if let Some(existing) = extensions
+            .iter()
+            .find_map(|any| any.clone().downcast().ok())
+        {
+            return existing;
+        }
+
+        let created = Arc::new(T::default());
+        extensions.push(created.clone());
+        created
     }
 
     /// Loads this voter's state on first use, because many handles are never read. Blocks the

@@ -2,10 +2,9 @@
 //!
 //! Nothing here affects who holds a lease, which only the leader decides. A *line* lets few of many
 //! callers contend at a time. A *pending release* keeps a caller from mistaking this node's own
-//! abandoned claim for another holder. The waiters of a FIFO queue share one copy of it.
+//! abandoned claim for another holder.
 
-use std::any::Any;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -13,8 +12,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::weak_map::WeakMap;
 use crate::engine::protocol::Reserver;
 use crate::executor::timeout;
+use crate::subscription::Subscription;
 use crate::sync::lock;
 
 /// How often the callers in a line check whether those at its front are still polled. If a roll
@@ -30,8 +31,6 @@ pub(crate) struct Contention {
     lease_lines: Mutex<WeakMap<CallerLine>>,
     capacity_lines: Mutex<BTreeMap<Reserver, Weak<CallerLine>>>,
     releases: Mutex<WeakMap<DoneGuard>>,
-    /// The copies of FIFO queues, whose type belongs to a higher layer.
-    queues: Mutex<WeakMap<dyn Any + Send + Sync>>,
 }
 
 /// What the callers of a line wait for.
@@ -187,7 +186,7 @@ impl Drop for Place {
 }
 
 /// A claim that no caller owns any longer, and that may still hold its lease.
-pub(crate) struct PendingRelease {
+pub(super) struct PendingRelease {
     _shared: Arc<DoneGuard>,
 }
 
@@ -198,6 +197,11 @@ struct DoneGuard {
 }
 
 impl Contention {
+    /// Returns what this node's callers share in the namespace of `subscription`.
+    pub(super) fn of(subscription: &Subscription) -> Arc<Self> {
+        subscription.view().extension()
+    }
+
     /// Runs `contend` once this caller has reached the front of the line.
     pub(crate) async fn in_line<T>(
         &self,
@@ -256,7 +260,7 @@ impl Contention {
     }
 
     /// Records an abandoned claim of the lease `name`, until the result is dropped.
-    pub(crate) fn begin_release(&self, name: &str) -> PendingRelease {
+    pub(super) fn begin_release(&self, name: &str) -> PendingRelease {
         let new_guard = || {
             let done = CancellationToken::new();
             let _cancel_on_drop = done.clone().drop_guard();
@@ -272,63 +276,7 @@ impl Contention {
 
     /// Returns a token that is canceled once all abandoned claims of the lease `name` are gone, or
     /// `None` if it has no such claim.
-    pub(crate) fn pending_releases(&self, name: &str) -> Option<CancellationToken> {
+    pub(super) fn pending_releases(&self, name: &str) -> Option<CancellationToken> {
         Some(lock(&self.releases).get(name)?.done.clone())
-    }
-
-    /// Returns this node's copy of the FIFO queue with this `prefix`, which lasts as long as it is
-    /// used. Every caller must name the same `T`.
-    pub(crate) fn open_queue<T: Any + Send + Sync>(
-        &self,
-        prefix: &str,
-        new: impl FnOnce() -> T,
-    ) -> Arc<T> {
-        let queue = lock(&self.queues).get_or_insert(prefix, || Arc::new(new()));
-        queue.downcast().expect("all queues have one type")
-    }
-
-    /// Returns this node's copy of the FIFO queue with this `prefix`, if it has one.
-    pub(crate) fn find_queue<T: Any + Send + Sync>(&self, prefix: &str) -> Option<Arc<T>> {
-        lock(&self.queues).get(prefix)?.downcast().ok()
-    }
-}
-
-/// A map whose entries last as long as they are used. Dead entries are removed whenever the map has
-/// doubled in size.
-struct WeakMap<T: ?Sized> {
-    entries: HashMap<String, Weak<T>>,
-    /// The number of entries after dead ones were last removed.
-    purged_len: usize,
-}
-
-impl<T: ?Sized> Default for WeakMap<T> {
-    fn default() -> Self {
-        Self {
-            entries: HashMap::new(),
-            purged_len: 0,
-        }
-    }
-}
-
-impl<T: ?Sized> WeakMap<T> {
-    fn get(&self, name: &str) -> Option<Arc<T>> {
-        self.entries.get(name)?.upgrade()
-    }
-
-    /// Returns the live entry called `name`, or inserts a new one.
-    fn get_or_insert(&mut self, name: &str, new: impl FnOnce() -> Arc<T>) -> Arc<T> {
-        if let Some(entry) = self.get(name) {
-            return entry;
-        }
-
-        if self.entries.len() > 2 * self.purged_len {
-            self.entries.retain(|_, entry| entry.strong_count() > 0);
-            self.purged_len = self.entries.len();
-            self.entries.shrink_to(2 * self.purged_len + 8);
-        }
-
-        let entry = new();
-        self.entries.insert(name.into(), Arc::downgrade(&entry));
-        entry
     }
 }
