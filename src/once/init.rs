@@ -1,11 +1,17 @@
-//! `get_or_init` for a cell or one slot of a map: an initializer that runs under a reservation, and
-//! is dropped when that is lost.
+//! `get_or_init` for a cell or one slot of a map, in four steps:
+//!
+//! | Step | Runs in | If the caller is dropped |
+//! |---|---|---|
+//! | Lease | `reserve` | The lease is released |
+//! | Read | `reserve` | The lease is released |
+//! | Compute | `run_while_held` | The initializer is dropped, and then the lease is released |
+//! | Write | [`Grant::commit`] | The commit continues under the lease |
 //!
 //! No future here holds the initializer's error across an await, because a caller could then not be
 //! spawned unless that error is `Send`.
 
-use std::future::pending;
 use std::ops::ControlFlow::{Break, Continue};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -44,32 +50,21 @@ where
     Fut: Future<Output = Result<T, E>>,
 {
     let network = slot.subscription.network();
-    let outage = || wait_for_outage(network, in_outage);
 
-    let grant = tokio::select! {
-        biased;
-        reserved = reserve(slot, Activity::Closure) => match reserved? {
-            Break(record) => return Ok(record),
-            Continue(grant) => grant,
-        },
-        error = outage() => return Err(error.into()),
+    let reserving = reserve(slot, Activity::Closure);
+    let grant = match unless_outage(network, in_outage, pin!(reserving)).await? {
+        Break(record) => return Ok(record),
+        Continue(grant) => grant,
     };
 
     let proposal = match run_while_held(&grant, init).await {
-        Ok(value) => {
-            let encoded = new_proposal(&grant.slot.as_slot(), &value);
-            encoded.map_err(OnceError::Encoding)?
-        }
+        Ok(value) => new_proposal(&grant.slot.as_slot(), &value).map_err(OnceError::Encoding)?,
         // `init` may have failed because a call that needs no reservation was faster.
         Err(error) => return grant.slot.decision_or(error),
     };
 
     // After an error, the commit continues under the lease, so no other initializer starts.
-    tokio::select! {
-        biased;
-        committed = grant.commit(proposal) => Ok(committed?),
-        error = outage() => Err(error.into()),
-    }
+    Ok(unless_outage(network, in_outage, pin!(grant.commit(proposal))).await?)
 }
 
 /// Runs the initializer for as long as the lease is held.
@@ -83,7 +78,7 @@ where
     tokio::select! {
         biased;
         () = grant.locks.lease.lost() => {
-            let state = grant.slot.subscription.network().state_cell().get();
+            let state = grant.slot.network().state_cell().get();
             Err(InitError::Once(match state.refusal() {
                 _ if state.has_grace_ended() => OnceError::NetworkDown,
                 Some(reason) => OnceError::Refused(reason.to_string()),
@@ -94,12 +89,21 @@ where
     }
 }
 
-/// Waits until a step that starts now has had no quorum for the write timeout, if that fails it.
-async fn wait_for_outage(network: &Network, in_outage: InOutage) -> OnceError {
-    if in_outage == InOutage::Wait {
-        return pending().await;
+/// Runs a step that needs a quorum. It is borrowed, because an `async fn` would store it twice.
+async fn unless_outage<T>(
+    network: &Network,
+    in_outage: InOutage,
+    step: Pin<&mut impl Future<Output = Result<T, OnceError>>>,
+) -> Result<T, OnceError> {
+    tokio::select! {
+        biased;
+        result = step => result,
+        error = wait_for_outage(network), if in_outage == InOutage::Fail => Err(error),
     }
+}
 
+/// Waits until a step that starts now has had no quorum for the write timeout.
+async fn wait_for_outage(network: &Network) -> OnceError {
     let state = network.state_cell();
     let client = network.client();
     let started_at = Instant::now();

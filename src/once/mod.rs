@@ -29,6 +29,7 @@ mod presence;
 pub(crate) mod propose;
 mod reservation;
 pub(crate) mod reserve;
+mod shortcuts;
 mod slot;
 mod slot_map;
 mod when;

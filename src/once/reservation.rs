@@ -11,7 +11,7 @@ use tracing::Instrument;
 use super::decoder::Decoder;
 use super::grant::Grant;
 use super::propose::new_proposal;
-use super::reserve::DecidedOr;
+use super::shortcuts::DecidedOr;
 use crate::codec::EncodeError;
 use crate::error::OnceError;
 use crate::id::Version;

@@ -1,32 +1,33 @@
 //! Reserving a cell or one slot of a map: one holder at a time in the cluster.
 //!
-//! The callers of one node that find no value form a line, so that they send one acquisition
-//! between them. The first reads a cell that an observer has just opened, because a decided cell
-//! needs no lease. It then takes two locks, always in this order:
+//! The callers of one node form a line, so that they send one acquisition between them. The first
+//! takes two steps (`lock_as_first`):
 //!
-//! 1. A lease that is named after the slot, which excludes the other nodes.
-//! 2. The view's `initializing` mutex, which excludes this node's other callers even after the
-//!    lease is lost.
+//! 1. **Lease.** It acquires a lease that is named after the slot, which excludes the other nodes.
+//!    It then locks the view's `initializing` mutex, which excludes this node's other callers even
+//!    after the lease is lost.
+//! 2. **Read.** It reads the slot (`read_under`), because the previous holder may have committed a
+//!    value. Only if the slot is still empty does it get a [`Grant`].
 //!
-//! With both, it reads the slot again (`read_under`), because the previous holder may have
-//! committed a value and released the lease since the first read. Only if the slot is still empty
-//! does it get a [`Grant`]. A waiting caller also subscribes to the slot, and returns as soon as
-//! that is decided. A holder does not, so a reservation costs the voters nothing but its lease.
+//! Every other look at the slot is one of the [`shortcuts`], by which a caller leaves early with
+//! the slot's value. A holder does not subscribe to the slot, so a reservation costs the voters
+//! nothing but its lease.
 //!
 //! The slot's guarantees do not depend on the lease: if it expires early, a second caller is
 //! granted the slot, but still only one value wins. Every lock is a guard, so a call that is
 //! canceled at any point leaves nothing held.
 
-use std::ops::ControlFlow::{self, Break, Continue};
-use std::sync::{Arc, OnceLock};
+use std::ops::ControlFlow::{Break, Continue};
+use std::pin::pin;
+use std::sync::Arc;
 
-use futures::FutureExt;
 use tokio::sync::{Mutex, oneshot};
 use tracing::Instrument;
 
 use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
 use super::map_types::Intent;
+use super::shortcuts::{self, DecidedOr, SlotWatch};
 use super::slot::{OwnedSlot, Slot};
 use crate::engine::client::{Call, watch_if_overdue};
 use crate::engine::node_state::{MaybeOffline, RequestError};
@@ -39,10 +40,6 @@ use crate::lease::contention::LineFor;
 use crate::lease::pool::{LeasePool, Target};
 use crate::node::Network;
 use crate::node::drain::{Activity, Origin};
-use crate::subscription::Subscription;
-
-/// The slot's decision, or what a call has obtained while there is none.
-pub(crate) type DecidedOr<T> = ControlFlow<Arc<Record>, T>;
 
 /// Waits until the slot is decided or this caller holds it, also through outages. A shutdown waits
 /// for the holder as this `activity`.
@@ -52,37 +49,20 @@ pub(crate) async fn reserve(
 ) -> Result<DecidedOr<Box<Grant>>, OnceError> {
     let span = slot.span();
     let call = async {
-        let slot = match read_stale(slot).await {
+        let undecided = match shortcuts::read_stale(slot).await {
             Break(record) => return Ok(Break(record)),
             Continue(undecided) => undecided,
         };
-        let network = slot.subscription.network();
-        let view = slot.subscription.view();
-        let pool = LeasePool::of(network);
 
-        // Most calls never wait for another caller, so the slot is subscribed to only when this
-        // call begins to wait.
-        let subscription = OnceLock::new();
-        let on_wait = || {
-            subscription.get_or_init(|| Subscription::new(network, view.key.clone()));
-            view.mark_awaited();
-        };
-        let decision = async {
-            view.wait_for_any_version().await;
-            on_wait();
-            slot.as_slot().wait_for_decision().await
-        };
-
+        let pool = LeasePool::of(undecided.network());
+        let watch = SlotWatch::new(&undecided);
         let locked = tokio::select! {
             biased;
-            record = decision => Ok(Break(record)),
-            locked = lock(&slot, &pool, &on_wait) => locked,
-            refusal = network.state_cell().wait_for_refusal() => Err(refusal.into()),
-            record = watch_if_overdue(network.client(), view) => Ok(Break(record)),
+            record = watch.wait_for_decision() => Ok(Break(record)),
+            locked = lock(&undecided, &pool, &watch) => locked,
         };
 
-        let locked = read_if_turned_away(&slot, locked).await;
-        grant(slot, pool, locked, activity)
+        grant(undecided, pool, locked, activity).await
     };
     Call::waiting(call.instrument(span)).await
 }
@@ -95,16 +75,16 @@ pub(crate) async fn try_reserve(
     let span = slot.span();
 
     let call = async {
-        let slot = match read_stale(slot).await {
+        let undecided = match shortcuts::read_stale(slot).await {
             Break(record) => return Ok(Some(Break(record))),
             Continue(undecided) => undecided,
         };
 
         let pool = LeasePool::of(network);
-        let found = watch_if_overdue(network.client(), slot.subscription.view());
+        let found = watch_if_overdue(network.client(), undecided.subscription.view());
         let locked = tokio::select! {
             biased;
-            locked = try_lock(&slot, &pool) => locked.transpose(),
+            locked = try_lock(&undecided, &pool) => locked.transpose(),
             record = found => Some(Ok(Break(record))),
             refusal = network.state_cell().wait_for_refusal() => Some(Err(refusal.into())),
         };
@@ -112,8 +92,8 @@ pub(crate) async fn try_reserve(
             return Ok(None);
         };
 
-        let locked = read_if_turned_away(&slot, locked).await;
-        grant(slot, pool, locked, Activity::Reservation).map(Some)
+        let granted = grant(undecided, pool, locked, Activity::Reservation);
+        granted.await.map(Some)
     };
 
     let result = timeout(
@@ -124,79 +104,32 @@ pub(crate) async fn try_reserve(
     result.unwrap_or_else(|_| Err(network.client().timeout_error().into()))
 }
 
-/// Reads the slot without a quorum, and opens its view if it is undecided.
-async fn read_stale(slot: Slot<'_>) -> DecidedOr<OwnedSlot> {
-    // If this read fails, the next step reports the error.
-    if let Some(map) = slot.kind.map()
-        && let Ok(Some(record)) = map.read(slot.key.clone(), map.monotonic()).await
-    {
-        return Break(record);
-    }
-
-    let slot = OwnedSlot::open(slot);
-    slot.subscription.view().load().await;
-    match slot.cached_decision() {
-        Some(record) => Break(record),
-        None => Continue(slot),
-    }
-}
-
-/// Reads the slot if a shutdown, a read-only ticket or a full cluster has refused its lease. A
-/// decided slot needs no lease, but this node may not have its value yet.
-async fn read_if_turned_away(
-    slot: &OwnedSlot,
-    locked: Result<DecidedOr<Locks>, OnceError>,
-) -> Result<DecidedOr<Locks>, OnceError> {
-    if !matches!(
-        locked,
-        Err(OnceError::NetworkDown | OnceError::Denied(_) | OnceError::DiskFull)
-    ) {
-        return locked;
-    }
-
-    // Boxed, because every reservation's future would otherwise have room for this rare read.
-    match slot
-        .as_slot()
-        .read_checked(AsOf::Now, Intent::Read)
-        .boxed()
-        .await
-    {
-        Ok(Some(record)) => Ok(Break(record)),
-        // A ticket is denied only if the slot is known to be empty.
-        Err(error) if matches!(locked, Err(OnceError::Denied(_))) => Err(error),
-        Ok(None) | Err(_) => locked,
-    }
-}
-
-/// Turns the locks into a grant unless the node is shutting down. A decision that has arrived
-/// meanwhile replaces any error.
-fn grant(
+/// Turns the locks into a grant, unless the node is shutting down.
+async fn grant(
     slot: OwnedSlot,
     pool: LeasePool,
     locked: Result<DecidedOr<Locks>, OnceError>,
     activity: Activity,
 ) -> Result<DecidedOr<Box<Grant>>, OnceError> {
-    let error = match locked {
+    let locks = match locked {
+        Ok(Continue(locks)) => locks,
         Ok(Break(record)) => return Ok(Break(slot.observe(&record))),
-        Ok(Continue(locks)) => {
-            let drain = slot.subscription.network().drain();
-            if let Some(work) = drain.accept(activity, Origin::current()) {
-                if activity == Activity::Reservation {
-                    locks.lease.protect();
-                }
-                return Ok(Continue(Box::new(Grant {
-                    locks,
-                    work: Some(work),
-                    pool,
-                    slot,
-                })));
-            }
-            OnceError::NetworkDown
-        }
-        Err(error) => error,
+        Err(error) => return shortcuts::read_after_error(&slot, error).await.map(Break),
     };
 
-    slot.decision_or(error).map(Break)
+    let Some(work) = slot.network().drain().accept(activity, Origin::current()) else {
+        return slot.decision_or(OnceError::NetworkDown).map(Break);
+    };
+    if activity == Activity::Reservation {
+        locks.lease.protect();
+    }
+
+    Ok(Continue(Box::new(Grant {
+        locks,
+        work: Some(work),
+        pool,
+        slot,
+    })))
 }
 
 fn target(slot: &OwnedSlot) -> Target {
@@ -208,25 +141,23 @@ fn target(slot: &OwnedSlot) -> Target {
     }
 }
 
-/// Waits until this caller alone holds the slot, or breaks with the slot's decision. Calls
-/// `on_wait` before it waits for another caller or a quorum.
+/// Waits until this caller alone holds the slot, or breaks with the slot's decision.
 async fn lock(
     slot: &OwnedSlot,
     pool: &LeasePool,
-    on_wait: &impl Fn(),
+    watch: &SlotWatch<'_>,
 ) -> Result<DecidedOr<Locks>, OnceError> {
     let target = target(slot);
     let wanted = LineFor::Lease(&target.lease_name);
-    let has_quorum = slot.subscription.network().state_cell().get().has_quorum();
     let contention = pool.contention();
+    let has_quorum = slot.network().state_cell().get().has_quorum();
     if !has_quorum || contention.has_line(wanted) {
-        on_wait();
+        watch.subscribe();
         Call::restart();
     }
 
-    let contend = lock_as_first(slot, pool, &target, on_wait);
-    let line = contention.in_line(wanted, contend);
-    slot.subscription.unless_down(line).await?
+    let line = pin!(contention.in_line(wanted, lock_as_first(slot, pool, &target, watch)));
+    slot.subscription.unless_refused(line).await?
 }
 
 /// Works like [`lock`] for the caller that is first in this node's line.
@@ -234,14 +165,14 @@ async fn lock_as_first(
     slot: &OwnedSlot,
     pool: &LeasePool,
     target: &Target,
-    on_wait: &impl Fn(),
+    watch: &SlotWatch<'_>,
 ) -> Result<DecidedOr<Locks>, OnceError> {
-    let network = slot.subscription.network();
+    let network = slot.network();
     let view = slot.subscription.view();
 
     // Send nothing while another caller of this node is at work on the slot.
     if view.initializing.try_lock().is_err() {
-        on_wait();
+        watch.subscribe();
         Call::restart();
         wait_until_unlocked(network, &view.initializing).await;
     }
@@ -250,7 +181,7 @@ async fn lock_as_first(
     let recent_cells = &network.client().recent_cells;
     if !view.is_online()
         && !network.client().is_busy_with_new_cells()
-        && let Ok(Some(record)) = read_cell_on_observer(slot).await
+        && let Ok(Some(record)) = shortcuts::read_cell_on_observer(slot).await
     {
         recent_cells.record_decided();
         return Ok(Break(record));
@@ -258,8 +189,7 @@ async fn lock_as_first(
 
     loop {
         network.state_cell().wait_for_quorum().await?;
-        let lease = pool.acquire(target, on_wait).await?;
-
+        let lease = pool.acquire(target, || watch.subscribe()).await?;
         let initializing = view.initializing.clone().lock_owned().await;
 
         let read = read_under(&lease, slot).await;
@@ -281,18 +211,6 @@ async fn lock_as_first(
             Err(error) => return Err(error),
         }
     }
-}
-
-/// Makes a stale read if the slot is a cell and this node an observer, which does not have the
-/// value of a cell that it has just opened. That needs neither a lease nor a quorum.
-async fn read_cell_on_observer(slot: &OwnedSlot) -> Result<Option<Arc<Record>>, RequestError> {
-    let view = slot.subscription.view();
-    if !view.key.group.is_cell() || slot.subscription.network().client().is_voter() {
-        return Ok(None);
-    }
-
-    let stale = AsOf::AtLeast(view.cached_version());
-    slot.as_slot().read_decision(stale).await
 }
 
 /// Waits for `mutex` without taking it.
@@ -319,14 +237,12 @@ async fn try_lock(
     slot: &OwnedSlot,
     pool: &LeasePool,
 ) -> Result<Option<DecidedOr<Locks>>, OnceError> {
-    let network = slot.subscription.network();
-
-    if let Some(record) = read_cell_on_observer(slot).await? {
+    if let Some(record) = shortcuts::read_cell_on_observer(slot).await? {
         return Ok(Some(Break(record)));
     }
 
     // Send nothing during an outage, so that the call leaves no acquisition to be released.
-    network.state_cell().wait_for_quorum().await?;
+    slot.network().state_cell().wait_for_quorum().await?;
 
     // The attempt yields nothing if another caller of this node is in line, or if a lock is taken.
     let target = target(slot);

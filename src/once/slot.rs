@@ -18,6 +18,7 @@ use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::error::OnceError;
 use crate::id::Version;
+use crate::node::Network;
 use crate::subscription::Subscription;
 
 /// One slot, reached through a subscription to that slot or to its map.
@@ -90,6 +91,10 @@ impl OwnedSlot {
             config: &self.config,
             kind: &self.kind,
         }
+    }
+
+    pub(super) fn network(&self) -> &Network {
+        self.subscription.network()
     }
 
     /// Advances the map's version, so that later reads include `record`. Returns the record.
