@@ -23,7 +23,7 @@ struct Storage {
 
 async fn serve(name: &str, network: &Network) -> Result<(), Box<dyn Error>> {
     let cell = Once::<Storage>::writer(network, "storage");
-    let storage = cell.get_or_try_init_exclusive(|| create(name)).await?;
+    let storage = cell.get_or_try_init(|| create(name)).await?;
     println!(
         "{name} uses {} with {} shards",
         storage.bucket, storage.shards

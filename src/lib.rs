@@ -37,7 +37,7 @@
 //!
 //! | Call | Use it if | Who computes a value |
 //! |---|---|---|
-//! | [`get_or_init`](Once::get_or_init) | you want tokio's call of that name across machines. [`get_or_init_exclusive`](Once::get_or_init_exclusive) also waits out an outage | one caller at a time, while the others wait |
+//! | [`get_or_init`](Once::get_or_init) | you want tokio's call of that name across machines. [`get_or_init_exclusive`](Once::get_or_init_exclusive) also waits out an outage after the startup | one caller at a time, while the others wait |
 //! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need a bounded wait, an "in progress" response or a fencing token | one caller at a time |
 //! | [`claim`](Once::claim), [`claim_pending`](Once::claim_pending) | you have the value, and need to know whether it was first | every caller |
 //!
@@ -53,7 +53,7 @@
 //!     let seed = Once::<u64>::writer(&network, "cluster-seed");
 //!
 //!     // One replica runs its initializer, and every replica gets that value.
-//!     let value = *seed.get_or_init_exclusive(|| async { 42 }).await?;
+//!     let value = *seed.get_or_init(|| async { 42 }).await?;
 //!
 //!     // A later write returns no error, and has no effect.
 //!     seed.write(7).await?;

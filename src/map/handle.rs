@@ -578,8 +578,8 @@ where
         self.init(slot, InOutage::Fail, init).await
     }
 
-    /// Works like [`get_or_init`](Self::get_or_init), but waits for a quorum for as long as that
-    /// takes.
+    /// Works like [`get_or_init`](Self::get_or_init), but waits out every outage, and not only the
+    /// node's startup.
     pub async fn get_or_init_exclusive<F, Fut>(&self, key: K, init: F) -> Result<V, OnceError>
     where
         F: FnOnce() -> Fut,
@@ -590,8 +590,8 @@ where
         Ok(self.init(slot, InOutage::Wait, init).await?)
     }
 
-    /// Works like [`get_or_try_init`](Self::get_or_try_init), but waits for a quorum for as long as
-    /// that takes.
+    /// Works like [`get_or_try_init`](Self::get_or_try_init), but waits out every outage, and not
+    /// only the node's startup.
     pub async fn get_or_try_init_exclusive<E, F, Fut>(
         &self,
         key: K,

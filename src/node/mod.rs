@@ -218,7 +218,7 @@ impl Network {
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
     /// let network = Network::from_env().await?;
     /// let seed = Once::<u64>::writer(&network, "cluster-seed");
-    /// let seed = seed.get_or_init_exclusive(|| async { 42 }).await?; // the same on every replica
+    /// let seed = seed.get_or_init(|| async { 42 }).await?; // the same on every replica
     /// # Ok(())
     /// # }
     /// ```

@@ -43,7 +43,8 @@ const CAUSE_INTERVAL: Duration = Duration::from_secs(1);
 #[non_exhaustive]
 pub enum NodeState {
     /// No Raft leader has responded since the node started, for example because the other voters
-    /// are not up yet. Calls wait, or fail after the write timeout.
+    /// are not up yet. Calls such as `claim` fail after the write timeout, whereas `get_or_init`
+    /// waits.
     #[non_exhaustive]
     Joining {
         #[doc(hidden)]
@@ -65,7 +66,7 @@ pub enum NodeState {
     ///
     /// A wrong secret counts as a refusal only once every other voter has rejected it, because a
     /// stale address that leads to another cluster looks the same. While one voter is unreachable,
-    /// calls such as `get_or_init_exclusive` therefore keep waiting.
+    /// calls such as `get_or_init` therefore keep waiting.
     #[non_exhaustive]
     Refused {
         #[doc(hidden)]

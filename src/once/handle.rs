@@ -551,9 +551,10 @@ where
     /// 15 seconds in the case of a dead node.
     ///
     /// If this node knows the value, the call returns without a message, and any other decided
-    /// value [needs only one voter](Self#without-a-quorum). An empty cell needs a quorum. To wait
-    /// for one instead of failing, as at startup, use
-    /// [`get_or_init_exclusive`](Self::get_or_init_exclusive).
+    /// value [needs only one voter](Self#without-a-quorum). An empty cell needs a quorum. At
+    /// startup, while the node is [`Joining`](crate::NodeState::Joining), the call waits for one
+    /// without limit, so replicas may start in any order. A later outage is an error, unless you
+    /// use [`get_or_init_exclusive`](Self::get_or_init_exclusive).
     ///
     /// ```
     /// # use raft_once::{Network, Once};
@@ -591,8 +592,9 @@ where
     ///
     /// # Errors
     ///
-    /// Returns [`OnceError::Offline`] if there is no quorum for the write timeout. If `init` has
-    /// already run, its value is still committed in the background, and another call waits for it.
+    /// Returns [`OnceError::Offline`] if a node that has joined has no quorum for the write
+    /// timeout. If `init` has already run, its value is still committed in the background, and
+    /// another call waits for it.
     ///
     /// Returns [`OnceError::Interrupted`] if `init` is dropped because its lease is lost, unless a
     /// refusal or a shutdown is the cause, and [`OnceError::Encoding`] if its value cannot be
@@ -648,24 +650,8 @@ where
         value.map_err(|error| OnceError::Decode(error.clone()).into())
     }
 
-    /// Works like [`get_or_init`](Self::get_or_init), but waits for a quorum for as long as that
-    /// takes, so replicas may start in any order.
-    ///
-    /// ```
-    /// # use raft_once::{Network, Once};
-    /// # async fn create_bucket() -> String { "bucket-17".into() }
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let network = Network::new("demo").await?;
-    /// let bucket = Once::<String>::writer(&network, "orders/bucket");
-    ///
-    /// // One replica creates the bucket, and every replica gets its name.
-    /// let name = bucket.get_or_init_exclusive(create_bucket).await?;
-    /// # assert_eq!(name, "bucket-17");
-    /// # network.shutdown().await;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// Works like [`get_or_init`](Self::get_or_init), but waits out every outage, and not only the
+    /// node's startup.
     ///
     /// # Errors
     ///
@@ -683,22 +669,8 @@ where
         Ok(self.get_or_try_init_exclusive(init).await?)
     }
 
-    /// Works like [`get_or_try_init`](Self::get_or_try_init), but waits for a quorum for as long as
-    /// that takes.
-    ///
-    /// ```
-    /// # use raft_once::{Network, Once};
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let network = Network::new("demo").await?;
-    /// # async fn fresh_seed() -> Result<u64, std::io::Error> { Ok(42) }
-    /// let cell = Once::<u64>::writer(&network, "cluster-seed");
-    /// let seed = *cell.get_or_try_init_exclusive(fresh_seed).await?;
-    /// # assert_eq!(seed, 42);
-    /// # network.shutdown().await;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// Works like [`get_or_try_init`](Self::get_or_try_init), but waits out every outage, and not
+    /// only the node's startup.
     pub async fn get_or_try_init_exclusive<E, F, Fut>(&self, init: F) -> Result<&T, InitError<E>>
     where
         F: FnOnce() -> Fut,

@@ -33,7 +33,7 @@ use crate::node::drain::Activity;
 /// What a call does while there is no quorum. Nothing else distinguishes the `_exclusive` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InOutage {
-    /// Fails with `Offline` after the write timeout.
+    /// Fails with `Offline` after the write timeout, unless the node is still joining.
     Fail,
     Wait,
 }
@@ -106,6 +106,10 @@ async fn unless_outage<T>(
 async fn wait_for_outage(network: &Network) -> OnceError {
     let state = network.state_cell();
     let client = network.client();
+
+    // A startup is no outage. A program that exited here would take away a voter that the other
+    // replicas need in order to start.
+    state.wait_until(|current| !current.is_joining()).await;
     let started_at = Instant::now();
 
     // A node notices an outage a moment after it has begun, so one that is under way by the end of

@@ -12,7 +12,7 @@
 //!
 //! A *single* call passes that error on: `write`, `claim`, a read, `get_or_init`, `Task::run`,
 //! `try_acquire` or `try_reserve`. A *waiting* call tries again: `wait`, `acquire`, `reserve`,
-//! `ensure` or `get_or_init_exclusive`.
+//! `ensure` or `get_or_init_exclusive`. While the node is `Joining`, so does `get_or_init`.
 //!
 //! | State | `ready()` | A single call | A waiting call |
 //! |---|---|---|---|
@@ -164,6 +164,11 @@ impl State {
             Service::Serving(reach) => Some(*reach),
             _ => None,
         }
+    }
+
+    /// Returns whether no leader has responded yet, although nothing rejects this node.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.service() == Some(&Service::Joining)
     }
 
     /// Returns whether a request can commit. That may also hold during a shutdown.

@@ -158,7 +158,7 @@ async fn first_call_of_a_service_names_the_step() {
         let cell = Once::<u64>::writer(node, "seed");
         let errors = [
             cell.claim(1).await.unwrap_err().to_string(),
-            cell.get_or_init(async || 1).await.unwrap_err().to_string(),
+            cell.try_reserve().await.unwrap_err().to_string(),
             cell.read_linearizable().await.unwrap_err().to_string(),
             node.members().await.unwrap_err().to_string(),
         ];

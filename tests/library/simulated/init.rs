@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::simulated::*;
 use futures::future::join_all;
+use raft_once::testing::SimNet;
 use raft_once::{InitError, Network, Once, OnceError, OnceMap, TicketScope, Version, testing};
 
 #[tokio::test(start_paused = true)]
@@ -231,6 +232,84 @@ async fn in_a_minority_the_closure_is_not_run() {
     }
     assert_eq!(cells[3].get_or_init(async || 1).await.unwrap(), &1);
     assert_eq!(agreed_value(&cells).await, 1);
+}
+
+/// Starts one of three voters.
+async fn start_voter(net: &SimNet, name: &str) -> Network {
+    let builder = voter(net, name).voters(voter_list(3));
+    builder.start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn cells_and_maps_wait_for_replicas_that_start_a_minute_apart() {
+    let net = SimNet::new(1);
+    let (mut nodes, mut calls) = (Vec::new(), Vec::new());
+    for (name, value) in [("a", 1), ("b", 2), ("c", 3)] {
+        let node = start_voter(&net, name).await;
+        let cell = |id| Once::<u32>::writer(&node, id);
+        let (plain, fallible) = (cell("plain"), cell("fallible"));
+        let map = OnceMap::<u8, u32>::writer(&node, "map");
+
+        calls.push(tokio::spawn(async move {
+            let try_init = move || async move { Ok::<_, ()>(value) };
+            tokio::join!(
+                async { *plain.get_or_init(async || value).await.unwrap() },
+                async { *fallible.get_or_try_init(try_init).await.unwrap() },
+                async { map.get_or_init(1, async || value).await.unwrap() },
+                async { map.get_or_try_init(2, try_init).await.unwrap() },
+            )
+        }));
+        nodes.push(node);
+        tokio::time::sleep(ms(60_000)).await;
+    }
+
+    let values = within("all calls", STEP_TIMEOUT, join_all(calls)).await;
+    let values: Vec<_> = values.into_iter().map(Result::unwrap).collect();
+    assert_eq!(values, [values[0]; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_began_at_startup_fails_in_a_later_outage() {
+    let net = SimNet::new(1);
+    let first = start_voter(&net, "a").await;
+    let cell = Once::<u32>::writer(&first, "cell");
+    let init = async || {
+        net.isolate(first.local_addr());
+        1
+    };
+    let others = async {
+        tokio::time::sleep(ms(60_000)).await;
+        [start_voter(&net, "b").await, start_voter(&net, "c").await]
+    };
+
+    let both = async { tokio::join!(cell.get_or_init(init), others) };
+    let (result, _others) = within("the call", ms(60_000) + STEP_TIMEOUT, both).await;
+    assert!(matches!(result, Err(OnceError::Offline(_))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_ends_the_wait_at_startup() {
+    let net = SimNet::new(1);
+    let _others = [start_voter(&net, "a").await, start_voter(&net, "b").await];
+    let mistyped = voter(&net, "c").secret("a mistyped secret of this test's cluster");
+    let node = mistyped.voters(voter_list(3)).start().await.unwrap();
+
+    let cell = Once::<u32>::writer(&node, "cell");
+    let call = cell.get_or_init(async || unreachable!());
+    let result = within("the call", STEP_TIMEOUT, call).await;
+    assert!(matches!(result, Err(OnceError::Refused(_))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_ends_the_wait_at_startup() {
+    let node = start_voter(&SimNet::new(1), "a").await;
+    let cell = Once::<u32>::writer(&node, "cell");
+    let mut call = std::pin::pin!(cell.get_or_init(async || unreachable!()));
+    assert!(tokio::time::timeout(ms(60_000), &mut call).await.is_err());
+
+    node.shutdown().await;
+    let result = within("the call", ms(100), call).await;
+    assert_eq!(result, Err(OnceError::NetworkDown));
 }
 
 #[tokio::test(start_paused = true)]

@@ -97,7 +97,7 @@ async fn cell_keeps_its_node_alive() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_every_call_fails_in_time() {
+async fn without_a_quorum_single_calls_fail_in_time() {
     let network = alone(300).await;
     let cell = Once::<String>::writer(&network, "cell");
     match cell.write("mine".into()).await {
@@ -106,10 +106,8 @@ async fn without_a_quorum_every_call_fails_in_time() {
     }
     let claim = cell.claim("mine".into()).await;
     assert!(matches!(claim, Err(OnceError::Offline(_))), "{claim:?}");
-    let init = cell
-        .get_or_init(async || unreachable!("not run offline"))
-        .await;
-    assert!(matches!(init, Err(OnceError::Offline(_))));
+    let reserved = cell.try_reserve().await;
+    assert!(matches!(reserved, Err(OnceError::Offline(_))));
     match cell.read_linearizable().await {
         Err(OnceError::Offline(OfflineCause::Bootstrapping(reason))) => {
             assert!(reason.contains("missing: b"), "{reason}");
