@@ -41,6 +41,21 @@
 //! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need a bounded wait, an "in progress" response or a fencing token | one caller at a time |
 //! | [`claim`](Once::claim), [`claim_pending`](Once::claim_pending) | you have the value, and need to know whether it was first | every caller |
 //!
+//! # Choosing a read
+//!
+//! A value that a read returns is final, until it expires in an expiring map. The reads differ in
+//! whom they ask, and so in whether they can report a decided cell or key as empty. A cell's `get`
+//! and `is_empty` can, whereas a map's cannot.
+//!
+//! | Handle | Read | Asks | "Empty" is |
+//! |---|---|---|---|
+//! | [`Once`] | [`read`](Once::read), [`get`](Once::get), [`get_ref`](Once::get_ref), [`is_some`](Once::is_some), [`is_none`](Once::is_none), [`is_empty`](Once::is_empty) | only this node | possibly stale |
+//! | [`Once`] | [`read_linearizable`](Once::read_linearizable) | this node, and a quorum if it has no value | confirmed |
+//! | [`OnceMap`] | [`get_local`](OnceMap::get_local) | one voter, which may be this node | possibly stale |
+//! | [`OnceMap`] | [`get`](OnceMap::get), [`contains_key`](OnceMap::contains_key), [`is_empty`](OnceMap::is_empty) | one voter, and a quorum if it finds nothing | confirmed |
+//! | [`OnceMap`] | [`len`](OnceMap::len), [`iter`](OnceMap::iter), [`range`](OnceMap::range) | a quorum | confirmed |
+//! | both | [`wait`](Once::wait) | one voter, which sends the value once it has it | never returned |
+//!
 //! # Example
 //!
 //! ```

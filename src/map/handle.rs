@@ -355,21 +355,6 @@ where
         Ok(record.map(|it| self.decode(&it)).transpose()?)
     }
 
-    /// Works like [`get`](Self::get), but goes to the quorum straight away. That saves an observer
-    /// a round trip for a key that is probably missing.
-    ///
-    /// # Errors
-    ///
-    /// See [`get`](Self::get).
-    pub async fn get_linearizable<Q>(&self, key: &Q) -> Result<Option<V>, OnceError>
-    where
-        Q: ToOwned<Owned = K> + ?Sized,
-    {
-        let slot = encode_key(&key.to_owned())?;
-        let record = self.shared.map.read_confirmed(slot).await?;
-        Ok(record.map(|it| self.decode(&it)).transpose()?)
-    }
-
     /// Returns `true` if the slot is decided, even with a value that this node cannot decode. Like
     /// [`get`](Self::get), this confirms a miss with a quorum. The value is not transferred.
     ///

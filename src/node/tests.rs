@@ -144,7 +144,7 @@ async fn reading_a_map_advances_its_version() {
         let observer = observer.await.unwrap();
         let map = OnceMap::<u32, u64>::reader(&observer, "map");
         let value = match method {
-            0 => map.get_linearizable(&1).await.unwrap().unwrap(),
+            0 => map.get(&1).await.unwrap().unwrap(),
             1 => map.wait(&1).await.unwrap(),
             _ => map.changes(..).next().await.unwrap().unwrap().value,
         };

@@ -61,7 +61,7 @@ impl Handle {
     pub(super) async fn read_linearizable(&self) -> Result<Option<u64>, OnceError> {
         match self {
             Self::Cell(cell) => cell.read_linearizable().await,
-            Self::Slot(map, slot) => map.get_linearizable(slot).await,
+            Self::Slot(map, slot) => map.get(slot).await,
         }
     }
 

@@ -115,13 +115,6 @@ async fn reads(b: &Bench, via: Via, map: &Map, keys: &[String]) {
     };
     b.row(via, "get, empty").time(miss).await;
 
-    let linearizable = async || {
-        let key = b.inputs.pick(keys);
-        ensure!(map.get_linearizable(key).await? == Some(value_of(key)));
-        Ok(())
-    };
-    b.row(via, "get_linearizable").time(linearizable).await;
-
     let contains = async || {
         ensure!(map.contains_key(b.inputs.pick(keys)).await?);
         Ok(())

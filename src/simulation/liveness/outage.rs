@@ -177,7 +177,7 @@ async fn attempt(node: &Network, slot: u32, started: &Notify) -> Option<Option<u
         3 => Some(*cell.get_or_init_exclusive(init).await.ok()?),
         4 => cell.try_reserve().await.ok()?.and_then(value_of),
         5 => Some(map.wait(&slot).await.ok()?),
-        6 => map.get_linearizable(&slot).await.ok()?,
+        6 => map.get(&slot).await.ok()?,
         7 => Some(map.get_or_init(slot, init).await.ok()?),
         8 => value_of(map.reserve(slot).await.ok()?),
         _ => map.try_reserve(slot).await.ok()?.and_then(value_of),

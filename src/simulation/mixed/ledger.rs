@@ -146,7 +146,7 @@ impl Ledger {
         let check = async |slot: Slot| {
             let value = match slot.0 {
                 Store::Cell => open_cell(&nodes[0], &slot.1).read_linearizable().await,
-                store => open_map(&nodes[0], store).get_linearizable(&slot.1).await,
+                store => open_map(&nodes[0], store).get(&slot.1).await,
             };
             match value {
                 Ok(Some(value)) => self.observe(slot, value),

@@ -477,7 +477,7 @@ async fn restored_entries_keep_their_deadlines() {
         }
     };
     finish("the earlier entry is removed", swept).await;
-    assert_eq!(map.get_linearizable(&3_600).await, Ok(Some(1)));
+    assert_eq!(map.get(&3_600).await, Ok(Some(1)));
     assert!(map.claim(2, 2).await.unwrap().is_won());
     network.shutdown().await;
 }

@@ -45,9 +45,8 @@ async fn entry_is_write_once_until_its_ttl_and_then_gets_a_greater_version() {
             assert_eq!(other.claim(7, 0).await.unwrap().version(), version);
         }
         sleep_until(deadline + MARGIN).await;
-        assert_eq!(map.get(&7).await, Ok(None));
         for other in &maps {
-            assert_eq!(other.get_linearizable(&7).await, Ok(None));
+            assert_eq!(other.get(&7).await, Ok(None));
         }
     }
 }

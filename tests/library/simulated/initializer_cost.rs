@@ -187,7 +187,7 @@ async fn expired_entry_is_initialized_again_without_waiting_for_its_lease() {
         let map = |n| OnceMap::<u8, u8>::expiring(cluster.voter(n), format!("{ttl:?}"), ttl);
         let first = map(0).get_or_init_exclusive(0, async || 1).await;
         assert_eq!(first.unwrap(), 1);
-        while map(1).get_linearizable(&0).await.unwrap().is_some() {
+        while map(1).get(&0).await.unwrap().is_some() {
             sleep(ms(10)).await;
         }
         assert_eq!(held_leases(cluster.voter(1)).await, 0);

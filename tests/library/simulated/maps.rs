@@ -88,11 +88,10 @@ async fn handle_reads_its_own_claims_on_any_node() {
         let map = online(node).await;
         for key in 0..20 {
             let key = 100 * n as u64 + key;
-            assert_eq!(map.get_linearizable(&key).await, Ok(None));
+            assert_eq!(map.get(&key).await, Ok(None));
             assert!(map.claim(key, "won".to_string()).await.unwrap().is_won());
             assert_eq!(map.get(&key).await, Ok(Some("won".into())));
             assert_eq!(map.contains_key(&key).await, Ok(true));
-            assert_eq!(map.get_linearizable(&key).await, Ok(Some("won".into())));
         }
         assert_eq!(map.len().await, Ok(20 * (n as u64 + 1)));
     }
@@ -283,7 +282,7 @@ async fn minority_claims_nothing_and_its_pending_claim_is_the_same_later() {
         "what is known stays so"
     );
     assert_eq!(
-        maps[2].get_linearizable(&2).await,
+        maps[2].get(&2).await,
         Err(OnceError::Offline(OfflineCause::NoResponse))
     );
     let unreached = maps[2].get_or_init(3, async || unreachable!()).await;

@@ -268,7 +268,6 @@ async fn two_standard_types_are_two_cells_and_cause_a_warning() {
 /// Asserts that every call of `map` that could mislead fails because of the type `existing`.
 async fn assert_refused(map: OnceMap<u64, u32>, existing: &str) -> String {
     conflict(map.get(&1).await, existing);
-    conflict(map.get_linearizable(&1).await, existing);
     conflict(map.contains_key(&1).await, existing);
     conflict(map.iter().next().await.unwrap(), existing);
     conflict(within("wait", ms(500), map.wait(&1)).await, existing);

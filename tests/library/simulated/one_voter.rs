@@ -35,14 +35,13 @@ enum Call {
     TryReserve,
     MapWait,
     MapGet,
-    MapGetLinearizable,
     MapGetOrInit,
     MapGetOrInitExclusive,
     MapReserve,
     MapTryReserve,
 }
 
-const CALLS: [Call; 15] = [
+const CALLS: [Call; 14] = [
     Call::Wait,
     Call::Read,
     Call::ReadLinearizable,
@@ -53,7 +52,6 @@ const CALLS: [Call; 15] = [
     Call::TryReserve,
     Call::MapWait,
     Call::MapGet,
-    Call::MapGetLinearizable,
     Call::MapGetOrInit,
     Call::MapGetOrInitExclusive,
     Call::MapReserve,
@@ -110,7 +108,6 @@ impl Call {
             Self::TryReserve => cell.try_reserve().await.ok()?.and_then(decided),
             Self::MapWait => Some(map.wait(&key).await.ok()?),
             Self::MapGet => map.get(&key).await.ok()?,
-            Self::MapGetLinearizable => map.get_linearizable(&key).await.ok()?,
             Self::MapGetOrInit => Some(map.get_or_init(key, initializer).await.ok()?),
             Self::MapGetOrInitExclusive => {
                 Some(map.get_or_init_exclusive(key, initializer).await.ok()?)
@@ -552,10 +549,10 @@ async fn only_the_first_read_waits_for_a_voter_that_has_missed_the_decisions() {
         kill_all_but(&mut cluster, &[0, 1]);
         cluster.heal();
         let map = open_map(&running_observer(&cluster).await);
-        assert_eq!(map.get_linearizable(&0).await, Ok(Some(VALUE)));
+        assert_eq!(map.get(&0).await, Ok(Some(VALUE)));
 
         for key in 1..10 {
-            let read = timeout(ms(50), map.get_linearizable(&key)).await;
+            let read = timeout(ms(50), map.get(&key)).await;
             assert_eq!(read, Ok(Ok(Some(VALUE))), "voter {lagging} lags");
         }
     }
@@ -591,7 +588,7 @@ async fn calls_that_wait_for_the_quorum_do_not_delay_decided_values() {
     let mut stuck = JoinSet::new();
     for key in 100..400 {
         let map = open_map(&observer);
-        stuck.spawn(async move { while map.get_linearizable(&key).await.is_err() {} });
+        stuck.spawn(async move { while map.get(&key).await.is_err() {} });
     }
     sleep(SETTLE_TIME).await;
 
@@ -655,7 +652,7 @@ async fn slot_that_the_last_voter_lacks_is_never_taken_for_empty() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_expiring_entries_and_being_online_still_need_a_quorum() {
+async fn writes_expiring_misses_and_being_online_still_need_a_quorum() {
     let mut cluster = Cluster::start(3).await.unwrap();
     let expiring = |node: &Network| OnceMap::<u32, u32>::expiring(node, "entries", ms(3_600_000));
     expiring(cluster.voter(1)).write(0, VALUE).await.unwrap();
@@ -669,6 +666,6 @@ async fn writes_expiring_entries_and_being_online_still_need_a_quorum() {
 
     assert!(cell.write(1).await.is_err());
     assert!(timeout(SETTLE_TIME, cell.when().online()).await.is_err());
-    let entry = expiring(&observer).get_linearizable(&0).await;
+    let entry = expiring(&observer).get(&1).await;
     assert_eq!(entry, Err(OnceError::Offline(OfflineCause::NoResponse)));
 }

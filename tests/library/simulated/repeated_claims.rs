@@ -112,7 +112,7 @@ async fn claim_takes_over_no_pending_write_or_initializer() {
     }
 
     for key in 1..=3 {
-        assert_eq!(map.get_linearizable(&key).await, Ok(Some(1)), "{key}");
+        assert_eq!(map.get(&key).await, Ok(Some(1)), "{key}");
         assert!(!map.claim(key, 1).await.unwrap().is_won(), "{key}");
     }
     assert!(map.claim_pending(1, &mut pending).await.unwrap().is_won());
@@ -126,7 +126,7 @@ async fn abandoned_win_does_not_outlast_its_entry() {
     map.write(0, 0).await.unwrap();
 
     abandon(map.claim(7, 1)).await;
-    assert_eq!(map.get_linearizable(&7).await, Ok(Some(1)));
+    assert_eq!(map.get(&7).await, Ok(Some(1)));
     sleep(2 * ttl).await;
 
     // Another node wins the key with the same bytes.

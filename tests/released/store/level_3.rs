@@ -120,10 +120,7 @@ pub async fn write_values(network: &Network, ticket: Ticket) {
         assert_eq!(claim.is_won(), wins, "{key}");
         // A TTL starts at the upper bound of the cluster's time, so even zero takes a moment.
         while wins && ttl.is_zero() {
-            let entry = map
-                .get_linearizable(&key.to_string())
-                .await
-                .expect("a read");
+            let entry = map.get(&key.to_string()).await.expect("a read");
             if entry.is_none() {
                 break;
             }
@@ -136,7 +133,7 @@ pub async fn read_values(network: &Network) -> Value {
     let handles = Handles::open(network);
     let mut responses = BTreeMap::new();
     for key in ["kept", "replaced", "removed"] {
-        let entry = handles.responses.get_linearizable(&key.to_string()).await;
+        let entry = handles.responses.get(&key.to_string()).await;
         responses.insert(key, entry.expect("a read"));
     }
     let tickets = handles.tickets.iter().try_collect::<Vec<_>>().await;
@@ -152,6 +149,6 @@ pub async fn read_values(network: &Network) -> Value {
 #[allow(dead_code, reason = "only later builds call it")]
 pub async fn has_overdue_entry_expired(network: &Network) -> bool {
     let map = responses(network, LONG_TTL);
-    let entry = map.get_linearizable(&"overdue".to_string()).await;
+    let entry = map.get(&"overdue".to_string()).await;
     entry.expect("a read").is_none()
 }

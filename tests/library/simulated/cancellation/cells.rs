@@ -58,7 +58,7 @@ async fn map_key_gets_one_value_wherever_a_call_is_dropped() {
                 let value = value.unwrap();
                 assert!(value == 1 || !completed, "{id}");
                 let remote = OnceMap::<u32, u32>::reader(&fixture.witness, id.as_str());
-                assert_eq!(remote.get_linearizable(&7).await, Ok(Some(value)), "{id}");
+                assert_eq!(remote.get(&7).await, Ok(Some(value)), "{id}");
                 completed
             })
             .await;
