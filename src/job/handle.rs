@@ -60,8 +60,7 @@ impl Jobs {
     /// Opens a namespace. Returns immediately while the node connects in the background; see
     /// [`when`](Self::when).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
-        let node = network.node_id();
-        let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
+        let identity = network.node_name();
         let namespace = namespace.as_ref().to_owned();
         let key = WatchKey::for_group(GroupId::of_jobs(&namespace));
         let subscription = Arc::new(Subscription::new(network, key));

@@ -216,8 +216,7 @@ impl Leases {
     ///
     /// Leases are held in this node's name unless you set an [`identity`](Self::identity).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
-        let node = network.node_id();
-        let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
+        let identity = network.node_name();
         let group = GroupId::of_leases(namespace.as_ref());
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
 

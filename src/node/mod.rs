@@ -350,6 +350,17 @@ impl Network {
         self.node.links.local.id()
     }
 
+    /// Returns this node's name, which no other node of the cluster has. Use it as the value of a
+    /// [claim](crate::Once::claim).
+    ///
+    /// A voter has its name in the voter list, which is stable across restarts. An observer has its
+    /// [ID](Self::node_id), which is new at each start. Its configured name is not used, because
+    /// nothing keeps two observers from having the same, as on one host.
+    pub fn node_name(&self) -> String {
+        let id = self.node_id();
+        self.name_of(id).unwrap_or_else(|| id.to_string())
+    }
+
     /// Returns the address that this node is bound to.
     pub fn local_addr(&self) -> SocketAddr {
         self.node.local_addr()

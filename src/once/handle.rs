@@ -430,9 +430,8 @@ where
     ///
     /// Give each term its own cell, so that a leader is replaced by moving to the next term. A
     /// process that claims again after a restart makes a new claim, which loses to its earlier one.
-    /// To recognize that case, compare the winner with the replica's own name, which must be unique
-    /// and stable across restarts, such as the one that you pass to
-    /// [`NetworkBuilder::name`](crate::NetworkBuilder::name).
+    /// To recognize that case, compare the winner with [`Network::node_name`], which on a voter is
+    /// stable across restarts.
     ///
     /// ```
     /// # use raft_once::{Claim, Network, Once};
@@ -441,7 +440,7 @@ where
     /// # let network = Network::new("demo").await?;
     /// # let term = 7;
     /// let slot = Once::<String>::writer(&network, format!("leader/{term}"));
-    /// let me = "host-a".to_string();
+    /// let me = network.node_name();
     /// let is_leader = match slot.claim(me.clone()).await? {
     ///     Claim::Won(_) => true,
     ///     Claim::Lost { winner, .. } => winner == me,

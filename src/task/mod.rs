@@ -212,8 +212,7 @@ impl Tasks {
     ///
     /// Operations are attributed to this node unless you set an [`identity`](Self::identity).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
-        let node = network.node_id();
-        let identity = network.name_of(node).unwrap_or_else(|| node.to_string());
+        let identity = network.node_name();
 
         let group = GroupId::of_tasks(namespace.as_ref());
         let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));

@@ -352,3 +352,19 @@ async fn decided_cells_are_listed_by_id_whatever_their_types_are() {
     assert_eq!(found[1].encoded_value(&node).await.unwrap(), [0]);
     assert!(list("nothing").await.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_name_is_unique_and_a_voter_has_it_before_it_joins() {
+    let net = raft_once::testing::SimNet::new(1);
+    let start = async |name| {
+        let builder = Network::builder("test").secret(SECRET).name(name);
+        let listed = builder.voters(voter_list(3)).simulated(&net);
+        listed.start().await.unwrap()
+    };
+
+    let alone = voter(&net, "a").voters(voter_list(3)).start().await;
+    assert_eq!(alone.unwrap().node_name(), "a");
+
+    let observers = [start("host").await, start("host").await];
+    assert_ne!(observers[0].node_name(), observers[1].node_name());
+}
