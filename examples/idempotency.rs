@@ -1,6 +1,10 @@
 //! A payment endpoint that honors `Idempotency-Key`, whichever replica receives a duplicate.
 //! `http/idempotency.py` is the same service in Python.
 //!
+//! If a concurrent duplicate may wait for the first response, `OnceMap::get_or_spawn` does this in
+//! one call. This service responds with 409 instead, and stores a substitute for a response that is
+//! too large, so it uses `try_reserve` and spawns the work itself.
+//!
 //! Start replicas as for `service.rs`, and send the same request to two of them:
 //!
 //! ```console

@@ -32,14 +32,14 @@ pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// }
 /// ```
 ///
-/// Three calls have an error of their own, which gives the caller's property back. Each converts
+/// These calls have an error of their own, which gives the caller's property back. Each converts
 /// into `OnceError`:
 ///
 /// | Call | Error | It returns |
 /// |---|---|---|
 /// | [`write`](crate::Once::write) | [`Error`](crate::Error) | the value |
 /// | [`commit`](crate::Reservation::commit) | [`CommitError`](crate::CommitError) | the reservation, and a value that cannot be stored |
-/// | [`get_or_try_init`](crate::Once::get_or_try_init) and its exclusive twin | [`InitError`](crate::InitError) | the initializer's own error |
+/// | [`get_or_try_init`](crate::Once::get_or_try_init), its exclusive twin and [`get_or_spawn`](crate::OnceMap::get_or_spawn) | [`InitError`](crate::InitError) | the initializer's own error |
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OnceError {
@@ -78,7 +78,8 @@ pub enum OnceError {
     /// This node's ticket does not permit the call. Nothing was sent.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The name, identity or TTL of a lease, or a range of shards, is invalid. Nothing was sent.
+    /// The name, identity or TTL of a lease, or a range of shards, is invalid, or `get_or_spawn`
+    /// was called outside a tokio runtime. Nothing was sent.
     #[error("{0}")]
     Invalid(String),
     /// The key or the value cannot be encoded, or is too large. It was not sent.

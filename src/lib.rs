@@ -20,7 +20,7 @@
 //! |---|---|
 //! | one value that all replicas agree on | [`Once`], with one of the [calls below](#choosing-a-call) |
 //! | a permanent owner for each of many keys | [`OnceMap`] |
-//! | idempotency keys, or other entries with a TTL | [`OnceMap::expiring`], with [`try_reserve`](OnceMap::try_reserve) |
+//! | idempotency keys, or other entries with a TTL | [`OnceMap::expiring`], with [`get_or_spawn`](OnceMap::get_or_spawn) |
 //! | an action that one process runs, while the others wait | [`task`] |
 //! | leader election, with the leader's address | [`Leases::lead`](lease::Leases::lead) |
 //! | a distributed lock, or a share of the work | [`lease`] |
@@ -33,11 +33,12 @@
 //!
 //! # Choosing a call
 //!
-//! Cells and maps have three ways to decide a value:
+//! Cells and maps have these ways to decide a value:
 //!
 //! | Call | Use it if | Who computes a value |
 //! |---|---|---|
 //! | [`get_or_init`](Once::get_or_init) | you want tokio's call of that name across machines. [`get_or_init_exclusive`](Once::get_or_init_exclusive) also waits out an outage after the startup | one caller at a time, while the others wait |
+//! | [`get_or_spawn`](OnceMap::get_or_spawn), on a map | the work must finish even if its caller is dropped, as in a request handler | one caller at a time, while the others wait |
 //! | [`reserve`](Once::reserve), [`try_reserve`](Once::try_reserve) | you also need a bounded wait, an "in progress" response or a fencing token | one caller at a time |
 //! | [`claim`](Once::claim), [`claim_pending`](Once::claim_pending) | you have the value, and need to know whether it was first | every caller |
 //!

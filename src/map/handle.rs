@@ -148,14 +148,16 @@ where
     /// Opens a map whose entries are write-once until `ttl` after their decision. An entry is then
     /// gone, and its key can be claimed again with a greater version.
     ///
-    /// Use it for idempotency keys: concurrent duplicates of a request wait for the first one's
-    /// response, and later ones get that response until it expires. To reject a concurrent
-    /// duplicate instead, use [`try_reserve`](Self::try_reserve).
+    /// With [`get_or_spawn`](Self::get_or_spawn), it implements idempotency keys: concurrent
+    /// duplicates of a request wait for the first one's response, and later ones get that response
+    /// until it expires. To reject a concurrent duplicate instead, use
+    /// [`try_reserve`](Self::try_reserve).
     ///
     /// ```
     /// use std::time::Duration;
     /// use raft_once::{Network, OnceMap};
     ///
+    /// # async fn charge(receipt: u64) -> std::io::Result<u64> { Ok(receipt) }
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let network = Network::new("demo").await?;
@@ -163,8 +165,8 @@ where
     /// let receipts = OnceMap::<String, u64>::expiring(&network, "receipts", day);
     ///
     /// let key = "payment-7f3a".to_string();
-    /// let first = receipts.get_or_init(key.clone(), || async { 1001 }).await?;
-    /// let repeated = receipts.get_or_init(key, || async { 1002 }).await?;
+    /// let first = receipts.get_or_spawn(key.clone(), || charge(1001)).await?;
+    /// let repeated = receipts.get_or_spawn(key, || charge(1002)).await?;
     /// assert_eq!((first, repeated), (1001, 1001));
     /// # network.shutdown().await;
     /// # Ok(())
@@ -529,7 +531,8 @@ where
     }
 
     /// Returns the value of a slot, running `init` if the slot is empty and no other caller in the
-    /// cluster is initializing it: see [`Once::get_or_init`](crate::Once::get_or_init).
+    /// cluster is initializing it: see [`Once::get_or_init`](crate::Once::get_or_init). Dropping
+    /// the future drops `init`, so in a request handler use [`get_or_spawn`](Self::get_or_spawn).
     ///
     /// A voter finds a decided slot on its own disk, and an observer needs only one voter. In an
     /// [expiring](Self::expiring) map, both can need a quorum.
@@ -617,6 +620,79 @@ where
         let record = init::get_or_init(self.slot(slot), in_outage, init).await?;
 
         // The winner also returns the decoded value, because serde may skip fields.
+        Ok(self.decode(&record).map_err(OnceError::Decode)?)
+    }
+
+    /// Returns the value of a slot, running `work` in a task of its own if the slot is empty and no
+    /// other caller in the cluster holds it. In an [expiring](Self::expiring) map, this implements
+    /// an idempotency key.
+    ///
+    /// It works like [`get_or_try_init`](Self::get_or_try_init), except that the work outlives its
+    /// caller. Once the work has started, neither a dropped future nor a lost lease stops it, and
+    /// its value is committed as soon as there is a quorum. The task runs on the caller's tokio
+    /// runtime, and a [shutdown](Network::shutdown) gives it the grace period.
+    ///
+    /// Work that hangs holds the key on every replica, so put its timeout inside:
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use raft_once::{Network, OnceMap};
+    /// use tokio::time::timeout;
+    ///
+    /// # async fn charge(_key: String) -> std::io::Result<u64> { Ok(1001) }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let network = Network::new("demo").await?;
+    /// let day = Duration::from_secs(24 * 3600);
+    /// let receipts = OnceMap::<String, u64>::expiring(&network, "receipts", day);
+    ///
+    /// let key = "payment-7f3a".to_string();
+    /// let work = {
+    ///     let key = key.clone();
+    ///     || async { timeout(Duration::from_secs(10), charge(key)).await? }
+    /// };
+    /// let receipt = receipts.get_or_spawn(key, work).await?;
+    /// # assert_eq!(receipt, 1001);
+    /// # network.shutdown().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # The work can still run twice
+    ///
+    /// The work runs under a lease, which is lost if this node dies or stops, or has no quorum for
+    /// 7 to 12 seconds. Unless the value is committed before that lease expires, 15 seconds after
+    /// its last renewal or a change of the Raft leader, another replica may start the work too. The
+    /// slot takes one value in every case. To protect a side effect, also pass the key to the
+    /// system that performs it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`InitError::Init`] with the work's error. That frees the key, so return a final
+    /// result, such as a declined card, as `Ok`.
+    ///
+    /// A value that cannot be stored frees the key too. The call returns [`OnceError::Encoding`],
+    /// and a warning is logged. To store a substitute instead, use [`reserve`](Self::reserve).
+    ///
+    /// Returns [`OnceError::Invalid`] outside a tokio runtime, and [`OnceError::Interrupted`] if
+    /// the runtime shuts down. Otherwise fails like [`get_or_init`](crate::Once::get_or_init).
+    ///
+    /// # Panics
+    ///
+    /// Panics if `work` panics, which frees the key.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe: either the work has not started and nothing stays held, or it
+    /// continues. A timeout around the call therefore bounds only the caller's wait.
+    pub async fn get_or_spawn<E, F, Fut>(&self, key: K, work: F) -> Result<V, InitError<E>>
+    where
+        E: Send + 'static,
+        F: FnOnce() -> Fut + Send + 'static,
+        Fut: Future<Output = Result<V, E>> + Send + 'static,
+    {
+        let slot = self.slot(encode_key(&key).map_err(OnceError::Encoding)?);
+        let record = init::get_or_spawn(slot, work).await?;
         Ok(self.decode(&record).map_err(OnceError::Decode)?)
     }
 

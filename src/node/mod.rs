@@ -599,8 +599,8 @@ impl Network {
     ///    Reads, writes and claims still run, and so does every call that finds its cell decided or
     ///    its task done.
     /// 3. Every lease and reservation reports that it is lost, initializers are dropped, and jobs
-    ///    are interrupted. Work and guards that remain get one more second, and a job's command
-    ///    ten.
+    ///    are interrupted. Work and guards that remain, such as the work of `get_or_spawn`, get one
+    ///    more second, and a job's command ten.
     /// 4. Computed values, outcomes and releases are committed while the cluster makes progress,
     ///    for up to 20 seconds. Without a quorum, steps 3 and 4 take one second after the jobs'
     ///    commands have ended.

@@ -69,8 +69,9 @@ impl<T> From<Error<T>> for OnceError {
     }
 }
 
-/// Error returned by [`get_or_try_init`](crate::Once::get_or_try_init) and
-/// [`get_or_try_init_exclusive`](crate::Once::get_or_try_init_exclusive).
+/// Error returned by [`get_or_try_init`](crate::Once::get_or_try_init),
+/// [`get_or_try_init_exclusive`](crate::Once::get_or_try_init_exclusive) and
+/// [`get_or_spawn`](crate::OnceMap::get_or_spawn).
 ///
 /// `E` need not implement `Error`, so it cannot be the [`source`](std::error::Error::source). The
 /// message includes its alternate form (`{:#}`), which for `anyhow::Error` is the whole chain. To

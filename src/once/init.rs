@@ -7,16 +7,22 @@
 //! | Compute | `run_while_held` | The initializer is dropped, and then the lease is released |
 //! | Write | [`Grant::commit`] | The commit continues under the lease |
 //!
+//! `get_or_spawn` differs only in the third step. A task computes the value and owns the lease, so
+//! neither a dropped caller nor the loss of the lease stops it.
+//!
 //! No future here holds the initializer's error across an await, because a caller could then not be
 //! spawned unless that error is `Send`.
 
 use std::ops::ControlFlow::{Break, Continue};
+use std::panic::resume_unwind;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::error::InitError;
 use super::grant::Grant;
@@ -29,6 +35,9 @@ use crate::error::OnceError;
 use crate::executor::{sleep_until, timeout};
 use crate::node::Network;
 use crate::node::drain::Activity;
+
+const NO_RUNTIME: &str =
+    "get_or_spawn needs a tokio runtime for its work: call it inside one, or use `reserve`";
 
 /// What a call does while there is no quorum. Nothing else distinguishes the `_exclusive` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +96,53 @@ where
         }
         result = Call::user_code(async { init().await }) => result.map_err(InitError::Init),
     }
+}
+
+/// Returns the slot's decision, spawning `work` and committing its result if there is none.
+pub(crate) async fn get_or_spawn<T, E, F, Fut>(
+    slot: Slot<'_>,
+    work: F,
+) -> Result<Arc<Record>, InitError<E>>
+where
+    T: Serialize + DeserializeOwned + 'static,
+    E: Send + 'static,
+    F: FnOnce() -> Fut + Send + 'static,
+    Fut: Future<Output = Result<T, E>> + Send + 'static,
+{
+    let runtime = Handle::try_current().map_err(|_| OnceError::invalid(NO_RUNTIME))?;
+    let network = slot.subscription.network();
+
+    let reserving = reserve(slot, Activity::Closure);
+    let grant = match unless_outage(network, InOutage::Fail, pin!(reserving)).await? {
+        Break(record) => return Ok(record),
+        Continue(grant) => grant,
+    };
+
+    // The task itself starts the commit, because the caller may be gone by then.
+    let working = Call::user_code(async { work().await });
+    let task = async move {
+        let value = working.await.map_err(InitError::Init)?;
+        match new_proposal(&grant.slot.as_slot(), &value) {
+            Ok(proposal) => Ok(grant.commit(proposal)),
+            Err(error) => {
+                // The error's reason can quote the value, so it is left out.
+                tracing::warn!(
+                    store_id = grant.slot.as_slot().store_id(),
+                    "the value of get_or_spawn is too large or cannot be encoded, so a retry \
+                     repeats its work: return less, or use `reserve` to store a substitute"
+                );
+                Err(InitError::Once(error.into()))
+            }
+        }
+    };
+
+    let committing = match runtime.spawn(task.in_current_span()).await {
+        Ok(finished) => finished?,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        // The runtime has shut down.
+        Err(_) => return Err(OnceError::Interrupted.into()),
+    };
+    Ok(unless_outage(network, InOutage::Fail, pin!(committing)).await?)
 }
 
 /// Runs a step that needs a quorum. It is borrowed, because an `async fn` would store it twice.

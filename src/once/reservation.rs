@@ -59,8 +59,8 @@ impl<T> Reserve<T> {
 ///
 /// Dropping a reservation frees the key, even if the work has had its effect. Servers such as axum
 /// and tonic drop a handler when its client disconnects or times out, and the client's retry then
-/// repeats the work. **In a request handler, move the reservation and the work into a spawned
-/// task.**
+/// repeats the work. [`OnceMap::get_or_spawn`](crate::OnceMap::get_or_spawn) prevents that, and so
+/// does moving the reservation and the work into a spawned task.
 ///
 /// A reservation is a [lease](crate::lease) that its node renews. If the node dies or cannot reach
 /// a quorum, another caller is granted the key after 15 seconds, and cannot know what the first has

@@ -25,7 +25,7 @@ const PAGES: [&str; 2] = [
 fn pages_show_the_samples_that_are_tested() {
     for sample in [
         include_str!("first.rs"),
-        include_str!("reservations.rs"),
+        include_str!("payment.rs"),
         include_str!("shards.rs"),
         include_str!("tasks.rs"),
     ] {
@@ -72,12 +72,11 @@ mod first {
     }
 }
 
-mod reservations {
-    include!("reservations.rs");
+mod payment {
+    include!("payment.rs");
 
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
-    use std::time::Duration;
 
     use raft_once::testing::Cluster;
     use tokio::time::{sleep, timeout};
@@ -99,7 +98,7 @@ mod reservations {
             let ttl = Duration::from_secs(3_600);
             let receipts = OnceMap::expiring(cluster.voter(replica), "receipts", ttl);
             let charges = charges.clone();
-            pay(receipts, "order-7".into(), |_token| charge(charges))
+            pay(receipts, "order-7".into(), charge(charges))
         };
 
         assert!(timeout(WORK_TIME / 2, request(0)).await.is_err());
@@ -121,7 +120,7 @@ mod reservations {
 
         let charges = Arc::new(AtomicU32::new(0));
         let counted = charges.clone();
-        let request = pay(receipts, "order-7".into(), |_token| charge(counted));
+        let request = pay(receipts, "order-7".into(), charge(counted));
 
         assert!(timeout(ttl, request).await.unwrap().is_err());
         assert_eq!(charges.load(Ordering::Relaxed), 0);

@@ -52,6 +52,7 @@ mod repeated_claims;
 mod reservation_load;
 mod reservations;
 mod shutdown_order;
+mod spawn;
 mod stopped_loops;
 mod task_lists;
 mod task_policies;
