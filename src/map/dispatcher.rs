@@ -8,7 +8,6 @@
 //! page stops waiting until it has yielded that page, so a slow one delays no other and holds only
 //! that page.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Notify, SetOnce};
@@ -26,14 +25,6 @@ use crate::sync::lock;
 /// keys first, and saves a round trip.
 const DIRECT_RANGES_MAX: usize = 4;
 
-/// The running dispatchers of all nodes in this process, by [`view_address`].
-static DISPATCHERS: Mutex<BTreeMap<usize, Weak<Dispatcher>>> = Mutex::new(BTreeMap::new());
-
-/// Identifies one map on one node, for as long as any subscription to it exists.
-fn view_address(subscription: &Subscription) -> usize {
-    Arc::as_ptr(subscription.view()).addr()
-}
-
 /// Decisions in a range, in commit order.
 #[derive(Clone)]
 pub(super) struct Page {
@@ -49,6 +40,10 @@ pub(super) struct Dispatcher {
     shared: Arc<Shared>,
     _task: DropGuard,
 }
+
+/// The dispatcher that this node's feeds of one map are using.
+#[derive(Default)]
+struct CurrentDispatcher(Mutex<Weak<Dispatcher>>);
 
 struct Shared {
     subscription: Arc<Subscription>,
@@ -73,9 +68,9 @@ impl Drop for Waiter<'_> {
 impl Dispatcher {
     /// Returns this node's dispatcher of a map, and starts it if there is none.
     pub(super) fn of(subscription: &Arc<Subscription>) -> Arc<Self> {
-        let address = view_address(subscription);
-        let mut dispatchers = lock(&DISPATCHERS);
-        if let Some(dispatcher) = dispatchers.get(&address).and_then(Weak::upgrade) {
+        let extension = subscription.view().extension::<CurrentDispatcher>();
+        let mut current = lock(&extension.0);
+        if let Some(dispatcher) = current.upgrade() {
             return dispatcher;
         }
 
@@ -89,9 +84,8 @@ impl Dispatcher {
             shared: shared.clone(),
             _task: stop.clone().drop_guard(),
         });
-        dispatchers.insert(address, Arc::downgrade(&dispatcher));
-        drop(dispatchers);
 
+        *current = Arc::downgrade(&dispatcher);
         subscription.network().spawn(async move {
             stop.run_until_cancelled(shared.run()).await;
         });
@@ -112,21 +106,6 @@ impl Dispatcher {
 
         let delivered = subscription.unless_refused(waiter.delivery.wait()).await?;
         delivered.clone()
-    }
-}
-
-impl Drop for Dispatcher {
-    fn drop(&mut self) {
-        let address = view_address(&self.shared.subscription);
-        let mut dispatchers = lock(&DISPATCHERS);
-
-        // A new feed may have started a successor since the last reference was dropped.
-        if dispatchers
-            .get(&address)
-            .is_some_and(|it| it.strong_count() == 0)
-        {
-            dispatchers.remove(&address);
-        }
     }
 }
 
