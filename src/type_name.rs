@@ -34,14 +34,14 @@ pub(crate) fn is_standard(name: &str) -> bool {
     !name.is_empty() && parts.all(|part| STANDARD_PARTS.contains(&part) || is_array_length(part))
 }
 
-/// Returns `K` if `name` has the form `(K, V)`, which is a map's default.
-pub(crate) fn key_type(name: &str) -> Option<&str> {
-    let pair = name.strip_prefix('(')?;
+/// Returns `K` and `V` if `name` has the form `(K, V)`, which is a map's default.
+pub(crate) fn split_pair(name: &str) -> Option<(&str, &str)> {
+    let pair = name.strip_prefix('(')?.strip_suffix(')')?;
 
     let mut depth = 0_usize;
     for (at, byte) in pair.bytes().enumerate() {
         match byte {
-            b',' if depth == 0 => return Some(&pair[..at]),
+            b',' if depth == 0 => return Some((&pair[..at], pair[at + 1..].trim_start())),
             b'<' | b'(' | b'[' => depth += 1,
             b'>' | b')' | b']' => depth = depth.checked_sub(1)?,
             _ => {}
@@ -87,14 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn key_type_is_the_first_of_a_pair() {
-        assert_eq!(key_type(type_name::<(u32, String)>()), Some("u32"));
+    fn pair_is_split_at_its_outermost_comma() {
+        assert_eq!(split_pair(type_name::<(u32, i8)>()), Some(("u32", "i8")));
         assert_eq!(
-            key_type(type_name::<((u8, [u8; 4]), (u8, u8))>()),
-            Some("(u8, [u8; 4])")
+            split_pair(type_name::<((u8, [u8; 4]), (u8, u8))>()),
+            Some(("(u8, [u8; 4])", "(u8, u8)"))
         );
         for name in ["orders.Owners", "()", "(u8)) , x", "u8, u8"] {
-            assert_eq!(key_type(name), None, "{name}");
+            assert_eq!(split_pair(name), None, "{name}");
         }
     }
 }

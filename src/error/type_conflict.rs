@@ -3,21 +3,25 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::type_name::{is_standard, split_pair};
+
 /// A handle would open a second cell or map under a store ID that already has one.
 ///
 /// A cell is identified by its store ID and the name of its type. That name changes when the type
-/// is moved or renamed, and the new build would then decide a second value. It gets this error
-/// instead, whose message shows both ways on:
+/// is moved, renamed or replaced, and the new build would then decide a second value. It gets this
+/// error instead, whose message shows the ways on:
 ///
-/// - If the type has changed by accident, open the first cell with
+/// - If the type was moved or renamed, open the first cell with
 ///   [`OnceConfig::type_name`](crate::OnceConfig::type_name).
+/// - If the first value type is a standard one, keep it and convert its values, which do not record
+///   their type.
 /// - If both cells are intended, say so with [`OnceConfig::beside`](crate::OnceConfig::beside).
 ///
 /// | A handle to | Fails if the store ID has |
 /// |---|---|
-/// | an empty cell, unless its type is a standard one | a cell of another type |
+/// | an empty cell | a cell of another type, unless both types are standard |
 /// | a map that was never written | a map of another type, or of the other kind: permanent or expiring |
-/// | any map with standard keys | that map with other standard keys |
+/// | any map | that map with other keys |
 ///
 /// The *standard* types are the primitives, `String`, and any `Vec`, `Option`, tuple or array of
 /// them. Their names never change, so `Once<u32>` and `Once<u64>` under one store ID are two cells.
@@ -28,17 +32,16 @@ use std::sync::Arc;
 ///
 /// # Limits
 ///
-/// - An HTTP client is not checked.
-/// - Two types can both run an initializer at the same moment. Only one value is stored.
-/// - A read asks only one voter about other types. While that voter lags behind their first write,
-///   the read reports an empty slot instead of this error.
-/// - A map's types are recorded before its first write, and stay even if that write or its
-///   initializer fails.
-/// - Under a name that you have set, a map's key type is known only once 0.2.0 or later has
-///   written to it. Until then, a handle is refused only if it cannot decode the map's first keys,
-///   and the error calls their type `unrecorded`.
-/// - The first cell goes unnoticed if its type name has more than 1,024 bytes, and the first map if
-///   only 0.1.0, 0.1.1 or the HTTP API of a release before 0.2.0 has written it.
+/// - The HTTP API, `once cell` and a standard type in a replica of 0.2.0 are not checked.
+/// - While another type's first write is under way, an initializer can still run and a read can
+///   still find the slot empty. Only one value is stored.
+/// - A wait for a cell of a standard type notices only what is written by the end of its first
+///   second.
+/// - A map's types stay recorded even if its first write fails.
+/// - A key type that is not standard is called `unrecorded`, and counts as the same as any type
+///   that can decode one of the map's first keys.
+/// - A cell goes unnoticed if its type name exceeds 1,024 bytes, and a map if only 0.1.0, 0.1.1 or
+///   the HTTP API before 0.2.0 has written it.
 ///
 /// If `once cells` lists a store ID under two names, both cells are decided and stay readable. They
 /// cannot be merged, so compare their values with `once cells get`, pin the name of the one that
@@ -52,6 +55,8 @@ struct Conflict {
     store_id: String,
     opened: String,
     existing: String,
+    /// The compiler's name of the handle's value type.
+    value_type: &'static str,
 }
 
 /// What distinguishes the handle from the cell or map that exists.
@@ -72,18 +77,47 @@ impl TypeConflict {
         store_id: impl fmt::Display,
         opened: &str,
         existing: &str,
+        value_type: &'static str,
     ) -> Self {
         Self(Arc::new(Conflict {
             difference,
             store_id: store_id.to_string(),
             opened: opened.into(),
             existing: existing.into(),
+            value_type,
         }))
     }
 
     /// Returns the type name of the cell or map that exists, or of its keys if only those differ.
     pub fn existing(&self) -> &str {
         &self.0.existing
+    }
+
+    /// Returns how to open the first cell or map, whose type name differs.
+    fn advice(&self) -> String {
+        let Conflict {
+            difference,
+            existing,
+            value_type,
+            ..
+        } = &*self.0;
+        let first_value_type = match split_pair(existing) {
+            Some((_, value)) if *difference != Difference::CellType => value,
+            _ => existing,
+        };
+
+        // Those values are in bincode, which another type would misread under the pinned name.
+        if is_standard(first_value_type) && first_value_type != *value_type {
+            format!(
+                "keep the value type {first_value_type:?} and convert after reading, because its \
+                 values do not record their type"
+            )
+        } else {
+            format!(
+                "if a type was moved or renamed, open the first one with \
+                 OnceConfig::new().type_name({existing:?})"
+            )
+        }
     }
 }
 
@@ -94,20 +128,19 @@ impl fmt::Display for TypeConflict {
             store_id,
             opened,
             existing,
+            ..
         } = &*self.0;
-        let pin = format_args!("OnceConfig::new().type_name({existing:?})");
+        let advice = self.advice();
 
         write!(f, "the store ID {store_id:?} already has ")?;
         match difference {
             Difference::CellType => write!(
                 f,
-                "a cell of the type {existing:?}, so {opened:?} would open a second one: if the \
-                 type was moved or renamed, open the first cell with {pin}"
+                "a cell of the type {existing:?}, so {opened:?} would open a second one: {advice}"
             )?,
             Difference::MapType => write!(
                 f,
-                "a map of the type {existing:?}, so {opened:?} would open a second one: if a type \
-                 was moved or renamed, open the first map with its key type and {pin}"
+                "a map of the type {existing:?}, so {opened:?} would open a second one: {advice}"
             )?,
             Difference::MapKind { is_expiring } => {
                 let (kind, constructors) = if *is_expiring {
@@ -121,7 +154,7 @@ impl fmt::Display for TypeConflict {
                      OnceMap::{constructors}"
                 )?;
                 if opened != existing {
-                    write!(f, ", and with {pin}")?;
+                    write!(f, "; {advice}")?;
                 }
             }
             Difference::KeyType => write!(

@@ -265,7 +265,7 @@ where
         let decoder = Decoder::new(&store_id, &config);
         let types = MapTypes::new(store_id, config.type_name_of::<(K, V)>(), ttl.is_some());
         let is_key = |slot: &[u8]| decode_key::<K>(slot).is_ok();
-        let types = types.with_key::<K>(is_key, config.siblings());
+        let types = types.typed::<K, V>(is_key, config.siblings());
         let map = SlotMap::open(network, types.into(), ttl);
 
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());

@@ -107,10 +107,6 @@ pub struct CellStatus {
     /// Whether a handle to the cell is online. On an observer, a namespace of leases is online only
     /// once a handle has watched all of it.
     pub online: bool,
-    /// Other type names under which cells with the same store ID were decided. If there are any and
-    /// this cell is undecided, a type was probably renamed or moved: see
-    /// [`OnceConfig::type_name`](crate::OnceConfig::type_name).
-    pub other_types: Vec<String>,
 }
 
 impl NetworkStatus {
@@ -240,7 +236,6 @@ fn open_cells(node: &Node) -> Vec<CellStatus> {
                 version: view.version(),
                 decided: view.record().is_some(),
                 online: view.is_online(),
-                other_types: view.other_types().to_vec(),
             });
         }
     });

@@ -51,13 +51,14 @@ impl<T> Cell<T> {
             WatchKey::for_group(group),
             name,
         ));
-        if !config.siblings().is_empty() {
-            subscription.view().expect_other_types();
-        }
+        let kind = if config.is_unchecked() {
+            SlotKind::Unchecked
+        } else {
+            SlotKind::Cell(CellTypes::new::<T>(store_id, &config).into())
+        };
 
         Self {
-            kind: CellTypes::of(store_id, type_name, &config)
-                .map_or(SlotKind::Unchecked, SlotKind::Cell),
+            kind,
             value: OnceLock::new(),
             decoded: OnceLock::new(),
             decoder: Decoder::new(store_id, &config),

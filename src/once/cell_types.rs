@@ -1,25 +1,33 @@
-//! Keeps a moved or renamed type from deciding a second cell under its store ID: see
+//! Keeps a moved or changed type from deciding a second cell under its store ID: see
 //! [`TypeConflict`].
 //!
 //! Voters record the type name of each decided cell, and a call that finds its own cell empty
 //! queries those. A write is checked by `apply` instead, which saves the query and also covers two
 //! types that write at the same moment.
 //!
+//! Two cells may share a store ID if the handle has declared the other, or if both names are
+//! standard. `apply` knows only the first rule, so a standard handle whose write is refused declares
+//! the standard names that it finds, and repeats the write.
+//!
 //! Invariant: a conflict is reported only after a linearizable read has found this cell empty, so a
 //! decided cell always opens.
 
-use std::sync::{Arc, OnceLock};
+use std::future::pending;
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::commit::commit_slot;
 use super::config::OnceConfig;
 use crate::backoff::Backoff;
 use crate::engine::client::OtherTypesResponse;
+use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
 use crate::engine::state_machine::names::SIBLINGS_MAX;
-use crate::engine::state_machine::{CellName, Op, Proposal};
+use crate::engine::state_machine::{CellName, Op, Proposal, Reply, SlotKey};
 use crate::error::{Difference, OnceError, TypeConflict};
 use crate::executor::sleep;
 use crate::id::{GroupId, StoreId, Version};
@@ -31,10 +39,16 @@ use crate::type_name::is_standard;
 pub(super) const WATCH_BACKOFF: Backoff =
     Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// The check of one cell whose type name is not standard.
+/// How long a call of a standard type waits before it looks for another type, which it does only
+/// once. Most cells are of such types, and neither a brief wait nor an idle one may cost requests.
+const STANDARD_WATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// The check of one cell.
 pub(crate) struct CellTypes {
     store_id: StoreId,
-    name: CellName,
+    type_name: String,
+    /// The compiler's name of the value type, which differs if the handle has pinned another.
+    value_type: &'static str,
     siblings: Vec<String>,
     /// Held by the one waiting call that looks for other types, which leaves its finding in
     /// `conflict`.
@@ -43,63 +57,107 @@ pub(crate) struct CellTypes {
 }
 
 impl CellTypes {
-    /// Returns `None` for a standard name, which needs no check.
-    pub(super) fn of(
-        store_id: &StoreId,
-        type_name: &str,
-        config: &OnceConfig,
-    ) -> Option<Arc<Self>> {
-        (!is_standard(type_name)).then(|| {
-            Arc::new(Self {
-                store_id: store_id.clone(),
-                name: CellName::for_query(store_id, type_name),
-                siblings: config.siblings().to_vec(),
-                watching: Mutex::default(),
-                conflict: OnceLock::new(),
-            })
-        })
+    pub(super) fn new<T>(store_id: &StoreId, config: &OnceConfig) -> Self {
+        Self {
+            store_id: store_id.clone(),
+            type_name: config.type_name_of::<T>().into(),
+            value_type: std::any::type_name::<T>(),
+            siblings: config.siblings().to_vec(),
+            watching: Mutex::default(),
+            conflict: OnceLock::new(),
+        }
     }
 
-    /// Fails if the cell is empty and its store ID has a cell of another type as of `as_of`. The
-    /// cell's view may receive its value meanwhile.
+    /// Fails if the cell is empty and its store ID has a conflicting cell as of `as_of`. The cell's
+    /// view may receive its value meanwhile.
     pub(super) async fn check(
         &self,
         cell: &Subscription,
         as_of: AsOf,
         deadline: Instant,
     ) -> Result<(), OnceError> {
-        let query = StateQuery::OtherTypes(self.name.clone());
+        self.other_types(cell, as_of, deadline).await.map(drop)
+    }
+
+    /// Works like [`check`](Self::check), and returns the types of the store ID's other cells.
+    async fn other_types(
+        &self,
+        cell: &Subscription,
+        as_of: AsOf,
+        deadline: Instant,
+    ) -> Result<Vec<String>, OnceError> {
+        let query = StateQuery::OtherTypes(CellName::for_query(&self.store_id, &self.type_name));
         let request = RequestBody::Read { as_of, query };
         let OtherTypesResponse(types) = cell.request_until(request, deadline).await?;
-        let Some(existing) = types.iter().find(|name| !self.siblings.contains(name)) else {
-            return Ok(());
+        let Some(existing) = types.iter().find(|name| !self.may_coexist_with(name)) else {
+            return Ok(types);
         };
 
         let view = cell.view();
         view.observe(&cell.read_key(&view.key, AsOf::Now).await?);
         if view.record().is_some() {
-            return Ok(());
+            return Ok(types);
         }
 
-        let opened = self.name.type_name();
-        Err(TypeConflict::new(Difference::CellType, &self.store_id, opened, existing).into())
+        Err(OnceError::TypeConflict(TypeConflict::new(
+            Difference::CellType,
+            &self.store_id,
+            &self.type_name,
+            existing,
+            self.value_type,
+        )))
     }
 
-    /// Returns the operation with which `apply` checks the write, unless the names exceed its
-    /// limits.
-    pub(super) fn checked_write(&self, cell: &Subscription, proposal: &Proposal) -> Option<Op> {
-        // A view has no name if that cannot be recorded.
-        let name = cell.view().name.as_ref()?;
-        if self.siblings.len() > SIBLINGS_MAX {
-            return None;
-        }
+    fn may_coexist_with(&self, other: &String) -> bool {
+        self.siblings.contains(other) || (is_standard(&self.type_name) && is_standard(other))
+    }
 
+    /// Commits a proposal for the cell, unless its store ID has a conflicting one. The reply has
+    /// the cell's record.
+    pub(super) async fn commit(
+        &self,
+        cell: &Subscription,
+        proposal: &Proposal,
+        deadline: Instant,
+    ) -> Result<Reply, OnceError> {
         let group_of = |sibling: &String| GroupId::of_once(&self.store_id, sibling);
-        Some(Op::SetChecked {
-            proposal: proposal.clone(),
-            name: Box::new(name.clone()),
-            siblings: self.siblings.iter().map(group_of).collect(),
-        })
+        let mut siblings: Vec<_> = self.siblings.iter().map(group_of).collect();
+
+        // The checks are boxed, because every write's future would otherwise have room for them.
+        loop {
+            let proposal = proposal.clone();
+            let op = match cell.view().name.clone().map(Box::new) {
+                Some(name) if siblings.len() <= SIBLINGS_MAX => Op::SetChecked {
+                    proposal,
+                    name,
+                    siblings: siblings.clone(),
+                },
+                // The name cannot be recorded, or the siblings do not fit into a command.
+                name => {
+                    self.check(cell, AsOf::Now, deadline).boxed().await?;
+                    Op::Set {
+                        slot: SlotKey::new(),
+                        proposal,
+                        name,
+                    }
+                }
+            };
+
+            let reply = commit_slot(cell, op, deadline).await?;
+            if reply.record.is_some() {
+                return Ok(reply);
+            }
+
+            // `apply` has found another type. Each repetition declares at least one more.
+            let as_of = AsOf::AtLeast(reply.version);
+            let others = self.other_types(cell, as_of, deadline).boxed().await?;
+            let mut found: Vec<_> = others.iter().map(group_of).collect();
+            found.retain(|group| !siblings.contains(group));
+            if found.is_empty() {
+                return Err(RequestError::NO_RESPONSE.into());
+            }
+            siblings.append(&mut found);
+        }
     }
 
     /// Waits until the empty cell has a conflict. Race it against the cell's value.
@@ -109,6 +167,11 @@ impl CellTypes {
         let _ = online.wait_for(|is_online| *is_online).await;
 
         let _watching = self.watching.lock().await;
+        let looks_once = is_standard(&self.type_name);
+        if looks_once && self.conflict.get().is_none() {
+            sleep(STANDARD_WATCH_DELAY).await;
+        }
+
         let mut backoff = WATCH_BACKOFF;
         loop {
             if let Some(conflict) = self.conflict.get() {
@@ -118,6 +181,7 @@ impl CellTypes {
             let stale = AsOf::AtLeast(Version::ZERO);
             match self.check(cell, stale, cell.deadline()).await {
                 Err(OnceError::TypeConflict(conflict)) => drop(self.conflict.set(conflict)),
+                Ok(()) if looks_once => pending().await,
                 // The wait for the value reports any other failure that lasts.
                 Ok(()) | Err(_) => sleep(backoff.next_delay()).await,
             }

@@ -29,6 +29,7 @@ use crate::type_name::is_standard;
 pub struct OnceConfig {
     type_name: Option<String>,
     beside: Vec<String>,
+    is_unchecked: bool,
     encoding: Encoding,
     value_bytes_max: usize,
 }
@@ -38,6 +39,7 @@ impl Default for OnceConfig {
         Self {
             type_name: None,
             beside: Vec::new(),
+            is_unchecked: false,
             encoding: Encoding::Auto,
             value_bytes_max: VALUE_BYTES_CAP,
         }
@@ -99,6 +101,15 @@ impl OnceConfig {
     #[must_use]
     pub fn beside(mut self, name: impl Into<String>) -> Self {
         self.beside.push(name.into());
+        self
+    }
+
+    /// Lets a cell share its store ID with any type. It is for `once cell`, whose user cannot
+    /// declare one, and which must agree with the HTTP API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unchecked(mut self) -> Self {
+        self.is_unchecked = true;
         self
     }
 
@@ -169,6 +180,10 @@ impl OnceConfig {
     /// Returns the type names that [`beside`](Self::beside) has declared.
     pub(crate) fn siblings(&self) -> &[String] {
         &self.beside
+    }
+
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.is_unchecked
     }
 
     /// Encodes a value and checks that it can be decoded again.

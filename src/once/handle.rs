@@ -84,7 +84,7 @@ use super::{OnceReader, READER, WRITER, propose, reserve};
 /// # A second type under one store ID
 ///
 /// If the cell is empty and its store ID has a cell of another type, every asynchronous call fails
-/// with a [`TypeConflict`](crate::TypeConflict), unless `T` is a standard type such as `u64` or
+/// with a [`TypeConflict`](crate::TypeConflict), unless both are standard types such as `u64` and
 /// `String`.
 ///
 /// # Values that this node cannot decode

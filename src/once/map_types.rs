@@ -10,6 +10,9 @@
 //! The slots are write-once, so of two builds that race, one finds the other's name. If both kinds
 //! of map have a slot, the older one counts. A node checks each map once, before its first write
 //! and before it confirms a miss.
+//!
+//! The name of a key type that is not standard is never recorded or compared, because it cannot tell
+//! a moved type from a changed one. Such a type is judged by whether it decodes the map's first keys.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -30,12 +33,12 @@ use crate::id::{GroupId, StoreId, UniqueId, Version};
 use crate::node::Network;
 use crate::node::checked_maps::{CheckedMaps, MapCheck};
 use crate::subscription::fail_cooperatively;
-use crate::type_name::{is_standard, key_type};
+use crate::type_name::{is_standard, split_pair};
 
 /// Ends the slot of a key type.
 pub(crate) const KEY_TYPE_SUFFIX: &[u8] = b"/key";
 
-/// Stands for the type of keys that a release before 0.2.0 has written.
+/// Stands for a key type that is not standard, or that a release before 0.2.0 has written.
 const UNRECORDED_KEY_TYPE: &[u8] = b"unrecorded";
 
 /// The check follows a caller's linearizable read, or ends in a claim, so it needs no quorum itself.
@@ -56,6 +59,7 @@ pub(crate) struct MapTypes {
     pub(crate) group: GroupId,
     /// The name of the key type, unless the handle has none.
     key_type: Option<&'static str>,
+    value_type: &'static str,
     /// Returns whether a slot could be a key of that type.
     is_key: fn(&[u8]) -> bool,
     siblings: Vec<String>,
@@ -75,6 +79,7 @@ impl MapTypes {
             type_name: type_name.into(),
             group,
             key_type: None,
+            value_type: "",
             is_key: |_| true,
             siblings: Vec::new(),
             has_passed: Default::default(),
@@ -88,9 +93,10 @@ impl MapTypes {
     }
 
     /// Adds what only a typed handle has.
-    pub(crate) fn with_key<K>(mut self, is_key: fn(&[u8]) -> bool, siblings: &[String]) -> Self {
+    pub(crate) fn typed<K, V>(mut self, is_key: fn(&[u8]) -> bool, siblings: &[String]) -> Self {
         self.is_key = is_key;
         self.key_type = Some(std::any::type_name::<K>());
+        self.value_type = std::any::type_name::<V>();
         self.siblings = siblings.to_vec();
         self
     }
@@ -151,6 +157,7 @@ impl MapTypes {
     ) -> MapCheck {
         let id = UniqueId::from_bytes(*self.group.as_bytes()).derive([intent as u8]);
         let id = id.derive(self.key_type.unwrap_or_default());
+        let id = id.derive(self.value_type);
         let id = self.siblings.iter().fold(id, |it, name| it.derive(name));
 
         CheckedMaps::join(network, id, || {
@@ -202,6 +209,10 @@ impl MapTypes {
         [self.store_id.as_ref(), suffix].concat()
     }
 
+    fn key_type_slot(&self) -> SlotKey {
+        [&self.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat()
+    }
+
     /// Returns the conflict with the type `existing`, unless that is a declared sibling.
     fn conflict(&self, difference: Difference, existing: &[u8]) -> Option<TypeConflict> {
         let existing = String::from_utf8_lossy(existing);
@@ -213,8 +224,22 @@ impl MapTypes {
         let is_kind = matches!(difference, Difference::MapKind { .. });
         let is_sibling = self.siblings.iter().any(|sibling| *sibling == existing);
         let is_conflict = (is_kind || opened != existing) && !is_sibling;
-        is_conflict.then(|| TypeConflict::new(difference, &self.store_id, opened, &existing))
+        is_conflict.then(|| {
+            TypeConflict::new(
+                difference,
+                &self.store_id,
+                opened,
+                &existing,
+                self.value_type,
+            )
+        })
     }
+}
+
+/// How many of some keys a key type decodes, and how many it does not.
+struct KeyCounts {
+    fitting: usize,
+    foreign: usize,
 }
 
 /// One run of the check. It holds no handle, so it does not keep the node running.
@@ -273,54 +298,71 @@ impl Check {
     }
 
     async fn check_key_type(&self) -> Result<(), OnceError> {
-        if !self.map.key_type.is_some_and(is_standard) {
+        let named = split_pair(&self.map.type_name).map(|(key_type, _)| key_type);
+        let Some(own) = self.map.key_type.filter(|own| named != Some(own)) else {
             return Ok(());
-        }
-
-        let conflict = match key_type(&self.map.type_name).filter(|named| is_standard(named)) {
-            Some(named) => self.map.conflict(Difference::KeyType, named.as_bytes()),
-            None => {
-                let first = self.first_key_type().await?;
-                first.and_then(|it| self.map.conflict(Difference::KeyType, &it))
-            }
         };
+
+        let known = match named.filter(|name| is_standard(name)) {
+            Some(name) => Some(name.into()),
+            None => self.recorded_key_type(STALE).await?,
+        };
+        let first = match known {
+            Some(name) if is_standard(own) => Some(name),
+            // A wrapper of the known type decodes all its keys. Another type can decode some, as
+            // `Uuid` does a string of 14 bytes.
+            Some(name) => (self.count_first_keys().await?.foreign > 0).then_some(name),
+            None => self.infer_key_type(own).await?,
+        };
+
+        let conflict = first.and_then(|it| self.map.conflict(Difference::KeyType, &it));
         conflict.map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Returns the name of the key type, for a map whose type name does not show it. A writer
-    /// records its own if there is none.
-    async fn first_key_type(&self) -> Result<Option<Vec<u8>>, RequestError> {
-        let name = |record: Arc<Record>| record.proposal.value.to_vec();
-        let slot = [&self.map.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat();
-        if let Some(first) = self.read(&slot, STALE).await? {
-            return Ok(Some(name(first)));
+    /// Returns what to compare `own` with, if anything, in a map whose key type has no name yet. A
+    /// writer records a standard `own` if it decodes all first keys, because a wrong record would
+    /// lock out the right type.
+    async fn infer_key_type(&self, own: &str) -> Result<Option<Vec<u8>>, RequestError> {
+        let KeyCounts { fitting, foreign } = self.count_first_keys().await?;
+
+        // One key that fits is enough, because an enum does not decode a newer build's variants.
+        if fitting == 0 && foreign > 0 {
+            // The other type may have been recorded since the first read.
+            let recorded = self.recorded_key_type(AsOf::Now).await?;
+            return Ok(Some(recorded.unwrap_or(UNRECORDED_KEY_TYPE.into())));
         }
 
-        // A release before 0.2.0 has recorded none, and a wrong record would lock out the right type.
-        let is_writer = self.intent == Intent::Write;
-        let as_of = if is_writer { AsOf::Now } else { STALE };
-        let keys = self.first_keys(as_of).await?;
-        let fitting = keys.iter().filter(|key| (self.map.is_key)(key)).count();
-
-        Ok(if fitting == 0 && !keys.is_empty() {
-            // The other type may have been recorded since the first read.
-            let first = self.read(&slot, AsOf::Now).await?;
-            Some(first.map_or(UNRECORDED_KEY_TYPE.into(), name))
-        } else if is_writer && fitting == keys.len() {
-            self.claim(slot, &self.key_type).await?.map(name)
-        } else {
-            None
-        })
+        if self.intent == Intent::Write && foreign == 0 && is_standard(own) {
+            let first = self.claim(self.map.key_type_slot(), &self.key_type).await?;
+            return Ok(first.map(|record| record.proposal.value.to_vec()));
+        }
+        Ok(None)
     }
 
-    async fn first_keys(&self, as_of: AsOf) -> Result<Vec<SlotKey>, RequestError> {
+    async fn recorded_key_type(&self, as_of: AsOf) -> Result<Option<Vec<u8>>, RequestError> {
+        let first = self.read(&self.map.key_type_slot(), as_of).await?;
+        Ok(first.map(|record| record.proposal.value.to_vec()))
+    }
+
+    /// Tries the handle's key type on the first page of the map.
+    async fn count_first_keys(&self) -> Result<KeyCounts, RequestError> {
+        let as_of = match self.intent {
+            Intent::Read => STALE,
+            Intent::Write => AsOf::Now,
+        };
         let query = StateQuery::Page {
             group: self.map.group,
             range: Range::default(),
         };
         let page = self.client.read(as_of, query, self.deadline).await?;
         let SlotsResponse { slots, .. } = SlotsResponse::from_response(page)?;
-        Ok(slots.into_iter().map(|(slot, _)| slot).collect())
+
+        let fitting = slots
+            .iter()
+            .filter(|(key, _)| (self.map.is_key)(key))
+            .count();
+        let foreign = slots.len() - fitting;
+        Ok(KeyCounts { fitting, foreign })
     }
 
     /// Compares this map with the first one of its kind, if any, and of the other kind.

@@ -6,10 +6,8 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::claim::{BoundProposal, Claim, Pending};
@@ -20,7 +18,6 @@ use super::slot::{Slot, SlotKind};
 use crate::codec::{DecodeError, EncodeError};
 use crate::engine::client::AbandonedClaims;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Op, Proposal, Record, Reply};
 use crate::error::OnceError;
 use crate::id::Version;
@@ -235,53 +232,16 @@ pub(super) async fn commit(slot: &Slot<'_>, proposal: &Proposal) -> Result<Reply
             return Ok(claiming.await?);
         }
 
-        let op = write_op(slot, proposal, deadline).await?;
-        let reply = commit_slot(subscription, op, deadline).await?;
-        match &reply.record {
-            Some(record) if record.version == reply.version => after_decision(slot, record),
-            Some(_) => {}
-            // `apply` has found another type, whose name this looks up.
-            None => {
-                let as_of = AsOf::AtLeast(reply.version);
-                slot.check_types(as_of, Intent::Write).await?;
-                return Err(RequestError::NO_RESPONSE.into());
-            }
+        if let SlotKind::Cell(types) = slot.kind {
+            return types.commit(subscription, proposal, deadline).await;
         }
-        Ok(reply)
+
+        let op = Op::Set {
+            slot: slot.key.clone(),
+            proposal: proposal.clone(),
+            name: subscription.view().name.clone().map(Box::new),
+        };
+        Ok(commit_slot(subscription, op, deadline).await?)
     };
     committing.instrument(slot.span()).await
-}
-
-/// Returns the operation that writes `proposal` to a permanent slot.
-async fn write_op(
-    slot: &Slot<'_>,
-    proposal: &Proposal,
-    deadline: Instant,
-) -> Result<Op, OnceError> {
-    let cell = slot.subscription;
-    if let SlotKind::Cell(types) = slot.kind {
-        if let Some(op) = types.checked_write(cell, proposal) {
-            return Ok(op);
-        }
-
-        // Boxed, because every write's future would otherwise have room for these requests.
-        types.check(cell, AsOf::Now, deadline).boxed().await?;
-    }
-
-    Ok(Op::Set {
-        slot: slot.key.clone(),
-        proposal: proposal.clone(),
-        name: cell.view().name.clone().map(Box::new),
-    })
-}
-
-/// Follows a decision by this node. A standard type is never refused, so it gets a warning if
-/// its store ID has another.
-fn after_decision(slot: &Slot<'_>, record: &Record) {
-    if let Some(name) = &slot.subscription.view().name
-        && matches!(slot.kind, SlotKind::Unchecked)
-        && slot.config.siblings().is_empty()
-    {
-        slot.subscription.warn_of_other_types(name, record.version);
-    }
 }

@@ -32,10 +32,9 @@ pub(crate) struct Slot<'a> {
 /// What a slot belongs to.
 #[derive(Clone)]
 pub(crate) enum SlotKind {
-    /// A permanent slot whose type is never refused: a cell with a standard type name, or any that
-    /// an HTTP client writes. The name of a cell is in its view.
+    /// A permanent slot whose type is never refused, because it belongs to the HTTP API or to
+    /// `once cell`. The name of a cell is in its view.
     Unchecked,
-    /// A cell whose type name is not standard.
     Cell(Arc<CellTypes>),
     Map(Arc<SlotMap>),
     ExpiringMap(Arc<SlotMap>, ExpiringSlots),

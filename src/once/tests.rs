@@ -1,6 +1,5 @@
 //! Tests of cell handles with lost replies, retries and mismatched types.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::id::Version;
@@ -97,30 +96,6 @@ async fn cell_is_freed_with_last_handle() {
     assert!(cell.upgrade().is_some());
     drop(clone);
     assert!(cell.upgrade().is_none());
-    network.shutdown().await;
-}
-
-#[tokio::test]
-async fn status_reports_store_id_decided_with_other_type() {
-    let network = network().await;
-    Once::<u64>::writer(&network, "seed")
-        .write(1)
-        .await
-        .unwrap();
-    let other = Once::<u32>::reader(&network, "seed");
-    let same = Once::<u64>::reader(&network, "seed");
-    let other_types = || {
-        let status = network.status();
-        let cells = status.cells.into_iter();
-        cells
-            .map(|cell| (cell.group, cell.other_types))
-            .collect::<BTreeMap<_, _>>()
-    };
-    while other_types()[&other.group_id()].is_empty() {
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(other_types()[&other.group_id()], ["u64"]);
-    assert!(other_types()[&same.group_id()].is_empty());
     network.shutdown().await;
 }
 

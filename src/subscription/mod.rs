@@ -13,14 +13,13 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::engine::client::{
-    self, CommitResponse, FromResponse, Interest, Permit, TypeChecks, View, ViewGuard,
+    self, CommitResponse, FromResponse, Interest, Permit, View, ViewGuard,
 };
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
 use crate::engine::state_machine::{CellName, Op, Proposal, Record, Reply, WatchKey};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
-use crate::node::drain::Activity;
 
 pub(crate) use name_watcher::NameWatcher;
 pub(crate) use stream::{impl_stream, poll_cooperatively};
@@ -76,18 +75,6 @@ impl Subscription {
     /// Returns whether the node has stopped.
     pub(crate) fn is_down(&self) -> bool {
         self.network.state_cell().get().has_stopped()
-    }
-
-    /// Warns in the background if the cell that this node has decided at `version` shares its store
-    /// ID with another.
-    pub(crate) fn warn_of_other_types(&self, name: &CellName, version: Version) {
-        if let Some(worker) = TypeChecks::push(self.network.client(), name, version) {
-            let guard = self.network.drain().track(Activity::Session);
-            self.network.spawn(async move {
-                worker.await;
-                drop(guard);
-            });
-        }
     }
 
     /// Creates a proposal of `value` with a fresh ID.

@@ -89,6 +89,11 @@ async fn first_value_of_a_cell_stays_in_a_cluster_and_rust_programs_read_it() {
         .await
         .unwrap();
     assert_eq!(voter.lab.once("cell by-rust no").expect(0), "yes");
+
+    // The command cannot declare another type, so it is not refused beside one.
+    let own = Once::writer(&network, "shared");
+    own.write(std::time::Duration::ZERO).await.unwrap();
+    assert_eq!(voter.lab.once("cell shared text").expect(0), "text");
     network.shutdown().await;
 }
 

@@ -32,7 +32,6 @@ pub(crate) use requests::response::{
     MembersResponse, OtherTypesResponse, ReadIndexResponse, RenewResponse, SlotsResponse,
 };
 pub(crate) use views::table::{Interest, ViewGuard};
-pub(crate) use views::type_warnings::TypeChecks;
 pub(crate) use views::view::View;
 pub(crate) use without_quorum::{read_key, watch_if_overdue, watch_in_outage};
 
@@ -69,7 +68,6 @@ pub struct Client {
 
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) abandoned_claims: AbandonedClaims,
-    pub(crate) type_checks: TypeChecks,
     pub(crate) recent_cells: RecentCells,
 }
 
@@ -108,7 +106,6 @@ impl Client {
             server,
             metrics,
             abandoned_claims: AbandonedClaims::default(),
-            type_checks: TypeChecks::default(),
             recent_cells: Default::default(),
         });
 

@@ -178,7 +178,7 @@ pub fn apply<R: RowsMut>(
             proposal,
             name,
         } => {
-            let candidate = Some((proposal, name.as_deref()));
+            let candidate = |_: &R| Ok(Some((proposal, name.as_deref())));
             reply.record = slots::write(rows, group, version, slot, candidate)?;
         }
         Op::SetChecked {
@@ -186,12 +186,14 @@ pub fn apply<R: RowsMut>(
             name,
             siblings,
         } => {
-            let has_conflict = names::has_conflict(rows, name, siblings)?;
-            let candidate = (!has_conflict).then_some((proposal, Some(&**name)));
+            let candidate = |state: &R| {
+                let has_conflict = names::has_conflict(state, name, siblings)?;
+                Ok((!has_conflict).then_some((proposal, Some(&**name))))
+            };
             reply.record = slots::write(rows, group, version, &SlotKey::new(), candidate)?;
         }
         Op::Touch { slot, .. } => {
-            reply.record = slots::write(rows, group, version, slot, None)?;
+            reply.record = slots::write(rows, group, version, slot, |_| Ok(None))?;
         }
         Op::Task(task_command) => {
             reply.task = Some(task::apply(rows, group, version, task_command)?.into());

@@ -243,13 +243,18 @@ pub(crate) fn changed_keys<R: Rows>(
     Ok((slots.into_iter().map(|(_, slot)| slot).collect(), upto))
 }
 
+/// A proposal, and the name to record if it decides a cell.
+type Candidate<'a> = (&'a Proposal, Option<&'a CellName>);
+
 /// Applies a write. The first proposal wins, and later writes only advance the group's version.
-pub(super) fn write<R: RowsMut>(
+///
+/// `candidate` is called only for an empty slot, which stays empty if it returns no proposal.
+pub(super) fn write<'a, R: RowsMut>(
     rows: &mut R,
     group: GroupId,
     version: Version,
     slot: &SlotKey,
-    proposal: Option<(&Proposal, Option<&CellName>)>,
+    candidate: impl FnOnce(&R) -> Result<Option<Candidate<'a>>, R::Error>,
 ) -> Result<Option<Arc<Record>>, R::Error> {
     // A decided slot ignores the write, whose sender gets the winner. Every voter applies the same
     // writes in the same order, so all of them keep the same one.
@@ -258,7 +263,7 @@ pub(super) fn write<R: RowsMut>(
         return Ok(Some(winner));
     }
 
-    let Some((proposal, name)) = proposal else {
+    let Some((proposal, name)) = candidate(rows)? else {
         groups::advance(rows, group, version)?;
         return Ok(None);
     };

@@ -197,7 +197,6 @@ async fn waiting_call_and_held_reservation_notice_a_type_that_is_written_later()
 
 #[tokio::test(start_paused = true)]
 async fn declared_sibling_is_stored_and_then_opens_without_the_declaration() {
-    let logs = CapturedLogs::start("raft_once=warn");
     let (mut cluster, [voter, _]) = start().await;
     Once::writer(&voter, "owner")
         .write(old::Owner(1))
@@ -206,10 +205,7 @@ async fn declared_sibling_is_stored_and_then_opens_without_the_declaration() {
 
     let config = OnceConfig::new().beside(type_name::<old::Owner>());
     let sibling = Once::writer_with_config(&voter, "owner", config);
-    sleep(ms(2_000)).await;
     assert!(sibling.claim(new::Owner(2)).await.unwrap().is_won());
-    sleep(ms(2_000)).await;
-    assert_eq!(logs.lines_with("another type name"), [""; 0]);
 
     let late = cluster.observer().await.unwrap();
     let lost = Once::writer(&late, "owner").claim(new::Owner(3)).await;
@@ -248,21 +244,81 @@ async fn first_cell_is_found_on_disk_and_under_the_digits_of_its_store_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_standard_types_are_two_cells_and_cause_a_warning() {
-    let logs = CapturedLogs::start("raft_once=warn");
+async fn every_call_of_a_standard_type_fails_beside_another_unless_it_declares_that() {
+    let (cluster, nodes) = start().await;
+    let name = type_name::<old::Owner>();
+    let standard = Once::writer(cluster.voter(0), "owner");
+    standard.write(true).await.unwrap();
+    let beside = OnceConfig::new().beside("bool");
+    let own = Once::writer_with_config(cluster.voter(0), "owner", beside);
+    own.write(old::Owner(1)).await.unwrap();
+
+    for node in &nodes {
+        let cell = Once::<u32>::writer(node, "owner");
+        conflict(cell.claim(2).await, name);
+        conflict(cell.write(2).await.map_err(Into::into), name);
+        conflict(cell.get_or_init(async || unreachable!()).await, name);
+        conflict(cell.try_reserve().await, name);
+        conflict(cell.read_linearizable().await, name);
+        conflict(within("wait", ms(1_500), cell.wait()).await, name);
+
+        // A cell that is decided still opens.
+        let lost = Once::writer(node, "owner").claim(false).await;
+        assert!(!lost.unwrap().is_won());
+    }
+
+    let config = OnceConfig::new().beside(name);
+    let declared = Once::<u32>::writer_with_config(&nodes[1], "owner", config);
+    assert!(declared.claim(2).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_a_standard_type_and_its_newtype_wins_an_election() {
     let (_cluster, [voter, observer]) = start().await;
-    Once::<u32>::writer(&voter, "seed").write(1).await.unwrap();
+    for (id, [a, b]) in [("a", [&voter, &observer]), ("b", [&observer, &voter])] {
+        let (plain, wrapped) = (Once::writer(a, id), Once::writer(b, id));
+        match tokio::join!(plain.claim(1_u32), wrapped.claim(old::Owner(2))) {
+            (Ok(won), lost) if won.is_won() => conflict(lost, "u32"),
+            (lost, Ok(won)) if won.is_won() => conflict(lost, type_name::<old::Owner>()),
+            neither => panic!("{neither:?}"),
+        };
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn standard_types_are_separate_cells_even_if_they_race() {
+    let (_cluster, [voter, observer]) = start().await;
+    let narrow = Once::<u8>::writer(&voter, "seed");
+    let wide = Once::<u32>::writer(&observer, "seed");
+    let text = Once::<String>::writer(&observer, "seed");
+    let (a, b, c) = tokio::join!(narrow.claim(1), wide.claim(2), text.claim("3".into()));
+    assert!(a.unwrap().is_won() && b.unwrap().is_won() && c.unwrap().is_won());
 
     let seed = Once::<u64>::writer(&observer, "seed");
-    assert_eq!(seed.get_or_init(async || 2).await, Ok(&2));
-    observer.shutdown().await;
-    let [warning] = &logs.lines_with("another type name")[..] else {
-        panic!("{:#?}", logs.lines_with(""));
-    };
-    assert!(
-        warning.contains("seed") && warning.contains("[\"u32\"]"),
-        "{warning}"
-    );
+    assert_eq!(seed.read_linearizable().await, Ok(None));
+    assert_eq!(seed.get_or_init(async || 4).await, Ok(&4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_standard_value_type_is_not_advised_to_pin_its_name() {
+    let (_cluster, [voter, _]) = start().await;
+    Once::writer(&voter, "cell").write(7_u32).await.unwrap();
+    let first = OnceMap::<UniqueId, u32>::writer(&voter, "map");
+    let key = UniqueId::from("key");
+    first.write(key, 7).await.unwrap();
+
+    let wrapped = Once::<old::Owner>::reader(&voter, "cell");
+    let signed = OnceMap::<UniqueId, i64>::reader(&voter, "map");
+    let expiring = OnceMap::<UniqueId, i64>::expiring(&voter, "map", HOUR);
+    let name = type_name::<(UniqueId, u32)>();
+    for message in [
+        conflict(wrapped.read_linearizable().await, "u32"),
+        conflict(signed.get(&key).await, name),
+        conflict(expiring.get(&key).await, name),
+    ] {
+        assert!(message.contains("keep the value type \"u32\""), "{message}");
+        assert!(!message.contains("type_name"), "{message}");
+    }
 }
 
 /// Asserts that every call of `map` that could mislead fails because of the type `existing`.
@@ -314,6 +370,10 @@ async fn map_with_a_pinned_name_refuses_another_key_type() {
     for node in [&voter, &observer] {
         let widened = OnceMap::writer_with_config(node, "owners", config.clone());
         assert_refused(widened, "u32").await;
+
+        let hashed = OnceMap::<UniqueId, u32>::writer_with_config(node, "owners", config.clone());
+        conflict(hashed.get(&UniqueId::from("1")).await, "u32");
+        conflict(hashed.claim(UniqueId::from("1"), 2).await, "u32");
     }
 }
 

@@ -104,7 +104,7 @@ fn read_value_arg(argument: &OsStr) -> Result<Vec<u8>, CliError> {
 }
 
 fn open_cell(cluster: &Cluster, name: &str) -> Once<CellBytes> {
-    let config = OnceConfig::new().type_name(CELL_TYPE);
+    let config = OnceConfig::new().type_name(CELL_TYPE).unchecked();
     Once::writer_with_config(&cluster.network, name, config)
 }
 

@@ -9,5 +9,4 @@ mod pending_loads;
 mod source;
 pub(super) mod subscriber;
 pub(super) mod table;
-pub(super) mod type_warnings;
 pub(super) mod view;

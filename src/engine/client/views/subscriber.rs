@@ -15,7 +15,6 @@ use futures::future::{Fuse, FusedFuture};
 use tokio::time::{Instant, sleep};
 
 use super::source::{Source, Visit};
-use super::type_warnings;
 use crate::engine::client::Client;
 use crate::engine::node_state::{Event, Reach};
 use crate::engine::peer::{Purpose, confirm_members, knows_other_cluster, wait_for_voter_link};
@@ -99,7 +98,6 @@ impl Subscriber {
     async fn subscribe(&mut self, source: Source) {
         let client = self.client.clone();
         let keys = client.views.reset_subscriptions();
-        type_warnings::check_empty_cells(&client, &keys);
 
         let mut visit = Visit::new(source);
         let key_count = keys.len();
@@ -160,7 +158,6 @@ impl Subscriber {
                 }
                 () = views.wait_for_changes(next_change_at) => {
                     let (added, removed) = views.take_changes();
-                    type_warnings::check_empty_cells(&client, &added);
                     if voter_check.is_terminated() && !added.is_empty() {
                         voter_check.set(check_voter());
                     }

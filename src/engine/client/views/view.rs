@@ -52,8 +52,6 @@ pub struct View {
     record: OnceLock<Arc<Record>>,
     version: watch::Sender<Version>,
     online: watch::Sender<bool>,
-    /// The other type names under which cells with the same store ID were decided, once checked.
-    pub(super) other_types: OnceLock<Vec<String>>,
 
     /// Whether a caller has waited for updates of this key.
     is_awaited: AtomicBool,
@@ -85,7 +83,6 @@ impl View {
             record: OnceLock::new(),
             version: watch::Sender::new(Version::ZERO),
             online: watch::Sender::new(false),
-            other_types: OnceLock::new(),
             is_awaited: AtomicBool::new(false),
             denied,
             initializing: LazyLock::default(),
@@ -259,17 +256,6 @@ impl View {
 
     pub(crate) fn is_online(&self) -> bool {
         *self.online.borrow()
-    }
-
-    /// Returns the other type names under which cells with the same store ID were decided.
-    pub(crate) fn other_types(&self) -> &[String] {
-        self.other_types.get().map_or(&[], Vec::as_slice)
-    }
-
-    /// Records that the program knows of other types under this cell's store ID, so that they cause
-    /// no warning.
-    pub(crate) fn expect_other_types(&self) {
-        let _ = self.other_types.set(Vec::new());
     }
 
     /// Returns the token that is canceled when the node shuts down.
