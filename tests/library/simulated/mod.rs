@@ -59,6 +59,8 @@ mod task_policies;
 mod tasks;
 mod test_kit;
 mod ticket_lists;
+#[cfg(feature = "full")]
+mod type_pairs;
 mod voter_lists;
 #[cfg(feature = "full")]
 mod waiter_cost;
