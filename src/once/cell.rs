@@ -14,11 +14,10 @@ use crate::error::OnceError;
 use crate::id::{GroupId, StoreId};
 use crate::node::Network;
 
-use super::cell_types::CellTypes;
 use super::config::OnceConfig;
 use super::decoder::Decoder;
-use super::map_types::Intent;
 use super::slot::{Slot, SlotKind};
+use super::type_check::{CellTypes, Intent};
 use super::when::When;
 use crate::subscription::Subscription;
 

@@ -7,12 +7,11 @@
 //!
 //! Start reading at [`Once`]. Maps share [`Slot`], proposals, initializers and reservations. A
 //! reservation is obtained in `reserve` and ends in `grant`; `init` is built on it.
-//! `cell_types` and `map_types` keep a store ID to one type.
+//! `type_check` keeps a store ID to one type.
 //!
 //! The rule that the first write wins is `write` in `engine/state_machine/slots.rs`.
 
 mod cell;
-mod cell_types;
 pub(crate) mod claim;
 mod commit;
 mod config;
@@ -24,7 +23,6 @@ pub(crate) mod expiring;
 mod grant;
 mod handle;
 pub(crate) mod init;
-mod map_types;
 mod presence;
 pub(crate) mod propose;
 mod reservation;
@@ -32,6 +30,7 @@ pub(crate) mod reserve;
 mod shortcuts;
 mod slot;
 mod slot_map;
+mod type_check;
 mod when;
 
 #[cfg(test)]
@@ -47,9 +46,9 @@ pub use reservation::{CommitError, Reservation, Reserve};
 pub use when::{Observed, When};
 
 pub(crate) use decoder::Decoder;
-pub(crate) use map_types::{Intent, KEY_TYPE_SUFFIX, MapTypes};
 pub(crate) use slot::{Slot, SlotKind};
 pub(crate) use slot_map::SlotMap;
+pub(crate) use type_check::{Intent, KEY_TYPE_SUFFIX, MapTypes};
 
 /// Selects a read-write [`Once`].
 pub const WRITER: bool = true;

@@ -26,9 +26,9 @@ use tracing::Instrument;
 
 use super::expiring::ExpiringSlots;
 use super::grant::{Grant, Locks};
-use super::map_types::Intent;
 use super::shortcuts::{self, DecidedOr, SlotWatch};
 use super::slot::{OwnedSlot, Slot};
+use super::type_check::Intent;
 use crate::engine::client::{Call, watch_if_overdue};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, reservation_name};

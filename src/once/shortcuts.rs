@@ -15,8 +15,8 @@ use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt;
 
-use super::map_types::Intent;
 use super::slot::{OwnedSlot, Slot};
+use super::type_check::Intent;
 use crate::engine::client::watch_if_overdue;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;

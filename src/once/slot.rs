@@ -6,12 +6,11 @@ use std::sync::Arc;
 use futures::FutureExt;
 use tracing::Span;
 
-use super::cell_types::CellTypes;
 use super::commit::or_decision;
 use super::config::OnceConfig;
 use super::expiring::ExpiringSlots;
-use super::map_types::Intent;
 use super::slot_map::SlotMap;
+use super::type_check::{CellTypes, Intent};
 use crate::engine::client::Call;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::expiring::ExpiringSlots;
-use super::map_types::{Intent, MapTypes};
 use super::presence;
+use super::type_check::{Intent, MapTypes};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};

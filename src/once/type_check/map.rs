@@ -1,4 +1,4 @@
-//! Keeps a changed type or TTL from opening a second map under its store ID: see [`TypeConflict`].
+//! Keeps a changed type or TTL from opening a second map under its store ID.
 //!
 //! Voters record no names for maps, so a map's first writer claims slots of an internal map:
 //!
@@ -22,7 +22,7 @@ use futures::future::try_join3;
 use futures::{FutureExt, TryFutureExt};
 use tokio::time::Instant;
 
-use super::cell_types::WATCH_BACKOFF;
+use super::WATCH_BACKOFF;
 use crate::engine::client::{Client, CommitResponse, FromResponse, SlotsResponse};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
@@ -54,8 +54,8 @@ pub(crate) enum Intent {
 
 /// What identifies a map, and whether it has passed the check.
 pub(crate) struct MapTypes {
-    pub(super) store_id: StoreId,
-    pub(super) type_name: String,
+    pub(crate) store_id: StoreId,
+    pub(crate) type_name: String,
     pub(crate) group: GroupId,
     /// The name of the key type, unless the handle has none.
     key_type: Option<&'static str>,

@@ -1,5 +1,4 @@
-//! Keeps a moved or changed type from deciding a second cell under its store ID: see
-//! [`TypeConflict`].
+//! Keeps a moved or changed type from deciding a second cell under its store ID.
 //!
 //! Voters record the type name of each decided cell, and a call that finds its own cell empty
 //! queries those. A write is checked by `apply` instead, which saves the query and also covers two
@@ -20,9 +19,7 @@ use futures::FutureExt;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::commit::commit_slot;
-use super::config::OnceConfig;
-use crate::backoff::Backoff;
+use super::WATCH_BACKOFF;
 use crate::engine::client::OtherTypesResponse;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, RequestBody, StateQuery};
@@ -31,13 +28,10 @@ use crate::engine::state_machine::{CellName, Op, Proposal, Reply, SlotKey};
 use crate::error::{Difference, OnceError, TypeConflict};
 use crate::executor::sleep;
 use crate::id::{GroupId, StoreId, Version};
+use crate::once::commit::commit_slot;
+use crate::once::config::OnceConfig;
 use crate::subscription::Subscription;
 use crate::type_name::is_standard;
-
-/// The delay before a waiting call looks for another type again. No subscription reports one, so it
-/// is noticed after at most the time that the call had already waited.
-pub(super) const WATCH_BACKOFF: Backoff =
-    Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// How long a call of a standard type waits before it looks for another type, which it does only
 /// once. Most cells are of such types, and neither a brief wait nor an idle one may cost requests.
@@ -57,7 +51,7 @@ pub(crate) struct CellTypes {
 }
 
 impl CellTypes {
-    pub(super) fn new<T>(store_id: &StoreId, config: &OnceConfig) -> Self {
+    pub(crate) fn new<T>(store_id: &StoreId, config: &OnceConfig) -> Self {
         Self {
             store_id: store_id.clone(),
             type_name: config.type_name_of::<T>().into(),
@@ -70,7 +64,7 @@ impl CellTypes {
 
     /// Fails if the cell is empty and its store ID has a conflicting cell as of `as_of`. The cell's
     /// view may receive its value meanwhile.
-    pub(super) async fn check(
+    pub(crate) async fn check(
         &self,
         cell: &Subscription,
         as_of: AsOf,
@@ -114,7 +108,7 @@ impl CellTypes {
 
     /// Commits a proposal for the cell, unless its store ID has a conflicting one. The reply has
     /// the cell's record.
-    pub(super) async fn commit(
+    pub(crate) async fn commit(
         &self,
         cell: &Subscription,
         proposal: &Proposal,
@@ -161,7 +155,7 @@ impl CellTypes {
     }
 
     /// Waits until the empty cell has a conflict. Race it against the cell's value.
-    pub(super) async fn wait_for_conflict(&self, cell: &Subscription) -> TypeConflict {
+    pub(crate) async fn wait_for_conflict(&self, cell: &Subscription) -> TypeConflict {
         // An online view would have the value, so a decided cell costs no query.
         let mut online = cell.view().online();
         let _ = online.wait_for(|is_online| *is_online).await;
