@@ -67,8 +67,8 @@ const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Encoding {
-    /// Uses `Bincode` for a *standard* type: a primitive, `String`, or any `Vec`, `Option`, tuple or
-    /// array of them. All other types are `SelfDescribing`. If you set a
+    /// Uses `Bincode` for a *standard* type: a primitive, `String`, or any `Vec`, `Option`, tuple
+    /// or array of them. All other types are `SelfDescribing`. If you set a
     /// [`type_name`](crate::OnceConfig::type_name), that name decides instead of the type.
     ///
     /// Reading fails with a [`DecodeError`] if a field may have been renamed: the type ignores a

@@ -5,8 +5,8 @@
 //! types that write at the same moment.
 //!
 //! Two cells may share a store ID if the handle has declared the other, or if both names are
-//! standard. `apply` knows only the first rule, so a standard handle whose write is refused declares
-//! the standard names that it finds, and repeats the write.
+//! standard. `apply` knows only the first rule, so a standard handle whose write is refused
+//! declares the standard names that it finds, and repeats the write.
 //!
 //! Invariant: a conflict is reported only after a linearizable read has found this cell empty, so a
 //! decided cell always opens.

@@ -11,8 +11,8 @@
 //! of map have a slot, the older one counts. A node checks each map once, before its first write
 //! and before it confirms a miss.
 //!
-//! The name of a key type that is not standard is never recorded or compared, because it cannot tell
-//! a moved type from a changed one. Such a type is judged by whether it decodes the map's first keys.
+//! The name of a key type that is not standard is never recorded or compared, because it cannot
+//! tell a moved type from a changed one. Such a type must decode the map's first keys instead.
 
 use std::future::pending;
 use std::sync::Arc;

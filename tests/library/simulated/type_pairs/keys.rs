@@ -1,4 +1,4 @@
-//! Pairs of key types. 0.2.0 has stored keys, and recorded their types, exactly as this release does.
+//! Pairs of key types. 0.2.0 stored keys and recorded their types exactly as this release does.
 
 use std::collections::BTreeSet;
 

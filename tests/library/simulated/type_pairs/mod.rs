@@ -2,7 +2,7 @@
 //! end in the same meaning or in an error, also after the error's advice has been followed. The
 //! exceptions are listed, and each list must be exact.
 //!
-//! Each type is erased to function pointers, so that it is compiled once and not once for each pair.
+//! Each type is erased to function pointers, so that it is compiled once and not for each pair.
 
 mod keys;
 mod values;
