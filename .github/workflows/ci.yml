@@ -90,7 +90,7 @@ jobs:
       - run: cargo run --locked --example cluster
       - run: cargo test --locked --no-fail-fast
       - run: cargo test --locked --no-fail-fast --lib
-      - run: cargo test --locked --all-features --bin once --test cli
+      - run: cargo test --locked --all-features --bin once --test cli --test library
 
   windows:
     runs-on: windows-2025
