@@ -240,6 +240,10 @@ async fn follower_acknowledges_snapshot_only_once_it_is_durable() {
 async fn transfer_waits_for_restarting_follower_until_timeout() {
     for restarts in [true, false] {
         let (mut machines, [leader, follower, _]) = voters().await;
+        // A crash must not take back the rows on which the follower bases its request.
+        sleep(SECOND).await;
+        voter(&machines, follower).state.persist().unwrap();
+
         let delay = Duration::from_millis(10);
         machines.net.set_delay(delay, delay);
         let sent = send_state(&machines, leader, follower).await;
