@@ -40,9 +40,21 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Returns whether an encoded value is `None`, or an empty string or collection.
-pub(super) fn is_empty(value: &[u8]) -> bool {
-    matches!(value, NIL | [0xa0 | 0x90 | 0x80] | [0xc4, 0])
+/// What mostly decides whether a type accepts a value: its marker, and the name of a variant.
+pub(super) type Kind<'a> = (u8, &'a [u8]);
+
+/// Returns the kind of an encoded value. Markers that differ only in a small number or length are
+/// one kind, except for the length zero, which any collection accepts.
+pub(super) fn kind_of(value: &[u8]) -> Kind<'_> {
+    match *value {
+        [0x81, ref entry @ ..] => (0x81, Reader(entry).values(1)),
+        [] | [0x00..=0x7f, ..] => (0x00, &[]),
+        [0x82..=0x8f, ..] => (0x82, &[]),
+        [0x91..=0x9f, ..] => (0x91, &[]),
+        [0xa1..=0xbf, ..] => (0xa1, &[]),
+        [0xe0..=0xff, ..] => (0xe0, &[]),
+        [marker, ..] => (marker, &[]),
+    }
 }
 
 /// The bytes that have not been read.

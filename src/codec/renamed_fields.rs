@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::failure::Failure;
-use super::msgpack::{Entry, Head, NIL, Reader, is_empty};
+use super::msgpack::{Entry, Head, Kind, NIL, Reader, kind_of};
 use super::round_trip::{OmittedFields, count_omitted};
 use super::{FRAME_BYTES_MAX, self_describing};
 
@@ -85,8 +85,9 @@ struct StoredMap<'a> {
 enum Probe<'a> {
     /// Makes its value unacceptable. That decodes only if the key is ignored.
     Spoil,
-    /// Gives it the name of a gained field.
-    Rename(&'a str),
+    /// Gives it the name of a gained field. Only rows whose values have the same kind share the
+    /// result, because a field that refuses one row's `None` can accept the next row's number.
+    Rename(&'a str, Kind<'a>),
     RenameAndSpoil(&'a str),
 }
 
@@ -210,8 +211,8 @@ impl<'a> Search<'a> {
     ) -> Result<(), Failure> {
         // The probe that fails for an unrelated field comes first, because a failure is quick.
         for &(name, value) in gained {
-            let would_change = lost.value != value && !(is_empty(lost.value) && is_empty(value));
-            if would_change && self.decodes(map, lost, Probe::Rename(name)) {
+            let rename = Probe::Rename(name, kind_of(lost.value));
+            if lost.value != value && self.decodes(map, lost, rename) {
                 if !self.decodes(map, lost, Probe::Spoil) {
                     break;
                 }
@@ -246,7 +247,7 @@ impl<'a> Search<'a> {
             let encode = |name: &str| rmp_serde::to_vec(name).unwrap_or_default();
             let (key, value) = match probe {
                 Probe::Spoil => (entry.key.to_vec(), UNACCEPTABLE),
-                Probe::Rename(name) => (encode(name), entry.value),
+                Probe::Rename(name, _) => (encode(name), entry.value),
                 Probe::RenameAndSpoil(name) => (encode(name), UNACCEPTABLE),
             };
 

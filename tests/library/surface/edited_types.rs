@@ -94,10 +94,10 @@ async fn removed_field_is_no_rename_unless_an_added_one_would_be_changed_by_it()
     }
     let new = New { alg: None, id: 1 };
 
-    // The new field has another type, the old one is empty, or the new one has its value anyway.
+    // The new field has another type, the old one is `None`, or the new one has its value anyway.
     assert_eq!(read::<New<String>>(old(1_700_u64)).await, new);
     assert_eq!(read::<New<String>>(old(None::<String>)).await, new);
-    assert_eq!(read::<New<String>>(old(String::new())).await, new);
+    assert_eq!(read::<New<String>>(old(Vec::<u8>::new())).await, new);
     assert!(!read::<Flag>(old(false)).await.active);
     assert_eq!(read::<Computed>(old(1_700_u64)).await.age, 0);
 
@@ -190,6 +190,13 @@ async fn rename_is_an_error_whenever_the_default_differs_from_the_old_value() {
     assert_renamed::<New<HashMap<String, u8>>>(Old { email }).await;
     assert_renamed::<Preset>(Old { email: None::<u8> }).await;
     assert_renamed::<Two>(Old { email: true }).await;
+
+    // An empty list of hosts is not the absence of a restriction.
+    let email = Some(Vec::<String>::new());
+    assert_renamed::<New<Option<Vec<String>>>>(Old { email }).await;
+
+    // The new field refuses the first row's value, but not the second's.
+    assert_renamed::<[New<u8>; 2]>([None, Some(5_u8)].map(|email| Old { email })).await;
 }
 
 #[tokio::test]
