@@ -61,8 +61,9 @@ impl TokenSink for OrderedDigest {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::codec) enum Nulls {
     Compared,
-    /// `Some` around a null counts as `None`, and so does an omitted field. A map's entries that
+    /// `Some` around a unit counts as `None`, and so does an omitted field. A map's entries that
     /// are null do not count, because a flattened `None` can be read as a struct of such fields.
+    /// `Some(None)` still differs, because a type has nested options only to tell them apart.
     Ignored,
 }
 
@@ -134,7 +135,9 @@ impl Digester<'_> {
                     let mut element = OrderedDigest::default();
                     element.write_u64(self.next_value()?);
                     if matches!(token, SerdeToken::Map(_)) {
-                        if ignores_nulls && self.cursor.skip_null() {
+                        if ignores_nulls
+                            && (self.cursor.skip(SerdeToken::None) || self.cursor.skip_null())
+                        {
                             continue;
                         }
                         element.write_u64(self.next_value()?);

@@ -137,11 +137,12 @@ impl<'a> TraceCursor<'a> {
         is_next
     }
 
-    /// Consumes the next value if JSON would write it as `null`, and returns whether it did.
+    /// Consumes the next value if it is a unit such as `Value::Null`, in any wrappers, and returns
+    /// whether it did.
     pub(super) fn skip_null(&mut self) -> bool {
         let is_wrapper = |it: &&SerdeToken| matches!(it, SerdeToken::Some | SerdeToken::Field(_));
         let wrappers = self.tokens.iter().take_while(is_wrapper).count();
-        let [SerdeToken::None | SerdeToken::Unit, rest @ ..] = &self.tokens[wrappers..] else {
+        let [SerdeToken::Unit, rest @ ..] = &self.tokens[wrappers..] else {
             return false;
         };
 

@@ -244,6 +244,33 @@ async fn nulls_that_no_encoding_distinguishes_are_stored_as_in_json() {
 }
 
 #[tokio::test]
+async fn nested_none_is_never_stored_as_none() {
+    // bincode cannot hold a value that omits a field.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Patch {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+        limit: Option<Option<u32>>,
+    }
+    let patch = Patch {
+        name: None,
+        limit: Some(None),
+    };
+
+    let network = network().await;
+    for encoding in [Encoding::Auto, Encoding::Bincode] {
+        let error = refusal(
+            &network,
+            patch.clone(),
+            OnceConfig::new().encoding(encoding),
+        )
+        .await;
+        assert!(matches!(error, EncodeError::Unreadable(_)), "{error}");
+    }
+    network.shutdown().await;
+}
+
+#[tokio::test]
 async fn refusal_of_an_unreadable_value_does_not_quote_it() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Login {
