@@ -356,6 +356,18 @@ pub(crate) fn decode_fn<T: Serialize + DeserializeOwned>(encoding: Encoding) -> 
     }
 }
 
+/// Decodes only a value that is stored with names, because one in bincode has another type.
+pub(crate) fn decode_named<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<T, DecodeError> {
+    if self_describing::body(bytes).is_none() {
+        let reason = "it is in bincode, and the pinned type name shows another value type; keep \
+                      that type and convert after reading";
+        return Err(DecodeError::of::<T>(bytes, reason.into()));
+    }
+    decode_unless_renamed(bytes)
+}
+
 /// Works like [`decode_value`], but fails if the value may have lost a field to a rename.
 fn decode_unless_renamed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let value = decode_value(bytes)?;

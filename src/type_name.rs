@@ -50,6 +50,27 @@ pub(crate) fn split_pair(name: &str) -> Option<(&str, &str)> {
     None
 }
 
+/// Returns whether bincode stores two standard types alike, so that one either reads the other's
+/// values correctly or fails.
+pub(crate) fn has_same_layout(one: &str, other: &str) -> bool {
+    const ALIKE: [(&str, &[&str]); 3] = [
+        ("alloc::vec::Vec<u8>", &["alloc::string::String"]),
+        ("u64", &["u16", "u32", "u128", "usize"]),
+        ("i64", &["i16", "i32", "i128", "isize"]),
+    ];
+
+    let layout = |name: &str| {
+        let mut layout = name.to_string();
+        for (common, types) in ALIKE {
+            for part in types {
+                layout = layout.replace(part, common);
+            }
+        }
+        layout
+    };
+    one == other || layout(one) == layout(other)
+}
+
 #[cfg(test)]
 mod tests {
     use std::any::type_name;

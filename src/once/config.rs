@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{self, DecodeFn, EncodeError, Encoding, VALUE_BYTES_CAP, encode_readable_value};
-use crate::type_name::is_standard;
+use crate::type_name::{has_same_layout, is_standard, split_pair};
 
 /// Configuration of a cell, for [`Once::writer_with_config`] and [`Once::reader_with_config`].
 ///
@@ -167,14 +167,31 @@ impl OnceConfig {
     /// that the user has set does not, unless it is a standard one: the HTTP API shares the cells
     /// that are named like a `String`, and they must keep their bytes.
     pub(crate) fn resolve_encoding<V>(mut self) -> Self {
-        if self.encoding == Encoding::Auto && is_standard(self.type_name_of::<V>()) {
+        let is_standard_name = is_standard(self.type_name_of::<V>());
+        if self.encoding == Encoding::Auto && is_standard_name && !self.names_other_type::<V>() {
             self.encoding = Encoding::Bincode;
         }
         self
     }
 
     pub(super) fn decode_fn<T: Serialize + DeserializeOwned>(&self) -> DecodeFn<T> {
+        if self.encoding == Encoding::Auto && self.names_other_type::<T>() {
+            return codec::decode_named;
+        }
         codec::decode_fn(self.encoding)
+    }
+
+    /// Returns whether the pinned name shows a standard value type whose bincode the standard type
+    /// `V` would misread, as after `u32` has become `i64` under the name `"(app::Tenant, u32)"`.
+    fn names_other_type<V>(&self) -> bool {
+        let (Some(pinned), own) = (self.type_name.as_deref(), std::any::type_name::<V>()) else {
+            return false;
+        };
+
+        // A cell is named after its value, and a map after the pair of its key and value.
+        let shown = split_pair(pinned).map_or(pinned, |(_, value)| value);
+        let is_alike = has_same_layout(pinned, own) || has_same_layout(shown, own);
+        !is_alike && is_standard(shown) && is_standard(own)
     }
 
     /// Returns the type names that [`beside`](Self::beside) has declared.

@@ -338,6 +338,27 @@ async fn decode_error_names_the_store_id_and_the_field_but_no_value_or_key() {
 }
 
 #[tokio::test]
+async fn standard_value_type_that_changes_under_an_advised_name_is_not_misread() {
+    let network = network().await;
+    let pinned = || OnceConfig::new().type_name("(u8, u32)");
+    let first = OnceMap::<u8, u32>::writer(&network, "quotas");
+    first.write(1, 7).await.unwrap();
+
+    let wider = OnceMap::<u8, u64>::writer_with_config(&network, "quotas", pinned());
+    assert_eq!(wider.get(&1).await, Ok(Some(7)));
+
+    // bincode would read 7 as -4, and -4 as 7.
+    let signed = OnceMap::<u8, i64>::writer_with_config(&network, "quotas", pinned());
+    let message = signed.get(&1).await.unwrap_err().to_string();
+    assert!(message.contains("keep that type"), "{message}");
+
+    signed.write(2, -4).await.unwrap();
+    assert_eq!(signed.get(&2).await, Ok(Some(-4)));
+    assert!(matches!(first.get(&2).await, Err(OnceError::Decode(_))));
+    network.shutdown().await;
+}
+
+#[tokio::test]
 async fn decode_error_of_a_value_in_bincode_reveals_nothing_either() {
     values! { enum Role { Admin } }
     let network = network().await;
