@@ -73,7 +73,7 @@ pub enum OnceError {
     DiskFull,
     /// The voters reject this node or this request, for example because of a wrong secret or a
     /// revoked ticket. Retrying does not help, but an earlier attempt may have won.
-    #[error("the voters reject this node: {0}")]
+    #[error("the voters reject this node or its request: {0}")]
     Refused(String),
     /// This node's ticket does not permit the call. Nothing was sent.
     #[error(transparent)]

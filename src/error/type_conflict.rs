@@ -38,8 +38,8 @@ use crate::type_name::{is_standard, split_pair};
 /// - A wait for a cell of a standard type notices only what is written by the end of its first
 ///   second.
 /// - A map's types stay recorded even if its first write fails.
-/// - A key type that is not standard is called `unrecorded`, and counts as the same as any type
-///   that can decode one of the map's first keys.
+/// - A key type that is not standard is called `unrecorded`, and is judged only by whether it
+///   decodes the map's first keys: all of them if their type is standard, and otherwise one.
 /// - A cell goes unnoticed if its type name exceeds 1,024 bytes, and a map if only 0.1.0, 0.1.1 or
 ///   the HTTP API before 0.2.0 has written it.
 ///
@@ -113,8 +113,12 @@ impl TypeConflict {
                  values do not record their type"
             )
         } else {
+            let condition = match difference {
+                Difference::CellType => "",
+                _ => ", and its keys encode to the same bytes",
+            };
             format!(
-                "if a type was moved or renamed, open the first one with \
+                "if a type was moved or renamed{condition}, open the first one with \
                  OnceConfig::new().type_name({existing:?})"
             )
         }
@@ -163,9 +167,14 @@ impl fmt::Display for TypeConflict {
                  would not find: keep the first key type"
             )?,
         }
+
+        let condition = match difference {
+            Difference::KeyType => "encode a key to the same bytes",
+            _ => "are intended",
+        };
         write!(
             f,
-            "; if both are intended, pass OnceConfig::new().beside({existing:?})"
+            "; if both {condition}, pass OnceConfig::new().beside({existing:?})"
         )
     }
 }
