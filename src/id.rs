@@ -82,7 +82,7 @@ impl From<[u8; 32]> for UniqueId {
 }
 
 impl FromStr for UniqueId {
-    type Err = std::convert::Infallible;
+    type Err = !;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         Ok(Self::from(name))

@@ -1,7 +1,6 @@
 //! The user-facing name of a cell or map.
 
 use std::cmp::Ordering;
-use std::convert::Infallible;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::str::FromStr;
@@ -57,7 +56,7 @@ impl From<&String> for StoreId {
 }
 
 impl FromStr for StoreId {
-    type Err = Infallible;
+    type Err = !;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         Ok(Self::from(name))

@@ -1,6 +1,5 @@
 //! `OnceMap`, the public handle to a map of write-once slots.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
@@ -542,7 +541,7 @@ where
         Fut: Future<Output = V>,
     {
         let slot = encode_key(&key)?;
-        let init = || async { Ok::<V, Infallible>(init().await) };
+        let init = || async { Ok::<V, !>(init().await) };
         Ok(self.init(slot, InOutage::Fail, init).await?)
     }
 
@@ -574,7 +573,7 @@ where
         Fut: Future<Output = V>,
     {
         let slot = encode_key(&key)?;
-        let init = || async { Ok::<V, Infallible>(init().await) };
+        let init = || async { Ok::<V, !>(init().await) };
         Ok(self.init(slot, InOutage::Wait, init).await?)
     }
 

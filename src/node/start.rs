@@ -3,7 +3,6 @@
 //!
 //! Invariant: background tasks hold the node only weakly, so dropping the last handle stops it.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -301,9 +300,9 @@ impl Node {
     /// Keeps the node running even without a handle. A voter, whose successor needs its port and
     /// its data directory, is let go during an outage that has lasted for as long as a shutdown
     /// would wait.
-    pub(super) async fn keep_running_unless_offline(self: Arc<Self>) -> Infallible {
+    pub(super) async fn keep_running_unless_offline(self: Arc<Self>) -> ! {
         if !self.client.is_voter() {
-            std::future::pending::<Infallible>().await;
+            std::future::pending::<!>().await;
         }
 
         let state = self.state.clone();

@@ -181,12 +181,11 @@ impl<T> fmt::Debug for Pending<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use super::*;
     use crate::id::{GroupId, NodeId};
 
-    fn proposal_with_id(n: u8) -> impl FnOnce(&u8) -> Result<Proposal, Infallible> {
+    fn proposal_with_id(n: u8) -> impl FnOnce(&u8) -> Result<Proposal, !> {
         move |value| {
             let id = ProposalId::new([n; 16], NodeId::from_u64(1), [0; 16], &[*value]);
             Ok(Proposal {

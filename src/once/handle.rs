@@ -1,6 +1,5 @@
 //! `Once`, the public handle to a write-once cell.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -610,7 +609,7 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = T>,
     {
-        let init = || async { Ok::<T, Infallible>(init().await) };
+        let init = || async { Ok::<T, !>(init().await) };
         Ok(self.get_or_try_init(init).await?)
     }
 
@@ -664,7 +663,7 @@ where
         F: FnOnce() -> Fut,
         Fut: Future<Output = T>,
     {
-        let init = || async { Ok::<T, Infallible>(init().await) };
+        let init = || async { Ok::<T, !>(init().await) };
         Ok(self.get_or_try_init_exclusive(init).await?)
     }
 

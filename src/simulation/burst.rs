@@ -1,6 +1,5 @@
 //! The calls that a run with overload makes in large numbers, each on a key of its own.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -91,7 +90,7 @@ impl Caller {
             sleep(WORK).await;
             key
         };
-        let action = |_| async { Ok::<_, Infallible>(work().await) };
+        let action = |_| async { Ok::<_, !>(work().await) };
         match kind {
             CallKind::Claim => describe(cell("").claim(key).await),
             CallKind::Init => describe(cell("").get_or_init(work).await),

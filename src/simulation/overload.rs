@@ -4,7 +4,6 @@
 //! about the rate that the voters can serve, whatever the node had begun before survives, other
 //! nodes are served, and latency is normal again right after the load.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -244,7 +243,7 @@ impl EarlierWork {
         let cell = Once::<u32>::writer(node, "earlier");
         let mut running = JoinSet::new();
         running.spawn(async move {
-            let action = |_| pending::<Result<(), Infallible>>();
+            let action = |_| pending::<Result<(), !>>();
             format!("{:?}", task.run(action).await)
         });
         running.spawn(async move { format!("{:?}", cell.get_or_init_exclusive(pending).await) });

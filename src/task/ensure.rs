@@ -4,7 +4,6 @@
 //! It retries `run` through outages, and accepts a stale read of an earlier success so that a
 //! replica can restart without a quorum.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
@@ -66,11 +65,11 @@ impl<E> EnsureError<E> {
 
     /// Converts every case into your own error type, so that the action's error keeps its type and
     /// its causes: `.map_err(EnsureError::flatten::<anyhow::Error>)?`.
-    pub fn flatten<F: From<E> + From<EnsureError<Infallible>>>(self) -> F {
+    pub fn flatten<F: From<E> + From<EnsureError<!>>>(self) -> F {
         match self {
             Self::Failed(error) => error.into(),
-            Self::Elsewhere(status) => EnsureError::<Infallible>::Elsewhere(status).into(),
-            Self::Task(error) => EnsureError::<Infallible>::Task(error).into(),
+            Self::Elsewhere(status) => EnsureError::<!>::Elsewhere(status).into(),
+            Self::Task(error) => EnsureError::<!>::Task(error).into(),
         }
     }
 }

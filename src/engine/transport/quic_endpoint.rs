@@ -1,7 +1,6 @@
 //! The lifecycle of a transport's iroh endpoint, which may be replaced by one with the same key and
 //! addresses.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -175,7 +174,7 @@ impl EndpointConfig {
     }
 
     /// Monitors the relay, if there is one, until the future is dropped.
-    pub(super) async fn monitor_relay(&self, endpoint: &Endpoint) -> Infallible {
+    pub(super) async fn monitor_relay(&self, endpoint: &Endpoint) -> ! {
         match &self.relay {
             Some(relay) => relay.run_monitor(endpoint).await,
             None => std::future::pending().await,

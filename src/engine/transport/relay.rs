@@ -3,7 +3,6 @@
 //! iroh sends the first packets of a connection both directly and through the relay, and moves the
 //! connection to a direct path whenever it finds one.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
@@ -158,7 +157,7 @@ impl Relay {
     ///
     /// When iroh's own probe fails, it reports no cause and waits over 20 s to try again. A probe
     /// of ours finds the cause, and notices the relay's return sooner.
-    pub(super) async fn run_monitor(&self, endpoint: &Endpoint) -> Infallible {
+    pub(super) async fn run_monitor(&self, endpoint: &Endpoint) -> ! {
         let mut backoff = PROBE_BACKOFF;
         loop {
             let delay = backoff.next_delay();

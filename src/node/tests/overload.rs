@@ -1,6 +1,5 @@
 //! What callers, the status and the leader's log show at the bounds of admission.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -40,7 +39,7 @@ async fn call(node: &Network, kind: &str, number: usize) -> bool {
         },
         _ => {
             let task = Tasks::new(node, "tests").task(name);
-            match task.run(async |_| Ok::<_, Infallible>(())).await {
+            match task.run(async |_| Ok::<_, !>(())).await {
                 Err(TaskError::Busy) => return false,
                 result => result.err().map(|error| error.to_string()),
             }

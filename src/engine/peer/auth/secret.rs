@@ -212,8 +212,8 @@ impl TryFrom<String> for Secret {
 }
 
 /// Lets a [`Secret`] be passed where a fallible conversion into one is expected.
-impl From<std::convert::Infallible> for SecretError {
-    fn from(never: std::convert::Infallible) -> Self {
+impl From<!> for SecretError {
+    fn from(never: !) -> Self {
         match never {}
     }
 }

@@ -21,7 +21,6 @@
 pub(crate) mod init;
 pub(crate) mod wait_reason;
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,7 +186,7 @@ fn print_if_unlogged(voter: &str, reason: &WaitReason) {
 
 /// Tells an observer's `report` whenever its voters begin or cease to wait for a first start. It
 /// sends requests only while no linked voter has a cluster.
-pub(crate) async fn observe(links: &Links, report: impl Fn(WaitReason)) -> Infallible {
+pub(crate) async fn observe(links: &Links, report: impl Fn(WaitReason)) -> ! {
     let mut changes = links.changes();
     loop {
         changes.mark_unchanged();

@@ -12,7 +12,6 @@
 //!
 //! The bootstrap is unanimous, so it is harmless if only some voters get a permit.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -113,9 +112,9 @@ pub(crate) fn is_empty_voter(links: &Links, id: NodeId) -> bool {
 }
 
 /// Renews the permits of all voters for as long as the configured ID is that of an empty voter.
-pub(crate) async fn permit_by_id(links: &Links) -> Infallible {
+pub(crate) async fn permit_by_id(links: &Links) -> ! {
     let Some(id) = local_guard(links).and_then(|guard| guard.bootstrap_id) else {
-        std::future::pending::<Infallible>().await;
+        std::future::pending::<!>().await;
     };
 
     let voters = links.configured_names();

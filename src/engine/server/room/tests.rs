@@ -1,5 +1,3 @@
-use std::convert::Infallible;
-
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -106,7 +104,7 @@ async fn what_exists_or_has_begun_keeps_working() {
     assert!(!expiring.claim(0, 2).await.unwrap().is_won());
     assert_eq!(reservation.commit("work".into()).await.unwrap(), "work");
     let lock = Leases::new(node, "tests").acquire("lock").await.unwrap();
-    let succeed = async |_| Ok::<_, Infallible>(());
+    let succeed = async |_| Ok::<_, !>(());
     task("pending").ensure(succeed).await.unwrap();
     task("pending").delete().await.unwrap();
     let scope = TicketScope::run().name("web");
