@@ -38,7 +38,7 @@ impl<T> Reserve<T> {
             Break(record) => Self::Decided(decoder.decode(&record)?),
             Continue(grant) => Self::Granted(Reservation {
                 grant,
-                decoder: decoder.clone(),
+                decoder: Box::new(decoder.clone()),
                 value: PhantomData,
             }),
         })
@@ -72,8 +72,9 @@ impl<T> Reserve<T> {
 /// returns its value.
 #[must_use = "a reservation is released when it is dropped"]
 pub struct Reservation<T> {
+    // Both are boxed, because a `CommitError` contains the reservation.
     grant: Box<Grant>,
-    decoder: Decoder<T>,
+    decoder: Box<Decoder<T>>,
     value: PhantomData<fn(T) -> T>,
 }
 
