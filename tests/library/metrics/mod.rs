@@ -96,8 +96,8 @@ async fn work_of_a_cluster_is_counted() {
     }
 
     // Each voter has applied the value and the later write, and decided once. Each has also applied
-    // the first use of the observer's ticket and the raises to the floor and to its own level.
-    let (tickets, levels) = (3, 6);
+    // the first use of the observer's ticket and the raise to the floor.
+    let (tickets, levels) = (3, 3);
     eventually("all have applied both", || {
         total(voters, |metrics| metrics.commands_applied) == 6 + tickets + levels
     })
