@@ -157,9 +157,8 @@ pub struct DecodeError {
     pub type_name: &'static str,
     /// The size of the committed value, in bytes.
     pub bytes: usize,
-    /// What does not fit, and what to do about it.
+    /// What does not fit under which store ID, and what to do about it.
     pub reason: String,
-    store_id: Option<Box<str>>,
 }
 
 debug_is_display!(DecodeError);
@@ -170,7 +169,6 @@ impl DecodeError {
             type_name: std::any::type_name::<T>(),
             bytes: bytes.len(),
             reason,
-            store_id: None,
         }
     }
 
@@ -179,18 +177,23 @@ impl DecodeError {
     }
 
     pub(crate) fn in_store(mut self, store_id: impl fmt::Display) -> Self {
-        self.store_id = Some(store_id.to_string().into());
+        let store_id = store_id.to_string();
+        self.reason = format!("under the store ID {store_id:?}, {}", self.reason);
         self
     }
 }
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the committed value ({} bytes)", self.bytes)?;
-        if let Some(store_id) = &self.store_id {
-            write!(f, " under the store ID {store_id:?}")?;
-        }
-        write!(f, " is not a {}: {}", self.type_name, self.reason)
+        let Self {
+            type_name,
+            bytes,
+            reason,
+        } = self;
+        write!(
+            f,
+            "the committed value ({bytes} bytes) is not a {type_name}: {reason}"
+        )
     }
 }
 
