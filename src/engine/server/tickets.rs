@@ -20,11 +20,10 @@ const TICKETS_MAX: u64 = 10_000;
 /// The maximum number of first uses that are being recorded concurrently.
 pub(super) const CONCURRENT_RECORDINGS_MAX: usize = 16;
 
-/// How often a voter checks whether a ticket has been recorded, up to `CHECKS_MAX` times. The
-/// leader records it immediately; other voters do so after `FOLLOWER_WAIT_CHECKS` checks.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const CHECKS_MAX: u32 = 60;
-const FOLLOWER_WAIT_CHECKS: u32 = 5;
+/// A voter that fails to record a first use tries again after this long, up to `ATTEMPTS_MAX`
+/// times.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+const ATTEMPTS_MAX: u32 = 60;
 
 /// Slot key prefixes. The ticket name follows.
 const USED: u8 = b'u';
@@ -66,6 +65,9 @@ pub(super) fn is_revoked(state: &VoterState, ticket: &str) -> Result<bool, Stora
 }
 
 /// Records the first use of a ticket, so that operators find it.
+///
+/// Each voter that sees the ticket proposes the record, because a short command may never reach
+/// the leader. Duplicates are harmless: the slot keeps the first.
 pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
     // A voter that cannot read its state is stopping, and records nothing.
     if has_slot(&server.state, &used_slot(scope.ticket_name())).unwrap_or(true) {
@@ -80,9 +82,7 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
     let this = server.clone();
     let scope = scope.clone();
     server.links.context.spawn(async move {
-        // An observer connects to all voters concurrently, so prefer the leader to avoid duplicate
-        // proposals.
-        for check in 0..CHECKS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let reader = this.state.read();
             let count = reader.and_then(|rows| slots::count(&rows, group()));
             let is_recorded = has_slot(&this.state, &used_slot(scope.ticket_name()));
@@ -91,14 +91,11 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
                 break;
             }
 
-            let is_leader = this.leader_contact.borrow().leader == Some(this.local_id);
-            if is_leader || check >= FOLLOWER_WAIT_CHECKS {
-                let is_committed = commit_use(&this, &scope).await;
-                if is_committed {
-                    break;
-                }
+            let is_committed = commit_use(&this, &scope).await;
+            if is_committed {
+                break;
             }
-            sleep(CHECK_INTERVAL).await;
+            sleep(RETRY_BACKOFF).await;
         }
         drop(permit);
     });
@@ -129,33 +126,39 @@ mod tests {
     use super::*;
     use crate::node::tests::tuned::TunedCluster;
 
-    const SETTLE_DELAY: Duration = CHECK_INTERVAL.saturating_mul(2 * FOLLOWER_WAIT_CHECKS);
-
     async fn listed(voters: &TunedCluster) -> Vec<String> {
         let tickets = voters.node('a').tickets().await.unwrap();
         tickets.into_iter().map(|ticket| ticket.name).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn ticket_seen_by_all_voters_is_recorded_immediately_with_one_entry() {
+    async fn ticket_seen_by_all_voters_is_listed_once_and_costs_no_later_entry() {
         let voters = TunedCluster::voters("abc").await;
-        let before = voters.committed('a').await;
-        for name in "abc".chars() {
-            record_first_use(voters.server(name), &TicketScope::run().name("web"));
-        }
-        sleep(CHECK_INTERVAL / 2).await;
+        let use_everywhere = || {
+            for name in "abc".chars() {
+                record_first_use(voters.server(name), &TicketScope::run().name("web"));
+            }
+        };
+
+        use_everywhere();
+        sleep(RETRY_BACKOFF / 2).await;
         assert_eq!(listed(&voters).await, ["web"]);
-        sleep(SETTLE_DELAY).await;
-        assert_eq!(voters.committed('a').await, before + 1);
+
+        let recorded = voters.committed('a').await;
+        use_everywhere();
+        sleep(RETRY_BACKOFF * ATTEMPTS_MAX).await;
+        assert_eq!(voters.committed('a').await, recorded);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn ticket_that_the_leader_does_not_see_is_recorded_by_another_voter() {
+    async fn ticket_that_only_a_follower_sees_is_recorded_immediately() {
         let voters = TunedCluster::voters("abc").await;
         let (_, others) = voters.roles().await;
-        voters.set_delay(Duration::from_millis(5));
+        let delay = Duration::from_millis(5);
+        voters.set_delay(delay);
+
         record_first_use(voters.server(others[0]), &TicketScope::run().name("web"));
-        sleep(SETTLE_DELAY).await;
+        sleep(10 * delay).await;
         assert_eq!(listed(&voters).await, ["web"]);
     }
 }
