@@ -53,6 +53,19 @@ fn named_directory_is_accepted_and_an_existing_store_opens() {
 
 #[apply(test_case!)]
 #[requires(OVERLAY)]
+fn lock_is_taken_with_a_warning_unless_the_directory_is_named() {
+    let lab = Lab::new();
+    let warned = in_container(&lab, "once lock a -- echo ran");
+    assert!(warned.err.contains("set ONCE_STATE_DIR"), "{warned:?}");
+    assert_eq!(warned.expect(0), "ran\n");
+
+    let named = in_container(&lab, "ONCE_STATE_DIR=~/state once lock a -- echo ran");
+    assert_eq!(named.err, "");
+    assert_eq!(named.expect(0), "ran\n");
+}
+
+#[apply(test_case!)]
+#[requires(OVERLAY)]
 fn client_with_a_ticket_needs_no_volume_even_to_save_an_outcome() {
     let voter = Voter::start(":", "");
     let pid = voter.process.id();

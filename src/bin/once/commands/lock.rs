@@ -24,7 +24,7 @@ use crate::error::{
 };
 use crate::local::lock_heirs::Heirs;
 use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
-use crate::local::state_dir;
+use crate::local::{is_state_dir_named, state_dir};
 use crate::nesting;
 use crate::output::{console, stderr};
 use crate::process::child::{self, Safeguard, Signals, Supervision};
@@ -112,7 +112,13 @@ pub(super) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
 
     let exit = async {
         let (store, mut signals) = open_store(&args.name, common).await?;
-        store.warn_if_ephemeral(common.json);
+
+        // A lock need not outlive its container, and a user who names the directory has chosen who
+        // shares it.
+        if !is_state_dir_named() {
+            store.warn_if_ephemeral(common.json);
+        }
+
         let exit = run_locked(args, common, &store, &program, &mut signals).await;
         let exit = exit.map_err(|error| store.with_outage_reason(error));
         store.close().await;

@@ -40,7 +40,7 @@ use database::{DATABASE_FILE, Database, Table};
 pub(super) use error::TaskStoreError;
 use state_dir::StateDir;
 pub(super) use state_dir::{
-    create_private_dir, create_state_dir, refuse_container_layer, state_dir,
+    create_private_dir, create_state_dir, is_state_dir_named, refuse_container_layer, state_dir,
 };
 use tasks::{ChangedLocks, Transaction, TransactionLocks};
 

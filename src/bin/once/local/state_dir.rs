@@ -53,11 +53,16 @@ fn env_path(name: &str) -> Option<PathBuf> {
     value.map(PathBuf::from)
 }
 
+/// Returns whether the user has chosen the state directory with `ONCE_STATE_DIR`.
+pub(crate) fn is_state_dir_named() -> bool {
+    env_path(STATE_DIR_ENV).is_some()
+}
+
 /// Fails if `path` is missing and would be created in the default state directory on a container's
 /// layer, where each new container would start without it. A directory that the user has named is
 /// accepted anywhere.
 pub(crate) fn refuse_container_layer(path: &Path) -> Result<(), CliError> {
-    if env_path(STATE_DIR_ENV).is_some() || path.exists() {
+    if is_state_dir_named() || path.exists() {
         return Ok(());
     }
 
