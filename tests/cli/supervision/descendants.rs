@@ -136,9 +136,46 @@ fn children_that_the_command_has_not_started_are_left_alone() {
 }
 
 #[apply(test_case!)]
-fn process_that_has_inherited_a_local_lock_is_named() {
+fn daemon_does_not_keep_a_local_lock() {
     let lab = Lab::new();
-    wait_for_exit(&mut start(&lab, "lock a -- (bin/worker &)", 1));
+    let mut once = start(&lab, "lock a -- (bin/worker &)", 1);
+    wait_for_exit(&mut once);
+
+    assert_eq!(lab.json("locks --json"), serde_json::json!([]));
+    let next = lab.once("lock a --no-wait --quiet -- echo ran");
+    assert_eq!(next.expect(0), "ran\n");
+
+    assert_eq!(running_workers(&lab).len(), 1);
+    lab.write_private("go", "");
+    ended(once).expect(0);
+}
+
+/// This waiter is blocked on the very file that the daemon has inherited.
+#[apply(test_case!)]
+fn daemon_does_not_keep_a_local_lock_from_its_waiter() {
+    let lab = Lab::new();
+    let line = "lock a -- (bin/worker &); until [ -e end ] || [ -e go ]; do sleep 0.01; done";
+    let first = start(&lab, line, 1);
+    let second = lab.start_line("lock a -- echo ran");
+    until("the second waits", || {
+        lab.json("locks --json")[1].is_object()
+    });
+
+    lab.write_private("end", "");
+    assert_eq!(ended(second).expect(0), "ran\n");
+
+    assert_eq!(running_workers(&lab).len(), 1);
+    lab.write_private("go", "");
+    ended(first).expect(0);
+}
+
+#[apply(test_case!)]
+fn command_of_a_killed_once_keeps_its_local_lock_and_is_named() {
+    let lab = Lab::new();
+    let mut once = start(&lab, "lock a -- exec bin/worker", 1);
+    signal(&once, Signal::SIGKILL);
+    wait_for_exit(&mut once);
+
     let pid = lab.lines("workers").remove(0);
     let name = format!("worker (pid {pid})");
     let refused = lab.once("lock a --no-wait -- true");

@@ -85,7 +85,7 @@ pub(super) fn exempt(args: &ExemptArgs) -> ExitResult {
     }
 
     // Close inherited files on exec. A local lock is one of them, and the service would otherwise
-    // hold it for as long as it runs.
+    // keep it if the surrounding `once` is killed.
     close_fds::set_fds_cloexec(FIRST_NON_STDIO_FD, &[]);
 
     // The service is no longer part of the outer process tree, so it may wait for that tree's

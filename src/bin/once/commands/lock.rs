@@ -44,18 +44,21 @@ const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// fencing token that increases with each holder. `once` forwards signals to the command and exits
 /// with its exit code.
 ///
+/// The lock is released when the command exits, so a script must `wait` for background work that
+/// needs the lock.
+///
 /// Waiters acquire the lock in FIFO order. `once locks` lists them.
 ///
-/// If `once` cannot renew the lock or is killed, another process may acquire it. Before that can
-/// happen, the command gets SIGTERM, then SIGKILL.
+/// If `once` cannot renew a cluster's lock or is killed, another process may acquire it. Before
+/// that can happen, the command gets SIGTERM, then SIGKILL.
 ///
 /// A waiter has its place in the queue once it prints "waiting until it is free". In a cluster, a
 /// killed waiter delays those behind it by the TTL, and one that is partitioned for 80% of the TTL
 /// rejoins at the back. If a wait ends without a quorum, the exit code is 69.
 ///
-/// With local state, the command and its background processes inherit a file lock, as with `flock`,
-/// and hold it until all have ended. On Linux, `once locks` names them. A command that closes
-/// inherited files, as `ssh` does, loses the lock when `once` is killed.
+/// If `once` is killed while it holds a local lock, the command and its background processes keep
+/// the lock until all have ended, unless they close inherited files, as `ssh` does. On Linux,
+/// `once locks` names them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,4 +1,4 @@
-//! Finds the processes that have inherited a local lock from a `once` that has exited.
+//! Finds the processes that have inherited a local lock from a `once` that was killed.
 //!
 //! `/proc/locks` keeps naming the process that took the lock, so this searches open files instead.
 

@@ -1,8 +1,8 @@
 //! Local named locks: one file lock per name, with a FIFO queue in which each waiter watches its
 //! predecessor.
 //!
-//! The command inherits the lock, so it is released when the command and all its background
-//! processes have exited, however they exit.
+//! `once` unlocks the file when the command has ended. The command also inherits the lock, so if
+//! `once` is killed, it stays held until the command and all its background processes have exited.
 //!
 //! ```text
 //! locks/NAME      locked by the holder
@@ -70,8 +70,8 @@ impl LockUser {
     }
 }
 
-/// A held lock. It is released when this is dropped and all processes that inherited it have
-/// exited.
+/// A held lock. If it is dropped without [`release`](Self::release), it stays held until all
+/// processes that inherited it have exited.
 pub(crate) struct NameLock {
     file: File,
     files: LockFiles,
@@ -254,24 +254,22 @@ impl NameLock {
         &self.file
     }
 
-    /// Releases the lock and removes its file, unless a process that inherited the lock is still
+    /// Releases the lock and removes its file, even if a process that inherited the lock is still
     /// running.
     pub(crate) fn release(self) {
         let Self { file, files, .. } = self;
-        drop(file);
 
-        let Ok(_owner) = files.dir.act_as_owner() else {
-            return;
-        };
-
-        // Locking the file again succeeds only if no other process has inherited or acquired it.
-        if let Ok(current) = File::open(&files.path)
-            && current.try_lock().is_ok()
-            && is_same_file(&current, &files.path)
+        // Remove the file while it is locked, because afterward it may be the next holder's. A
+        // leftover file is reused.
+        if let Ok(_owner) = files.dir.act_as_owner()
+            && is_same_file(&file, &files.path)
         {
-            // A leftover file is reused.
             let _ = remove_file(&files.path);
         }
+
+        // Closing the file would leave it locked by the inherited descriptors, and its waiter
+        // blocked. Unlocking fails only for an invalid descriptor.
+        let _ = file.unlock();
     }
 }
 
@@ -378,11 +376,11 @@ mod tests {
     }
 
     #[test]
-    fn inherited_lock_outlives_its_holder() {
+    fn inherited_lock_outlives_a_holder_that_does_not_release_it() {
         let state_dir = tempfile::tempdir().unwrap();
         let held = lock(state_dir.path(), "a").unwrap();
         let inherited = held.file().try_clone().unwrap();
-        held.release();
+        drop(held);
         assert!(lock(state_dir.path(), "a").is_none());
         drop(inherited);
         assert!(lock(state_dir.path(), "a").is_some());
