@@ -244,7 +244,7 @@ fn period_is_part_of_the_task_name() {
         // The tick may change between two, once.
         let runs = || {
             lab.once(&format!(
-                "run {every} --every {every} -- echo $ONCE_KEY >> out"
+                "run {every} --every {every} --timezone UTC -- echo $ONCE_KEY >> out"
             ))
             .expect(0)
         };
@@ -454,10 +454,10 @@ fn task_of_a_period_is_reset_by_its_short_name() {
     let lab = Lab::new();
     // The month may change in between, once.
     for _ in 0..2 {
-        lab.once("run backup --every month -- echo x >> out")
+        lab.once("run backup --every month --timezone UTC -- echo x >> out")
             .expect(0);
-        if lab.once("reset backup --every month").code == Some(0) {
-            lab.once("run backup --every month -- echo x >> out")
+        if lab.once("reset backup --every month --timezone UTC").code == Some(0) {
+            lab.once("run backup --every month --timezone UTC -- echo x >> out")
                 .expect(0);
             assert!(lab.lines("out").len() >= 2);
             return;

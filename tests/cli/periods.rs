@@ -26,6 +26,39 @@ fn calendar_period_needs_a_zone_unless_the_machine_has_utc() {
 }
 
 #[apply(test_case!)]
+fn zone_of_the_crontab_counts_whatever_tz_says() {
+    let lab = Lab::new();
+    for (zone, remedy) in [
+        ("Europe/London", "--timezone Europe/London"),
+        ("CET-1CEST,M3.5.0,M10.5.0/3", "--timezone ZONE"),
+        ("Mars/Olympus", "--timezone ZONE"),
+    ] {
+        let line = format!("CRON_TZ={zone} TZ=UTC once run a --every month -- echo ran");
+        let refused = lab.script(&line);
+        for text in ["CRON_TZ", remedy] {
+            assert!(refused.err.contains(text), "{zone}: {refused:?}");
+        }
+        assert_eq!(refused.expect(64), "");
+    }
+}
+
+#[apply(test_case!)]
+#[requires(UTC_MACHINE)]
+fn settings_that_all_mean_utc_need_no_zone() {
+    let lab = Lab::new();
+    for setup in [
+        "unset TZ",
+        "export CRON_TZ= TZ=",
+        "export CRON_TZ=Etc/UTC TZ=:/etc/localtime",
+        "export CRON_TZ=UTC0 TZ=UTC0",
+    ] {
+        let script = format!("{setup}; once run a --every month -- true");
+        lab.script(&script).expect(0);
+    }
+}
+
+#[apply(test_case!)]
+#[requires(UTC_MACHINE)]
 fn explicit_utc_continues_the_tasks_that_ran_without_a_zone() {
     let lab = Lab::new();
     let script = "date -u +%m
@@ -41,14 +74,18 @@ fn explicit_utc_continues_the_tasks_that_ran_without_a_zone() {
 /// Containers get the host's zone in this way. The link keeps the name of the image's zone.
 #[apply(test_case!)]
 #[requires(MOUNTED_ZONE)]
-fn zone_that_is_mounted_over_localtime_counts() {
-    let refused = Lab::new().script(&format!(
-        "unset TZ; {} sh -c '
-            mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime
-            once run a --every day -- echo ran'",
-        unshare_mounts()
-    ));
+fn zone_that_is_mounted_over_localtime_counts_whatever_tz_says() {
+    for setup in ["unset TZ", "export TZ=UTC", "export CRON_TZ=UTC"] {
+        let refused = Lab::new().script(&format!(
+            "{setup}; {} sh -c '
+                mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime
+                once run a --every day -- echo ran'",
+            unshare_mounts()
+        ));
 
-    assert!(refused.err.contains("--timezone UTC"), "{refused:?}");
-    assert_eq!(refused.expect(64), "");
+        for text in ["/etc/localtime", "--timezone UTC"] {
+            assert!(refused.err.contains(text), "{setup}: {refused:?}");
+        }
+        assert_eq!(refused.expect(64), "");
+    }
 }

@@ -93,7 +93,8 @@ fn names_with_invisible_characters_are_escaped_and_found() {
 #[apply(test_case!)]
 fn periodic_task_without_its_period_is_not_found_and_the_error_explains_it() {
     let lab = Lab::new();
-    lab.once("run mail --every day -- true").expect(0);
+    lab.once("run mail --every day --timezone UTC -- true")
+        .expect(0);
     for subcommand in ["get", "reset"] {
         let output = lab.once(&format!("{subcommand} mail"));
         assert!(output.err.contains("includes its period"), "{output:?}");
@@ -104,11 +105,11 @@ fn periodic_task_without_its_period_is_not_found_and_the_error_explains_it() {
 #[apply(test_case!)]
 fn name_that_already_has_a_period_warns_with_every() {
     let lab = Lab::new();
-    let doubled = lab.once("run mail@2026-12-24 --every day -- true");
+    let doubled = lab.once("run mail@2026-12-24 --every day --timezone UTC -- true");
     assert!(doubled.err.contains("omit --every"), "{doubled:?}");
     doubled.expect(0);
     for name in ["mail", "mail@shop-eu", "ann@example.com"] {
-        let output = lab.once(&format!("run {name} --every day -- true"));
+        let output = lab.once(&format!("run {name} --every day --timezone UTC -- true"));
         assert!(!output.err.contains("--every"), "{output:?}");
     }
 }

@@ -94,7 +94,7 @@ fn batch_jobs_run_under_once_run() {
     // The stubs record their arguments.
     lab.stub("docker", "#!/bin/sh\necho \"docker $*\" >> out\n");
     lab.stub("docker-compose", "#!/bin/sh\necho \"compose $*\" >> out\n");
-    let daily = "once run archiver --every day -- docker run --rm -v /c.yaml:/app/config.yaml:ro audit-archiver:1.0.0 python -m archiver.main --config /app/config.yaml";
+    let daily = "once run archiver --every day --timezone UTC -- docker run --rm -v /c.yaml:/app/config.yaml:ro audit-archiver:1.0.0 python -m archiver.main --config /app/config.yaml";
     let compose = "once run archive-now -- docker-compose run --rm archiver";
     // From cron, where there is hardly an environment, on three hosts that share a store.
     for _ in 0..3 {

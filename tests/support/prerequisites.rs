@@ -92,6 +92,7 @@ prerequisites! {
         "$UNSHARE_MOUNTS mount -t overlay -o lowerdir=/etc:/usr none /tmp";
     MOUNTED_ZONE: "tzdata, and a mount over /etc/localtime in a mount namespace",
         "$UNSHARE_MOUNTS mount --bind /usr/share/zoneinfo/Asia/Tokyo /etc/localtime";
+    UTC_MACHINE: "a machine whose time zone is UTC", "unset TZ; [ $(date +%Z) = UTC ]";
     PID_NAMESPACES: "root, to create PID namespaces", "unshare -pf --mount-proc true";
     IPV6: "IPv6 on loopback", "[ $(uname) != Linux ] || grep -q ' lo$' /proc/net/if_inet6";
     SHARED_MEMORY_DIR: "a writable /dev/shm", "[ -w /dev/shm ]";

@@ -81,7 +81,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "PERIOD")]
     every: Option<Every>,
     /// The time zone of the period, such as Europe/Berlin or UTC. A day, week or month needs it
-    /// unless this machine's zone is UTC.
+    /// if the zone in CRON_TZ, TZ or /etc/localtime is not UTC.
     #[arg(long, value_name = "ZONE", requires = "every")]
     timezone: Option<String>,
     /// If the command is running elsewhere, wait at most this long [default: no limit]

@@ -4,6 +4,7 @@
 //! name. If daylight saving time repeats an hour, the second occurrence also includes its UTC
 //! offset.
 
+use std::fs;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -26,6 +27,12 @@ pub(super) enum Every {
 }
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The file with the machine's time zone.
+const LOCALTIME: &str = "/etc/localtime";
+
+/// What a message shows in place of a zone whose name is unknown.
+const UNNAMED_ZONE: &str = "ZONE";
 
 impl Every {
     /// Formats the period that contains `now`, as the suffix of a task name.
@@ -59,7 +66,7 @@ pub(super) struct PeriodArgs {
     #[arg(long, value_name = "PERIOD")]
     every: Option<Every>,
     /// The time zone of the period, such as Europe/Berlin or UTC. A day, week or month needs it
-    /// unless this machine's zone is UTC.
+    /// if the zone in CRON_TZ, TZ or /etc/localtime is not UTC.
     #[arg(long, value_name = "ZONE", requires = "every")]
     timezone: Option<String>,
 }
@@ -87,53 +94,76 @@ fn is_repeated(now: &ZonedDateTime) -> bool {
 
 /// Returns the task name for the current period of a schedule.
 pub(super) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<String, String> {
-    let now = ZonedDateTime::now();
+    let now = Timestamp::now();
     let zone = match zone {
         Some(zone) => parse_zone(zone)?,
-        None => default_zone(every, &now.with_time_zone(machine_zone()))?,
+        None => default_zone(every, now)?,
     };
 
-    let tick = every.tick(&now.with_time_zone(zone));
+    let tick = every.tick(&ZonedDateTime::new(now, zone));
     Ok(format!("{schedule}@{tick}"))
 }
 
-/// Returns the zone by which cron fires.
+/// Returns UTC, unless cron may fire by another zone.
 ///
-/// jiff goes by the name that `/etc/localtime` links to. In a container, that is still UTC after
-/// the host's file has been mounted over it.
-fn machine_zone() -> TimeZone {
-    let named = TimeZone::system();
-    if std::env::var_os("TZ").is_some() || !is_utc(&named, Timestamp::now()) {
-        return named;
+/// Cron could then fire twice in one period of UTC and never in the next. Its zone is no default
+/// either, because hosts with different zones would each run the task. Hours are safe: cron fires
+/// once in each, whatever the zone.
+fn default_zone(every: Every, now: Timestamp) -> Result<TimeZone, String> {
+    if every == Every::Hour {
+        return Ok(TimeZone::UTC);
     }
 
-    let rules = std::fs::read("/etc/localtime").unwrap_or_default();
-    TimeZone::tzif("ZONE", &rules).unwrap_or(named)
+    for (setting, zone) in zone_settings() {
+        if zone.as_ref().is_some_and(|zone| is_utc(zone, now)) {
+            continue;
+        }
+
+        let name = zone.as_ref().and_then(TimeZone::iana_name);
+        let name = name.unwrap_or(UNNAMED_ZONE);
+        return Err(format!(
+            "the time zone in {setting} is not UTC, so --every needs --timezone, the same on all \
+             hosts: pass `--timezone {name}` if cron fires by that zone, or `--timezone UTC`, \
+             which continues the tasks that have run without the option"
+        ));
+    }
+    Ok(TimeZone::UTC)
+}
+
+/// Returns each setting by which cron may fire, with its zone, or with `None` if that is unknown.
+///
+/// No setting overrides another, because implementations differ: some ignore `CRON_TZ`, and most
+/// only pass a crontab's `TZ` on to the command.
+fn zone_settings() -> Vec<(&'static str, Option<TimeZone>)> {
+    let mut settings = Vec::new();
+
+    if let Some(value) = std::env::var_os("CRON_TZ").filter(|value| !value.is_empty()) {
+        let value = value.to_string_lossy();
+        let zone = TimeZone::get(&value).or_else(|_| TimeZone::posix(&value));
+        settings.push(("CRON_TZ", zone.ok()));
+    }
+    if std::env::var_os("TZ").is_some() {
+        settings.push(("TZ", Some(TimeZone::system())));
+    }
+
+    // The link names the zone. Its contents count too, because in a container the link still names
+    // UTC after the host's file has been mounted over it.
+    let link = fs::read_link(LOCALTIME).unwrap_or_default();
+    let linked_name = link.to_str().and_then(|link| link.rsplit_once("zoneinfo/"));
+    let linked = linked_name.and_then(|(_, name)| TimeZone::get(name).ok());
+    let rules = fs::read(LOCALTIME).unwrap_or_default();
+    let stored = TimeZone::tzif(UNNAMED_ZONE, &rules).ok();
+    for zone in [linked, stored].into_iter().flatten() {
+        settings.push((LOCALTIME, Some(zone)));
+    }
+
+    settings
 }
 
 /// London has the offset of UTC in winter, so the zone's next change counts too.
 fn is_utc(zone: &TimeZone, now: Timestamp) -> bool {
     let next = zone.following(now).next();
     zone.to_offset(now) == Offset::UTC && next.is_none_or(|next| next.offset() == Offset::UTC)
-}
-
-/// Returns UTC, unless the zone of `now`, which is the machine's, makes that ambiguous.
-///
-/// Cron fires by the machine's zone, so it can fire twice in one period of UTC and never in the
-/// next. That zone is no default either, because hosts with different zones would each run the
-/// task. Hours are safe: cron fires once in each, whatever the zone.
-fn default_zone(every: Every, now: &ZonedDateTime) -> Result<TimeZone, String> {
-    let zone = now.time_zone();
-    if is_utc(zone, now.timestamp()) || every == Every::Hour {
-        return Ok(TimeZone::UTC);
-    }
-
-    let name = zone.iana_name().unwrap_or("ZONE");
-    Err(format!(
-        "this machine's time zone is not UTC, so --every needs --timezone, the same on all hosts: \
-         pass `--timezone {name}` for periods that begin at local midnight, or `--timezone UTC`, \
-         which continues the tasks that have run without the option"
-    ))
 }
 
 /// Returns whether a name appears to end in a period already, as `backup@2024-01-15` does.
@@ -180,10 +210,7 @@ mod tests {
     #[test]
     fn zone_that_has_the_offset_of_utc_only_in_winter_needs_the_option() {
         let winter: Timestamp = "2025-01-15T12:00:00Z".parse().unwrap();
-        let has_default = |zone| {
-            let now = ZonedDateTime::new(winter, parse_zone(zone).unwrap());
-            default_zone(Every::Month, &now).is_ok()
-        };
+        let has_default = |zone| is_utc(&parse_zone(zone).unwrap(), winter);
 
         assert!(!has_default("Europe/London"));
         assert!(has_default("Etc/UTC") && has_default("Atlantic/Reykjavik"));
