@@ -38,7 +38,7 @@ def send(method, path="", *, params, data=None, wait=0):
         if status == 429 or (status >= 500 and status != 507):  # a proxy sends 502 or 504
             URLS.append(URLS.pop(0))  # from now on, try this voter last
             continue
-        if not response.ok:
+        if not response.ok and status != 409:  # 409 describes the process that leads instead
             sys.exit(f"HTTP {status}: {response.text}")  # the ticket is wrong, for example
         return response.json()
     return None

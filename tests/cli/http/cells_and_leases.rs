@@ -123,7 +123,7 @@ fn one_client_holds_a_lease_until_release_or_expiry() {
     assert_eq!((holder, mine), (json!("web-1:80"), json!(true)));
     // A retry after a lost response.
     assert_eq!(hold("id=a", "web-1:80").1, first);
-    let other = hold("id=b", "web-2:80");
+    let other = hold("id=b&strict=false", "web-2:80");
     assert_eq!(other, (json!("web-1:80"), first, json!(false)));
     // The holder changes its value without releasing the lease.
     let (holder, second, _) = hold("id=a", "web-1:81");
@@ -169,7 +169,7 @@ fn rust_and_http_clients_share_cells_and_leases() {
         );
         assert!(leases.try_acquire("leader").await.unwrap().is_none());
         let mine = leases.acquire("other").await.unwrap();
-        let other = lease(&put(&voter, "/api/leases/other?id=a", "x"));
+        let other = lease(&put(&voter, "/api/leases/other?id=a&strict=false", "x"));
         assert_eq!(other, (json!("rust"), mine.token().as_u64(), json!(false)));
         network.shutdown().await;
     });

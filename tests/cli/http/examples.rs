@@ -127,7 +127,7 @@ fn standby_in_python_waits_less_than_a_ttl_and_then_avoids_a_frozen_voter() {
     let length = holder.len();
     write!(
         first,
-        "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{holder}"
+        "HTTP/1.1 409 Conflict\r\nContent-Length: {length}\r\n\r\n{holder}"
     )
     .unwrap();
     let (_unanswered, poll) = receive();

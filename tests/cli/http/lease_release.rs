@@ -11,7 +11,7 @@ use crate::web::request;
 const LEASE: &str = "/api/leases/leader";
 
 fn hold(voter: &Voter, id: &str) -> Value {
-    let path = format!("{LEASE}?id={id}&ttl=10m");
+    let path = format!("{LEASE}?id={id}&ttl=10m&strict=false");
     request(voter.api(), "PUT", &path, &[], Some(id)).expect(200)
 }
 

@@ -67,16 +67,20 @@ fn responses_are_not_cached_and_errors_carry_their_standard_headers() {
 }
 
 #[apply(test_case!)]
-fn strict_request_for_a_held_lease_fails_with_409() {
+fn request_for_a_held_lease_fails_with_409_unless_strict_is_false() {
     let voter = Voter::with_http("");
     let hold = |query: &str| {
         let path = format!("/api/leases/leader?ttl=1h&{query}");
         request(voter.api(), "PUT", &path, &[], Some("web"))
     };
-    let held = hold("id=a&strict=true").expect(200);
-    assert_eq!(hold("id=a&strict=true").expect(200), held);
-    assert_eq!(hold("id=b&strict=true").expect(409)["token"], held["token"]);
-    assert_eq!(hold("id=b").expect(200)["mine"], false);
+    let held = hold("id=a").expect(200);
+    assert_eq!(hold("id=a").expect(200), held);
+
+    let lost = hold("id=b").expect(409);
+    assert_eq!(lost["token"], held["token"]);
+    assert_eq!(lost["mine"], false);
+    assert_eq!(hold("id=b&strict=true").expect(409), lost);
+    assert_eq!(hold("id=b&strict=false").expect(200), lost);
     hold("id=b&strict=yes").expect(400);
 }
 

@@ -73,7 +73,7 @@ def reservations() -> None:
 
 def leader_election():
     def hold(id):
-        return hold_lease.sync_detailed("leader", client=client, id=id, ttl="1h", strict=True, body=File(id.encode()))
+        return hold_lease.sync_detailed("leader", client=client, id=id, ttl="1h", body=File(id.encode()))
 
     first = hold("web-1").parsed
     assert first.mine and hold("web-1").parsed.token == first.token

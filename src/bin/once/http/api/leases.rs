@@ -200,13 +200,15 @@ pub(super) async fn show(
         ("ttl" = Option<String>, Query, pattern = "^([1-9][0-9]{0,2}s|([1-9]|[1-5][0-9]|60)m|1h)$", description =
             "The lease expires this long after your last request, or up to one TTL after a later \
              change of the Raft leader: 1s to 1h, and 15s by default."),
-        ("strict" = Option<bool>, Query, description = "Respond with 409 instead of 200 if the lease has another holder."),
+        ("strict" = Option<bool>, Query, description =
+            "`true` by default. With `false`, the status is 200 instead of 409 if the lease has \
+             another holder, so you must read `mine`."),
     ),
     request_body(description = "The text that others see as the holder, such as your address. At most 128 bytes.",
         content((inline(HolderText) = "application/octet-stream"))),
     responses(
-        (status = 200, description = "The current holder: you or, without `strict`, another client.", body = LeaseHolderView),
-        (status = 409, description = "With `strict`: the other holder.", body = LeaseHolderView),
+        (status = 200, description = "You hold the lease, unless `strict` is `false`.", body = LeaseHolderView),
+        (status = 409, description = "The lease has another holder.", body = LeaseHolderView),
         Full, CommonErrors, Offline,
     )
 )]
@@ -221,7 +223,7 @@ pub(super) async fn hold(
     let params = Parameters::parse(&uri, &["namespace", "id", "ttl", "strict"])?;
     let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
     let id = lease.id()?;
-    let is_strict = lease.params.flag("strict")?;
+    let is_strict = lease.params.flag("strict")?.unwrap_or(true);
 
     let body = body::read(body, BODY_BYTES_MAX).await;
     let holder = body.and_then(|body| String::from_utf8(body).ok());

@@ -65,14 +65,10 @@ impl Parameters {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Returns a boolean parameter, which is `false` if it is absent.
-    pub(super) fn flag(&self, name: &str) -> Result<bool, ApiError> {
-        let Some(value) = self.get(name) else {
-            return Ok(false);
-        };
-        value
-            .parse::<bool>()
-            .map_err(|_| ApiError::bad_request(name, format!("{name} must be true or false")))
+    /// Returns a boolean parameter.
+    pub(super) fn flag(&self, name: &str) -> Result<Option<bool>, ApiError> {
+        let flag = self.get(name).map(str::parse).transpose();
+        flag.map_err(|_| ApiError::bad_request(name, format!("{name} must be true or false")))
     }
 
     /// Returns a parameter whose value must be a valid name or client ID.
