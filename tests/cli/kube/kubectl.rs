@@ -77,6 +77,29 @@ pub fn manifest(name: &str, more: &str) -> String {
 
 #[apply(test_case!)]
 #[requires(KUBECTL)]
+fn export_of_a_finished_task_is_not_created_as_pending() {
+    let kubectl = Kubectl::start();
+    let lab = &kubectl.cluster.lab;
+    lab.once("run done -- true").expect(0);
+    lab.once("create waiting").expect(0);
+    let export = kubectl.run("a", "get once -o yaml").expect(0);
+    lab.once("delete done waiting").expect(0);
+
+    let refused = kubectl.apply(&export);
+    for way in ["once run done -- true", "remove its `status`"] {
+        assert!(refused.err.contains(way), "{refused:?}");
+    }
+    refused.expect(1);
+    assert_eq!(lab.once("list -o name").expect(0), "once/waiting\n");
+
+    // The manifests in Konductor's manual have a status without a state.
+    let status = "status:\n  executed: true\n  phase: Executed\n";
+    kubectl.apply(&manifest("app-init", status)).expect(0);
+    assert_eq!(lab.state_of("app-init"), "pending");
+}
+
+#[apply(test_case!)]
+#[requires(KUBECTL)]
 fn kubectl_creates_shows_and_deletes_tasks() {
     let kubectl = Kubectl::start();
     let lab = &kubectl.cluster.lab;

@@ -4,8 +4,9 @@
 use serde_json::{Value, json};
 
 use crate::voter::Voter;
-use crate::web::{Response, request};
+use crate::web::{JSON, Response, request};
 
+const TASKS: &str = "/apis/konductor.io/v1/namespaces/default/onces";
 const TASK: &str = "/apis/konductor.io/v1/namespaces/default/onces/a";
 const APPLY: &str = "application/apply-patch+yaml";
 const JSON_PATCH: &str = "application/json-patch+json";
@@ -61,6 +62,38 @@ fn malformed_patch_changes_nothing() {
             "{query} {body}"
         );
     }
+}
+
+#[apply(test_case!)]
+fn no_write_creates_a_task_that_has_started_elsewhere() {
+    let voter = Voter::with_http("");
+    let task = |state: &str| {
+        let task = json!({
+            "apiVersion": "konductor.io/v1",
+            "kind": "Once",
+            "metadata": { "name": "a" },
+            "status": { "state": state },
+        });
+        task.to_string()
+    };
+    let post = |query: &str, state: &str| {
+        let path = format!("{TASKS}?{query}");
+        request(voter.api(), "POST", &path, &[JSON], Some(&task(state)))
+    };
+    let apply = |state: &str| patch(&voter, APPLY, "fieldManager=m", &task(state));
+
+    for state in ["running", "succeeded", "failed", "abandoned"] {
+        for response in [post("", state), post("dryRun=All", state), apply(state)] {
+            let causes = &response.expect(422)["details"]["causes"];
+            assert_eq!(causes[0]["field"], "status.state");
+        }
+    }
+    voter.request("GET", TASK).expect(404);
+
+    // Once the task is recorded, as the error advises, its status is ignored.
+    voter.lab.once("run a -- true").expect(0);
+    assert_eq!(post("", "succeeded").expect(409)["reason"], "AlreadyExists");
+    apply("succeeded").expect(200);
 }
 
 #[apply(test_case!)]

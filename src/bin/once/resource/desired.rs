@@ -136,14 +136,8 @@ impl DesiredTask {
             return Ok(());
         };
 
-        let name = &self.name;
-        let once = console::hint_command(&self.namespace);
-        Err(CliError::usage(format!(
-            "{name} has the state {state:?} in its manifest, but would be created as pending and \
-             run again, so nothing was created. If it is done, record that with `{once} run {name} \
-             -- true` and its original --ttl and retry options. To let it run again, remove its \
-             `status`"
-        )))
+        let message = started_task_refusal(&self.namespace, &self.name, state);
+        Err(CliError::usage(message))
     }
 
     /// Fails if the existing task has another spec; scripts rely on this conflict. The exception is
@@ -165,4 +159,14 @@ impl DesiredTask {
         let message = format!("{name} exists with another spec, so nothing was created: {advice}");
         Err(CliError::new(FAILED, message))
     }
+}
+
+/// Explains why a task whose manifest records the started `state` is not created, and what to do.
+pub(crate) fn started_task_refusal(namespace: &str, name: &str, state: &str) -> String {
+    let once = console::hint_command(namespace);
+    format!(
+        "{name} has the state {state:?} in its manifest, but would be created as pending and run \
+         again, so nothing was created. If it is done, record that with `{once} run {name} -- \
+         true` and its original --ttl and retry options. To let it run again, remove its `status`"
+    )
 }

@@ -22,6 +22,7 @@ use super::patch::{KubePatch, apply_operations, parse_object};
 use super::{KubeApi, UserApi, WRITE_ATTEMPTS_MAX, read_task, tasks, with_warnings};
 use crate::http::kube_auth::front_proxy::ForwardedFor;
 use crate::http::response;
+use crate::resource::desired::started_task_refusal;
 use crate::resource::kube_fields::KubeFields;
 use crate::task_steps;
 
@@ -264,6 +265,16 @@ impl<'a> TaskWrite<'a> {
         if self.options.is_forwarded {
             let namespaces = self.api.namespaces()?;
             namespaces.check_creation(self.namespace, &name).await?;
+        }
+
+        // A new task is always pending, so one that was exported after its start would run again.
+        if let Some(state) = request.resource.started_state() {
+            if read_task(self.api, self.namespace, &name).await?.is_some() {
+                return Ok(None);
+            }
+
+            let message = started_task_refusal(self.namespace, &name, state);
+            return Err(KubeError::invalid(&name, "status.state", &message));
         }
 
         let task = TaskClient::new(
