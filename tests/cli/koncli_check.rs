@@ -1,5 +1,6 @@
 //! `koncli once check` exits only with an answer, because scripts take a failure for "no".
 
+use crate::support::once::Lab;
 use crate::support::wait::until;
 use crate::voter::Voter;
 
@@ -44,10 +45,87 @@ fn check_waits_for_a_usable_ticket() {
 }
 
 #[apply(test_case!)]
-fn check_refuses_an_invalid_name() {
-    let voter = voter_with_finished_task();
-    let check = voter.lab.script("timeout 20 koncli once check ''");
-    check.expect(64);
+fn check_with_a_timeout_outlasts_a_missing_ticket() {
+    let mut voter = voter_with_finished_task();
+    let setup = "mv ticket away; koncli() { command koncli \"$@\" --timeout 1ms; }";
+    assert_migration_is_skipped(&mut voter, setup, |voter| {
+        voter.lab.script("mv away ticket").expect(0);
+    });
+}
+
+#[apply(test_case!)]
+fn check_prints_its_sentence_with_the_options_of_konductor() {
+    let lab = Lab::new();
+    lab.once("run a -- true").expect(0);
+
+    for line in [
+        "once check a --timeout 10s",
+        "once check a -o json",
+        "once check --output=text a --log-level debug",
+        "once --kubeconfig config check a",
+        "-ojson --log-level error --kubeconfig config once check a",
+    ] {
+        let checked = lab.script(&format!("koncli {line}"));
+        assert!(checked.err.contains("has no effect"), "{line}: {checked:?}");
+        assert_eq!(checked.expect(0), "once a has been executed\n", "{line}");
+    }
+}
+
+#[apply(test_case!)]
+fn other_subcommands_refuse_the_options_of_konductor() {
+    let lab = Lab::new();
+    lab.once("run check -- true").expect(0);
+
+    for line in [
+        "--kubeconfig staging once delete check",
+        "once delete check --kubeconfig staging",
+    ] {
+        lab.script(&format!("koncli {line}")).expect(64);
+    }
+    assert_eq!(
+        lab.script("koncli once list -o name").expect(0),
+        "once/check\n"
+    );
+}
+
+#[apply(test_case!)]
+fn check_waits_after_a_usage_error_until_its_reader_is_gone() {
+    for line in [
+        "koncli once check a --unknown",
+        "koncli --unknown once check a",
+        "koncli once check",
+        "koncli once check ''",
+        "ONCE_ANSWER_WITHIN=soon koncli once check a",
+    ] {
+        // The reader leaves once the check has either exited or announced its wait.
+        let script = format!(
+            "({line} 2> errors; echo $? > code) | {{
+                until [ -e code ] || grep -qs waiting errors; do sleep 0.01; done
+                [ -e code ] || echo waits
+            }}
+            cat code"
+        );
+        assert_eq!(
+            Lab::new().script(&script).expect(0),
+            "waits\n64\n",
+            "{line}"
+        );
+    }
+}
+
+#[apply(test_case!)]
+fn only_a_negative_answer_names_once_run() {
+    let lab = Lab::new();
+    let pending = lab.script("koncli once check a -n shop");
+    assert!(
+        pending.err.contains("`once -n shop run a -- "),
+        "{pending:?}"
+    );
+    assert!(!pending.err.contains("been executed"), "{pending:?}");
+    assert_eq!(pending.expect(0), "once a has not been executed\n");
+
+    lab.once("-n shop run a -- true").expect(0);
+    assert_eq!(lab.script("koncli once check a -n shop").err, "");
 }
 
 #[apply(test_case!)]
@@ -55,6 +133,8 @@ fn check_gives_up_only_on_request() {
     let mut voter = voter_with_finished_task();
     let lab = voter.lab.clone();
     lab.script("ONCE_TICKET_FILE= koncli once check a --answer-within 1s")
+        .expect(64);
+    lab.script("koncli once check '' --answer-within 1s")
         .expect(64);
 
     voter.kill();

@@ -23,6 +23,8 @@ mod hanging_dns;
 mod http;
 mod jobs;
 mod koncli_check;
+#[cfg(target_os = "linux")]
+mod koncli_namespaces;
 mod kube;
 mod listed_names;
 mod local_fallback;

@@ -66,6 +66,23 @@ fn koncli_reset_script_runs_unchanged() {
 }
 
 #[apply(test_case!)]
+fn koncli_create_accepts_an_existing_task_and_leaves_it_unchanged() {
+    let lab = Lab::new();
+    lab.once("run a --ttl 1h -- true").expect(0);
+
+    let same = lab.script("koncli once create a --ttl 1h");
+    assert!(!same.err.contains("another TTL"), "{same:?}");
+    assert_eq!(same.expect(0), "once a unchanged\n");
+
+    let other = lab.script("koncli once create a --ttl 1ms");
+    assert!(other.err.contains("another TTL"), "{other:?}");
+    other.expect(0);
+
+    assert_eq!(lab.state_of("a"), "succeeded");
+    lab.once("create a --ttl 1h").expect(1);
+}
+
+#[apply(test_case!)]
 fn running_task_counts_as_executed() {
     let lab = Lab::new();
     lab.once("claim b").expect(0);

@@ -50,7 +50,13 @@ fn main() -> ExitCode {
                 ignored::report_koncli(&parsed, &matches);
                 (koncli::dispatch(&parsed, &matches), parsed.common.json)
             }
-            Err(error) => return report_parse_error(&error),
+            Err(error) => {
+                let exit_code = report_parse_error(&error);
+                if error.use_stderr() {
+                    koncli::wait_after_usage_error(&args);
+                }
+                return exit_code;
+            }
         }
     } else {
         match parse::<OnceArgs>(&args) {

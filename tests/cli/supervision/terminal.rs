@@ -122,6 +122,12 @@ fn confirmations_hold_when_standard_input_is_a_pipe() {
     }
 }
 
+#[apply(test_case!)]
+fn koncli_check_exits_after_a_usage_error_if_it_prints_to_a_terminal() {
+    let lab = Lab::new();
+    ended(on_terminal(&lab, "koncli once check a --unknown")).expect(64);
+}
+
 /// On a hangup, the kernel signals only `once`, as the session leader.
 #[apply(test_case!)]
 fn hangup_of_the_terminal_ends_the_command() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use raft_once::internal::{TaskClient, TaskMetadata, TaskSpec, duration};
-use raft_once::task::{HistoryAction, HistoryEntry, State, Status};
+use raft_once::task::{HistoryAction, HistoryEntry, State, Status, TaskError};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -16,9 +16,11 @@ use crate::error::{
     CliError, ExitResult, FAILED, IN_DOUBT, RUNNING, TASK_FAILED, describe_outcome,
     status_exit_code,
 };
+use crate::local::TaskStoreError;
 use crate::output::console;
 use crate::resource::Resource;
 use crate::store::TaskStore;
+use crate::task_steps::ttl_of;
 
 fn spec_of(args: &SpecArgs) -> TaskSpec {
     TaskSpec {
@@ -91,14 +93,57 @@ pub(super) async fn create(
     common: &CommonArgs,
     args: &CreateArgs,
 ) -> ExitResult {
+    match try_create(store, common, args).await? {
+        Creation::Created(status) => print_action(common, &status, "created"),
+        Creation::Exists(status) => Err(TaskError::Exists(Box::new(status)).into()),
+    }
+}
+
+/// Creates a task, or leaves an existing one as it is.
+pub(super) async fn create_if_missing(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &CreateArgs,
+) -> ExitResult {
+    let status = match try_create(store, common, args).await? {
+        Creation::Created(status) => return print_action(common, &status, "created"),
+        Creation::Exists(status) => status,
+    };
+
+    let spec = spec_of(&args.spec);
+    if status.policy != spec.policy || status.ttl != ttl_of(spec) {
+        let text = format!(
+            "{} exists with another TTL or policy, and keeps it",
+            status.name
+        );
+        console::note(common.json, &text);
+    }
+    print_action(common, &status, "unchanged")
+}
+
+/// The task after an attempt to create it.
+enum Creation {
+    Created(Status),
+    Exists(Status),
+}
+
+async fn try_create(
+    store: &TaskStore,
+    common: &CommonArgs,
+    args: &CreateArgs,
+) -> Result<Creation, CliError> {
     let spec = spec_of(&args.spec);
     spec.check().map_err(CliError::usage)?;
     task_names::warn_if_prefixed(store, &args.name, common.json).await;
 
     let task = TaskClient::new(store, args.name.clone(), spec);
-    let created = task.create(TaskMetadata::default());
-    let status = store.change(&args.name, created).await?;
-    print_action(common, &status, "created")
+    let creation = async {
+        match task.create(TaskMetadata::default()).await {
+            Err(TaskStoreError::Task(TaskError::Exists(status))) => Ok(Creation::Exists(*status)),
+            created => created.map(Creation::Created),
+        }
+    };
+    store.change(&args.name, creation).await
 }
 
 /// Wait until a task has ended, and exit with its code. Exit with 66 if there is no such task.

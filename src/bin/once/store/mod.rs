@@ -216,6 +216,21 @@ impl TaskStore {
         })))
     }
 
+    /// Selects the tasks of another namespace, without connecting again.
+    pub(super) fn switch_namespace(&mut self, namespace: &str) -> Result<(), CliError> {
+        match self {
+            Self::Local(tasks) => {
+                *tasks = LocalTasks::open(&state_dir()?, namespace, tasks.caller())?;
+            }
+            Self::Cluster(cluster) => {
+                let tasks = Tasks::new(&cluster.network, namespace);
+                cluster.tasks = tasks.identity(cluster.tasks.caller());
+                cluster.namespace = namespace.into();
+            }
+        }
+        Ok(())
+    }
+
     /// Appends why the voters are unreachable to an error, if that is its cause.
     pub(super) fn with_outage_reason(&self, error: CliError) -> CliError {
         match self {
