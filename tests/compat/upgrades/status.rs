@@ -25,3 +25,16 @@ fn status_passes_in_both_directions() {
         cluster.lab.using(Released).once("status").code == Some(0)
     });
 }
+
+#[apply(test_case!)]
+#[requires(LATEST_RELEASE)]
+fn upgrade_does_not_take_equal_levels_for_equal_releases() {
+    let cluster = Cluster::of([Released, Released, Current]);
+    let shown = until("all voters report their level", || {
+        let shown = cluster.lab.once("upgrade").out;
+        (shown.contains("level of the cluster") && !shown.contains("no answer")).then_some(shown)
+    });
+
+    assert!(shown.contains("nothing to finalize"), "{shown}");
+    assert!(!shown.contains("up to date"), "{shown}");
+}

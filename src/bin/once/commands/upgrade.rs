@@ -12,10 +12,13 @@ use crate::output::{confirm, console};
 use crate::store::TaskStore;
 use crate::store::cluster::retry_while_offline;
 
-/// Show the progress of a rolling upgrade, or finalize it.
+/// Show the feature levels of the cluster and its voters, or finalize a rolling upgrade.
 ///
-/// During the upgrade, each voter can be rolled back to the old release. After `--finalize`, none
-/// can, and the cluster uses the features of the new release.
+/// Several releases can have the same level. An upgrade between those does not show here, and needs
+/// no `--finalize`.
+///
+/// During an upgrade to a higher level, each voter can be rolled back to the old release. After
+/// `--finalize`, none can, and the cluster uses the features of the new release.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -83,11 +86,13 @@ fn to_text(status: &UpgradeStatus) -> String {
             outdated.join(", ")
         )
     } else if status.can_finalize() {
-        "all voters run the new release, and can still go back. To end the upgrade, run \
+        "all voters support a higher level, and can still roll back. To end the upgrade, run \
          `once upgrade --finalize`"
             .into()
     } else {
-        "the voters are up to date".into()
+        "there is nothing to finalize. Several releases can have the same level, so run `once \
+         --version` on a voter's host to see its release"
+            .into()
     };
 
     let table = console::escaped_table(["VOTER", "LEVEL"], rows);
