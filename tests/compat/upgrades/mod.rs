@@ -1,5 +1,6 @@
 //! Processes of the latest release and of the current build in one cluster.
 
+mod changelog_steps;
 mod client;
 mod exclusive;
 mod jobs;
