@@ -98,8 +98,8 @@ pub(super) enum KoncliCommand {
     /// After an error, this retries until it has an answer. After a usage error, it waits to be
     /// stopped, unless standard output is a terminal. With --answer-within, it exits in both cases.
     ///
-    /// In a pod, without -n or ONCE_NAMESPACE, a task counts as executed if it is in either
-    /// `default` or the pod's namespace.
+    /// In a pod, without -n or ONCE_NAMESPACE, an execution counts in both `default` and the pod's
+    /// namespace.
     ///
     /// The options --timeout, -o, --log-level and --kubeconfig are accepted and have no effect.
     #[command(after_help = "Example:\n  koncli once check db-init", args = foreign_args())]
