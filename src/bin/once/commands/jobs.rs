@@ -1,21 +1,24 @@
 //! `once jobs`: creates, lists and controls scheduled jobs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+mod apply;
+mod documents;
+mod listing;
+
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use raft_once::internal::{JobView, display_name, explain_waiting_run};
-use raft_once::job::{self, Applied, Execution, JobId, JobsError, Status};
+use raft_once::job::{self, JobId, JobsError, Status};
 use serde_json::Value;
 
 use super::credentials;
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED, USAGE};
-use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, is_yaml, read_input};
-use crate::files::yaml;
-use crate::output::{confirm, console};
+use crate::error::{CliError, ExitResult, FAILED};
+use crate::output::console;
 use crate::store::cluster::{join, leave, retry_while_offline};
 use crate::store::{identity, load_ticket, refuse_empty_ticket};
+use apply::{apply, create, prune};
+use documents::{Document, read_all, read_document};
+use listing::{notes, print_history, print_list, print_schedule};
 
 /// Manage scheduled jobs and view their results. `once serve --jobs` runs them.
 #[derive(Debug, Args)]
@@ -138,13 +141,6 @@ pub(super) struct JobRef {
     name: String,
 }
 
-/// A job document. `name` comes from the document or from its file name.
-struct Document {
-    path: PathBuf,
-    name: Option<String>,
-    text: String,
-}
-
 pub(super) async fn jobs(args: &JobsArgs, common: &CommonArgs) -> ExitResult {
     let command = &args.command;
     // Read the files before connecting, so that input errors fail fast.
@@ -197,154 +193,6 @@ where
     F: Future<Output = Result<T, JobsError>>,
 {
     retry_while_offline(common.answer_within, request).await
-}
-
-/// Waits until the cluster responds, so that a later retry indicates a lost response and not a slow
-/// connection.
-async fn wait_for_cluster(common: &CommonArgs, jobs: &job::Jobs) -> Result<(), JobsError> {
-    request(common, || jobs.get(JobId::default())).await?;
-    Ok(())
-}
-
-/// Retries a change. If a response was lost, "unchanged" is reported as "changed", because an
-/// earlier attempt may have made the change.
-async fn retry_change<F>(
-    common: &CommonArgs,
-    mut send_change: impl FnMut() -> F,
-) -> Result<(Status, Applied), JobsError>
-where
-    F: Future<Output = Result<(Status, Applied), JobsError>>,
-{
-    let mut attempts = 0;
-    let (job, applied) = request(common, || {
-        attempts += 1;
-        send_change()
-    })
-    .await?;
-
-    match applied {
-        Applied::Unchanged if attempts > 1 => Ok((job, Applied::Changed)),
-        applied => Ok((job, applied)),
-    }
-}
-
-async fn create(jobs: &job::Jobs, common: &CommonArgs, document: &Document) -> ExitResult {
-    wait_for_cluster(common, jobs).await?;
-
-    let body = &document.text;
-    let (status, is_new) = match &document.name {
-        None => {
-            // A job without a name needs an idempotency key, or a retry could create a second job.
-            let key = format!("{:032x}", rand::random::<u128>());
-            let status = request(common, || jobs.create_once(&key, body)).await?;
-            (status, true)
-        }
-        Some(name) => {
-            let (status, applied) = retry_change(common, || jobs.create_named(name, body)).await?;
-            (status, applied != Applied::Unchanged)
-        }
-    };
-
-    if !is_new {
-        let text = format!("{} already exists and is unchanged", display_name(&status));
-        console::note(common.json, &text);
-    }
-    print_schedule(common, &status);
-    console::print_result(common.json, &status.view(), || format!("{}\n", status.id()))
-}
-
-/// Creates or updates the job of each document. A job that is rejected does not stop the others.
-async fn apply(jobs: &job::Jobs, common: &CommonArgs, documents: &[Document]) -> ExitResult {
-    wait_for_cluster(common, jobs).await?;
-
-    let mut statuses = Vec::new();
-    let mut code = 0;
-    for Document { path, name, text } in documents {
-        let name = name.as_deref().unwrap_or_default();
-        let (job, applied) = match retry_change(common, || jobs.apply(name, text)).await {
-            Ok(result) => result,
-            Err(error) => {
-                let is_offline = matches!(
-                    error,
-                    JobsError::Offline(_) | JobsError::Refused(_) | JobsError::NetworkDown
-                );
-                let mut cli_error = CliError::from(error);
-                cli_error.message = format!("{}: {}", path.display(), cli_error.message);
-                // The remaining files would fail in the same way.
-                if is_offline {
-                    return Err(cli_error);
-                }
-                console::error(common.json, &cli_error);
-                code = cli_error.code;
-                continue;
-            }
-        };
-
-        let label = match applied {
-            Applied::Created => "created",
-            Applied::Changed => "changed",
-            Applied::Unchanged => "unchanged",
-        };
-        if !common.json {
-            let line = format!("{} {label}\n", console::escape(&display_name(&job)));
-            if let Err(write_error) = console::print(&line) {
-                // Apply the remaining jobs even if standard output is closed.
-                console::error(false, &write_error);
-                code = code.max(write_error.code);
-            }
-        }
-
-        if applied != Applied::Unchanged {
-            print_schedule(common, &job);
-        }
-        statuses.push(job);
-    }
-
-    if common.json {
-        console::print_json(&views(&statuses))?;
-    }
-    Ok(code)
-}
-
-/// Deletes the named jobs that are not among `documents`.
-async fn prune(
-    jobs: &job::Jobs,
-    common: &CommonArgs,
-    documents: &[Document],
-    is_confirmed: bool,
-) -> ExitResult {
-    let desired = documents
-        .iter()
-        .filter_map(|document| document.name.as_deref());
-    let desired: BTreeSet<&str> = desired.collect();
-    let mut obsolete = request(common, || jobs.list()).await?;
-    obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));
-
-    let names: Vec<&str> = obsolete.iter().filter_map(Status::name).collect();
-    let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
-    let needs_confirmation = !names.is_empty() && !is_confirmed;
-    if needs_confirmation && !confirm::prompt(&prompt)? {
-        return Err(CliError::new(FAILED, "no job was deleted"));
-    }
-
-    for job in obsolete {
-        request(common, || jobs.delete(job.id())).await?;
-        let text = format!("{} deleted", display_name(&job));
-        if common.json {
-            console::note(true, &text);
-        } else {
-            // Delete the remaining jobs even if standard output is closed.
-            let _ = console::print(&format!("{text}\n"));
-        }
-    }
-    Ok(0)
-}
-
-/// Prints when a job will run next, or why it will not.
-fn print_schedule(common: &CommonArgs, job: &Status) {
-    for text in job::explain(job) {
-        console::note(common.json, &text);
-    }
 }
 
 async fn dispatch(
@@ -425,11 +273,6 @@ async fn dispatch(
     }
 }
 
-/// Returns the reasons that a job, or its requested run, does not start.
-fn notes(job: &Status) -> impl Iterator<Item = String> {
-    job.note().into_iter().chain(explain_waiting_run(job))
-}
-
 fn needs_attention(job: &Status) -> bool {
     job.trouble().is_some() || job.note().is_some() || job.notification_error().is_some()
 }
@@ -458,163 +301,4 @@ fn print_pretty_json(job: &Value) -> ExitResult {
     let text = serde_json::to_string_pretty(job);
     let text = text.map_err(|error| CliError::usage(error.to_string()))?;
     console::print(&format!("{}\n", console::escape_json(&text)))
-}
-
-fn views(jobs: &[Status]) -> Vec<JobView> {
-    jobs.iter().map(Status::view).collect()
-}
-
-fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> ExitResult {
-    if common.json {
-        return console::print_json(&views(&statuses));
-    }
-
-    // Sort by the next run, and put the jobs without one last.
-    statuses.sort_by_cached_key(|job| {
-        let next = job.next_runs(1).first().map(|next| next.at);
-        (next.is_none(), next, job.id())
-    });
-
-    let rows = statuses.iter().map(|job| {
-        let view = job.to_json();
-        let text = |value: &Value| match value {
-            Value::String(text) => text.clone(),
-            Value::Null => "-".into(),
-            other => other.to_string(),
-        };
-
-        let action = match &view["command"] {
-            Value::Array(argv) => argv.iter().map(text).collect::<Vec<_>>().join(" "),
-            _ => text(&view["api"]),
-        };
-        let frequency = if job.is_recurring() { "" } else { " (once)" };
-        let schedule = format!(
-            "{} {}{frequency}",
-            text(&view["schedule"]),
-            text(&view["timezone"])
-        );
-        let next = if job.is_blocked() {
-            "blocked".into()
-        } else {
-            text(&view["next"]["local"])
-        };
-
-        [
-            text(&view["id"]),
-            text(&view["name"]),
-            text(&view["state"]),
-            next,
-            text(&view["last"]["status"]),
-            schedule,
-            action,
-        ]
-    });
-
-    let header = ["ID", "NAME", "STATE", "NEXT", "LAST", "SCHEDULE", "ACTION"];
-    console::print(&console::escaped_table(header, rows))?;
-
-    for job in &statuses {
-        for note in notes(job).chain(job.notification_error().map(String::from)) {
-            console::note(false, &format!("{}: {note}", display_name(job)));
-        }
-    }
-    Ok(0)
-}
-
-fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
-    let views: Vec<_> = executions.iter().map(Execution::view).collect();
-    let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let rows = executions.iter().map(|execution| {
-        let duration = execution
-            .duration
-            .map(raft_once::internal::duration::format);
-        [
-            execution.slot.to_string(),
-            execution.state.as_str().into(),
-            execution.retries.to_string(),
-            console::format_time(execution.at),
-            duration.unwrap_or_else(|| "-".into()),
-            execution.worker.clone(),
-            text(&execution.error),
-            text(&execution.output),
-        ]
-    });
-
-    let header = [
-        "TICK", "STATUS", "RETRIES", "AT", "TOOK", "WORKER", "ERROR", "OUTPUT",
-    ];
-    console::print_result(common.json, &views, || console::escaped_table(header, rows))
-}
-
-/// Reads the valid documents. Prints an error for each invalid one, and returns the exit code for
-/// those errors.
-fn read_all(common: &CommonArgs, paths: &[PathBuf]) -> Result<(Vec<Document>, u8), CliError> {
-    let mut documents = Vec::new();
-    let mut code = 0;
-    let mut reject = |error: &CliError| {
-        console::error(common.json, error);
-        code = error.code;
-    };
-
-    let mut files_per_job = BTreeMap::<Option<String>, usize>::new();
-    for path in expand_paths(paths)? {
-        let checked = read_document(&path).and_then(|document| {
-            let name = job::check(&document.text, document.name.as_deref());
-            let name = name.map_err(|error| {
-                CliError::usage(format!("{}: {error}", document.path.display()))
-            })?;
-            Ok(Document {
-                name: Some(name),
-                ..document
-            })
-        });
-        match checked {
-            Ok(document) => {
-                *files_per_job.entry(document.name.clone()).or_default() += 1;
-                documents.push(document);
-            }
-            Err(error) => reject(&error),
-        }
-    }
-
-    // Reject duplicates, because each would overwrite the other's job.
-    documents.retain(|Document { path, name, .. }| {
-        let is_unique = files_per_job[name] == 1;
-        if !is_unique {
-            let path = path.display();
-            let name = name.as_deref().unwrap_or_default();
-            let text =
-                format!("{path}: another file also defines the job {name:?}: rename one of them");
-            reject(&CliError::usage(text));
-        }
-        is_unique
-    });
-
-    if documents.is_empty() {
-        // The message is empty, because each rejected file's error has already been printed.
-        return Err(CliError::new(USAGE, ""));
-    }
-    Ok((documents, code))
-}
-
-fn read_document(path: &Path) -> Result<Document, CliError> {
-    let Some(text) = read_input(path, DOCUMENT_BYTES_MAX as u64)? else {
-        let path = path.display();
-        return Err(CliError::usage(format!("{path}: the job exceeds 64 KiB")));
-    };
-
-    let text = if is_yaml(path) {
-        yaml::to_json(&text, path)?
-    } else {
-        text
-    };
-
-    let name = if is_stdin(path) {
-        None
-    } else {
-        path.file_stem()
-            .map(|stem| stem.to_string_lossy().into_owned())
-    };
-    let path = path.into();
-    Ok(Document { path, name, text })
 }

@@ -1,0 +1,162 @@
+//! Creates, updates and prunes jobs, so that the cluster matches their documents.
+
+use std::collections::BTreeSet;
+
+use raft_once::internal::display_name;
+use raft_once::job::{self, Applied, JobId, JobsError, Status};
+
+use super::documents::Document;
+use super::listing::{print_schedule, views};
+use super::request;
+use crate::args::CommonArgs;
+use crate::error::{CliError, ExitResult, FAILED};
+use crate::output::{confirm, console};
+
+/// Waits until the cluster responds, so that a later retry indicates a lost response and not a slow
+/// connection.
+async fn wait_for_cluster(common: &CommonArgs, jobs: &job::Jobs) -> Result<(), JobsError> {
+    request(common, || jobs.get(JobId::default())).await?;
+    Ok(())
+}
+
+/// Retries a change. If a response was lost, "unchanged" is reported as "changed", because an
+/// earlier attempt may have made the change.
+async fn retry_change<F>(
+    common: &CommonArgs,
+    mut send_change: impl FnMut() -> F,
+) -> Result<(Status, Applied), JobsError>
+where
+    F: Future<Output = Result<(Status, Applied), JobsError>>,
+{
+    let mut attempts = 0;
+    let (job, applied) = request(common, || {
+        attempts += 1;
+        send_change()
+    })
+    .await?;
+
+    match applied {
+        Applied::Unchanged if attempts > 1 => Ok((job, Applied::Changed)),
+        applied => Ok((job, applied)),
+    }
+}
+
+pub(super) async fn create(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    document: &Document,
+) -> ExitResult {
+    wait_for_cluster(common, jobs).await?;
+
+    let body = &document.text;
+    let (status, is_new) = match &document.name {
+        None => {
+            // A job without a name needs an idempotency key, or a retry could create a second job.
+            let key = format!("{:032x}", rand::random::<u128>());
+            let status = request(common, || jobs.create_once(&key, body)).await?;
+            (status, true)
+        }
+        Some(name) => {
+            let (status, applied) = retry_change(common, || jobs.create_named(name, body)).await?;
+            (status, applied != Applied::Unchanged)
+        }
+    };
+
+    if !is_new {
+        let text = format!("{} already exists and is unchanged", display_name(&status));
+        console::note(common.json, &text);
+    }
+    print_schedule(common, &status);
+    console::print_result(common.json, &status.view(), || format!("{}\n", status.id()))
+}
+
+/// Creates or updates the job of each document. A job that is rejected does not stop the others.
+pub(super) async fn apply(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    documents: &[Document],
+) -> ExitResult {
+    wait_for_cluster(common, jobs).await?;
+
+    let mut statuses = Vec::new();
+    let mut code = 0;
+    for Document { path, name, text } in documents {
+        let name = name.as_deref().unwrap_or_default();
+        let (job, applied) = match retry_change(common, || jobs.apply(name, text)).await {
+            Ok(result) => result,
+            Err(error) => {
+                let is_offline = matches!(
+                    error,
+                    JobsError::Offline(_) | JobsError::Refused(_) | JobsError::NetworkDown
+                );
+                let mut cli_error = CliError::from(error);
+                cli_error.message = format!("{}: {}", path.display(), cli_error.message);
+                // The remaining files would fail in the same way.
+                if is_offline {
+                    return Err(cli_error);
+                }
+                console::error(common.json, &cli_error);
+                code = cli_error.code;
+                continue;
+            }
+        };
+
+        let label = match applied {
+            Applied::Created => "created",
+            Applied::Changed => "changed",
+            Applied::Unchanged => "unchanged",
+        };
+        if !common.json {
+            let line = format!("{} {label}\n", console::escape(&display_name(&job)));
+            if let Err(write_error) = console::print(&line) {
+                // Apply the remaining jobs even if standard output is closed.
+                console::error(false, &write_error);
+                code = code.max(write_error.code);
+            }
+        }
+
+        if applied != Applied::Unchanged {
+            print_schedule(common, &job);
+        }
+        statuses.push(job);
+    }
+
+    if common.json {
+        console::print_json(&views(&statuses))?;
+    }
+    Ok(code)
+}
+
+/// Deletes the named jobs that are not among `documents`.
+pub(super) async fn prune(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    documents: &[Document],
+    is_confirmed: bool,
+) -> ExitResult {
+    let desired = documents
+        .iter()
+        .filter_map(|document| document.name.as_deref());
+    let desired: BTreeSet<&str> = desired.collect();
+    let mut obsolete = request(common, || jobs.list()).await?;
+    obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));
+
+    let names: Vec<&str> = obsolete.iter().filter_map(Status::name).collect();
+    let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
+    let needs_confirmation = !names.is_empty() && !is_confirmed;
+    if needs_confirmation && !confirm::prompt(&prompt)? {
+        return Err(CliError::new(FAILED, "no job was deleted"));
+    }
+
+    for job in obsolete {
+        request(common, || jobs.delete(job.id())).await?;
+        let text = format!("{} deleted", display_name(&job));
+        if common.json {
+            console::note(true, &text);
+        } else {
+            // Delete the remaining jobs even if standard output is closed.
+            let _ = console::print(&format!("{text}\n"));
+        }
+    }
+    Ok(0)
+}
