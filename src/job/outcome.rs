@@ -48,7 +48,7 @@ impl ActionResult {
         let text = String::from_utf8_lossy(&output[from..]);
 
         let lines = text.split(['\n', '\r']).filter_map(|line| {
-            let line = without_escape_sequences(line).replace(|c: char| c.is_control(), " ");
+            let line = plain_text(line);
             let indent = line.len() - line.trim_start_matches(' ').len();
             let words = one_line(&line);
             if words.is_empty() {
@@ -99,6 +99,11 @@ impl ActionResult {
 /// Joins the words of `text` with single spaces, for logs, tables and scripts.
 pub(super) fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Removes escape sequences from `line`, and replaces other control characters with spaces.
+pub(super) fn plain_text(line: &str) -> String {
+    without_escape_sequences(line).replace(char::is_control, " ")
 }
 
 /// Removes the sequences that control a terminal, such as colors and hyperlinks. See ECMA-48.

@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-use raft_once::internal::{AUDIT_TARGET, LEADER_CHANGES_TARGET};
+use raft_once::internal::{AUDIT_TARGET, JOB_OUTPUT_TARGET, LEADER_CHANGES_TARGET};
 use tracing::Level;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -56,20 +56,39 @@ fn filter_from_env(common: &CommonArgs) -> Option<Targets> {
     supported.join(",").parse().ok()
 }
 
-/// Installs the logger. The level comes from `-v`, then `RUST_LOG`, then `default_level`.
-pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
-    let crate_filter = |level: Level| {
-        // Always log audit events and leader changes.
-        let audit_level = level.max(Level::INFO);
-        let targets = Targets::new().with_targets([("raft_once", level), ("once", level)]);
-        targets.with_targets([
-            (AUDIT_TARGET, audit_level),
-            (LEADER_CHANGES_TARGET, audit_level),
-        ])
+/// Returns the filter for this crate and the library at `level`.
+fn crate_filter(level: Level) -> Targets {
+    // Always log audit events, leader changes and the output of jobs.
+    let always = [AUDIT_TARGET, LEADER_CHANGES_TARGET, JOB_OUTPUT_TARGET];
+    Targets::new()
+        .with_targets([("raft_once", level), ("once", level)])
+        .with_targets(always.map(|target| (target, level.max(Level::INFO))))
+}
+
+/// Returns the filter without `-v`. `RUST_LOG` replaces the default, unless it only turns targets
+/// off, which by itself would turn off all others too.
+fn default_filter(common: &CommonArgs, default_level: Option<Level>) -> Option<Targets> {
+    let default = default_level.map(crate_filter);
+    let Some(from_env) = filter_from_env(common) else {
+        return default;
     };
 
+    let only_turns_off = from_env.default_level().is_none()
+        && from_env.iter().all(|(_, level)| level == LevelFilter::OFF);
+    if !only_turns_off {
+        return Some(from_env);
+    }
+
+    let default = default?;
+    let is_off = |target: &str| from_env.iter().any(|(off, _)| target.starts_with(off));
+    let kept = default.iter().filter(|(target, _)| !is_off(target));
+    Some(from_env.clone().with_targets(kept))
+}
+
+/// Installs the logger. The level comes from `-v`, then `RUST_LOG`, then `default_level`.
+pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
     let targets = match common.verbose {
-        0 => match filter_from_env(common).or(default_level.map(crate_filter)) {
+        0 => match default_filter(common, default_level) {
             Some(targets) => targets,
             None => return,
         },

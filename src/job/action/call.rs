@@ -20,6 +20,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use url::Url;
 
 use super::command::{TERMINATION_TIMEOUT, command};
+use super::credentials::Credentials;
+use super::output_log::OutputLog;
 use super::targets::TargetFilter;
 use crate::engine::state_machine::job::{Action, HttpCall, JobSpec};
 #[cfg(test)]
@@ -45,8 +47,13 @@ const COMMAND_NOT_ALLOWED: &str = "this worker does not allow this command: allo
 /// The header that identifies the tick of a call, so that the target can deduplicate retries.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Header names and values, with secrets resolved.
-type Headers = Vec<(String, String)>;
+/// A call whose method and URL are parsed, and whose secrets are resolved.
+struct PreparedCall<'a> {
+    method: Method,
+    url: Url,
+    headers: Vec<(String, String)>,
+    body: &'a str,
+}
 
 /// What a call is made for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -164,12 +171,13 @@ impl ActionRunner {
     }
 
     /// Makes one attempt at a job's action. Every failure is reported in the result. If `interrupt`
-    /// resolves first, ends the action and returns that result.
+    /// resolves first, ends the action and returns that result. A command's output goes to `log`.
     pub(crate) async fn run(
         &self,
         spec: &JobSpec,
         key: &str,
         attempt: u32,
+        log: Option<OutputLog>,
         interrupt: impl Future<Output = ActionResult>,
     ) -> ActionResult {
         let time_limit = Duration::from_millis(spec.timeout_ms);
@@ -192,7 +200,7 @@ impl ActionRunner {
                 let user = self.rules.user.as_deref();
                 let env = [("ONCE_ATTEMPT", &*attempt.to_string())];
                 let interrupt = first_of(interrupt, time_out(time_limit));
-                command(argv, key, &env, user, self.scope, interrupt).await
+                command(argv, key, &env, user, self.scope, log, interrupt).await
             }
         }
     }
@@ -204,14 +212,21 @@ impl ActionRunner {
         attempt: u32,
         time_limit: Duration,
     ) -> ActionResult {
+        let call = match self.prepare(call) {
+            Ok(call) => call,
+            Err(reason) => return ActionResult::failed(reason),
+        };
+        let credentials = Credentials::of(&call.url, &call.headers);
+
         let deadline = Instant::now() + time_limit;
-        match timeout_at(deadline, self.call(Purpose::Action, call, key)).await {
+        match timeout_at(deadline, self.call(Purpose::Action, &call, key)).await {
             Ok(Ok(response)) => {
-                response::read_success(response, deadline, &timeout_reason(time_limit)).await
+                let timeout_reason = timeout_reason(time_limit);
+                response::read_success(response, deadline, &timeout_reason, &credentials).await
             }
             // Read the body outside the timeout, so that a slow body cannot hide the status.
             Ok(Err(RequestFailure::Rejected(reason, response))) => {
-                response::read_failure(*response, reason, attempt).await
+                response::read_failure(*response, reason, attempt, &credentials).await
             }
             Ok(Err(RequestFailure::NoResponse(reason))) => ActionResult::failed(reason),
             Err(_) => ActionResult::failed(timeout_reason(time_limit)),
@@ -222,7 +237,7 @@ impl ActionRunner {
     async fn call(
         &self,
         purpose: Purpose,
-        call: &HttpCall,
+        call: &PreparedCall<'_>,
         key: &str,
     ) -> Result<Response, RequestFailure> {
         let client = match purpose {
@@ -230,12 +245,12 @@ impl ActionRunner {
             Purpose::Notification => &self.notification_client,
         };
         let client = client.clone().map_err(RequestFailure::NoResponse)?;
-        let (method, mut url, headers) = self.prepare(call).map_err(RequestFailure::NoResponse)?;
 
+        let mut url = call.url.clone();
         let mut redirects = 0;
         loop {
             let request = self
-                .build_request(&client, call, &method, &url, &headers)
+                .build_request(&client, call, &url)
                 .map_err(RequestFailure::NoResponse)?;
 
             // Strip the URL from an error, because it may be a credential.
@@ -250,7 +265,7 @@ impl ActionRunner {
 
             let location = response.headers().get(LOCATION);
             let location = location.and_then(|location| location.to_str().ok());
-            match redirect::target(purpose, &method, &url, response.status(), location) {
+            match redirect::target(&call.method, &url, response.status(), location) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
                     return Err(RequestFailure::Rejected(reason, response.into()));
@@ -310,6 +325,7 @@ impl ActionRunner {
             call.headers.push(json);
         }
 
+        let call = self.prepare(&call).map_err(DeliveryError::new)?;
         let request = self.call(Purpose::Notification, &call, &report.key);
         match request.await {
             Ok(_) => Ok(()),
@@ -337,7 +353,7 @@ impl ActionRunner {
             ("ONCE_FAILURE_TEXT", report.text.as_str()),
         ];
         let interrupt = time_out(NOTIFY_TIMEOUT);
-        let running = command(argv, &report.key, &env, user, self.scope, interrupt);
+        let running = command(argv, &report.key, &env, user, self.scope, None, interrupt);
 
         // A process that cannot be killed must not hold up the destination's other notifications.
         let result = first_of(running, time_out(NOTIFY_TIMEOUT + TERMINATION_TIMEOUT)).await;
@@ -349,7 +365,7 @@ impl ActionRunner {
         }
     }
 
-    fn prepare(&self, call: &HttpCall) -> Result<(Method, Url, Headers), String> {
+    fn prepare<'a>(&self, call: &'a HttpCall) -> Result<PreparedCall<'a>, String> {
         let method = Method::from_bytes(call.method.as_bytes())
             .map_err(|_| format!("invalid method {:?}", call.method))?;
         let url = Url::parse(&call.url).map_err(|error| format!("invalid URL: {error}"))?;
@@ -359,16 +375,19 @@ impl ActionRunner {
             .headers
             .iter()
             .map(|header| headers::resolve(header, secrets_dir));
-        Ok((method, url, headers.collect::<Result<_, _>>()?))
+        Ok(PreparedCall {
+            method,
+            url,
+            headers: headers.collect::<Result<_, _>>()?,
+            body: &call.body,
+        })
     }
 
     fn build_request(
         &self,
         client: &Client,
-        call: &HttpCall,
-        method: &Method,
+        call: &PreparedCall<'_>,
         url: &Url,
-        headers: &Headers,
     ) -> Result<RequestBuilder, String> {
         self.targets.check(url)?;
         if let Some(error) = &self.trust_store_error
@@ -379,13 +398,14 @@ impl ActionRunner {
             ));
         }
 
-        let mut request = client.request(method.clone(), url.clone());
-        for (name, value) in headers {
+        let mut request = client.request(call.method.clone(), url.clone());
+        for (name, value) in &call.headers {
             request = request.header(name, value);
         }
 
         // The response body is shown to users, so prevent the server from compressing it.
-        let has_accept_encoding = headers
+        let has_accept_encoding = call
+            .headers
             .iter()
             .any(|(name, _)| ACCEPT_ENCODING == name.as_str());
         if !has_accept_encoding {
@@ -393,8 +413,8 @@ impl ActionRunner {
         }
 
         if !call.body.is_empty() {
-            request = request.body(call.body.clone());
-        } else if matches!(*method, Method::POST | Method::PUT | Method::PATCH) {
+            request = request.body(call.body.to_owned());
+        } else if matches!(call.method, Method::POST | Method::PUT | Method::PATCH) {
             // hyper omits the length of an empty body, which some servers reject with 411.
             request = request.header(CONTENT_LENGTH, "0");
         }

@@ -17,6 +17,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use super::output_log::OutputLog;
 use super::supervised::{CommandRecord, GRACE_TIMEOUT, Supervised, warn_if_marker_is_unreadable};
 pub(crate) use super::supervised::{TERMINATION_TIMEOUT, terminate_leftovers};
 use crate::engine::state_machine::task::{Failure, Outcome};
@@ -49,9 +50,10 @@ const DRAIN_CHUNKS_MAX: usize = 256;
 /// needs too.
 const ENDED_NAMED_MAX: usize = 2;
 
-/// Runs a command with the additional variables `env`, as `user` if given, and captures the end of
-/// its output. If `interrupt` resolves first, terminates the command and returns that result,
-/// whatever the exit status. Dropping the future kills the command and its descendants.
+/// Runs a command with the additional variables `env`, as `user` if given, passes its output to
+/// `log` and captures the end of it. If `interrupt` resolves first, terminates the command and
+/// returns that result, whatever the exit status. Dropping the future kills the command and its
+/// descendants.
 ///
 /// If this process is killed, [`terminate_leftovers`] finds the command by its `scope`.
 pub(crate) async fn command(
@@ -60,6 +62,7 @@ pub(crate) async fn command(
     env: &[(&str, &str)],
     user: Option<&str>,
     scope: u64,
+    mut log: Option<OutputLog>,
     interrupt: impl Future<Output = ActionResult>,
 ) -> ActionResult {
     let Some((program, arguments)) = argv.split_first() else {
@@ -106,10 +109,16 @@ pub(crate) async fn command(
 
     let mut running = Running::new(child, record);
     let mut tail = OutputTail::default();
+    let mut capture = |chunk: &[u8]| {
+        tail.push(chunk);
+        if let Some(log) = &mut log {
+            log.push(chunk);
+        }
+    };
 
     // Reading continues during termination, or a command that logs its cleanup could block.
     let reading = async {
-        read_all(&output, &mut tail).await;
+        read_all(&output, &mut capture).await;
         std::future::pending::<()>().await;
     };
     let end = tokio::select! {
@@ -120,10 +129,10 @@ pub(crate) async fn command(
     // A log filter may still be writing. After a failure, the wait for the process tree has covered
     // it. If the command has left nothing behind, the pipe is closed and this returns immediately.
     if end.result.outcome.is_success() {
-        let _ = timeout(SETTLE_TIMEOUT, read_all(&output, &mut tail)).await;
+        let _ = timeout(SETTLE_TIMEOUT, read_all(&output, &mut capture)).await;
     }
 
-    if let Err(error) = read_remaining(output, &mut tail) {
+    if let Err(error) = read_remaining(output, &mut capture) {
         tracing::warn!(%error, "cannot read the output of {program:?}");
     }
 
@@ -287,29 +296,29 @@ impl Drop for Running {
 
 /// Reads what a command wrote before it exited. That output is already in the pipe, but the runtime
 /// may not have seen the readiness event, so this reads from the descriptor directly.
-fn read_remaining(output: Receiver, tail: &mut OutputTail) -> io::Result<()> {
+fn read_remaining(output: Receiver, mut capture: impl FnMut(&[u8])) -> io::Result<()> {
     let mut pipe = File::from(output.into_nonblocking_fd()?);
     let mut chunk = [0; CHUNK_BYTES];
     for _ in 0..DRAIN_CHUNKS_MAX {
         match pipe.read(&mut chunk) {
             Ok(0) | Err(_) => break,
-            Ok(count) => tail.push(&chunk[..count]),
+            Ok(count) => capture(&chunk[..count]),
         }
     }
 
     // Keep draining the pipe, because background children may continue to write.
     let background_output = Receiver::from_owned_fd(pipe.into())?;
-    tokio::spawn(async move { read_all(&background_output, &mut OutputTail::default()).await });
+    tokio::spawn(async move { read_all(&background_output, |_| {}).await });
     Ok(())
 }
 
 /// Reads until every writer has closed the pipe.
-async fn read_all(output: &Receiver, tail: &mut OutputTail) {
+async fn read_all(output: &Receiver, mut capture: impl FnMut(&[u8])) {
     let mut chunk = [0; CHUNK_BYTES];
     while output.readable().await.is_ok() {
         match output.try_read(&mut chunk) {
             Ok(0) => return,
-            Ok(count) => tail.push(&chunk[..count]),
+            Ok(count) => capture(&chunk[..count]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => return,
         }
@@ -361,11 +370,13 @@ mod tests {
 
         // Another process writes the script, or a concurrent fork could keep it open for writing.
         let write = ["sh", "-c", r#"printf '#!/bin/sh\r\n' > "$0""#, &argv[0]].map(String::from);
-        command(&write, "k", &[], None, 0, pending()).await;
+        command(&write, "k", &[], None, 0, None, pending()).await;
 
         for (mode, is_named) in [(0o755, true), (0o644, false)] {
             std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
-            let reason = command(&argv, "k", &[], None, 0, pending()).await.reason();
+            let reason = command(&argv, "k", &[], None, 0, None, pending())
+                .await
+                .reason();
             assert!(reason.starts_with("cannot start"), "{reason}");
             assert_eq!(reason.contains("or its interpreter"), is_named, "{reason}");
         }
@@ -379,7 +390,7 @@ mod tests {
         if cfg!(target_os = "linux") {
             argv[2].insert_str(0, "setsid ");
         }
-        let running = command(&argv, "k", &[], None, 0, pending());
+        let running = command(&argv, "k", &[], None, 0, None, pending());
         let child = tokio::select! {
             outcome = running => panic!("the command exited early: {outcome:?}"),
             child = wait_for_child_pid(&file) => child,
@@ -402,7 +413,7 @@ mod tests {
             wait_for_child_pid(&file).await;
             ActionResult::failed("interrupted")
         };
-        let result = command(&argv, "k", &[], None, 0, interrupt).await;
+        let result = command(&argv, "k", &[], None, 0, None, interrupt).await;
         assert_eq!(result.reason(), "interrupted: cleaned up");
     }
 
@@ -428,7 +439,7 @@ mod tests {
     async fn background_child_survives_normal_exit() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
-        let result = command(&script(&file, "exit 0"), "k", &[], None, 0, pending()).await;
+        let result = command(&script(&file, "exit 0"), "k", &[], None, 0, None, pending()).await;
         assert_eq!(result.outcome, Outcome::SUCCESS);
         let child = wait_for_child_pid(&file).await;
         assert!(is_alive(child));
@@ -444,7 +455,9 @@ mod tests {
         let key = File::open("/dev/null").unwrap();
         rustix::io::fcntl_setfd(&key, rustix::io::FdFlags::empty()).unwrap();
         let argv = script(&file, &format!("[ ! -e /dev/fd/{} ]", key.as_raw_fd()));
-        let outcome = command(&argv, "k", &[], None, 0, pending()).await.outcome;
+        let outcome = command(&argv, "k", &[], None, 0, None, pending())
+            .await
+            .outcome;
         let child = wait_for_child_pid(&file).await;
         // A controlling terminal belongs to a single session, so comparing sessions is enough.
         let session = nix::unistd::getsid(Some(child));
@@ -464,7 +477,7 @@ mod tests {
         }
         let script = "echo out > /dev/stdout && echo err > /dev/stderr";
         let argv = ["sh", "-c", script].map(String::from);
-        let outcome = command(&argv, "k", &[], Some("nobody"), 0, pending())
+        let outcome = command(&argv, "k", &[], Some("nobody"), 0, None, pending())
             .await
             .outcome;
         assert_eq!(outcome, Outcome::SUCCESS);

@@ -5,7 +5,10 @@
 pub(super) mod call;
 #[cfg_attr(not(unix), path = "no_command.rs")]
 pub(crate) mod command;
+mod credentials;
 pub(crate) mod crypto;
+mod html;
+pub(crate) mod output_log;
 pub(super) mod response;
 #[cfg(unix)]
 pub(super) mod supervised;

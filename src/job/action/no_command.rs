@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::output_log::OutputLog;
 use crate::job::outcome::ActionResult;
 
 pub(crate) const TERMINATION_TIMEOUT: Duration = Duration::ZERO;
@@ -14,6 +15,7 @@ pub(crate) async fn command(
     _: &[(&str, &str)],
     _: Option<&str>,
     _: u64,
+    _: Option<OutputLog>,
     _: impl Future<Output = ActionResult>,
 ) -> ActionResult {
     ActionResult::failed("jobs can run commands only on Unix; use `api` instead of `command`")

@@ -10,20 +10,30 @@ use reqwest::header::{CONTENT_TYPE, RETRY_AFTER, TRANSFER_ENCODING};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::credentials::Credentials;
+use super::html::visible_text;
 use crate::engine::state_machine::job::Retry;
 use crate::engine::state_machine::task::Outcome;
-use crate::job::outcome::{ActionResult, OutputTail};
+use crate::job::outcome::{ActionResult, OutputTail, one_line};
 
 /// Limits on reading the body of an error response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How much of the text of an HTML error page is kept. It fits in the history beside the status.
+const PAGE_TEXT_BYTES_MAX: usize = 200;
 
 /// Upper bound on the `Retry-After` that a server can request: one day.
 const RETRY_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
 /// Builds the result of a failed call from `reason`, which describes the status, and the response's
 /// body and `Retry-After`. The first `attempt` is 1.
-pub(crate) async fn read_failure(response: Response, reason: String, attempt: u32) -> ActionResult {
+pub(super) async fn read_failure(
+    response: Response,
+    reason: String,
+    attempt: u32,
+    credentials: &Credentials,
+) -> ActionResult {
     let status = response.status();
     let header = |name| {
         let value = response.headers().get(name);
@@ -41,24 +51,27 @@ pub(crate) async fn read_failure(response: Response, reason: String, attempt: u3
     } else {
         read_body(response).await
     };
-    let body = if content_type.contains("html") {
-        strip_html_tags(&body)
-    } else {
-        body
-    };
+    let mut text = credentials.mask(&body);
+
+    // A page states its error at the top, and ends with its footer.
+    if content_type.contains("html") {
+        text = one_line(&visible_text(&text));
+        text.truncate(text.floor_char_boundary(PAGE_TEXT_BYTES_MAX));
+    }
 
     ActionResult {
         retry: retry_decision(status, attempt, &retry_after, Timestamp::now()),
-        ..ActionResult::failed(reason).with_output(&body)
+        ..ActionResult::failed(reason).with_output(text.as_bytes())
     }
 }
 
 /// Reads a successful response to its end. An incomplete body fails the attempt, because a server
 /// that streams its progress has sent the status before it has done the work.
-pub(crate) async fn read_success(
+pub(super) async fn read_success(
     mut response: Response,
     deadline: Instant,
     timeout_reason: &str,
+    credentials: &Credentials,
 ) -> ActionResult {
     let status = response.status();
     let content_type = response.headers().get(CONTENT_TYPE);
@@ -94,11 +107,9 @@ pub(crate) async fn read_success(
         Err(_) => incomplete(timeout_reason),
     };
 
-    if is_html {
-        result.with_output(&strip_html_tags(tail.as_bytes()))
-    } else {
-        result.with_output(tail.as_bytes())
-    }
+    let text = credentials.mask(tail.as_bytes());
+    let text = if is_html { visible_text(&text) } else { text };
+    result.with_output(text.as_bytes())
 }
 
 fn is_unexpected_eof(error: &reqwest::Error) -> bool {
@@ -167,22 +178,6 @@ fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {
     Some(delay_ms.min(RETRY_AFTER_MS_MAX))
 }
 
-/// Replaces every byte of each tag with a space.
-fn strip_html_tags(html: &[u8]) -> Vec<u8> {
-    let mut text = Vec::with_capacity(html.len());
-    let mut is_in_tag = false;
-    for &byte in html {
-        if byte == b'<' {
-            is_in_tag = true;
-        }
-        text.push(if is_in_tag { b' ' } else { byte });
-        if byte == b'>' {
-            is_in_tag = false;
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -222,12 +217,5 @@ mod tests {
         assert_eq!(decide(StatusCode::CONFLICT, 1), Some(Retry::Never));
         assert_eq!(decide(StatusCode::CONFLICT, 2), None);
         assert_eq!(decide(StatusCode::BAD_REQUEST, 2), Some(Retry::Never));
-    }
-
-    #[test]
-    fn html_error_page_is_stripped_of_tags() {
-        let page = b"<html><h1>503 Unavailable</h1><hr>nginx</html>";
-        let result = ActionResult::failed("x").with_output(&strip_html_tags(page));
-        assert_eq!(result.output, "503 Unavailable nginx");
     }
 }

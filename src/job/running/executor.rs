@@ -19,6 +19,7 @@ use crate::engine::state_machine::job::{
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::job::Slot;
 use crate::job::action::call::ActionRunner;
+use crate::job::action::output_log::OutputLog;
 use crate::job::client::{JobsClient, retry_while_offline};
 use crate::job::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use crate::job::outcome::ActionResult;
@@ -218,7 +219,13 @@ impl Executor {
                 }
             };
 
-            let running = self.runner.run(spec, &key, execution.attempt, interrupt);
+            let name = spec
+                .name()
+                .map_or_else(|| self.job.id.to_string(), String::from);
+            let log = Some(OutputLog::new(name, slot));
+            let running = self
+                .runner
+                .run(spec, &key, execution.attempt, log, interrupt);
             let running = AssertUnwindSafe(running).catch_unwind();
 
             let heartbeats = async {

@@ -15,7 +15,7 @@ fn notifier(file: &str) -> String {
 
 fn apply(lab: &Lab, name: &str, script: &str, more: &str) {
     let job = format!(
-        r#"{{"schedule": "@yearly", "isRecurring": false,
+        r#"{{"name": "{name}", "schedule": "@yearly", "isRecurring": false,
             "type": "AT_MOST_ONCE", "command": ["sh", "-c", "{script}"]{more}}}"#
     );
     std::fs::write(lab.path(&format!("{name}.json")), job).unwrap();
@@ -23,7 +23,7 @@ fn apply(lab: &Lab, name: &str, script: &str, more: &str) {
 }
 
 /// Runs a job, and returns the finished execution.
-fn run(lab: &Lab, name: &str) -> Value {
+pub(super) fn run(lab: &Lab, name: &str) -> Value {
     lab.once(&format!("jobs run-now {name}")).expect(0);
     until("the job finishes", || {
         let last = lab.json(&format!("jobs get {name}"))["last"].clone();
@@ -180,7 +180,8 @@ fn api_explains_a_schedule_as_the_command_does() {
     let put = |job: &str| request(voter.api(), "PUT", "/api/jobs/x", &[JSON], Some(job));
     let created = put(job).expect(201);
     let explained: Vec<_> = created["explained"].as_array().unwrap().iter().collect();
-    std::fs::write(voter.lab.path("y.json"), job).unwrap();
+    let named = job.replacen('{', r#"{"name": "y", "#, 1);
+    std::fs::write(voter.lab.path("y.json"), named).unwrap();
     let stderr = voter.lab.once("jobs apply -f y.json").err;
     assert!(explained[0].as_str().unwrap().contains("runs next on "));
     for text in explained {
@@ -230,9 +231,9 @@ fn recipe_for_failed_jobs_leaves_paused_and_stopped_ones_alone() {
     let voter = Voter::start(":", "--jobs default --allow-commands");
     let lab = &voter.lab;
     for name in ["broken", "paused"] {
-        let job = r#"{"schedule": "@yearly", "isRecurring": true,
-            "type": "AT_MOST_ONCE", "command": ["false"]}"#;
-        lab.write_private(&format!("{name}.json"), job);
+        let job = serde_json::json!({"name": name, "schedule": "@yearly", "isRecurring": true,
+            "type": "AT_MOST_ONCE", "command": ["false"]});
+        lab.write_private(&format!("{name}.json"), &job.to_string());
         lab.once(&format!("jobs apply -f {name}.json")).expect(0);
         run(lab, name);
     }

@@ -1,16 +1,14 @@
 //! Decides whether a call is repeated at the target of a redirect.
 //!
-//! The target must be the same resource. A temporary redirect to another one typically leads to a
-//! login or maintenance page, whose 200 would pass for the success of the call.
+//! The target must be the same resource, because the 200 of another one would pass for the success
+//! of the call. A temporary redirect to another path typically leads to a login or maintenance
+//! page, and a permanent one from a removed route to the home page.
 
 use reqwest::{Method, StatusCode};
 use url::Url;
 
-use super::Purpose;
-
 /// Returns the URL at which to repeat the call, or the reason not to follow the redirect.
 pub(super) fn target(
-    purpose: Purpose,
     method: &Method,
     from: &Url,
     status: StatusCode,
@@ -31,21 +29,19 @@ pub(super) fn target(
         "it leads to another server".into()
     } else if !is_permanent && !is_same_resource(from, &to) {
         "it may be a login page".into()
+    } else if !is_moved_resource(from, &to) {
+        "it leads to another page, so the route may have been removed".into()
     } else if !keeps_method && !matches!(*method, Method::GET | Method::HEAD) {
         format!("it would turn the {method} into a GET")
     } else {
         return Ok(to);
     };
 
-    // A query may be a credential, and so may the path of a webhook.
+    // The path and the query may repeat a credential from the call's URL.
     let origin = to.origin().ascii_serialization();
-    let path = match purpose {
-        Purpose::Action => to.path(),
-        Purpose::Notification => "",
-    };
     Err(format!(
-        "HTTP {status}: redirect to {origin}{path} not followed, because {cause}: check the \
-         credentials, or call the final URL"
+        "HTTP {status}: redirect to {origin} not followed, because {cause}: check the credentials, \
+         or call the final URL"
     ))
 }
 
@@ -64,4 +60,12 @@ fn is_same_server(from: &Url, to: &Url) -> bool {
 fn is_same_resource(from: &Url, to: &Url) -> bool {
     let has_same_path = from.path().trim_end_matches('/') == to.path().trim_end_matches('/');
     has_same_path && from.query() == to.query()
+}
+
+/// Returns whether two URLs have the same query and last path segment, as when `/v1/report` has
+/// moved to `/v2/report`.
+fn is_moved_resource(from: &Url, to: &Url) -> bool {
+    let [old_name, new_name] =
+        [from, to].map(|url| url.path().trim_end_matches('/').rsplit('/').next());
+    old_name == new_name && from.query() == to.query()
 }

@@ -84,7 +84,7 @@ async fn run(runner: &ActionRunner, url: &str, extra_fields: &str) -> ActionResu
     let now = "2024-01-01T00:00:00Z".parse().unwrap();
     let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
     runner
-        .run(&spec, "7-a-now-9", 1, std::future::pending())
+        .run(&spec, "7-a-now-9", 1, None, std::future::pending())
         .await
 }
 
@@ -116,10 +116,10 @@ async fn content_length_is_sent_once_for_methods_with_a_body() {
 async fn redirect_is_followed_only_with_same_method_and_origin() {
     let (other_addr, other_heads) = serve(None, |_| ok());
     let (addr, heads) = serve(None, move |path| match path {
-        "/301" => redirect_to("301 Moved Permanently", "/ok"),
+        "/301" => redirect_to("301 Moved Permanently", "/v2/301"),
         "/302" => redirect_to("302 Found", "/302/"),
         "/307" => redirect_to("307 Temporary Redirect", "/307/"),
-        "/307/" => redirect_to("308 Permanent Redirect", "/ok"),
+        "/307/" => redirect_to("308 Permanent Redirect", "/v2/307"),
         "/away" => redirect_to("307 Temporary Redirect", &format!("http://{other_addr}/")),
         "/same" => "HTTP/1.1 304 Not Modified\r\n\r\n".into(),
         _ => ok(),
@@ -139,7 +139,7 @@ async fn redirect_is_followed_only_with_same_method_and_origin() {
             .collect();
         assert_eq!(
             requests,
-            [["post", "/307"], ["post", "/307/"], ["post", "/ok"]]
+            [["post", "/307"], ["post", "/307/"], ["post", "/v2/307"]]
         );
         assert!(heads.iter().all(|head| {
             head.contains("x-api-key: k")
@@ -182,7 +182,7 @@ async fn unfollowed_redirect_is_not_retried() {
 }
 
 #[tokio::test]
-async fn redirect_to_a_login_page_fails_and_is_named_without_its_query() {
+async fn redirect_to_a_login_page_fails_and_is_named_by_its_origin() {
     let (addr, _) = serve(None, |path| match path {
         "/302" | "/303" | "/307" => format!(
             "HTTP/1.1 {} Moved\r\nlocation: /login?key=s3cret\r\n\r\nSee /login?key=s3cret",
@@ -198,7 +198,7 @@ async fn redirect_to_a_login_page_fails_and_is_named_without_its_query() {
             let result = call(&runner, &format!("http://{addr}/{status}"), &extra_fields).await;
 
             let error = result.unwrap_err();
-            assert!(error.contains(&format!("http://{addr}/login ")), "{error}");
+            assert!(error.contains(&format!("http://{addr} ")), "{error}");
             assert!(!error.contains("s3cret"), "{error}");
         }
     }
@@ -209,7 +209,6 @@ fn cross_origin_redirect_is_refused_except_https_upgrade() {
     let is_followed = |from: &str, to: &str| {
         let from = Url::parse(from).unwrap();
         redirect::target(
-            Purpose::Action,
             &Method::POST,
             &from,
             StatusCode::PERMANENT_REDIRECT,
@@ -217,16 +216,34 @@ fn cross_origin_redirect_is_refused_except_https_upgrade() {
         )
         .is_ok()
     };
-    assert!(is_followed("http://a/x", "http://a/y"));
-    assert!(is_followed("http://a/x", "http://a:80/y"));
-    assert!(is_followed("http://a/x", "https://a/y"));
-    assert!(!is_followed("https://a/x", "http://a/y"));
-    assert!(!is_followed("http://a/x", "http://b/y"));
-    assert!(!is_followed("http://a/x", "https://b/y"));
-    assert!(!is_followed("http://a/x", "http://a:81/y"));
-    assert!(!is_followed("http://a:81/x", "https://a/y"));
-    assert!(!is_followed("http://a/x", "https://a:444/y"));
+    assert!(is_followed("http://a/x", "http://a/v2/x"));
+    assert!(is_followed("http://a/x", "http://a:80/v2/x"));
+    assert!(is_followed("http://a/x", "https://a/v2/x"));
+    assert!(!is_followed("https://a/x", "http://a/v2/x"));
+    assert!(!is_followed("http://a/x", "http://b/v2/x"));
+    assert!(!is_followed("http://a/x", "https://b/v2/x"));
+    assert!(!is_followed("http://a/x", "http://a:81/v2/x"));
+    assert!(!is_followed("http://a:81/x", "https://a/v2/x"));
+    assert!(!is_followed("http://a/x", "https://a:444/v2/x"));
     assert!(!is_followed("http://a/x", "file:///etc/passwd"));
+}
+
+#[test]
+fn permanent_redirect_must_keep_the_last_segment_and_the_query() {
+    let from = Url::parse("https://a/cron/bill?key=k").unwrap();
+    for status in [
+        StatusCode::MOVED_PERMANENTLY,
+        StatusCode::PERMANENT_REDIRECT,
+    ] {
+        let is_followed = |to| redirect::target(&Method::GET, &from, status, Some(to)).is_ok();
+
+        for to in ["/v2/bill?key=k", "/cron/bill/?key=k", "/bill?key=k"] {
+            assert!(is_followed(to), "{status} {to}");
+        }
+        for to in ["/", "/?key=k", "/cron?key=k", "/cron/bill", "/bill?key=j"] {
+            assert!(!is_followed(to), "{status} {to}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -333,7 +350,7 @@ async fn missing_trust_store_fails_only_https() {
         Err("HTTPS calls are unavailable on this worker: there are no CA certificates".into())
     );
     let argv = ["true".to_string()];
-    let result = command(&argv, "k", &[], None, 0, std::future::pending()).await;
+    let result = command(&argv, "k", &[], None, 0, None, std::future::pending()).await;
     assert_eq!(result.outcome, Outcome::SUCCESS);
 }
 
@@ -369,7 +386,9 @@ async fn failed_call_reports_body_and_retry_decision() {
         );
         let now = "2024-01-01T00:00:00Z".parse().unwrap();
         let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
-        let result = runner.run(&spec, "k", 1, std::future::pending()).await;
+        let result = runner
+            .run(&spec, "k", 1, None, std::future::pending())
+            .await;
         assert_eq!(
             (result.reason().as_str(), result.retry),
             (reason, Some(retry))
@@ -386,6 +405,8 @@ async fn failed_command_reports_output_tail() {
     let now = "2024-01-01T00:00:00Z".parse().unwrap();
     let spec = document::JobDocument::parse(&json, now, None).unwrap().spec;
     let runner = ActionRunner::new(&JobRules::new().all_commands());
-    let result = runner.run(&spec, "k", 1, std::future::pending()).await;
+    let result = runner
+        .run(&spec, "k", 1, None, std::future::pending())
+        .await;
     assert_eq!(result.reason(), "exit code 4: starting disk full");
 }

@@ -186,7 +186,7 @@ async fn disallowed_command_is_neither_claimed_nor_run() {
     spec.changed = Version::new(spec.changed.as_u64() + 1);
     Arc::make_mut(&mut spec.spec).base.action = Action::Command(forbidden);
     let result = ActionRunner::new(&JobRules::new())
-        .run(&spec.spec, "key", 1, std::future::pending())
+        .run(&spec.spec, "key", 1, None, std::future::pending())
         .await;
     assert!(result.reason().contains("not allow"), "{}", result.reason());
     worker.track(spec.into());

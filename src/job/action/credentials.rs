@@ -1,0 +1,125 @@
+//! Masks a call's credentials in the body of its response, which goes to the history, the log and
+//! failure notifications. Many servers quote the request in their error pages.
+//!
+//! Nothing marks a part of a URL as a credential, so each query value and each long path segment
+//! counts as one, and so does each long word in a header's value.
+
+use std::cmp::Reverse;
+
+use url::{Url, form_urlencoded};
+
+use crate::job::headers::MASK;
+
+/// The length from which a text may be a key, and is unlikely to occur within a word by chance.
+const KEY_BYTES_MIN: usize = 8;
+
+/// The parts of a request that may be credentials, in each spelling that a server may quote.
+pub(super) struct Credentials {
+    /// Longest first, because one may contain another.
+    spellings: Vec<String>,
+}
+
+impl Credentials {
+    pub(super) fn of(url: &Url, headers: &[(String, String)]) -> Self {
+        let is_long = |part: &&str| part.len() >= KEY_BYTES_MIN;
+        let segments = url.path().split('/').filter(is_long);
+
+        let parameters = url.query().unwrap_or_default().split('&');
+        let values = parameters.map(|it| it.split_once('=').map_or(it, |(_, value)| value));
+
+        let header_words = headers
+            .iter()
+            .filter(|(name, _)| !name.eq_ignore_ascii_case("content-type"))
+            .flat_map(|(_, value)| value.split_whitespace())
+            .filter(is_long);
+
+        let parts = segments.chain(values).chain(header_words);
+        let mut spellings: Vec<String> = parts.flat_map(spellings_of).collect();
+        spellings.retain(|spelling| !spelling.trim().is_empty());
+        spellings.sort_by(|a, b| (Reverse(a.len()), a).cmp(&(Reverse(b.len()), b)));
+        spellings.dedup();
+        Self { spellings }
+    }
+
+    /// Returns `body` as text without the credentials.
+    pub(super) fn mask(&self, body: &[u8]) -> String {
+        let text = String::from_utf8_lossy(body).into_owned();
+        self.spellings.iter().fold(text, |text, spelling| {
+            if spelling.len() >= KEY_BYTES_MIN {
+                text.replace(spelling, MASK)
+            } else {
+                mask_word(&text, spelling)
+            }
+        })
+    }
+}
+
+/// Returns `part` as it was sent, decoded, encoded again and escaped for JSON.
+fn spellings_of(part: &str) -> [String; 6] {
+    // The decoder reads a form, in which `&` ends a value and `+` is a space.
+    let decode = |text: &str| -> String {
+        let form = format!("={}", text.replace('&', "%26"));
+        let pairs = form_urlencoded::parse(form.as_bytes());
+        pairs.map(|(_, value)| value).collect()
+    };
+    let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect();
+
+    let decoded = decode(&part.replace('+', "%2B"));
+    [
+        part.into(),
+        decode(part),
+        encode(part),
+        encode(&decoded),
+        decoded.replace('/', "\\/"),
+        decoded,
+    ]
+}
+
+/// Masks `word` where it is not a part of a longer word, so that `?page=1` leaves `1024` readable.
+fn mask_word(text: &str, word: &str) -> String {
+    let mut masked = String::with_capacity(text.len());
+    let mut copied = 0;
+
+    for (start, _) in text.match_indices(word) {
+        let end = start + word.len();
+        let is_within_word = text[..start].ends_with(char::is_alphanumeric)
+            || text[end..].starts_with(char::is_alphanumeric);
+        if !is_within_word {
+            masked.push_str(&text[copied..start]);
+            masked.push_str(MASK);
+            copied = end;
+        }
+    }
+    masked + &text[copied..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_masked_in_each_spelling() {
+        let url = "https://a/cron/pa%20th-key?key=ab%2Fcd+ef%3D%3D&page=1&bare&empty=";
+        let headers = [
+            ("Authorization", "Bearer header-key"),
+            ("Content-Type", "application/json"),
+        ];
+        let headers = headers.map(|(name, value)| (name.into(), value.into()));
+        let credentials = Credentials::of(&url.parse().unwrap(), &headers);
+
+        for (body, masked) in [
+            (url, "https://a/cron/***?key=***&page=***&***&empty="),
+            ("no route /cron/pa th-key", "no route /cron/***"),
+            ("ab/cd+ef== or ab/cd ef==", "*** or ***"),
+            (r#"{"key":"ab\/cd+ef=="}"#, r#"{"key":"***"}"#),
+            ("next=%2Fcron%2Fpa%2520th-key", "next=%2Fcron%2F***"),
+            ("bad token Bearer header-key", "bad token Bearer ***"),
+            (
+                "1024 barely é1 application/json",
+                "1024 barely é1 application/json",
+            ),
+        ] {
+            assert_eq!(credentials.mask(body.as_bytes()), masked);
+        }
+    }
+}
