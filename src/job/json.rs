@@ -122,22 +122,41 @@ fn minify(json: &str) -> String {
     minified
 }
 
-/// Rewords the end of a deserializer's message, which names the Rust type that it expected.
+/// Rewords a deserializer's message, which names the Rust types that it found and expected.
 pub fn without_rust_types(message: &str) -> String {
-    const ENDINGS: [(&str, &str); 9] = [
+    const BEGINNINGS: [(&str, &str); 4] = [
+        ("invalid type: map,", "invalid type: object,"),
+        ("invalid type: sequence,", "invalid type: array,"),
+        ("invalid type: unit value,", "invalid type: null,"),
+        ("unknown variant `", "unknown value `"),
+    ];
+    const ENDINGS: [(&str, &str); 12] = [
         ("expected u32", "expected a non-negative integer"),
         ("expected u64", "expected a non-negative integer"),
         ("invalid u32", "expected a non-negative integer"),
         ("expected a map", "expected an object"),
+        ("expected mapping start", "expected an object"),
         ("expected a sequence", "expected an array"),
         ("expected string or map", "expected a string"),
+        ("expected string scalar", "expected a string"),
         ("expected unit", "expected a string"),
         (
-            "cannot deserialize null into string; use Option<String>",
-            "expected a string, but found no value",
+            "externally tagged enum expected scalar or mapping",
+            "expected a string",
+        ),
+        (
+            "expected string key for externally tagged enum",
+            "expected a string",
         ),
         ("variant identifier", "a string"),
     ];
+
+    let mut message = message.to_owned();
+    for (beginning, replacement) in BEGINNINGS {
+        if message.starts_with(beginning) {
+            message.replace_range(..beginning.len(), replacement);
+        }
+    }
 
     for (ending, replacement) in ENDINGS {
         if let Some(start) = message.strip_suffix(ending) {
@@ -147,6 +166,6 @@ pub fn without_rust_types(message: &str) -> String {
 
     match message.rsplit_once("expected struct ") {
         Some((start, _)) => format!("{start}expected an object"),
-        None => message.into(),
+        None => message,
     }
 }

@@ -300,3 +300,67 @@ fn manifest_with_too_many_tasks_names_the_limit() {
     assert!(refused.err.contains("at most 10000 tasks"), "{refused:?}");
     refused.expect(64);
 }
+
+const TASK: &str = "{apiVersion: konductor.io/v1, kind: Once, metadata: {name: a}}";
+
+fn list_of(items: &[&str]) -> String {
+    let items = items.join("\n- ");
+    format!("apiVersion: v1\nkind: List\nitems:\n- {items}\n")
+}
+
+#[apply(test_case!)]
+fn unknown_tag_is_refused_in_a_task_but_not_in_another_resource() {
+    let lab = Lab::new();
+    let tagged = TASK.replace("name: a", "name: !env NAME");
+    let secret = "{apiVersion: v1, kind: Secret, metadata: {name: s}, data: {key: !vault x}}";
+
+    for text in [
+        tagged.clone(),
+        list_of(&[secret, &tagged]),
+        format!("[{tagged}]"),
+    ] {
+        let refused = apply(&lab, &text);
+        assert!(refused.err.contains("tag"), "{text}: {refused:?}");
+        refused.expect(64);
+    }
+
+    for text in [format!("{secret}\n---\n{TASK}"), list_of(&[secret, TASK])] {
+        let applied = apply(&lab, &text);
+        assert!(applied.err.contains("secret/s"), "{text}: {applied:?}");
+        applied.expect(0);
+    }
+    assert_eq!(lab.once("list -o name").expect(0), "once/a\n");
+}
+
+#[apply(test_case!)]
+fn items_of_a_list_can_share_one_anchor() {
+    let item = |number: usize| {
+        let spec = if number == 0 { "&s {ttl: 1h}" } else { "*s" };
+        TASK.replace("a}", &format!("t{number}}}, spec: {spec}"))
+    };
+    let items: Vec<String> = (0..=150).map(item).collect();
+    let items: Vec<&str> = items.iter().map(String::as_str).collect();
+
+    let lab = Lab::new();
+    assert_eq!(apply(&lab, &list_of(&items)).expect(0).lines().count(), 151);
+    assert_eq!(lab.json("get t150 -o json")["spec"]["ttl"], "1h");
+}
+
+#[apply(test_case!)]
+fn mistake_is_refused_in_the_terms_of_the_file() {
+    let head = "apiVersion: konductor.io/v1\nkind: Once\nmetadata:\n  name: a\n";
+    let cron_job = "apiVersion: batch/v1\nkind: CronJob\nspec:\n  schedule: */5 * * * *\n";
+
+    for (text, reason) in [
+        (format!("{head}---\n{cron_job}"), "in quotes"),
+        (list_of(&[TASK, "*missing"]), "no such anchor"),
+        (format!("{head}  labels:\n    a:\n"), "found no value"),
+        (format!("{head}  labels: [a]\n"), "expected an object"),
+        (format!("{head}  name: b\n"), "key `name` is not allowed"),
+        (format!("{head}spec:\n  policy: [a]\n"), "expected a string"),
+    ] {
+        let refused = apply(&Lab::new(), &text);
+        assert!(refused.err.contains(reason), "{text}: {refused:?}");
+        refused.expect(64);
+    }
+}

@@ -38,6 +38,7 @@ fn malformed_patch_changes_nothing() {
         (APPLY, "fieldManager=m", "[1]", 400),
         (APPLY, "fieldManager=m", "{", 400),
         (APPLY, "fieldManager=m", &manifest("labels: 1"), 422),
+        (APPLY, "fieldManager=m", &manifest("labels: {a: !x b}"), 400),
         (APPLY, "fieldManager=m", &manifest("uid: other"), 409),
         (APPLY, "fieldManager=m", &manifest("managedFields: []"), 400),
         (APPLY, "fieldManager=n", &manifest("labels: {app: db}"), 409),

@@ -16,8 +16,8 @@ use crate::store::TaskStore;
 /// Create or update the tasks in a manifest.
 ///
 /// This also accepts several documents in one file, and the output of `once get` or
-/// `kubectl get once` with `-o yaml`. It lists and skips other kinds, and creates nothing if a
-/// document is invalid or conflicts with an existing spec.
+/// `kubectl get once` with `-o yaml` or `-o json`. It lists and skips other kinds, and creates
+/// nothing if a document is invalid or conflicts with an existing spec.
 ///
 /// It adds labels and annotations, and sets or removes the TTL of a task that has run. For a task
 /// that has never run, another TTL is a conflict: delete the task and apply again.

@@ -6,12 +6,15 @@ use std::path::{Path, PathBuf};
 
 use raft_once::internal::{TASKS_MAX, without_rust_types};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_saphyr::TagPolicy;
 use serde_saphyr::budget::BudgetBreach;
 
 use super::{KIND, Resource, null_as_default};
 use crate::error::{CliError, USAGE};
 use crate::files::text::{expand_paths, read_input};
+use crate::files::yaml;
 
 const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -97,19 +100,20 @@ impl Manifest {
                 "{name}: the manifest exceeds 4 MiB"
             )));
         };
-        Self::parse(&name, &text)
+
+        Self::parse(&name, &text).map_err(|mut error| {
+            if !text.contains("apiVersion") {
+                error.message.push_str(
+                    ". A manifest has an apiVersion, as in the output of `once get -o yaml`; for \
+                     a job, use `once jobs apply`",
+                );
+            }
+            error
+        })
     }
 
     /// Parses one manifest. `file` is used in error messages.
     fn parse(file: &str, text: &str) -> Result<Self, CliError> {
-        let syntax_error = |error: serde_saphyr::Error| {
-            let reason = describe_syntax_error(error.without_snippet());
-            let location = error.location().map_or(String::new(), |position| {
-                format!(":{}:{}", position.line(), position.column())
-            });
-            CliError::new(USAGE, format!("{file}{location}: {reason}"))
-        };
-
         let mut manifest = Manifest {
             tasks: Vec::new(),
             files: Vec::new(),
@@ -119,11 +123,13 @@ impl Manifest {
             .extract_non_tasks(text)
             .map_err(|reason| CliError::new(USAGE, format!("{file}: {reason}")))?;
 
-        let options = serde_saphyr::options! {
-            budget: serde_saphyr::budget! { max_documents: TASKS_MAX as usize },
-        };
-        let tasks = serde_saphyr::from_multiple_with_options(&text, options);
-        let tasks: Vec<Resource> = tasks.map_err(syntax_error)?;
+        let tasks = serde_saphyr::from_multiple_with_options(&text, yaml::options());
+        let tasks: Vec<Resource> = tasks.map_err(|error| {
+            // A document of another kind is still in the text if its syntax is invalid. That is
+            // the error to report, although the parser has first met a field that no task has.
+            let syntax = serde_saphyr::from_multiple_with_options::<Value>(&text, yaml::options());
+            syntax_error(file, &text, &syntax.err().unwrap_or(error))
+        })?;
         manifest.tasks.extend(tasks);
 
         if manifest.tasks.is_empty() && manifest.others.is_empty() {
@@ -137,16 +143,19 @@ impl Manifest {
     fn extract_non_tasks(&mut self, text: &str) -> Result<String, String> {
         let mut remaining = String::with_capacity(text.len());
         for document in split_documents(text) {
-            // Treat a document with an invalid header as a task, so that parsing it later reports
-            // the error.
-            let head = serde_saphyr::from_str::<ManifestHead>(document).ok();
-            match head {
-                Some(ManifestHead {
-                    items: Some(items),
-                    kind,
-                    ..
-                }) if kind.ends_with("List") => self.add_items(items)?,
+            match parse_leniently::<ManifestHead>(document, TagReading::Dropped) {
+                Some(head) if head.kind.ends_with("List") && head.items.is_some() => {
+                    self.add_items(document, |list: ManifestHead| {
+                        list.items.unwrap_or_default()
+                    })?;
+                }
                 Some(head) if !head.is_task() => self.others.push(head.into_foreign()),
+                // `once get -o json` prints an array.
+                None if parse_leniently::<Vec<Value>>(document, TagReading::Dropped).is_some() => {
+                    self.add_items(document, |items: Vec<Value>| items)?;
+                }
+                // Treat a document with an invalid header as a task, so that parsing it later
+                // reports the error.
                 _ => {
                     remaining.push_str(document);
                     continue;
@@ -160,38 +169,75 @@ impl Manifest {
         Ok(remaining)
     }
 
-    fn add_items(&mut self, items: Vec<Value>) -> Result<(), String> {
+    /// Adds the items of a `document` that parses as the list type `L`.
+    fn add_items<L: DeserializeOwned>(
+        &mut self,
+        document: &str,
+        items_of: impl Fn(L) -> Vec<Value>,
+    ) -> Result<(), String> {
+        // Only items of other kinds may have unknown tags, but the parser has one policy for the
+        // whole list. An item has such a tag if it differs between the two readings.
+        let read = |tags| parse_leniently(document, tags).map(&items_of);
+        let items = read(TagReading::Dropped).unwrap_or_default();
+        let items_with_tags = read(TagReading::AsMaps).unwrap_or_default();
+
         for (index, item) in items.into_iter().enumerate() {
             let item_error = |error: serde_json::Error| {
                 format!("items[{index}]: {}", without_rust_types(&error.to_string()))
             };
+
             let head = ManifestHead::deserialize(&item).map_err(item_error)?;
-            if head.is_task() {
-                self.tasks
-                    .push(serde_json::from_value(item).map_err(item_error)?);
-            } else {
+            if !head.is_task() {
                 self.others.push(head.into_foreign());
+            } else if items_with_tags.get(index) == Some(&item) {
+                let task = serde_json::from_value(item).map_err(item_error)?;
+                self.tasks.push(task);
+            } else {
+                return Err(format!(
+                    "items[{index}]: a tag is not supported in a task: write the value itself, in \
+                     quotes if it begins with !"
+                ));
             }
         }
         Ok(())
     }
 }
 
-/// Describes an error of the parser without its location, which goes at the front of the message.
-fn describe_syntax_error(error: &serde_saphyr::Error) -> String {
-    if let serde_saphyr::Error::Budget {
-        breach: BudgetBreach::Documents { .. } | BudgetBreach::Nodes { .. },
-        ..
-    } = error
-    {
-        return format!(
+/// How an unknown tag such as `!secret token` is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TagReading {
+    /// As `token`.
+    Dropped,
+    /// As `{secret: token}`.
+    AsMaps,
+}
+
+/// Parses a document that may contain other tools' resources, and therefore their tags.
+fn parse_leniently<T: DeserializeOwned>(document: &str, tags: TagReading) -> Option<T> {
+    let mut options = yaml::options();
+    options.tag_policy = TagPolicy::Accept;
+    options.local_tags_as_maps = tags == TagReading::AsMaps;
+    serde_saphyr::from_str_with_options(document, options).ok()
+}
+
+/// Converts an error of the parser in `text`, which was read from `file`.
+fn syntax_error(file: &str, text: &str, error: &serde_saphyr::Error) -> CliError {
+    let reason = match error.budget_breach() {
+        Some(
+            BudgetBreach::Documents { .. }
+            | BudgetBreach::Nodes { .. }
+            | BudgetBreach::Events { .. },
+        ) => format!(
             "the manifest is too large: split it into several files, with at most {TASKS_MAX} tasks \
              in each namespace"
-        );
-    }
+        ),
+        _ => yaml::describe_error(error, text),
+    };
 
-    let reason = error.to_string();
-    without_rust_types(reason.split(" at line ").next().unwrap_or_default())
+    let location = error.location().map_or(String::new(), |position| {
+        format!(":{}:{}", position.line(), position.column())
+    });
+    CliError::new(USAGE, format!("{file}{location}: {reason}"))
 }
 
 /// Splits YAML text into documents, each including its leading `---` line, if any.

@@ -6,6 +6,7 @@ use json_patch::PatchOperation;
 use serde_json::Value;
 
 use super::error::KubeError;
+use crate::files::yaml;
 
 const OPERATIONS_MAX: usize = 1_000;
 
@@ -111,10 +112,10 @@ fn parse_json(body: &[u8]) -> Result<Value, KubeError> {
 /// are not valid YAML.
 fn parse_yaml(body: &[u8]) -> Result<Value, KubeError> {
     parse_json(body).or_else(|_| {
-        serde_saphyr::from_slice(body).map_err(|error| {
+        serde_saphyr::from_slice_with_options(body, yaml::options()).map_err(|error| {
             KubeError::bad_request(format!(
                 "the body is not valid YAML: {}",
-                error.without_snippet()
+                yaml::describe_error(&error, &String::from_utf8_lossy(body))
             ))
         })
     })
