@@ -41,6 +41,7 @@ pub mod supervisor {
 // Jobs.
 pub use crate::job::action::command::{BEFORE_SPAWN, OUTER_CLUSTER, describe_exec_error};
 pub use crate::job::action::output_log::JOB_OUTPUT_TARGET;
+pub use crate::job::document::JobDocument;
 pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name, explain_waiting_run};
 pub use crate::job::new_job::NewJob;
 pub use crate::job::view::{ExecutionView, JobView};

@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use tokio::time::sleep;
 
 use super::document::{self, JobDocument};
+use super::export::CurrentJob;
 use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
 use crate::backoff::Backoff;
@@ -248,7 +249,9 @@ impl JobsClient {
         id: ClaimId,
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
-        document.check_recurrence().map_err(JobsError::Invalid)?;
+        document
+            .check_change(CurrentJob::NEW)
+            .map_err(JobsError::Invalid)?;
 
         let created = self.update(id, JobId::default(), |_, now| {
             let spec =
@@ -268,7 +271,9 @@ impl JobsClient {
         existing: &Status,
         document: &JobDocument,
     ) -> Result<Status, JobsError> {
-        document.check_recurrence().map_err(JobsError::Invalid)?;
+        document
+            .check_change(existing.as_current())
+            .map_err(JobsError::Invalid)?;
 
         // Keep past failures final, so that a change that adds retries does not run them again.
         let finalize_id = self.new_claim_id();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::export::{CurrentJob, Export};
 use super::new_job::{
     self, HeaderValue, JobError, JobType, NewJob, OnFailure, OverlapType, Result, invalid,
 };
@@ -49,18 +50,35 @@ const DESCRIPTION_BYTES_MAX: usize = 1_024;
 
 /// A validated job document.
 #[derive(Debug, Clone)]
-pub(super) struct JobDocument {
+pub struct JobDocument {
     pub(super) spec: JobSpec,
     /// The failure notification.
     pub(super) on_failure: Option<Action>,
     /// Whether the document has `isRecurring`.
     states_recurrence: bool,
+    /// Whether the document has `name`.
+    states_name: bool,
+    export: Option<Export>,
 }
 
 impl JobDocument {
+    /// Parses and validates a job offline. `name` is the default for a document without one.
+    pub fn read(text: &str, name: Option<&str>) -> Result<Self> {
+        Self::parse(text, Timestamp::now(), name)
+    }
+
     /// Parses and validates a job as of `now`. `name` is the default for a document without one.
     pub(super) fn parse(text: &str, now: Timestamp, name: Option<&str>) -> Result<Self> {
-        let mut job = NewJob::parse(text)?;
+        let mut fields = new_job::parse_object(text)?;
+        let export = Export::take_from(&mut fields);
+        let mut job = NewJob::from_fields(fields, text)?;
+
+        let states_name = job.name.is_some();
+        if export.is_some() && !states_name && name.is_some() {
+            let message = "this was printed for a job without a name, which cannot be changed: \
+                           delete that job and give this one a `name`";
+            return invalid("name", message);
+        }
         job.name = job.name.or_else(|| name.map(String::from));
 
         let on_failure = job.on_failure.take().map(|on_failure| {
@@ -77,15 +95,35 @@ impl JobDocument {
         Ok(Self {
             on_failure: on_failure.transpose()?,
             states_recurrence: job.is_recurring.is_some(),
+            states_name,
+            export,
             spec: build_spec(job, now)?,
         })
     }
 
-    /// Fails if the schedule has a second tick and the document does not say whether that runs.
-    /// Authors who omit the field mean either, so there is no default.
+    /// Returns the job's name, which may be the default.
+    pub fn name(&self) -> Option<&str> {
+        self.spec.name()
+    }
+
+    /// Returns whether the job has a name that its document does not state.
+    pub fn has_default_name(&self) -> bool {
+        !self.states_name && self.name().is_some()
+    }
+
+    /// Fails if the document must not create or change `job`.
     ///
     /// This is separate from parsing, because the document of an unchanged job must stay valid.
-    pub(super) fn check_recurrence(&self) -> Result<()> {
+    pub(super) fn check_change(&self, job: CurrentJob) -> Result<()> {
+        if let Some(export) = &self.export {
+            export.check(job)?;
+        }
+        self.check_recurrence()
+    }
+
+    /// Fails if the schedule has a second tick and the document does not say whether that runs.
+    /// Authors who omit the field mean either, so there is no default.
+    fn check_recurrence(&self) -> Result<()> {
         let spec = &self.spec;
         let schedule = Schedule::from_spec(spec).or_else(|message| invalid("schedule", message))?;
         let first_tick = schedule.next(spec.after);
@@ -164,8 +202,7 @@ pub(super) fn spec_created_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec>
 ///
 /// Returns the first invalid field.
 pub fn check(text: &str, name: Option<&str>) -> Result<String> {
-    let job = JobDocument::parse(text, Timestamp::now(), name);
-    job.map(|job| job.spec.extension.name)
+    JobDocument::read(text, name).map(|job| job.spec.extension.name)
 }
 
 fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
@@ -361,11 +398,7 @@ fn build_call(fields: ActionFields, url: String) -> Result<HttpCall> {
     };
 
     if !body.is_empty() && !super::headers::has_content_type(&headers) {
-        let content_type = match serde_json::from_str(&body) {
-            Ok(Value::Object(_) | Value::Array(_)) => "application/json",
-            _ => "text/plain; charset=utf-8",
-        };
-        headers.push(("Content-Type".into(), content_type.into()));
+        headers.push(super::headers::default_content_type(&body));
     }
 
     if !body.is_empty() && matches!(method.as_str(), "GET" | "HEAD") {

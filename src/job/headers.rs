@@ -4,7 +4,10 @@
 use std::io::Read;
 use std::path::Path;
 
+use serde_json::Value;
+
 use super::new_job::HeaderValue;
+use crate::engine::state_machine::job::HttpCall;
 use crate::text;
 
 /// Suffix of a stored header name whose value is a file name. A colon is invalid in a header name,
@@ -40,6 +43,28 @@ pub(super) fn has_content_type(headers: &[(String, String)]) -> bool {
         let name = name.strip_suffix(FILE_SUFFIX).unwrap_or(name);
         name.eq_ignore_ascii_case("content-type")
     })
+}
+
+/// Returns the header that is appended to a call that has `body` and no `Content-Type`.
+pub(super) fn default_content_type(body: &str) -> (String, String) {
+    let content_type = match serde_json::from_str(body) {
+        Ok(Value::Object(_) | Value::Array(_)) => "application/json",
+        _ => "text/plain; charset=utf-8",
+    };
+    ("Content-Type".into(), content_type.into())
+}
+
+/// Returns the headers that a document needs in order to describe `call`. The default
+/// `Content-Type` is left out, because its mask could not be applied again.
+pub(super) fn without_default(call: &HttpCall) -> &[(String, String)] {
+    match call.headers.split_last() {
+        Some((last, others))
+            if !call.body.is_empty() && *last == default_content_type(&call.body) =>
+        {
+            others
+        }
+        _ => &call.headers,
+    }
 }
 
 /// Returns a header for display. Its value is masked, because it may be a credential.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use serde_path_to_error::Segment;
 use utoipa::ToSchema;
 
@@ -71,9 +71,9 @@ pub struct NewJob {
     /// The request headers. Each value is a string, or names a file in the directory of
     /// --job-secrets.
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
-    /// The request body. A string is sent verbatim, and any other value as JSON.
+    /// The request body. A string is sent verbatim, null is no body, and any other value is sent as
+    /// JSON.
     #[schema(value_type = Option<Value>)]
-    #[serde(default, deserialize_with = "deserialize_present")]
     pub(super) body: Option<Value>,
     /// A program and its arguments, as an alternative to `api`. Rejected unless the voters run with
     /// --allow-commands.
@@ -170,17 +170,11 @@ pub(super) enum WebhookUrl {
     File { file: String },
 }
 
-/// Deserializes an explicit `null` as `Some(Value::Null)`, to distinguish it from an absent field.
-fn deserialize_present<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> std::result::Result<Option<Value>, D::Error> {
-    Value::deserialize(deserializer).map(Some)
-}
-
 impl NewJob {
-    /// Deserializes a job without validating its values. A body becomes the string that is sent.
-    pub(super) fn parse(text: &str) -> Result<Self> {
-        let mut job: Self = parse(text)?;
+    /// Deserializes the `fields` of `text` without validating their values. A body becomes the
+    /// string that is sent.
+    pub(super) fn from_fields(fields: Map<String, Value>, text: &str) -> Result<Self> {
+        let mut job: Self = read_fields(fields)?;
 
         // Take a JSON body from the original text, because `Value` sorts keys and rounds long
         // numbers.
@@ -194,22 +188,33 @@ impl NewJob {
 
 impl OnFailure {
     pub(super) fn parse(text: &str) -> Result<Self> {
-        parse(text)
+        read_fields(parse_object(text)?)
     }
 }
 
-/// Deserializes a document in two passes. The first rejects invalid JSON and duplicate keys, and
-/// the second reads the fields.
-fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
+/// Parses a JSON object, and rejects duplicate keys.
+pub(super) fn parse_object(text: &str) -> Result<Map<String, Value>> {
     let mut json = serde_json::Deserializer::from_str(text);
     let UniqueKeys(document) =
         serde_path_to_error::deserialize(&mut json).map_err(|error| field_error(&error))?;
     json.end().map_err(|error| syntax_error(&error))?;
 
-    if !document.is_object() {
-        return invalid("", "a job must be a JSON object");
+    match document {
+        Value::Object(fields) => Ok(fields),
+        Value::Array(_) => invalid(
+            "",
+            "this is a list, but a document must be one object: save each job in a file of its \
+             own. `once jobs get JOB` prints a whole job, whereas a list omits `onFailure`",
+        ),
+        _ => invalid(
+            "",
+            "a job must be an object with fields, as `once jobs get JOB` prints it",
+        ),
     }
-    serde_path_to_error::deserialize(document).map_err(|error| field_error(&error))
+}
+
+fn read_fields<T: DeserializeOwned>(document: Map<String, Value>) -> Result<T> {
+    serde_path_to_error::deserialize(Value::Object(document)).map_err(|error| field_error(&error))
 }
 
 fn syntax_error(error: &serde_json::Error) -> JobError {

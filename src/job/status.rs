@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::document::{self, AT_LEAST_ONCE, AT_MOST_ONCE, JobDocument};
 use super::execution::{Execution, State};
+use super::export::CurrentJob;
 use super::miss::Miss;
 use super::new_job::JobError;
 use super::outcome::one_line;
@@ -147,12 +148,43 @@ impl Status {
         let current = &self.observed.job.spec;
         let mut spec = spec.clone();
         spec.base.after = current.after;
+
+        // For an at-least-once job, the default acts as `forbid`, and is printed as that.
+        let overlaps = [spec.extension.overlap, current.extension.overlap];
+        if self.row().is_at_least_once() && !overlaps.contains(&Overlap::Skip) {
+            spec.extension.overlap = current.extension.overlap;
+        }
+
         **current == spec
     }
 
     /// Returns whether the job has this document's spec and `onFailure`.
-    pub(super) fn matches_document(&self, document: &JobDocument) -> bool {
+    #[doc(hidden)]
+    pub fn matches_document(&self, document: &JobDocument) -> bool {
         self.matches_spec(&document.spec) && self.details.on_failure == document.on_failure
+    }
+
+    /// Returns whether the job has this document's schedule, time zone and action.
+    #[doc(hidden)]
+    pub fn has_same_work(&self, document: &JobDocument) -> bool {
+        let (own, other) = (&self.row().spec, &document.spec);
+        own.schedule == other.schedule && own.zone == other.zone && own.action == other.action
+    }
+
+    pub(super) fn as_current(&self) -> CurrentJob {
+        CurrentJob {
+            state: self.state(),
+            has_on_failure: self.details.on_failure.is_some(),
+        }
+    }
+
+    /// Returns the value of the JSON field `state`.
+    fn state(&self) -> &'static str {
+        match (self.is_over(), self.is_paused()) {
+            (true, _) => "OVER",
+            (false, true) => "PAUSED",
+            (false, false) => "SCHEDULED",
+        }
     }
 
     pub(super) fn zone(&self) -> TimeZone {
@@ -495,6 +527,7 @@ impl Status {
             Action::Call(call) => (Some(call), None),
             Action::Command(argv) => (None, Some(argv.clone())),
         };
+        let shown_headers = call.map(headers::without_default);
         let (kind, max_retry_count, retry_delay) = match spec.policy {
             Policy::AtMostOnce => (AT_MOST_ONCE, None, None),
             Policy::AtLeastOnce {
@@ -520,7 +553,7 @@ impl Status {
             timezone: spec.zone.clone(),
             api: call.map(|call| call.url.clone()),
             method: call.map(|call| call.method.clone()),
-            headers: call.map(|call| call.headers.iter().map(headers::masked).collect()),
+            headers: shown_headers.map(|shown| shown.iter().map(headers::masked).collect()),
             body: call.map(|call| call.body.clone()),
             command,
             kind,
@@ -538,11 +571,7 @@ impl Status {
             on_failure: self.details.on_failure.as_ref().map(webhook::masked),
             created_by: job.origin.by.clone(),
             created_at: format_time(system_time(job.origin.at_ms)),
-            state: match (job.is_exhausted, job.is_paused) {
-                (true, _) => "OVER",
-                (false, true) => "PAUSED",
-                (false, false) => "SCHEDULED",
-            },
+            state: self.state(),
             note: self.note(),
             is_blocked: self.is_blocked(),
             notification_error: self.notification_error.clone(),

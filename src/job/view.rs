@@ -31,7 +31,7 @@ pub struct JobView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
     /// The request headers. Values may be credentials, so each appears as `***` or as its file
-    /// name.
+    /// name. The default Content-Type is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) headers: Option<BTreeMap<String, HeaderValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]

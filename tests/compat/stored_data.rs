@@ -63,10 +63,12 @@ impl Stored {
         // Each user has a directory for outcomes, and root has made these.
         let ours = format!("state/undelivered-{}", nix::unistd::geteuid());
         let _ = fs::rename(lab.path("state/undelivered-0"), lab.path(&ours));
-        let then = fs::read(release.join(format!("{name}.json"))).expect("a file");
+        let then = fs::read_to_string(release.join(format!("{name}.json"))).expect("a file");
+        // Releases up to 0.2.0 listed the default content type among a job's headers.
+        let then = then.replace(r#""Content-Type":"***","#, "");
         Self {
             lab,
-            then: serde_json::from_slice(&then).expect("JSON"),
+            then: serde_json::from_str(&then).expect("JSON"),
             _dir: dir,
         }
     }

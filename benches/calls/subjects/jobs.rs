@@ -186,7 +186,10 @@ async fn commands(b: &Bench, names: &[String]) {
     ] {
         let run = async || {
             let (old, new) = (b.inputs.pick(names), b.inputs.name());
-            std::fs::write(b.path(&format!("{new}.json")), document(b))?;
+
+            // Without a name, the job would be refused if another had drawn the same schedule.
+            let job = document(b).replacen('{', &format!(r#"{{"name":"{new}","#), 1);
+            std::fs::write(b.path(&format!("{new}.json")), job)?;
             for step in steps.split(" + ") {
                 b.once(&step.replace("OLD", old).replace("NEW", &new))
                     .await?;

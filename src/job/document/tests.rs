@@ -277,7 +277,8 @@ fn body_is_sent_as_written_without_the_white_space_between_tokens() {
             r#"[" a \" b\\","\u00e9 }"]"#,
         ),
         ("18446744073709551616", "18446744073709551616"),
-        ("null", "null"),
+        ("null", ""),
+        (r#""null""#, "null"),
         (r#""{ \"text\": 1 }""#, r#"{ "text": 1 }"#),
     ] {
         let text = format!(

@@ -102,7 +102,8 @@ fn voter() -> Voter {
 
 /// Creates the job `ID` in a namespace.
 fn apply_job(namespace: &str) -> Operation {
-    let command = format!("-n {namespace} jobs apply -f $(cp body ID.json; echo ID.json)");
+    let file = r#"$(sed '1s/{/{"name": "ID", /' body > ID.json; echo ID.json)"#;
+    let command = format!("-n {namespace} jobs apply -f {file}");
     operation(
         &command,
         &format!("PUT /api/jobs/ID?namespace={namespace}"),
@@ -222,6 +223,7 @@ fn names_and_limits_are_the_same() {
         operation(&format!("-n {name} list"), &request, None)
     };
     let x = |count| "x".repeat(count);
+    let monthly = JOB.replace("@yearly", "@monthly");
     for (case, expected) in [
         (cell(&x(201), "value"), Done),
         (cell("a/b\té", "value"), Done),
@@ -238,7 +240,7 @@ fn names_and_limits_are_the_same() {
         (job(&x(63), JOB), Done),
         (job(&x(64), JOB), Invalid),
         (job("17", JOB), Invalid),
-        (job("marked", &format!("\u{feff}{JOB}")), Done),
+        (job("marked", &format!("\u{feff}{monthly}")), Done),
         (
             job("padded", &format!("{JOB}{}", " ".repeat(65_536))),
             Invalid,

@@ -22,7 +22,8 @@ fn each_tick_runs_at_most_once_while_voters_are_killed() {
     let mut ids = Vec::new();
     for n in 0..6 {
         let kind = ["AT_MOST_ONCE", "AT_LEAST_ONCE"][n % 2];
-        std::fs::write(cluster.lab.path(&format!("job{n}.json")), job(kind, kind)).unwrap();
+        let named = job(kind, kind).replacen('{', &format!(r#"{{"name": "job{n}", "#), 1);
+        std::fs::write(cluster.lab.path(&format!("job{n}.json")), named).unwrap();
         let create = format!("jobs create -f job{n}.json");
         ids.push(cluster.lab.once(&create).expect(0));
     }

@@ -10,7 +10,7 @@ fn voter() -> Voter {
     Voter::start(":", "")
 }
 
-fn job(schedule: &str) -> Value {
+pub(super) fn job(schedule: &str) -> Value {
     let api = "http://127.0.0.1:9/";
     json!({"schedule": schedule, "type": "AT_MOST_ONCE", "isRecurring": true, "api": api})
 }
@@ -102,12 +102,11 @@ fn yaml_number_is_sent_as_written_or_refused() {
 fn prune_deletes_named_jobs_without_a_file_unless_a_file_is_invalid() {
     let voter = voter();
     let lab = &voter.lab;
-    for name in ["old", "new", "wrong"] {
-        let schedule = if name == "wrong" {
-            "0 0 25 * * *"
-        } else {
-            "@yearly"
-        };
+    for (name, schedule) in [
+        ("old", "@yearly"),
+        ("new", "@monthly"),
+        ("wrong", "0 0 25 * * *"),
+    ] {
         std::fs::write(lab.path(&format!("{name}.json")), job(schedule).to_string()).unwrap();
     }
     lab.once("jobs apply -f old.json").expect(0);
@@ -138,6 +137,7 @@ fn file_with_a_byte_order_mark_is_read() {
         std::fs::write(voter.lab.path(&format!("{name}.json")), bytes).unwrap();
         let applied = voter.lab.once(&format!("jobs apply -f {name}.json"));
         assert_eq!(applied.expect(0), format!("job {name} created\n"));
+        voter.lab.once(&format!("jobs delete {name}")).expect(0);
     }
 }
 
@@ -196,4 +196,30 @@ fn javascript_timestamp_is_accepted() {
     );
     assert_eq!(applied.expect(0), "job x created\n");
     assert_eq!(apply(&voter, &job).expect(0), "job x unchanged\n");
+}
+
+#[apply(test_case!)]
+fn many_files_are_reported_and_created_in_their_order() {
+    let voter = voter();
+    let lab = &voter.lab;
+    std::fs::create_dir(lab.path("jobs")).unwrap();
+    let write = |number: usize, schedule: &str| {
+        lab.write_private(&format!("jobs/j{number}.json"), &job(schedule).to_string());
+    };
+    let report = |result_of: fn(usize) -> &'static str| -> String {
+        let lines = (10..80).map(|number| format!("job j{number} {}\n", result_of(number)));
+        lines.collect()
+    };
+
+    (10..80).for_each(|number| write(number, "@yearly"));
+    let created = lab.once("jobs apply -f jobs").expect(0);
+    assert_eq!(created, report(|_| "created"));
+    let by_id = lab.json("jobs list --json");
+    let by_id = by_id.as_array().unwrap();
+    assert!(by_id.is_sorted_by_key(|job| job["name"].to_string()));
+
+    write(50, "@monthly");
+    let applied = lab.once("jobs apply -f jobs").expect(0);
+    let result_of = |number| if number == 50 { "changed" } else { "unchanged" };
+    assert_eq!(applied, report(result_of));
 }

@@ -23,6 +23,8 @@ fn failing(api: impl Into<Value>) -> Value {
 }
 
 fn apply(lab: &Lab, name: &str, job: &Value) {
+    let mut job = job.clone();
+    job["name"] = name.into();
     std::fs::write(lab.path(&format!("{name}.json")), job.to_string()).unwrap();
     lab.once(&format!("jobs apply -f {name}.json")).expect(0);
 }

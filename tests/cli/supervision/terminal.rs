@@ -122,6 +122,30 @@ fn confirmations_hold_when_standard_input_is_a_pipe() {
     }
 }
 
+#[apply(test_case!)]
+fn changes_of_a_job_are_confirmed_only_on_a_terminal() {
+    let voter = Voter::start(":", "--allow-commands");
+    let lab = &voter.lab;
+    let job = json!({"schedule": "@yearly", "isRecurring": true,
+        "type": "AT_MOST_ONCE", "command": ["true"]});
+    for file in ["seen.json", "piped.json"] {
+        lab.write_private(file, &job.to_string());
+    }
+    lab.once("jobs apply -f seen.json piped.json").expect(0);
+
+    for (subcommand, change) in [
+        ("pause", "paused"),
+        ("resume", "resumed"),
+        ("run-now", "asked to run"),
+        ("delete", "deleted"),
+    ] {
+        let line = format!("once jobs {subcommand} seen 2> /dev/null");
+        let shown = ended(on_terminal(lab, &line)).expect(0);
+        assert_eq!(shown, format!("job seen {change}\r\n"));
+        assert_eq!(lab.once(&format!("jobs {subcommand} piped")).expect(0), "");
+    }
+}
+
 /// On a hangup, the kernel signals only `once`, as the session leader.
 #[apply(test_case!)]
 fn hangup_of_the_terminal_ends_the_command() {

@@ -53,7 +53,7 @@ fn start_voter() -> Voter {
 
 /// Runs a job that executes `bin/work`, unless `fields` say otherwise.
 pub(super) fn run_job(lab: &Lab, name: &str, fields: Value) {
-    let mut job = json!({"schedule": "@yearly", "isRecurring": false,
+    let mut job = json!({"name": name, "schedule": "@yearly", "isRecurring": false,
         "type": "AT_MOST_ONCE", "command": ["bin/work"]});
     let fields = fields.as_object().unwrap().clone();
     job.as_object_mut().unwrap().extend(fields);

@@ -3,10 +3,13 @@
 mod apply;
 mod documents;
 mod listing;
+mod renames;
 
+use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use raft_once::internal::display_name;
 use raft_once::job::{self, JobId, JobsError, Status};
 use serde_json::Value;
 
@@ -17,7 +20,7 @@ use crate::output::console;
 use crate::store::cluster::{join, leave, retry_while_offline};
 use crate::store::{identity, load_ticket, refuse_empty_ticket};
 use apply::{apply, create, prune};
-use documents::{Document, read_all, read_document};
+use documents::{Document, read_all, read_json};
 use listing::{notes, print_history, print_list, print_schedule};
 
 /// Manage scheduled jobs and view their results. `once serve --jobs` runs them.
@@ -46,19 +49,21 @@ Example, seconds first:
          \"type\": \"AT_MOST_ONCE\", \"isRecurring\": true}' > report.json
   once jobs create -f report.json")]
     Create {
-        /// The job as a JSON or YAML file, or - for JSON on standard input, in which case the job
-        /// needs no name.
+        /// The job as a JSON or YAML file, or - for standard input, in which case the job needs no
+        /// name.
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
     },
     /// Create or update the jobs in these files. Updated jobs keep their ID and history.
+    ///
+    /// This also accepts the output of `once jobs get`, once you have replaced its masked values.
     #[command(after_help = "\
 Examples:
   once jobs apply -f report.json
   once jobs apply -f jobs/ --prune")]
     Apply {
-        /// A job as a JSON or YAML file, or a directory of .json, .yaml and .yml files. A job is
-        /// named after its file unless the document has a `name`.
+        /// A job as a JSON or YAML file, a directory of .json, .yaml and .yml files, or - for
+        /// standard input. A job is named after its file unless the document has a `name`.
         #[arg(short, long = "file", value_name = "FILE|FOLDER", required = true, num_args = 1..)]
         files: Vec<PathBuf>,
         /// Also delete all other named jobs in the namespace. Nothing is deleted if any file is
@@ -80,7 +85,7 @@ Examples:
     /// Show the executions of a job, latest first. `once` keeps at least the last 100.
     ///
     /// Each failure and the last 100 successes have the last 256 bytes of their output. The worker
-    /// logs up to 4 KiB of a failure.
+    /// logs up to 64 KiB of a command's output as it arrives.
     #[command(after_help = "Example:\n  once jobs history report --limit 100")]
     History {
         #[command(flatten)]
@@ -124,7 +129,7 @@ Examples:
   echo '{\"api\": \"https://hooks.slack.com/services/...\"}' | once jobs on-failure -f -
   once jobs on-failure --none")]
     OnFailure {
-        /// A JSON file with an `api` or a `command`, or - for standard input.
+        /// A JSON or YAML file with an `api` or a `command`, or - for standard input.
         #[arg(short, long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Remove the notification. `once serve --on-failure` still applies.
@@ -141,17 +146,35 @@ pub(super) struct JobRef {
     name: String,
 }
 
+/// The content of the files that a subcommand names.
+#[derive(Default)]
+struct Input {
+    documents: Vec<Document>,
+    /// The exit code for the invalid files, whose errors have been printed.
+    exit_code: u8,
+    on_failure: Option<String>,
+}
+
+impl Input {
+    fn read(command: &JobsCommand, common: &CommonArgs) -> Result<Self, CliError> {
+        let mut input = Self::default();
+        match command {
+            JobsCommand::Create { file } => input.documents.push(Document::read(file)?),
+            JobsCommand::Apply { files, .. } => {
+                (input.documents, input.exit_code) = read_all(common, files)?;
+            }
+            JobsCommand::OnFailure { file, .. } => {
+                input.on_failure = file.as_deref().map(read_json).transpose()?;
+            }
+            _ => {}
+        }
+        Ok(input)
+    }
+}
+
 pub(super) async fn jobs(args: &JobsArgs, common: &CommonArgs) -> ExitResult {
-    let command = &args.command;
     // Read the files before connecting, so that input errors fail fast.
-    let (documents, input_exit_code) = match command {
-        JobsCommand::Create { file } => (vec![read_document(file)?], 0),
-        JobsCommand::OnFailure {
-            file: Some(file), ..
-        } => (vec![read_document(file)?], 0),
-        JobsCommand::Apply { files, .. } => read_all(common, files)?,
-        _ => (Vec::new(), 0),
-    };
+    let input = Input::read(&args.command, common)?;
 
     let ticket = match load_ticket(common)? {
         Some(ticket) => Some(ticket),
@@ -169,22 +192,10 @@ pub(super) async fn jobs(args: &JobsArgs, common: &CommonArgs) -> ExitResult {
     let network = join(ticket, common).await?;
     let jobs = job::Jobs::new(&network, common.namespace()).identity(identity(common));
 
-    let mut result = dispatch(&jobs, common, command, &documents).await;
-
-    // Prune only if every file was valid and applied. An invalid file is not among `documents`, so
-    // its job would be deleted.
-    let is_all_applied = matches!(result, Ok(0)) && input_exit_code == 0;
-    if let JobsCommand::Apply {
-        prune: true, yes, ..
-    } = command
-        && is_all_applied
-    {
-        result = prune(&jobs, common, &documents, *yes).await;
-    }
-
+    let result = dispatch(&jobs, common, &args.command, &input).await;
     let result = result.map_err(|error| error.with_reason(&network));
     leave(&network).await;
-    Ok(result?.max(input_exit_code))
+    Ok(result?.max(input.exit_code))
 }
 
 /// Retries an idempotent request while the cluster is unreachable.
@@ -199,7 +210,7 @@ async fn dispatch(
     jobs: &job::Jobs,
     common: &CommonArgs,
     command: &JobsCommand,
-    documents: &[Document],
+    input: &Input,
 ) -> ExitResult {
     let id_of = async |name: &str| resolve_id(jobs, common, name).await;
     // Resume, run-now and stop are not idempotent and cannot be retried, so a lookup first waits
@@ -207,8 +218,20 @@ async fn dispatch(
     let existing_id = async |name: &str| find(jobs, common, name).await.map(|job| job.id());
 
     match command {
-        JobsCommand::Create { .. } => create(jobs, common, &documents[0]).await,
-        JobsCommand::Apply { .. } => apply(jobs, common, documents).await,
+        JobsCommand::Create { .. } => create(jobs, common, &input.documents[0]).await,
+        JobsCommand::Apply {
+            prune: is_requested,
+            yes,
+            ..
+        } => {
+            // Prune only if every file was valid and applied. An invalid file is not among the
+            // documents, so its job would be deleted.
+            let will_prune = *is_requested && input.exit_code == 0;
+            match apply(jobs, common, &input.documents, will_prune).await? {
+                0 if will_prune => prune(jobs, common, &input.documents, *yes).await,
+                code => Ok(code),
+            }
+        }
         JobsCommand::List { failed } => {
             let mut statuses = request(common, || jobs.list()).await?;
             statuses.retain(|job| !failed || needs_attention(job));
@@ -224,13 +247,13 @@ async fn dispatch(
         }
         JobsCommand::Pause(args) => {
             let id = id_of(&args.name).await?;
-            print_changed(common, &request(common, || jobs.pause(id)).await?)
+            print_changed(common, &request(common, || jobs.pause(id)).await?, "paused")
         }
         JobsCommand::Resume(args) => {
             let id = existing_id(&args.name).await?;
             let job = jobs.resume(id).await?;
             print_schedule(common, &job);
-            print_changed(common, &job)
+            print_changed(common, &job, "resumed")
         }
         JobsCommand::RunNow(args) => {
             let id = existing_id(&args.name).await?;
@@ -238,7 +261,7 @@ async fn dispatch(
             for note in notes(&job) {
                 console::note(common.json, &note);
             }
-            print_changed(common, &job)
+            print_changed(common, &job, "asked to run")
         }
         JobsCommand::Stop(args) => {
             let stopped = jobs.stop(existing_id(&args.name).await?).await?;
@@ -251,24 +274,28 @@ async fn dispatch(
         JobsCommand::Delete(args) => {
             let id = id_of(&args.name).await?;
             request(common, || jobs.delete(id)).await?;
-            Ok(0)
+            confirm_on_terminal(common, &format!("job {} deleted", args.name))
         }
         JobsCommand::OnFailure { none, .. } => {
-            let text = documents.first().map(|document| document.text.as_str());
-            if *none || text.is_some() {
-                request(common, || jobs.set_on_failure(text)).await?;
-                return Ok(0);
+            let text = input.on_failure.as_deref();
+            if !none && text.is_none() {
+                return print_on_failure(jobs, common).await;
             }
-            match request(common, || jobs.on_failure()).await? {
-                Some(action) => print_pretty_json(&action),
-                None if common.json => print_pretty_json(&Value::Null),
-                None => {
-                    let note = "the namespace has no failure notification; a job's onFailure and \
-                                `once serve --on-failure` still apply";
-                    console::note(false, note);
-                    Ok(0)
-                }
-            }
+            request(common, || jobs.set_on_failure(text)).await?;
+            Ok(0)
+        }
+    }
+}
+
+async fn print_on_failure(jobs: &job::Jobs, common: &CommonArgs) -> ExitResult {
+    match request(common, || jobs.on_failure()).await? {
+        Some(action) => print_pretty_json(&action),
+        None if common.json => print_pretty_json(&Value::Null),
+        None => {
+            let note = "the namespace has no failure notification; a job's onFailure and `once \
+                        serve --on-failure` still apply";
+            console::note(false, note);
+            Ok(0)
         }
     }
 }
@@ -293,8 +320,20 @@ async fn find(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<Statu
     })
 }
 
-fn print_changed(common: &CommonArgs, status: &Status) -> ExitResult {
-    console::print_result(common.json, &status.view(), String::new)
+fn print_changed(common: &CommonArgs, job: &Status, change: &str) -> ExitResult {
+    if common.json {
+        return console::print_json(&job.view());
+    }
+    confirm_on_terminal(common, &format!("{} {change}", display_name(job)))
+}
+
+/// Confirms a change to a user at a terminal. Elsewhere it prints nothing, because cron would mail
+/// the line.
+fn confirm_on_terminal(common: &CommonArgs, text: &str) -> ExitResult {
+    if common.json || !stdout().is_terminal() {
+        return Ok(0);
+    }
+    console::print(&format!("{}\n", console::escape(text)))
 }
 
 fn print_pretty_json(job: &Value) -> ExitResult {

@@ -29,7 +29,7 @@ pub(crate) fn expand_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> 
             // network shares.
             let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
             let file = entry.path();
-            if !is_hidden && (has_extension(&file, "json") || is_yaml(&file)) {
+            if !is_hidden && (is_json(&file) || is_yaml(&file)) {
                 matches.push(file);
             }
         }
@@ -49,6 +49,10 @@ pub(crate) fn expand_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> 
 
 pub(crate) fn is_yaml(path: &Path) -> bool {
     has_extension(path, "yaml") || has_extension(path, "yml")
+}
+
+pub(crate) fn is_json(path: &Path) -> bool {
+    has_extension(path, "json")
 }
 
 fn has_extension(path: &Path, expected: &str) -> bool {

@@ -1,22 +1,35 @@
 //! Creates, updates and prunes jobs, so that the cluster matches their documents.
 
 use std::collections::BTreeSet;
+use std::slice;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use raft_once::internal::display_name;
-use raft_once::job::{self, Applied, JobId, JobsError, Status};
+use raft_once::job::{self, Applied, JobsError, Status};
 
 use super::documents::Document;
 use super::listing::{print_schedule, views};
+use super::renames::OtherJobs;
 use super::request;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::{confirm, console};
 
-/// Waits until the cluster responds, so that a later retry indicates a lost response and not a slow
-/// connection.
-async fn wait_for_cluster(common: &CommonArgs, jobs: &job::Jobs) -> Result<(), JobsError> {
-    request(common, || jobs.get(JobId::default())).await?;
-    Ok(())
+/// How many jobs are looked up concurrently.
+const LOOKUP_CONCURRENCY: usize = 32;
+
+/// Returns the current job of each document. This also waits until the cluster responds, so that a
+/// later retry indicates a lost response and not a slow connection.
+async fn find_all(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    documents: &[Document],
+) -> Result<Vec<Option<Status>>, JobsError> {
+    let lookups = documents
+        .iter()
+        .map(|document| request(common, || jobs.find(document.name())));
+    let lookups = stream::iter(lookups).buffered(LOOKUP_CONCURRENCY);
+    lookups.try_collect().await
 }
 
 /// Retries a change. If a response was lost, "unchanged" is reported as "changed", because an
@@ -46,10 +59,13 @@ pub(super) async fn create(
     common: &CommonArgs,
     document: &Document,
 ) -> ExitResult {
-    wait_for_cluster(common, jobs).await?;
+    let documents = slice::from_ref(document);
+    let existing = find_all(jobs, common, documents).await?;
+    let others = OtherJobs::list(jobs, common, documents, &existing, false).await?;
+    others.check_new(document)?;
 
-    let body = &document.text;
-    let (status, is_new) = match &document.name {
+    let body = &document.json;
+    let (status, is_new) = match document.job.name() {
         None => {
             // A job without a name needs an idempotency key, or a retry could create a second job.
             let key = format!("{:032x}", rand::random::<u128>());
@@ -71,18 +87,34 @@ pub(super) async fn create(
 }
 
 /// Creates or updates the job of each document. A job that is rejected does not stop the others.
+///
+/// Most jobs of a deployment are unchanged, so all are first looked up concurrently. Changes are
+/// sent one at a time, so that IDs follow the order of the files and none is sent after an outage.
 pub(super) async fn apply(
     jobs: &job::Jobs,
     common: &CommonArgs,
     documents: &[Document],
+    will_prune: bool,
 ) -> ExitResult {
-    wait_for_cluster(common, jobs).await?;
+    let existing = find_all(jobs, common, documents).await?;
+    let others = OtherJobs::list(jobs, common, documents, &existing, will_prune).await?;
 
     let mut statuses = Vec::new();
     let mut code = 0;
-    for Document { path, name, text } in documents {
-        let name = name.as_deref().unwrap_or_default();
-        let (job, applied) = match retry_change(common, || jobs.apply(name, text)).await {
+    for (document, existing) in documents.iter().zip(existing) {
+        if existing.is_none()
+            && let Err(error) = others.check_new(document)
+        {
+            console::error(common.json, &error);
+            code = error.code;
+            continue;
+        }
+
+        let result = match existing {
+            Some(job) if job.matches_document(&document.job) => Ok((job, Applied::Unchanged)),
+            _ => retry_change(common, || jobs.apply(document.name(), &document.json)).await,
+        };
+        let (job, applied) = match result {
             Ok(result) => result,
             Err(error) => {
                 let is_offline = matches!(
@@ -90,7 +122,7 @@ pub(super) async fn apply(
                     JobsError::Offline(_) | JobsError::Refused(_) | JobsError::NetworkDown
                 );
                 let mut cli_error = CliError::from(error);
-                cli_error.message = format!("{}: {}", path.display(), cli_error.message);
+                cli_error.message = format!("{}: {}", document.path.display(), cli_error.message);
                 // The remaining files would fail in the same way.
                 if is_offline {
                     return Err(cli_error);
@@ -134,10 +166,7 @@ pub(super) async fn prune(
     documents: &[Document],
     is_confirmed: bool,
 ) -> ExitResult {
-    let desired = documents
-        .iter()
-        .filter_map(|document| document.name.as_deref());
-    let desired: BTreeSet<&str> = desired.collect();
+    let desired: BTreeSet<&str> = documents.iter().map(Document::name).collect();
     let mut obsolete = request(common, || jobs.list()).await?;
     obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));
 

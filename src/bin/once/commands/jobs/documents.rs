@@ -1,21 +1,49 @@
 //! Reads job documents from files and standard input, and validates them before any is sent.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use raft_once::job;
+use raft_once::internal::JobDocument;
 
 use crate::args::CommonArgs;
 use crate::error::{CliError, USAGE};
-use crate::files::text::{DOCUMENT_BYTES_MAX, expand_paths, is_stdin, is_yaml, read_input};
+use crate::files::text::{
+    DOCUMENT_BYTES_MAX, expand_paths, is_json, is_stdin, is_yaml, read_input,
+};
 use crate::files::yaml;
 use crate::output::console;
 
-/// A job document. `name` comes from the document or from its file name.
+/// A valid job document. Its name comes from the document, or else from its file.
 pub(super) struct Document {
     pub(super) path: PathBuf,
-    pub(super) name: Option<String>,
-    pub(super) text: String,
+    pub(super) json: String,
+    pub(super) job: JobDocument,
+}
+
+impl Document {
+    pub(super) fn read(path: &Path) -> Result<Self, CliError> {
+        let json = read_json(path)?;
+        let file_name = path.file_stem().filter(|_| !is_stdin(path));
+        let file_name = file_name.map(|stem| stem.to_string_lossy());
+
+        let job = JobDocument::read(&json, file_name.as_deref());
+        Ok(Self {
+            job: job.map_err(|error| invalid(path, error))?,
+            path: path.into(),
+            json,
+        })
+    }
+
+    /// Returns the job's name, which is empty if it has none.
+    pub(super) fn name(&self) -> &str {
+        self.job.name().unwrap_or_default()
+    }
+}
+
+/// Returns the error for a document that cannot be applied.
+pub(super) fn invalid(path: &Path, reason: impl Display) -> CliError {
+    CliError::usage(format!("{}: {reason}", path.display()))
 }
 
 /// Reads the valid documents. Prints an error for each invalid one, and returns the exit code for
@@ -31,21 +59,16 @@ pub(super) fn read_all(
         code = error.code;
     };
 
-    let mut files_per_job = BTreeMap::<Option<String>, usize>::new();
+    let mut files_per_job = BTreeMap::<String, usize>::new();
     for path in expand_paths(paths)? {
-        let checked = read_document(&path).and_then(|document| {
-            let name = job::check(&document.text, document.name.as_deref());
-            let name = name.map_err(|error| {
-                CliError::usage(format!("{}: {error}", document.path.display()))
-            })?;
-            Ok(Document {
-                name: Some(name),
-                ..document
-            })
-        });
-        match checked {
+        match Document::read(&path) {
+            Ok(document) if document.name().is_empty() => {
+                let reason = "name: a job from standard input needs this field to be applied: add \
+                              it, or use `once jobs create`";
+                reject(&invalid(&path, reason));
+            }
             Ok(document) => {
-                *files_per_job.entry(document.name.clone()).or_default() += 1;
+                *files_per_job.entry(document.name().into()).or_default() += 1;
                 documents.push(document);
             }
             Err(error) => reject(&error),
@@ -53,14 +76,12 @@ pub(super) fn read_all(
     }
 
     // Reject duplicates, because each would overwrite the other's job.
-    documents.retain(|Document { path, name, .. }| {
+    documents.retain(|document| {
+        let name = document.name();
         let is_unique = files_per_job[name] == 1;
         if !is_unique {
-            let path = path.display();
-            let name = name.as_deref().unwrap_or_default();
-            let text =
-                format!("{path}: another file also defines the job {name:?}: rename one of them");
-            reject(&CliError::usage(text));
+            let reason = format!("another file also defines the job {name:?}: rename one of them");
+            reject(&invalid(&document.path, reason));
         }
         is_unique
     });
@@ -72,24 +93,22 @@ pub(super) fn read_all(
     Ok((documents, code))
 }
 
-pub(super) fn read_document(path: &Path) -> Result<Document, CliError> {
+/// Reads a JSON or YAML document, and returns it as JSON.
+pub(super) fn read_json(path: &Path) -> Result<String, CliError> {
     let Some(text) = read_input(path, DOCUMENT_BYTES_MAX as u64)? else {
-        let path = path.display();
-        return Err(CliError::usage(format!("{path}: the job exceeds 64 KiB")));
+        return Err(invalid(path, "the job exceeds 64 KiB"));
     };
 
-    let text = if is_yaml(path) {
-        yaml::to_json(&text, path)?
+    if is_json(path) || (!is_yaml(path) && begins_as_json(&text)) {
+        Ok(text)
     } else {
-        text
-    };
+        yaml::to_json(&text, path)
+    }
+}
 
-    let name = if is_stdin(path) {
-        None
-    } else {
-        path.file_stem()
-            .map(|stem| stem.to_string_lossy().into_owned())
-    };
-    let path = path.into();
-    Ok(Document { path, name, text })
+/// Returns whether `text` begins with a brace and a quoted key. The beginning decides, because YAML
+/// would accept broken JSON: it reads `{"id": }`, which an unset shell variable leaves, as a null.
+fn begins_as_json(text: &str) -> bool {
+    let fields = text.trim_start().strip_prefix('{');
+    fields.is_some_and(|fields| fields.trim_start().starts_with('"'))
 }
