@@ -38,8 +38,10 @@ use crate::type_name::{is_standard, split_pair};
 /// - A wait for a cell of a standard type notices only what is written by the end of its first
 ///   second.
 /// - A map's types stay recorded even if its first write fails.
-/// - A key type that is not standard is called `unrecorded`, and is judged only by whether it
-///   decodes the map's first keys: all of them if their type is standard, and otherwise one.
+/// - A key type that is not standard is called `unrecorded`, and is judged by the map's first keys.
+///   It passes if it reads each one exactly to its end, even if it then rejects it. If their type
+///   is not standard either, it also passes if it decodes one, or if it has written to the map
+///   before and only gives up early, as an enum does at an unknown variant.
 /// - A cell goes unnoticed if its type name exceeds 1,024 bytes, and a map if only 0.1.0, 0.1.1 or
 ///   the HTTP API before 0.2.0 has written it.
 ///

@@ -28,7 +28,7 @@ use crate::subscription::Subscription;
 use super::OnceMapReader;
 use super::changes::Changes;
 use super::entries::Entries;
-use super::key::{MapKey, decode_key, encode_key, encode_range};
+use super::key::{MapKey, encode_key, encode_range};
 
 /// A map of write-once slots that is shared by all nodes of a cluster.
 ///
@@ -263,8 +263,7 @@ where
         let config = config.resolve_encoding::<V>();
         let decoder = Decoder::new(&store_id, &config);
         let types = MapTypes::new(store_id, config.type_name_of::<(K, V)>(), ttl.is_some());
-        let is_key = |slot: &[u8]| decode_key::<K>(slot).is_ok();
-        let types = types.typed::<K, V>(is_key, config.siblings());
+        let types = types.typed::<K, V>(|bytes| K::decode(bytes).is_some(), config.siblings());
         let map = SlotMap::open(network, types.into(), ttl);
 
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());

@@ -6,23 +6,26 @@
 //! |---|---|
 //! | The store ID, followed by `/expiring` for an expiring map | The type name |
 //! | The group ID, followed by `/key` | A standard key type that the type name does not show |
+//! | A hash of the group ID and of another key type's name, followed by `/key` | That name |
 //!
 //! The slots are write-once, so of two builds that race, one finds the other's name. If both kinds
 //! of map have a slot, the older one counts. A node checks each map once, before its first write
 //! and before it confirms a miss.
 //!
-//! The name of a key type that is not standard is never recorded or compared, because it cannot
-//! tell a moved type from a changed one. Such a type must decode the map's first keys instead.
+//! A key type that is not standard is never refused for its name, which cannot tell a moved type
+//! from a changed one. It must [fit](KeyFit) the map's first keys instead. Its slot only says that
+//! it has written to the map, which separates an enum that lacks a variant from another type.
 
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::try_join3;
+use futures::future::try_join;
 use futures::{FutureExt, TryFutureExt};
 use tokio::time::Instant;
 
 use super::WATCH_BACKOFF;
+use super::key_fit::{KeyFit, ReadKey};
 use crate::engine::client::{Client, CommitResponse, FromResponse, SlotsResponse};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
@@ -60,8 +63,7 @@ pub(crate) struct MapTypes {
     /// The name of the key type, unless the handle has none.
     key_type: Option<&'static str>,
     value_type: &'static str,
-    /// Returns whether a slot could be a key of that type.
-    is_key: fn(&[u8]) -> bool,
+    read_key: ReadKey,
     siblings: Vec<String>,
     /// Whether the check has passed for good, by [`Intent`].
     has_passed: [AtomicBool; 2],
@@ -80,7 +82,7 @@ impl MapTypes {
             group,
             key_type: None,
             value_type: "",
-            is_key: |_| true,
+            read_key: |_| true,
             siblings: Vec::new(),
             has_passed: Default::default(),
         }
@@ -93,8 +95,8 @@ impl MapTypes {
     }
 
     /// Adds what only a typed handle has.
-    pub(crate) fn typed<K, V>(mut self, is_key: fn(&[u8]) -> bool, siblings: &[String]) -> Self {
-        self.is_key = is_key;
+    pub(crate) fn typed<K, V>(mut self, read_key: ReadKey, siblings: &[String]) -> Self {
+        self.read_key = read_key;
         self.key_type = Some(std::any::type_name::<K>());
         self.value_type = std::any::type_name::<V>();
         self.siblings = siblings.to_vec();
@@ -213,6 +215,12 @@ impl MapTypes {
         [&self.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat()
     }
 
+    /// Returns the slot which shows that a key type that is not standard has written to the map.
+    fn writer_slot(&self, key_type: &str) -> SlotKey {
+        let id = UniqueId::from_bytes(*self.group.as_bytes()).derive(key_type);
+        [id.as_ref(), KEY_TYPE_SUFFIX].concat()
+    }
+
     /// Returns the conflict with the type `existing`, unless that is a declared sibling.
     fn conflict(&self, difference: Difference, existing: &[u8]) -> Option<TypeConflict> {
         let existing = String::from_utf8_lossy(existing);
@@ -236,10 +244,10 @@ impl MapTypes {
     }
 }
 
-/// How many of some keys a key type decodes, and how many it does not.
-struct KeyCounts {
-    fitting: usize,
-    foreign: usize,
+/// The best and the worst fit among a map's first keys. Both are `Valid` if it has none.
+struct KeyFits {
+    best: KeyFit,
+    worst: KeyFit,
 }
 
 /// One run of the check. It holds no handle, so it does not keep the node running.
@@ -309,34 +317,59 @@ impl Check {
         };
         let first = match known {
             Some(name) if is_standard(own) => Some(name),
-            // A wrapper of the known type decodes all its keys. Another type can decode some, as
+            // A wrapper of the known type reads all its keys. Another type can decode some, as
             // `Uuid` does a string of 14 bytes.
-            Some(name) => (self.count_first_keys().await?.foreign > 0).then_some(name),
-            None => self.infer_key_type(own).await?,
+            Some(name) => (self.fit_first_keys().await?.worst < KeyFit::Rejected).then_some(name),
+            None if is_standard(own) => self.infer_standard_key_type().await?,
+            None => self.infer_other_key_type(own).await?,
         };
 
         let conflict = first.and_then(|it| self.map.conflict(Difference::KeyType, &it));
         conflict.map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Returns what to compare `own` with, if anything, in a map whose key type has no name yet. A
-    /// writer records a standard `own` if it decodes all first keys, because a wrong record would
-    /// lock out the right type.
-    async fn infer_key_type(&self, own: &str) -> Result<Option<Vec<u8>>, RequestError> {
-        let KeyCounts { fitting, foreign } = self.count_first_keys().await?;
-
-        // One key that fits is enough, because an enum does not decode a newer build's variants.
-        if fitting == 0 && foreign > 0 {
-            // The other type may have been recorded since the first read.
-            let recorded = self.recorded_key_type(AsOf::Now).await?;
-            return Ok(Some(recorded.unwrap_or(UNRECORDED_KEY_TYPE.into())));
+    /// Returns what to compare a standard key type with, if anything, in a map whose key type has no
+    /// name yet. A writer records its type if that decodes all first keys, because a wrong record
+    /// would lock out the right type.
+    async fn infer_standard_key_type(&self) -> Result<Option<Vec<u8>>, RequestError> {
+        let KeyFits { best, worst } = self.fit_first_keys().await?;
+        if best < KeyFit::Valid {
+            return self.foreign_key_type().await.map(Some);
         }
 
-        if self.intent == Intent::Write && foreign == 0 && is_standard(own) {
+        if self.intent == Intent::Write && worst == KeyFit::Valid {
             let first = self.claim(self.map.key_type_slot(), &self.key_type).await?;
             return Ok(first.map(|record| record.proposal.value.to_vec()));
         }
         Ok(None)
+    }
+
+    /// Returns what to compare the key type `own` with, if anything, where neither it nor the map's
+    /// key type is known to be standard. A writer records that its type has passed.
+    async fn infer_other_key_type(&self, own: &str) -> Result<Option<Vec<u8>>, RequestError> {
+        let slot = self.map.writer_slot(own);
+        let (fits, recorded) = try_join(self.fit_first_keys(), self.read(&slot, STALE)).await?;
+
+        let is_compatible = match (fits.best, fits.worst) {
+            (KeyFit::Valid, _) | (_, KeyFit::Rejected) => true,
+            (_, KeyFit::Unfinished) => self.read(&slot, AsOf::Now).await?.is_some(),
+            _ => false,
+        };
+        if !is_compatible {
+            return self.foreign_key_type().await.map(Some);
+        }
+
+        if self.intent == Intent::Write && recorded.is_none() {
+            self.claim(slot, &self.key_type).await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the name of the type whose keys do not fit. It may have been recorded since the first
+    /// read.
+    async fn foreign_key_type(&self) -> Result<Vec<u8>, RequestError> {
+        let recorded = self.recorded_key_type(AsOf::Now).await?;
+        Ok(recorded.unwrap_or(UNRECORDED_KEY_TYPE.into()))
     }
 
     async fn recorded_key_type(&self, as_of: AsOf) -> Result<Option<Vec<u8>>, RequestError> {
@@ -345,7 +378,7 @@ impl Check {
     }
 
     /// Tries the handle's key type on the first page of the map.
-    async fn count_first_keys(&self) -> Result<KeyCounts, RequestError> {
+    async fn fit_first_keys(&self) -> Result<KeyFits, RequestError> {
         let as_of = match self.intent {
             Intent::Read => STALE,
             Intent::Write => AsOf::Now,
@@ -357,12 +390,12 @@ impl Check {
         let page = self.client.read(as_of, query, self.deadline).await?;
         let SlotsResponse { slots, .. } = SlotsResponse::from_response(page)?;
 
-        let fitting = slots
-            .iter()
-            .filter(|(key, _)| (self.map.is_key)(key))
-            .count();
-        let foreign = slots.len() - fitting;
-        Ok(KeyCounts { fitting, foreign })
+        let fit = |(key, _): &(SlotKey, _)| KeyFit::of(key, self.map.read_key);
+        let fits = Vec::from_iter(slots.iter().map(fit));
+        Ok(KeyFits {
+            best: fits.iter().copied().max().unwrap_or(KeyFit::Valid),
+            worst: fits.iter().copied().min().unwrap_or(KeyFit::Valid),
+        })
     }
 
     /// Compares this map with the first one of its kind, if any, and of the other kind.

@@ -9,6 +9,7 @@
 //! contains it, and a node remembers which maps have passed in `node/checked_maps.rs`.
 
 mod cell;
+mod key_fit;
 mod map;
 
 use std::time::Duration;

@@ -9,6 +9,7 @@ mod expiring;
 mod failover;
 mod gateways;
 mod init;
+mod key_types;
 mod large_values;
 mod losses;
 mod map_misses;

@@ -1,0 +1,150 @@
+//! A key type that cannot decode the stored keys still opens its map, unless it is another type.
+
+use std::time::Duration;
+
+use raft_once::testing::Cluster;
+use raft_once::{MapKey, Network, OnceConfig, OnceError, OnceMap};
+
+/// Opens a map under a pinned name, which does not show its key type.
+fn open<K: MapKey>(node: &Network) -> OnceMap<K, u32> {
+    let config = OnceConfig::new().type_name("owners");
+    OnceMap::writer_with_config(node, "owners", config)
+}
+
+#[track_caller]
+fn assert_conflict<T: std::fmt::Debug>(result: Result<T, OnceError>) {
+    let is_conflict = matches!(result, Err(OnceError::TypeConflict(_)));
+    assert!(is_conflict, "{result:?}");
+}
+
+/// A string that must contain `@`.
+#[derive(Clone)]
+struct Email(String);
+
+impl MapKey for Email {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        self.0.encode(bytes);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let text = String::decode(bytes)?;
+        text.contains('@').then_some(Self(text))
+    }
+}
+
+/// Wraps another key, without being a standard type.
+struct Wrapped<K>(K);
+
+impl<K: MapKey> MapKey for Wrapped<K> {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        self.0.encode(bytes);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        K::decode(bytes).map(Self)
+    }
+}
+
+/// Stands for the older build of an enum, to which a newer one adds variants: it encodes any
+/// variant, but decodes only the first.
+#[derive(Clone)]
+struct Account {
+    variant: u8,
+    number: u32,
+}
+
+impl MapKey for Account {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        (self.variant, self.number).encode(bytes);
+    }
+
+    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let variant = u8::decode(bytes).filter(|variant| *variant == 0)?;
+        let number = u32::decode(bytes)?;
+        Some(Self { variant, number })
+    }
+}
+
+fn account(variant: u8, number: u32) -> Account {
+    Account { variant, number }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrapper_that_rejects_stored_keys_opens_the_map() {
+    for is_first_type_standard in [true, false] {
+        let cluster = Cluster::start(1).await.unwrap();
+        let node = cluster.voter(0);
+        let invalid = String::from("root");
+        let written = if is_first_type_standard {
+            open(node).claim(invalid, 1).await
+        } else {
+            open(node).claim(Wrapped(invalid), 1).await
+        };
+        assert!(written.unwrap().is_won());
+
+        let address = || Email("root@example.org".into());
+        assert_eq!(open(node).get(&address()).await, Ok(None));
+        assert!(open(node).claim(address(), 2).await.unwrap().is_won());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn type_that_runs_out_of_bytes_is_refused() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let node = cluster.voter(0);
+    open(node).write(*b"root", 1).await.unwrap();
+
+    let address = Email("root@example.org".into());
+    assert_conflict(open(node).claim(address, 2).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn enum_opens_its_map_after_a_rollback_although_it_lacks_every_stored_variant() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let open = |node| {
+        let config = OnceConfig::new().type_name("seen");
+        OnceMap::expiring_with_config(node, "seen", Duration::from_secs(3_600), config)
+    };
+    let newer: OnceMap<Account, u32> = open(cluster.voter(0));
+    newer.write(account(1, 7), 1).await.unwrap();
+
+    let observer = cluster.observer().await.unwrap();
+    let older = open(&observer);
+    assert_eq!(older.get(&account(0, 7)).await, Ok(None));
+    assert!(older.claim(account(0, 7), 2).await.unwrap().is_won());
+}
+
+#[tokio::test(start_paused = true)]
+async fn enum_is_refused_by_the_keys_of_another_type() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let node = cluster.voter(0);
+    open(node).write(Wrapped(*b"admin"), 1).await.unwrap();
+
+    // The first refusal must not count as a write.
+    for _ in 0..2 {
+        assert_conflict(open(node).claim(account(0, 7), 2).await);
+        assert_conflict(open(node).get(&account(0, 7)).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn type_that_keeps_its_name_is_refused_if_its_keys_change_their_length() {
+    /// Stands for a widened type, beside the keys of its earlier build.
+    struct Widened(u32);
+
+    impl MapKey for Widened {
+        fn encode(&self, bytes: &mut Vec<u8>) {
+            self.0.encode(bytes);
+        }
+
+        fn decode(bytes: &mut &[u8]) -> Option<Self> {
+            u64::decode(bytes)?.try_into().ok().map(Self)
+        }
+    }
+
+    let cluster = Cluster::start(1).await.unwrap();
+    open(cluster.voter(0)).write(Widened(7), 1).await.unwrap();
+
+    let observer = cluster.observer().await.unwrap();
+    assert_conflict(open(&observer).claim(Widened(8), 2).await);
+}
