@@ -17,6 +17,7 @@
 //! it has written to the map, which separates an enum that lacks a variant from another type.
 
 use std::future::pending;
+use std::ops::Bound::Included;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -29,7 +30,9 @@ use super::key_fit::{KeyFit, ReadKey};
 use crate::engine::client::{Client, CommitResponse, FromResponse, SlotsResponse};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
-use crate::engine::state_machine::{Command, Op, Proposal, Range, Record, SlotKey, WatchKey};
+use crate::engine::state_machine::{
+    Command, Decided, Op, Proposal, Range, Record, SlotKey, WatchKey,
+};
 use crate::error::{Difference, OnceError, TypeConflict};
 use crate::executor::{sleep, timeout};
 use crate::id::{GroupId, StoreId, UniqueId, Version};
@@ -221,6 +224,20 @@ impl MapTypes {
         [id.as_ref(), KEY_TYPE_SUFFIX].concat()
     }
 
+    /// Compares this map with the first one of its kind, if any, and of the other kind.
+    fn name_conflict(&self, names: &RecordedNames) -> Option<TypeConflict> {
+        let first = names.same_kind.as_ref();
+        let same_kind = first.and_then(|it| self.conflict(Difference::MapType, &it.proposal.value));
+        if same_kind.is_some() {
+            return same_kind;
+        }
+
+        let other = names.other_kind.as_ref();
+        let older = other.filter(|it| first.is_none_or(|first| it.version < first.version))?;
+        let is_expiring = !self.group.is_expiring_map();
+        self.conflict(Difference::MapKind { is_expiring }, &older.proposal.value)
+    }
+
     /// Returns the conflict with the type `existing`, unless that is a declared sibling.
     fn conflict(&self, difference: Difference, existing: &[u8]) -> Option<TypeConflict> {
         let existing = String::from_utf8_lossy(existing);
@@ -244,6 +261,12 @@ impl MapTypes {
     }
 }
 
+/// The first type names under a store ID: of the handle's kind of map, and of the other kind.
+struct RecordedNames {
+    same_kind: Option<Arc<Record>>,
+    other_kind: Option<Arc<Record>>,
+}
+
 /// The best and the worst fit among a map's first keys. Both are `Valid` if it has none.
 struct KeyFits {
     best: KeyFit,
@@ -265,39 +288,67 @@ impl Check {
     /// Returns whether the map has passed for good. One that has no writer yet has not, because its
     /// first writer may still record another name.
     async fn run(self) -> Result<bool, OnceError> {
-        match self.compare_and_record().await {
-            // A release before 0.2.0 has written the map, whose keys must stay usable.
+        let key_type = self.despite_full_disk(self.check_key_type().map_ok(|()| true));
+        let name = self.despite_full_disk(self.check_name());
+        let (has_key_type_passed, has_name_passed) = try_join(key_type, name).await?;
+        Ok(has_key_type_passed && has_name_passed)
+    }
+
+    /// Keeps the keys of a written map usable if `check` has no room to record a missing name.
+    async fn despite_full_disk(
+        &self,
+        check: impl Future<Output = Result<bool, OnceError>>,
+    ) -> Result<bool, OnceError> {
+        match check.await {
             Err(OnceError::DiskFull) if self.is_written(AsOf::Now).await? => Ok(false),
             result => result,
         }
     }
 
-    async fn compare_and_record(&self) -> Result<bool, OnceError> {
-        let slot = self.map.name_slot(self.map.group.is_expiring_map());
-        let (mut first, is_written, ()) = try_join3(
-            self.read(&slot, STALE).err_into(),
-            self.is_written(STALE).err_into(),
-            self.check_key_type(),
-        )
-        .await?;
+    /// Compares the type name with the recorded ones. That takes one read, unless the map is new.
+    async fn check_name(&self) -> Result<bool, OnceError> {
+        let is_expiring = self.map.group.is_expiring_map();
+        let mut names = self.read_names().await?;
 
-        // A map that has been written always opens, but a writer still records a missing name.
-        let may_record = self.intent == Intent::Write && first.is_none();
-        if is_written && !may_record {
-            return Ok(true);
+        if self.intent == Intent::Write
+            && names.same_kind.is_none()
+            && self.map.name_conflict(&names).is_none()
+        {
+            let slot = self.map.name_slot(is_expiring);
+            names.same_kind = self.claim(slot, &self.type_name).await?;
+
+            // The two kinds of map have separate slots, so only a read after the claim shows which
+            // of them has won a race.
+            let claimed = names.same_kind.as_ref();
+            let as_of = claimed.map_or(STALE, |it| AsOf::AtLeast(it.version));
+            names.other_kind = self.read(&self.map.name_slot(!is_expiring), as_of).await?;
         }
 
-        let mut conflict = self.find_conflict(first.as_deref()).await?;
-        if may_record && conflict.is_none() {
-            first = self.claim(slot, &self.type_name).await?;
-            conflict = self.find_conflict(first.as_deref()).await?;
-        }
-
-        match conflict {
-            None => Ok(first.is_some()),
-            Some(_) if is_written || self.is_written(AsOf::Now).await? => Ok(true),
+        // A map that has been written always opens.
+        match self.map.name_conflict(&names) {
+            None => Ok(names.same_kind.is_some() || self.is_written(STALE).await?),
+            Some(_) if self.is_written(STALE).await? => Ok(true),
+            Some(_) if self.is_written(AsOf::Now).await? => Ok(true),
             Some(conflict) => Err(conflict.into()),
         }
+    }
+
+    /// Reads the names of both kinds of map from one state.
+    async fn read_names(&self) -> Result<RecordedNames, RequestError> {
+        let [permanent, expiring] = [false, true].map(|it| Included(self.map.name_slot(it)));
+        let range = Range::from_bounds(permanent, expiring);
+        let slots = self.read_page(GroupId::map_types(), range, STALE).await?;
+
+        let find = |is_expiring| {
+            let slot = self.map.name_slot(is_expiring);
+            let found = slots.iter().find(|(key, _)| *key == slot);
+            found.map(|(_, record)| record.clone())
+        };
+        let is_expiring = self.map.group.is_expiring_map();
+        Ok(RecordedNames {
+            same_kind: find(is_expiring),
+            other_kind: find(!is_expiring),
+        })
     }
 
     async fn is_written(&self, as_of: AsOf) -> Result<bool, RequestError> {
@@ -328,9 +379,9 @@ impl Check {
         conflict.map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Returns what to compare a standard key type with, if anything, in a map whose key type has no
-    /// name yet. A writer records its type if that decodes all first keys, because a wrong record
-    /// would lock out the right type.
+    /// Returns what to compare a standard key type with, if anything, in a map whose key type has
+    /// no name yet. A writer records its type if that decodes all first keys, because a wrong
+    /// record would lock out the right type.
     async fn infer_standard_key_type(&self) -> Result<Option<Vec<u8>>, RequestError> {
         let KeyFits { best, worst } = self.fit_first_keys().await?;
         if best < KeyFit::Valid {
@@ -365,8 +416,8 @@ impl Check {
         Ok(None)
     }
 
-    /// Returns the name of the type whose keys do not fit. It may have been recorded since the first
-    /// read.
+    /// Returns the name of the type whose keys do not fit. It may have been recorded since the
+    /// first read.
     async fn foreign_key_type(&self) -> Result<Vec<u8>, RequestError> {
         let recorded = self.recorded_key_type(AsOf::Now).await?;
         Ok(recorded.unwrap_or(UNRECORDED_KEY_TYPE.into()))
@@ -383,14 +434,10 @@ impl Check {
             Intent::Read => STALE,
             Intent::Write => AsOf::Now,
         };
-        let query = StateQuery::Page {
-            group: self.map.group,
-            range: Range::default(),
-        };
-        let page = self.client.read(as_of, query, self.deadline).await?;
-        let SlotsResponse { slots, .. } = SlotsResponse::from_response(page)?;
+        let slots = self.read_page(self.map.group, Range::default(), as_of);
+        let slots = slots.await?;
 
-        let fit = |(key, _): &(SlotKey, _)| KeyFit::of(key, self.map.read_key);
+        let fit = |(key, _): &Decided| KeyFit::of(key, self.map.read_key);
         let fits = Vec::from_iter(slots.iter().map(fit));
         Ok(KeyFits {
             best: fits.iter().copied().max().unwrap_or(KeyFit::Valid),
@@ -398,24 +445,15 @@ impl Check {
         })
     }
 
-    /// Compares this map with the first one of its kind, if any, and of the other kind.
-    async fn find_conflict(
+    async fn read_page(
         &self,
-        first: Option<&Record>,
-    ) -> Result<Option<TypeConflict>, RequestError> {
-        let same_kind =
-            first.and_then(|it| self.map.conflict(Difference::MapType, &it.proposal.value));
-        if same_kind.is_some() {
-            return Ok(same_kind);
-        }
-
-        let is_expiring = !self.map.group.is_expiring_map();
-        let as_of = first.map_or(STALE, |it| AsOf::AtLeast(it.version));
-        let other = self.read(&self.map.name_slot(is_expiring), as_of).await?;
-
-        let older = other.filter(|it| first.is_none_or(|first| it.version < first.version));
-        let difference = Difference::MapKind { is_expiring };
-        Ok(older.and_then(|it| self.map.conflict(difference, &it.proposal.value)))
+        group: GroupId,
+        range: Range,
+        as_of: AsOf,
+    ) -> Result<Vec<Decided>, RequestError> {
+        let query = StateQuery::Page { group, range };
+        let page = self.client.read(as_of, query, self.deadline).await?;
+        Ok(SlotsResponse::from_response(page)?.slots)
     }
 
     async fn read(&self, slot: &[u8], as_of: AsOf) -> Result<Option<Arc<Record>>, RequestError> {

@@ -34,6 +34,7 @@ cfg_select! {
         mod claims;
         mod ensure;
         mod exclusive;
+        mod first_write_cost;
         mod growth;
         mod idle_cost;
         mod initializer_cost;
