@@ -286,6 +286,7 @@ pub struct KeyState {
 /// A [`KeyState`] or an [`EntryState`] without its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Presence {
+    /// A version of the map that is no older than the slot's record.
     pub(crate) version: Version,
     /// Set if the slot is decided. A permanent record has the deadline `u64::MAX`.
     pub(crate) deadline_ms: Option<u64>,
@@ -296,15 +297,6 @@ impl From<KeyState> for Presence {
         Self {
             version: state.version,
             deadline_ms: state.record.map(|_| u64::MAX),
-        }
-    }
-}
-
-impl From<EntryState> for Presence {
-    fn from(state: EntryState) -> Self {
-        Self {
-            version: state.version,
-            deadline_ms: state.entry.map(|(_, deadline_ms)| deadline_ms),
         }
     }
 }

@@ -2,7 +2,8 @@
 //! them.
 
 use crate::engine::protocol::{
-    JobsResponse, KeyState, LeasesResponse, ObservedTask, Response, StateQuery, TasksResponse,
+    JobsResponse, KeyState, LeasesResponse, ObservedTask, Presence, Response, StateQuery,
+    TasksResponse,
 };
 use crate::engine::state_machine::lease::{LeaseName, LeaseRow};
 use crate::engine::state_machine::task::ClaimId;
@@ -19,11 +20,7 @@ pub(super) fn execute<R: Rows>(
     Ok(match query {
         StateQuery::Key(key) => Response::Key(key_state(rows, &key)?),
         StateQuery::Entry(key) => Response::Entry(expiring::entry(rows, &key)?),
-        StateQuery::Presence(key) => Response::Presence(if key.group.is_expiring_map() {
-            expiring::entry(rows, &key)?.into()
-        } else {
-            key_state(rows, &key)?.into()
-        }),
+        StateQuery::Presence(key) => Response::Presence(presence(rows, &key)?),
         StateQuery::Page { group, range } => {
             let (slots, next) = slots::page(rows, group, &range)?;
             Response::Page { slots, next }
@@ -84,6 +81,22 @@ pub(super) fn execute<R: Rows>(
             let leases = redacted(lease::get_all(rows, group, names)?);
             Response::Leases(LeasesResponse::Changes { version, leases })
         }
+    })
+}
+
+/// Reads whether a slot is decided, without loading its value.
+fn presence<R: Rows>(rows: &R, key: &WatchKey) -> Result<Presence, R::Error> {
+    let deadline_ms = if key.group.is_expiring_map() {
+        let lifetime = expiring::lifetime(rows, key.group, &key.slot)?;
+        let live = lifetime.filter(|lifetime| lifetime.decided.is_some());
+        live.map(|lifetime| lifetime.deadline_ms)
+    } else {
+        slots::is_decided(rows, key)?.then_some(u64::MAX)
+    };
+
+    Ok(Presence {
+        version: slots::version(rows, key.group)?,
+        deadline_ms,
     })
 }
 
@@ -165,8 +178,55 @@ pub(super) fn key_state<R: Rows>(rows: &R, key: &WatchKey) -> Result<KeyState, R
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::state_machine::expiring::{ExpiringClaim, ExpiringCommand, ExpiringStep};
+    use crate::engine::state_machine::tests::counting::CountingRows;
+    use crate::engine::state_machine::{Command, Op, Proposal, apply};
+    use crate::id::{NodeId, ProposalId};
     use crate::lease::Leases;
     use crate::node::tests::tuned::TunedCluster;
+
+    #[test]
+    fn presence_loads_no_value() {
+        let value = vec![7; 10_000];
+        let proposal = Proposal {
+            id: ProposalId::new([7; 16], NodeId::from_u64(1), [0; 16], &value),
+            value: value.into(),
+            proposed_at_ms: 0,
+        };
+        let set = Op::Set {
+            slot: vec![1],
+            proposal: proposal.clone(),
+            name: None,
+        };
+        let claim = Op::Expiring(ExpiringCommand {
+            now: Default::default(),
+            step: ExpiringStep::Claim(ExpiringClaim {
+                slot: vec![1],
+                proposal,
+                ttl_ms: 60_000,
+                read_version: Version::ZERO,
+            }),
+        });
+
+        for (group, op, deadline_ms) in [
+            (GroupId::of_map("map", "type"), set, u64::MAX),
+            (GroupId::of_expiring_map("map", "type"), claim, 60_000),
+        ] {
+            let (mut state, version) = (CountingRows::default(), Version::new(5));
+            apply(&mut state.rows, version, &Command { group, op }).unwrap();
+
+            for (slot, deadline_ms) in [(1, Some(deadline_ms)), (2, None)] {
+                let query = StateQuery::Presence(WatchKey::new(group, vec![slot]));
+                let response = execute(&state, &RecentChanges::default(), query).unwrap();
+                let expected = Presence {
+                    version,
+                    deadline_ms,
+                };
+                assert_eq!(response, Response::Presence(expected));
+            }
+            assert!(state.bytes.get() < 100, "{} bytes", state.bytes.get());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn page_from_the_name_of_a_lease_has_no_other_lease() {

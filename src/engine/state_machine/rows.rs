@@ -117,6 +117,11 @@ pub trait Rows {
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Self::Error>;
 
+    /// Returns whether a row exists. An implementation can do that without loading the value.
+    fn contains(&self, key: &[u8]) -> Result<bool, Self::Error> {
+        Ok(self.get(key)?.is_some())
+    }
+
     /// Returns `false` only if no row has a key that starts with `prefix`, which saves a scan. All
     /// such keys must have the same `filter_key`.
     fn may_contain(&self, _prefix: &[u8]) -> bool {

@@ -185,6 +185,11 @@ pub fn record<R: Rows>(
     rows::find(rows, &rows::key(RECORD, group, slot))
 }
 
+/// Returns whether a slot has a record, without loading it.
+pub(crate) fn is_decided<R: Rows>(rows: &R, key: &WatchKey) -> Result<bool, R::Error> {
+    rows.contains(&rows::key(RECORD, key.group, &key.slot))
+}
+
 /// Returns the number of decided slots in a map.
 pub(crate) fn count<R: Rows>(rows: &R, map: GroupId) -> Result<u64, R::Error> {
     Ok(groups::head(rows, map)?.slots)

@@ -160,6 +160,14 @@ impl Rows for RowsInMemory<'_> {
         }
     }
 
+    fn contains(&self, key: &[u8]) -> Result<bool, NotInMemory> {
+        match self.0.memtable.get(key) {
+            Some(row) => Ok(row.value.is_some()),
+            None if self.0.stored.is_absent(key) => Ok(false),
+            None => Err(NotInMemory::NeedsDisk),
+        }
+    }
+
     fn may_contain(&self, prefix: &[u8]) -> bool {
         self.0.may_contain(prefix)
     }
@@ -186,6 +194,14 @@ impl Rows for StateReader {
             }
             Ok(self.stored.get(key)?.map(|(_, value)| value))
         })
+    }
+
+    fn contains(&self, key: &[u8]) -> Result<bool, StorageError> {
+        self.shared
+            .guarded(|| match RowsInMemory(self).contains(key) {
+                Ok(exists) => Ok(exists),
+                Err(_) => self.stored.contains(key),
+            })
     }
 
     fn may_contain(&self, prefix: &[u8]) -> bool {

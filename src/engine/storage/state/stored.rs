@@ -95,6 +95,14 @@ impl StoredRows {
         Ok(Some((version, value.to_vec())))
     }
 
+    /// Returns whether there is a row with this key.
+    pub(super) fn contains(&self, key: &[u8]) -> Result<bool, Error> {
+        match self.compact_from(key) {
+            Some(compact) => compact.contains(key),
+            None => Ok(self.plain.get(key)?.is_some()),
+        }
+    }
+
     /// Visits the rows from `start` up to `end` in key order, until `visit` returns `false`.
     pub(super) fn scan(
         &self,

@@ -113,6 +113,11 @@ impl CompactRows {
         row.map(|row| self.load(&row)).transpose()
     }
 
+    /// Returns whether there is a row with this key, without reading the heap.
+    pub(super) fn contains(&self, key: &[u8]) -> Result<bool, Error> {
+        Ok(block_table::get(&self.index, key)?.is_some())
+    }
+
     /// Visits the rows from `start` up to `end`. Returns `false` if no later row is wanted.
     pub(super) fn scan(
         &self,

@@ -84,6 +84,7 @@ fn assert_matches(state: &VoterState, model: &Model, rng: &mut StdRng) {
     for _ in 0..20 {
         let key = random_key(rng);
         assert!(reader.get(&key).unwrap().as_ref() == model.get(&key));
+        assert_eq!(reader.contains(&key).unwrap(), model.contains_key(&key));
     }
     let (range, limit) = (random_key(rng)..random_key(rng), rng.random_range(1..200));
     let mut visited = Vec::new();
