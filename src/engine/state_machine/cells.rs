@@ -46,8 +46,7 @@ pub(crate) fn page<R: Rows>(
         }
 
         let name = CellName::from_key(&key)?;
-        let (_, record) = slots::cell(rows, name.group())?;
-        if let Some(record) = record {
+        if let Some(record) = slots::record(rows, name.group(), &[])? {
             value_bytes += record.proposal.value.len();
             cells.push(NamedCell {
                 name,
@@ -68,6 +67,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::engine::state_machine::tests::counting::CountingRows;
     use crate::engine::state_machine::{Command, Op, Proposal, apply};
     use crate::id::{ProposalId, StoreId};
 
@@ -114,6 +114,17 @@ mod tests {
             assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [8, 8, 4]);
             assert_eq!(pages.concat(), ids);
         }
+    }
+
+    #[test]
+    fn listing_looks_up_one_row_for_each_cell() {
+        let state = CountingRows {
+            rows: decided(&["a", "b", "c"].map(String::from), b"value"),
+            ..CountingRows::default()
+        };
+
+        let (cells, _) = page(&state, &[]).unwrap();
+        assert_eq!((cells.len(), state.lookups.get()), (3, 3));
     }
 
     #[test]
