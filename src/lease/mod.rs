@@ -128,7 +128,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::engine::client::LeasePageResponse;
+use crate::engine::client::{CountResponse, LeasePageResponse};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::server::leader::lease_turns::WAITER_TTL;
@@ -529,6 +529,36 @@ impl Leases {
         Ok(watch::holders(leases))
     }
 
+    /// Returns the first `limit` of the [`holders`](Self::holders), and the number of all.
+    #[doc(hidden)]
+    pub async fn first_holders(&self, limit: usize) -> Result<(Vec<Holder>, usize), OnceError> {
+        // Internal names sort before all others.
+        let internal = |rows: &LeaseRows| {
+            rows.partition_point(|(name, _)| name.starts_with(lease::INTERNAL_PREFIX))
+        };
+        let is_short = |rows: &LeaseRows| rows.len() - internal(rows) <= limit;
+        let listing = self.read_pages(AsOf::Now, "", |_, rows| is_short(rows));
+        let (version, mut rows) = listing.await?;
+
+        let mut held = rows.len();
+        if !is_short(&rows) {
+            let (as_of, count) = (AsOf::AtLeast(version), StateQuery::Count(self.group_id()));
+            let CountResponse(count) = self.subscription().read(as_of, count).await?;
+            held = count as usize;
+
+            // Leases have been released meanwhile, or the voter does not count them.
+            if held < rows.len() {
+                (_, rows) = self.read(as_of, None).await?;
+                held = rows.len();
+            }
+        }
+
+        let total = held - internal(&rows);
+        let mut holders = watch::holders(rows);
+        holders.truncate(limit);
+        Ok((holders, total))
+    }
+
     /// Returns the current holder of a lease, or `None` if it is free. This method is cancel safe.
     ///
     /// # Errors
@@ -614,18 +644,18 @@ impl Leases {
     ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
         // A single lease is the first row of the page that starts at its name, if it is held.
         let from = only.unwrap_or_default();
-        let (version, mut rows) = self.read_pages(as_of, from, |_| only.is_none()).await?;
+        let (version, mut rows) = self.read_pages(as_of, from, |_, _| only.is_none()).await?;
         rows.retain(|(name, _)| only.is_none_or(|only| only == name));
         Ok((version, rows))
     }
 
     /// Reads pages of leases starting at `from`, for as long as `should_continue` accepts the first
-    /// name of the next page.
+    /// name of the next page and the rows so far.
     async fn read_pages(
         &self,
         as_of: AsOf,
         from: &str,
-        should_continue: impl Fn(&str) -> bool,
+        should_continue: impl Fn(&str, &LeaseRows) -> bool,
     ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
         let mut rows = Vec::new();
         let mut first_version = None;
@@ -647,12 +677,14 @@ impl Leases {
 
             first_version.get_or_insert(version);
             rows.extend(leases);
-            from = next.filter(|next| should_continue(next));
+            from = next.filter(|next| should_continue(next, &rows));
         }
 
         Ok((first_version.unwrap_or_default(), rows))
     }
 }
+
+type LeaseRows = [(String, lease::LeaseRow)];
 
 impl fmt::Debug for Leases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

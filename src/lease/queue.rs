@@ -364,7 +364,7 @@ impl<'a> LeaseQueue<'a> {
         let is_entry = |name: &str| name.starts_with(&self.prefix);
         let (version, rows) = self
             .leases
-            .read_pages(as_of, &self.prefix, is_entry)
+            .read_pages(as_of, &self.prefix, |next, _| is_entry(next))
             .await?;
 
         // Record the version for the next acquisition, which is rejected if its `read_version`

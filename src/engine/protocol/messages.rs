@@ -176,7 +176,8 @@ pub enum StateQuery {
         after: Version,
         range: Range,
     },
-    /// Counts the decided slots of a map.
+    /// Counts the decided slots of a map, or the held leases of a namespace. For the latter, a
+    /// voter of 0.2.0 responds with 0.
     Count(GroupId),
     /// Lists the other type names under which cells with the same store ID were decided.
     OtherTypes(CellName),

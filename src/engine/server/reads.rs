@@ -37,6 +37,9 @@ pub(super) fn execute<R: Rows>(
             let (slots, upto) = slots::changed_keys(rows, group, after)?;
             Response::ChangedKeys { slots, upto }
         }
+        StateQuery::Count(group) if group.is_leases() => {
+            Response::Count(lease::held_count(rows, group)?)
+        }
         StateQuery::Count(group) => Response::Count(slots::count(rows, group)?),
         StateQuery::OtherTypes(name) => Response::OtherTypes(names::other_types(rows, &name)?),
         StateQuery::Cells { from } => {

@@ -323,3 +323,29 @@ async fn overlapping_feeds_of_any_pace_have_no_gaps_or_duplicates() {
     stream::iter(0..KEYS).for_each_concurrent(3, write).await;
     within("all feeds are complete", STEP_TIMEOUT, feeds.join_all()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn first_holders_and_their_total_cost_the_same_beside_more_leases() {
+    let (cluster, voter, observer) = voter_and_observer().await;
+    let mut costs = Vec::new();
+    for held in [1_030, MANY] {
+        let leases = Leases::new(&voter, held.to_string());
+        let acquisitions = (0..held).map(|n| leases.acquire(format!("n{n:04}")));
+        let _held = futures::future::try_join_all(acquisitions).await.unwrap();
+
+        // A share holds its shard, and an internal lease that does not count.
+        let mut share = leases.share(0..1).await.unwrap();
+        assert!(matches!(share.next().await, Some(Change::Gained(0, _))));
+
+        let remote = Leases::new(&observer, held.to_string());
+        let all = remote.holders().await.unwrap();
+        let list = async |limit| {
+            let (first, total) = remote.first_holders(limit).await.unwrap();
+            assert!(first.iter().eq(all.iter().take(limit)));
+            assert_eq!(total, held as usize + 1);
+        };
+        list(usize::MAX).await;
+        costs.push(messages(&cluster, async || list(1_000).await).await);
+    }
+    assert_eq!(costs[0], costs[1]);
+}

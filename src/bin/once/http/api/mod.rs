@@ -192,17 +192,15 @@ pub(super) async fn leases(
     let leases = Leases::new(&api.network, namespace);
     permissions.check(Permission::Read, leases.group_id())?;
 
-    let holders = leases.holders().await.map_err(ApiError::offline)?;
-    let views = holders
-        .iter()
-        .take(LISTED_LEASES_MAX)
-        .map(|holder| LeaseView {
-            name: holder.lease.clone(),
-            holder: holder.who.clone(),
-            token: holder.token.as_u64(),
-        });
+    let listing = leases.first_holders(LISTED_LEASES_MAX).await;
+    let (holders, total) = listing.map_err(ApiError::offline)?;
+    let views = holders.into_iter().map(|holder| LeaseView {
+        name: holder.lease,
+        holder: holder.who,
+        token: holder.token.as_u64(),
+    });
     ok(&LeasesView {
         leases: views.collect(),
-        total: holders.len(),
+        total,
     })
 }
