@@ -476,6 +476,12 @@ impl Network {
         boxed_in_runtime(peer::broken_links(&self.node.links)).await
     }
 
+    /// Dials all voters now, which an observer otherwise does one after another.
+    #[doc(hidden)]
+    pub fn dial_all_voters(&self) {
+        self.node.links.dial_stagger.cancel();
+    }
+
     /// Dials a voter at this address without waiting for the dial of another address to time out.
     #[doc(hidden)]
     pub async fn dial_voter(&self, name: &str, addr: &str) {

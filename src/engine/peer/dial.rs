@@ -58,7 +58,8 @@ pub(super) async fn run_dialer(links: Arc<Links>) {
         for name in new_voters {
             links.context.spawn(run_redial_loop(links.clone(), name));
             if !links.local.is_voter() {
-                wait_for_next_dial().await;
+                let delay = wait_for_next_dial();
+                links.dial_stagger.run_until_cancelled(delay).await;
             }
         }
 

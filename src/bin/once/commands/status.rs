@@ -51,6 +51,7 @@ pub(super) struct StatusArgs;
 /// tolerate another failure.
 pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArgs) -> ExitResult {
     let cluster = require_cluster(store)?;
+    cluster.network.dial_all_voters();
 
     // Retry, because one attempt can time out while this client is still checking a restored voter
     // for a split brain.

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::checked::{CheckedLink, Purpose};
 use super::local::LocalNode;
@@ -51,6 +52,8 @@ pub(crate) struct Links {
     pub(in crate::engine::peer) permit: Permit,
     /// Notified when every voter that is not linked should be dialed without delay.
     pub(in crate::engine::peer) redials: watch::Sender<()>,
+    /// Canceled if this observer needs every voter, and therefore must not stagger its dials.
+    pub(crate) dial_stagger: CancellationToken,
     /// For each voter's name, the lock under which an observer runs a handshake with it.
     pub(in crate::engine::peer) hello_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 
@@ -85,6 +88,7 @@ impl Links {
             split_brain: SplitBrainGuard::default(),
             permit: Permit::default(),
             redials: watch::Sender::new(()),
+            dial_stagger: CancellationToken::new(),
             hello_turns: Mutex::default(),
             table: Mutex::default(),
             changes_tx: watch::Sender::new(0),

@@ -498,6 +498,18 @@ async fn observer_staggers_its_dials() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn observer_that_needs_every_voter_dials_them_together() {
+    let net = SimNet::new(1);
+    let (_voters, _) = start_three_voters(&net).await;
+    let before = net.counts().connections;
+
+    let observer = start(observer_config(&net, "abc"));
+    observer.dial_stagger.cancel();
+    wait_until("it is linked", || !observer.linked_voters().is_empty()).await;
+    assert_eq!(net.counts().connections, before + 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn required_level_excludes_old_voter_but_not_observer() {
     let net = SimNet::new(1);
     let start_at = |name: &str, number, level| {
