@@ -13,6 +13,9 @@ use crate::id::{GroupId, Version};
 /// The most lease rows in a namespace. At this limit the tombstones are purged.
 pub(super) const NAMES_MAX: u64 = 2 * HELD_MAX;
 
+/// With this few held leases, a release saves less by a second scan than that costs.
+const FEW_HELD_MAX: u64 = 64;
+
 #[derive(Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct LeaseTotals {
     /// The number of lease rows, including tombstones.
@@ -270,16 +273,36 @@ pub(super) fn free<R: RowsMut>(
     put_totals(rows, group, &totals);
     rows.delete(session_lease_key(group, held.session, name));
 
-    // Delete the session's row if it holds no other lease.
-    let mut is_last = true;
-    rows.scan(&session_lease_keys(group, held.session), &mut |_, _| {
-        is_last = false;
-        false
-    })?;
-    if is_last {
+    // A scan passes the rows that were deleted lately, and many leases are usually released in the
+    // order of their names. Beginning at the first name would then take quadratic time.
+    let from = if totals.held > FEW_HELD_MAX { name } else { "" };
+    if !holds_any(rows, group, held.session, from)? {
         rows.delete(session_key(group, held.session));
     }
     Ok(())
+}
+
+/// Returns whether the session has a lease, and looks at the names from `from` on first.
+fn holds_any<R: Rows>(
+    rows: &R,
+    group: GroupId,
+    session: SessionId,
+    from: &str,
+) -> Result<bool, R::Error> {
+    let all = session_lease_keys(group, session);
+    let middle = session_lease_key(group, session, from);
+
+    for keys in [middle.clone()..all.end, all.start..middle] {
+        let mut is_found = false;
+        rows.scan(&keys, &mut |_, _| {
+            is_found = true;
+            false
+        })?;
+        if is_found {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the names of a session's leases, of which there are at most [`HELD_MAX`].
