@@ -11,9 +11,7 @@ use crate::inputs::value_of;
 use crate::row::Via::{self, Command, Http};
 
 pub async fn run(b: &Bench) -> Result<()> {
-    // Not through the observer, which would remember the values and read none of them.
-    let write = async |name: &String| Ok(cell(&b.voter, name).claim(value_of(name)).await?);
-    let (names, _) = b.fill(write).await?;
+    let names = fill(b).await?;
 
     // The listings come first, because the other rows add cells.
     listings(b, &names).await;
@@ -25,6 +23,22 @@ pub async fn run(b: &Bench) -> Result<()> {
     slots::http(b, "/api/cells", "", &names).await;
     commands(b, &names).await;
     Ok(())
+}
+
+/// Lists more cells than a voter's cache holds.
+pub async fn many(b: &Bench) -> Result<()> {
+    listings(b, &fill(b).await?).await;
+    Ok(())
+}
+
+/// Decides the cells, and returns their names.
+pub async fn fill(b: &Bench) -> Result<Vec<String>> {
+    // Not through the observer, which would remember the values and read none of them.
+    let write = async |name: &String| {
+        ensure!(cell(&b.voter, name).claim(value_of(name)).await?.is_won());
+        Ok(())
+    };
+    Ok(b.fill(write).await?.0)
 }
 
 pub fn cell(node: &Network, name: &str) -> Once<String> {

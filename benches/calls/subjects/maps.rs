@@ -1,5 +1,6 @@
 //! A map with many entries, permanent or expiring.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -127,6 +128,14 @@ async fn reads(b: &Bench, via: Via, map: &Map, keys: &[String]) {
         Ok(())
     };
     b.row(via, "get_or_init, decided").time(init).await;
+
+    let spawn = async || {
+        let key = b.inputs.pick(keys);
+        let work = async || Ok::<_, Infallible>(String::new());
+        ensure!(map.get_or_spawn(key.clone(), work).await? == value_of(key));
+        Ok(())
+    };
+    b.row(via, "get_or_spawn, decided").time(spawn).await;
 }
 
 async fn writes(b: &Bench, via: Via, map: &Map, keys: &[String]) {
@@ -157,6 +166,15 @@ pub async fn reservations(b: &Bench, via: Via, map: &Map) {
         Ok(())
     };
     b.row(via, "get_or_init").time(init).await;
+
+    let spawn = async || {
+        let key = b.inputs.name();
+        let value = value_of(&key);
+        let work = async move || Ok::<_, Infallible>(value);
+        ensure!(map.get_or_spawn(key.clone(), work).await? == value_of(&key));
+        Ok(())
+    };
+    b.row(via, "get_or_spawn").time(spawn).await;
 
     let commit = async || {
         let key = b.inputs.name();

@@ -13,8 +13,10 @@ mod feeds;
 mod fifo;
 mod handles;
 mod jobs;
+mod last_voter;
 mod leases;
 mod maps;
+mod new_maps;
 mod reservations;
 mod shares;
 mod slots;
@@ -42,10 +44,13 @@ macro_rules! subjects {
 
 pub const SUBJECTS: &[Subject] = subjects! {
     "cells": [2_000, 20_000], "cells", cells::run;
+    "cell-list": [13_000, 130_000], "cells", cells::many;
+    "last-voter": [200, 2_000], "cells", last_voter::run;
     "handles": [500, 5_000], "open cells", handles::run;
     "values": [100_000, 1_000_000], "bytes", values::run;
     "maps": [3_000, 30_000], "entries", maps::permanent;
     "expiring": [3_000, 30_000], "entries", maps::expiring;
+    "new-maps": [1_000, 10_000], "maps", new_maps::run;
     "feeds": [100, 1_000], "idle feeds", feeds::run;
     "reservations": [1_000, 10_000], "held keys", reservations::held;
     "initializers": [20, 200], "callers", reservations::contended;

@@ -1,5 +1,7 @@
 //! Shares: in a namespace with many released names, and with many shards.
 
+use std::time::Duration;
+
 use anyhow::{Result, bail, ensure};
 use futures::future::try_join_all;
 use raft_once::lease::{Change, Leases, Share};
@@ -10,6 +12,7 @@ use crate::row::Bound;
 use crate::row::Via::{Command, Http};
 
 const SHARDS: usize = 16;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn released(b: &Bench) -> Result<()> {
     let filled = leases(&b.observer);
@@ -87,6 +90,21 @@ pub async fn shards(b: &Bench) -> Result<()> {
             .at_most(HANDOVERS_MAX)
             .time(move_one)
             .await;
+
+        // This also keeps the releases out of the next node's join.
+        let mut leaving = Some((share, withheld));
+        let mut leave = async || {
+            drop(leaving.take());
+            while !leases.holders().await?.is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        b.row(via, "leave, for each shard")
+            .once_for(b.size)
+            .time(&mut leave)
+            .await;
+        leave().await?;
     }
     Ok(())
 }
