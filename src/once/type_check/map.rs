@@ -6,27 +6,33 @@
 //! |---|---|
 //! | The store ID, followed by `/expiring` for an expiring map | The type name |
 //! | The group ID, followed by `/key` | A standard key type that the type name does not show |
+//! | A hash of the group ID and of another key type's name, followed by `/key` | That name |
 //!
 //! The slots are write-once, so of two builds that race, one finds the other's name. If both kinds
 //! of map have a slot, the older one counts. A node checks each map once, before its first write
 //! and before it confirms a miss.
 //!
-//! The name of a key type that is not standard is never recorded or compared, because it cannot
-//! tell a moved type from a changed one. Such a type must decode the map's first keys instead.
+//! A key type that is not standard is never refused for its name, which cannot tell a moved type
+//! from a changed one. It must [fit](KeyFit) the map's first keys instead. Its slot only says that
+//! it has written to the map, which separates an enum that lacks a variant from another type.
 
 use std::future::pending;
+use std::ops::Bound::Included;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::try_join3;
+use futures::future::try_join;
 use futures::{FutureExt, TryFutureExt};
 use tokio::time::Instant;
 
 use super::WATCH_BACKOFF;
+use super::key_fit::{KeyFit, ReadKey};
 use crate::engine::client::{Client, CommitResponse, FromResponse, SlotsResponse};
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, RequestBody, StateQuery};
-use crate::engine::state_machine::{Command, Op, Proposal, Range, Record, SlotKey, WatchKey};
+use crate::engine::state_machine::{
+    Command, Decided, Op, Proposal, Range, Record, SlotKey, WatchKey,
+};
 use crate::error::{Difference, OnceError, TypeConflict};
 use crate::executor::{sleep, timeout};
 use crate::id::{GroupId, StoreId, UniqueId, Version};
@@ -60,8 +66,7 @@ pub(crate) struct MapTypes {
     /// The name of the key type, unless the handle has none.
     key_type: Option<&'static str>,
     value_type: &'static str,
-    /// Returns whether a slot could be a key of that type.
-    is_key: fn(&[u8]) -> bool,
+    read_key: ReadKey,
     siblings: Vec<String>,
     /// Whether the check has passed for good, by [`Intent`].
     has_passed: [AtomicBool; 2],
@@ -80,7 +85,7 @@ impl MapTypes {
             group,
             key_type: None,
             value_type: "",
-            is_key: |_| true,
+            read_key: |_| true,
             siblings: Vec::new(),
             has_passed: Default::default(),
         }
@@ -93,8 +98,8 @@ impl MapTypes {
     }
 
     /// Adds what only a typed handle has.
-    pub(crate) fn typed<K, V>(mut self, is_key: fn(&[u8]) -> bool, siblings: &[String]) -> Self {
-        self.is_key = is_key;
+    pub(crate) fn typed<K, V>(mut self, read_key: ReadKey, siblings: &[String]) -> Self {
+        self.read_key = read_key;
         self.key_type = Some(std::any::type_name::<K>());
         self.value_type = std::any::type_name::<V>();
         self.siblings = siblings.to_vec();
@@ -213,6 +218,26 @@ impl MapTypes {
         [&self.group.as_bytes()[..], KEY_TYPE_SUFFIX].concat()
     }
 
+    /// Returns the slot which shows that a key type that is not standard has written to the map.
+    fn writer_slot(&self, key_type: &str) -> SlotKey {
+        let id = UniqueId::from_bytes(*self.group.as_bytes()).derive(key_type);
+        [id.as_ref(), KEY_TYPE_SUFFIX].concat()
+    }
+
+    /// Compares this map with the first one of its kind, if any, and of the other kind.
+    fn name_conflict(&self, names: &RecordedNames) -> Option<TypeConflict> {
+        let first = names.same_kind.as_ref();
+        let same_kind = first.and_then(|it| self.conflict(Difference::MapType, &it.proposal.value));
+        if same_kind.is_some() {
+            return same_kind;
+        }
+
+        let other = names.other_kind.as_ref();
+        let older = other.filter(|it| first.is_none_or(|first| it.version < first.version))?;
+        let is_expiring = !self.group.is_expiring_map();
+        self.conflict(Difference::MapKind { is_expiring }, &older.proposal.value)
+    }
+
     /// Returns the conflict with the type `existing`, unless that is a declared sibling.
     fn conflict(&self, difference: Difference, existing: &[u8]) -> Option<TypeConflict> {
         let existing = String::from_utf8_lossy(existing);
@@ -236,10 +261,16 @@ impl MapTypes {
     }
 }
 
-/// How many of some keys a key type decodes, and how many it does not.
-struct KeyCounts {
-    fitting: usize,
-    foreign: usize,
+/// The first type names under a store ID: of the handle's kind of map, and of the other kind.
+struct RecordedNames {
+    same_kind: Option<Arc<Record>>,
+    other_kind: Option<Arc<Record>>,
+}
+
+/// The best and the worst fit among a map's first keys. Both are `Valid` if it has none.
+struct KeyFits {
+    best: KeyFit,
+    worst: KeyFit,
 }
 
 /// One run of the check. It holds no handle, so it does not keep the node running.
@@ -257,39 +288,67 @@ impl Check {
     /// Returns whether the map has passed for good. One that has no writer yet has not, because its
     /// first writer may still record another name.
     async fn run(self) -> Result<bool, OnceError> {
-        match self.compare_and_record().await {
-            // A release before 0.2.0 has written the map, whose keys must stay usable.
+        let key_type = self.despite_full_disk(self.check_key_type().map_ok(|()| true));
+        let name = self.despite_full_disk(self.check_name());
+        let (has_key_type_passed, has_name_passed) = try_join(key_type, name).await?;
+        Ok(has_key_type_passed && has_name_passed)
+    }
+
+    /// Keeps the keys of a written map usable if `check` has no room to record a missing name.
+    async fn despite_full_disk(
+        &self,
+        check: impl Future<Output = Result<bool, OnceError>>,
+    ) -> Result<bool, OnceError> {
+        match check.await {
             Err(OnceError::DiskFull) if self.is_written(AsOf::Now).await? => Ok(false),
             result => result,
         }
     }
 
-    async fn compare_and_record(&self) -> Result<bool, OnceError> {
-        let slot = self.map.name_slot(self.map.group.is_expiring_map());
-        let (mut first, is_written, ()) = try_join3(
-            self.read(&slot, STALE).err_into(),
-            self.is_written(STALE).err_into(),
-            self.check_key_type(),
-        )
-        .await?;
+    /// Compares the type name with the recorded ones. That takes one read, unless the map is new.
+    async fn check_name(&self) -> Result<bool, OnceError> {
+        let is_expiring = self.map.group.is_expiring_map();
+        let mut names = self.read_names().await?;
 
-        // A map that has been written always opens, but a writer still records a missing name.
-        let may_record = self.intent == Intent::Write && first.is_none();
-        if is_written && !may_record {
-            return Ok(true);
+        if self.intent == Intent::Write
+            && names.same_kind.is_none()
+            && self.map.name_conflict(&names).is_none()
+        {
+            let slot = self.map.name_slot(is_expiring);
+            names.same_kind = self.claim(slot, &self.type_name).await?;
+
+            // The two kinds of map have separate slots, so only a read after the claim shows which
+            // of them has won a race.
+            let claimed = names.same_kind.as_ref();
+            let as_of = claimed.map_or(STALE, |it| AsOf::AtLeast(it.version));
+            names.other_kind = self.read(&self.map.name_slot(!is_expiring), as_of).await?;
         }
 
-        let mut conflict = self.find_conflict(first.as_deref()).await?;
-        if may_record && conflict.is_none() {
-            first = self.claim(slot, &self.type_name).await?;
-            conflict = self.find_conflict(first.as_deref()).await?;
-        }
-
-        match conflict {
-            None => Ok(first.is_some()),
-            Some(_) if is_written || self.is_written(AsOf::Now).await? => Ok(true),
+        // A map that has been written always opens.
+        match self.map.name_conflict(&names) {
+            None => Ok(names.same_kind.is_some() || self.is_written(STALE).await?),
+            Some(_) if self.is_written(STALE).await? => Ok(true),
+            Some(_) if self.is_written(AsOf::Now).await? => Ok(true),
             Some(conflict) => Err(conflict.into()),
         }
+    }
+
+    /// Reads the names of both kinds of map from one state.
+    async fn read_names(&self) -> Result<RecordedNames, RequestError> {
+        let [permanent, expiring] = [false, true].map(|it| Included(self.map.name_slot(it)));
+        let range = Range::from_bounds(permanent, expiring);
+        let slots = self.read_page(GroupId::map_types(), range, STALE).await?;
+
+        let find = |is_expiring| {
+            let slot = self.map.name_slot(is_expiring);
+            let found = slots.iter().find(|(key, _)| *key == slot);
+            found.map(|(_, record)| record.clone())
+        };
+        let is_expiring = self.map.group.is_expiring_map();
+        Ok(RecordedNames {
+            same_kind: find(is_expiring),
+            other_kind: find(!is_expiring),
+        })
     }
 
     async fn is_written(&self, as_of: AsOf) -> Result<bool, RequestError> {
@@ -309,34 +368,59 @@ impl Check {
         };
         let first = match known {
             Some(name) if is_standard(own) => Some(name),
-            // A wrapper of the known type decodes all its keys. Another type can decode some, as
+            // A wrapper of the known type reads all its keys. Another type can decode some, as
             // `Uuid` does a string of 14 bytes.
-            Some(name) => (self.count_first_keys().await?.foreign > 0).then_some(name),
-            None => self.infer_key_type(own).await?,
+            Some(name) => (self.fit_first_keys().await?.worst < KeyFit::Rejected).then_some(name),
+            None if is_standard(own) => self.infer_standard_key_type().await?,
+            None => self.infer_other_key_type(own).await?,
         };
 
         let conflict = first.and_then(|it| self.map.conflict(Difference::KeyType, &it));
         conflict.map_or(Ok(()), |it| Err(it.into()))
     }
 
-    /// Returns what to compare `own` with, if anything, in a map whose key type has no name yet. A
-    /// writer records a standard `own` if it decodes all first keys, because a wrong record would
-    /// lock out the right type.
-    async fn infer_key_type(&self, own: &str) -> Result<Option<Vec<u8>>, RequestError> {
-        let KeyCounts { fitting, foreign } = self.count_first_keys().await?;
-
-        // One key that fits is enough, because an enum does not decode a newer build's variants.
-        if fitting == 0 && foreign > 0 {
-            // The other type may have been recorded since the first read.
-            let recorded = self.recorded_key_type(AsOf::Now).await?;
-            return Ok(Some(recorded.unwrap_or(UNRECORDED_KEY_TYPE.into())));
+    /// Returns what to compare a standard key type with, if anything, in a map whose key type has
+    /// no name yet. A writer records its type if that decodes all first keys, because a wrong
+    /// record would lock out the right type.
+    async fn infer_standard_key_type(&self) -> Result<Option<Vec<u8>>, RequestError> {
+        let KeyFits { best, worst } = self.fit_first_keys().await?;
+        if best < KeyFit::Valid {
+            return self.foreign_key_type().await.map(Some);
         }
 
-        if self.intent == Intent::Write && foreign == 0 && is_standard(own) {
+        if self.intent == Intent::Write && worst == KeyFit::Valid {
             let first = self.claim(self.map.key_type_slot(), &self.key_type).await?;
             return Ok(first.map(|record| record.proposal.value.to_vec()));
         }
         Ok(None)
+    }
+
+    /// Returns what to compare the key type `own` with, if anything, where neither it nor the map's
+    /// key type is known to be standard. A writer records that its type has passed.
+    async fn infer_other_key_type(&self, own: &str) -> Result<Option<Vec<u8>>, RequestError> {
+        let slot = self.map.writer_slot(own);
+        let (fits, recorded) = try_join(self.fit_first_keys(), self.read(&slot, STALE)).await?;
+
+        let is_compatible = match (fits.best, fits.worst) {
+            (KeyFit::Valid, _) | (_, KeyFit::Rejected) => true,
+            (_, KeyFit::Unfinished) => self.read(&slot, AsOf::Now).await?.is_some(),
+            _ => false,
+        };
+        if !is_compatible {
+            return self.foreign_key_type().await.map(Some);
+        }
+
+        if self.intent == Intent::Write && recorded.is_none() {
+            self.claim(slot, &self.key_type).await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the name of the type whose keys do not fit. It may have been recorded since the
+    /// first read.
+    async fn foreign_key_type(&self) -> Result<Vec<u8>, RequestError> {
+        let recorded = self.recorded_key_type(AsOf::Now).await?;
+        Ok(recorded.unwrap_or(UNRECORDED_KEY_TYPE.into()))
     }
 
     async fn recorded_key_type(&self, as_of: AsOf) -> Result<Option<Vec<u8>>, RequestError> {
@@ -345,44 +429,31 @@ impl Check {
     }
 
     /// Tries the handle's key type on the first page of the map.
-    async fn count_first_keys(&self) -> Result<KeyCounts, RequestError> {
+    async fn fit_first_keys(&self) -> Result<KeyFits, RequestError> {
         let as_of = match self.intent {
             Intent::Read => STALE,
             Intent::Write => AsOf::Now,
         };
-        let query = StateQuery::Page {
-            group: self.map.group,
-            range: Range::default(),
-        };
-        let page = self.client.read(as_of, query, self.deadline).await?;
-        let SlotsResponse { slots, .. } = SlotsResponse::from_response(page)?;
+        let slots = self.read_page(self.map.group, Range::default(), as_of);
+        let slots = slots.await?;
 
-        let fitting = slots
-            .iter()
-            .filter(|(key, _)| (self.map.is_key)(key))
-            .count();
-        let foreign = slots.len() - fitting;
-        Ok(KeyCounts { fitting, foreign })
+        let fit = |(key, _): &Decided| KeyFit::of(key, self.map.read_key);
+        let fits = Vec::from_iter(slots.iter().map(fit));
+        Ok(KeyFits {
+            best: fits.iter().copied().max().unwrap_or(KeyFit::Valid),
+            worst: fits.iter().copied().min().unwrap_or(KeyFit::Valid),
+        })
     }
 
-    /// Compares this map with the first one of its kind, if any, and of the other kind.
-    async fn find_conflict(
+    async fn read_page(
         &self,
-        first: Option<&Record>,
-    ) -> Result<Option<TypeConflict>, RequestError> {
-        let same_kind =
-            first.and_then(|it| self.map.conflict(Difference::MapType, &it.proposal.value));
-        if same_kind.is_some() {
-            return Ok(same_kind);
-        }
-
-        let is_expiring = !self.map.group.is_expiring_map();
-        let as_of = first.map_or(STALE, |it| AsOf::AtLeast(it.version));
-        let other = self.read(&self.map.name_slot(is_expiring), as_of).await?;
-
-        let older = other.filter(|it| first.is_none_or(|first| it.version < first.version));
-        let difference = Difference::MapKind { is_expiring };
-        Ok(older.and_then(|it| self.map.conflict(difference, &it.proposal.value)))
+        group: GroupId,
+        range: Range,
+        as_of: AsOf,
+    ) -> Result<Vec<Decided>, RequestError> {
+        let query = StateQuery::Page { group, range };
+        let page = self.client.read(as_of, query, self.deadline).await?;
+        Ok(SlotsResponse::from_response(page)?.slots)
     }
 
     async fn read(&self, slot: &[u8], as_of: AsOf) -> Result<Option<Arc<Record>>, RequestError> {
