@@ -20,6 +20,7 @@ mod dial_turns;
 mod exit_codes;
 mod exported_tasks;
 mod hanging_dns;
+mod help;
 mod http;
 mod jobs;
 mod koncli_check;

@@ -8,6 +8,7 @@ use clap::{ArgAction, Args};
 use raft_once::internal::{RelayUrl, duration};
 
 #[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
 pub(super) struct CommonArgs {
     /// The namespace to use [default: default]
     #[arg(short, long, global = true, env = "ONCE_NAMESPACE")]

@@ -28,7 +28,7 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Command, CommandFactory, Parser};
 
 use commands::koncli::{self, KoncliArgs};
-use commands::{OnceArgs, ignored};
+use commands::{OnceArgs, help, ignored};
 use error::USAGE;
 
 /// When the program is invoked under this name, it emulates koncli's command line.
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     let is_koncli = name.is_some_and(|name| name == KONCLI);
 
     let (result, json) = if is_koncli {
-        match parse::<KoncliArgs>(&args) {
+        match parse::<KoncliArgs>(KoncliArgs::command(), &args) {
             Ok((parsed, matches)) => {
                 ignored::report_koncli(&parsed, &matches);
                 (koncli::dispatch(&parsed, &matches), parsed.common.json)
@@ -53,7 +53,10 @@ fn main() -> ExitCode {
             Err(error) => return report_parse_error(&error),
         }
     } else {
-        match parse::<OnceArgs>(&args) {
+        // Rendering the groups takes time, so only a run that may print the help does it.
+        let parsed = parse::<OnceArgs>(OnceArgs::command(), &args)
+            .or_else(|_| parse(help::with_groups(OnceArgs::command()), &args));
+        match parsed {
             Ok((once, matches)) => {
                 ignored::report(&once, &matches);
                 (commands::dispatch(&once), once.common.json)
@@ -81,7 +84,7 @@ fn main() -> ExitCode {
 
 /// Parses the arguments and the environment. Empty environment variables count as unset, because
 /// Compose and Kubernetes often produce them.
-fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
+fn parse<T: Parser>(command: Command, args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
     fn without_empty_env(command: Command) -> Command {
         let command = command.mut_args(|arg| {
             let value = arg.get_env().and_then(std::env::var_os);
@@ -94,7 +97,7 @@ fn parse<T: Parser>(args: &[OsString]) -> Result<(T, ArgMatches), clap::Error> {
         command.mut_subcommands(without_empty_env)
     }
 
-    let mut command = without_empty_env(T::command());
+    let mut command = without_empty_env(command);
     let matches = command.try_get_matches_from_mut(args)?;
     let parsed = T::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     Ok((parsed, matches))

@@ -12,6 +12,7 @@ mod cells;
 mod claim;
 mod credentials;
 mod exempt;
+pub(crate) mod help;
 pub(crate) mod ignored;
 mod init;
 mod inspect;
