@@ -98,7 +98,7 @@ impl Browser {
             .clone()
     }
 
-    fn script(&self, text: &str) -> Value {
+    pub(super) fn script(&self, text: &str) -> Value {
         self.act("execute/sync", json!({"script": text, "args": []}))
     }
 
@@ -228,7 +228,7 @@ fn buttons_pause_resume_and_run_a_job_and_open_its_history() {
     browser.until_shows(&history, "It has not run yet.");
     browser.click(&button(id, "run-now"));
     browser.until_shows(&history, "succeeded");
-    browser.element(&format!("{job} .marks .SUCCESS"));
+    browser.element(&format!("{job} .chart .SUCCESS"));
     browser.click(&button(id, "history"));
     browser.until_is_gone(&history);
     voter
@@ -282,8 +282,54 @@ fn dismissed_failure_is_hidden_until_the_next_one() {
     fails();
     browser.click(&format!("[data-trouble='job {id}'] [data-act='seen']"));
     browser.until_shows("#summary", "All is well");
-    browser.element(&format!("#jobs li[data-job='{id}'] .marks .FAILED"));
+    browser.element(&format!("#jobs li[data-job='{id}'] .chart .FAILED"));
     fails();
+}
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn height_of_a_bar_is_its_share_of_the_longest_run() {
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    let id = create(&voter, "", &["sh", "-c", "if mkdir ran; then sleep 1; fi"]);
+    let browser = Browser::start(&voter, &format!("#{TOKEN}"));
+    for runs in 1..=2 {
+        voter.lab.once(&format!("jobs run-now {id}")).expect(0);
+        browser.element(&format!(".chart .run:nth-child({runs}) .SUCCESS"));
+    }
+
+    let job = voter.request("GET", &format!("/api/jobs/{id}")).expect(200);
+    let durations = [0, 1].map(|at| job["recent"][at]["durationMs"].as_f64().unwrap());
+    let heights = browser
+        .script("return [...document.querySelectorAll('.bar')].map((bar) => bar.offsetHeight)");
+    for (at, duration) in durations.iter().enumerate() {
+        let expected = 2.0 + 22.0 * duration / durations[0].max(durations[1]);
+        let height = heights[at].as_f64().unwrap();
+        assert!(
+            (height - expected).abs() <= 1.0,
+            "{heights} for {durations:?}"
+        );
+    }
+}
+
+#[apply(test_case!)]
+#[requires(CHROMEDRIVER)]
+fn link_of_a_job_shows_it_alone_with_its_history() {
+    let voter = Voter::with_http("--jobs default --allow-commands");
+    create(&voter, "Says hello", &["true"]);
+    let id = create(&voter, "Charges everybody", &["true"]);
+    let browser = Browser::start(&voter, &format!("?namespace=default#{TOKEN}"));
+
+    browser.click(&format!("#jobs li[data-job='{id}'] a"));
+    browser.until_shows(&format!("[data-history='{id}']"), "It has not run yet.");
+    assert!(!browser.text("#jobs").contains("Says hello"));
+    let query = browser.script("return location.search");
+    assert_eq!(query, format!("?namespace=default&job={id}"));
+
+    voter.lab.once(&format!("jobs delete {id}")).expect(0);
+    browser.until_shows("#jobs .empty", "No such job");
+    browser.until_shows("#summary", "All is well");
+    browser.click("#jobs-count a");
+    browser.until_shows("#jobs", "Says hello");
 }
 
 /// The dashboard lists 50 jobs, but its summary covers all of them.

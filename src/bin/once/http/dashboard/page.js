@@ -2,9 +2,9 @@
 
 import { render, h, headings, sanitize } from "./page_dom.js";
 import { leaseRow, taskRow, voterRow } from "./page_cluster.js";
-import { button, jobRow, nameOf } from "./page_jobs.js";
+import { button, jobLink, jobRow, pageAddress } from "./page_jobs.js";
 import { isQuorumAvailable, dismiss, summary, alertRow, collectAlerts } from "./page_trouble.js";
-import { capitalize, code, count, number, now, sentence, syncClock, since, countdown } from "./page_words.js";
+import { capitalize, code, count, inlineCode, number, now, sentence, syncClock, since, countdown } from "./page_words.js";
 
 const POLL_INTERVAL_MS = 2000;
 // A background tab keeps polling, so that its title stays current.
@@ -36,7 +36,10 @@ const byId = (id) => document.getElementById(id);
 
 // UI state: what is expanded, and the result of the last action.
 const page = { opened: null, feedback: null, advice: new Set(), all: new Set(), started: new Set() };
-const namespace = new URLSearchParams(location.search).get("namespace");
+const parameters = new URLSearchParams(location.search);
+const namespace = parameters.get("namespace");
+// With `?job=ID`, the list has only that job, and its history is open.
+const linkedId = /^\d+$/.test(parameters.get("job")) ? parameters.get("job") : null;
 
 async function request(path, method = "GET", timeoutMs = REQUEST_TIMEOUT_MS) {
   const token = sessionStorage.getItem(TOKEN_KEY);
@@ -109,6 +112,8 @@ const overview = new Poller(() => {
 });
 const leases = new Poller(() => withNamespace("api/leases"));
 const pollers = [status, overview, leases];
+// It is not among `pollers`, because a deleted job is no fault of the voter.
+const linkedJob = linkedId && new Poller(() => withNamespace(`api/jobs/${linkedId}`));
 const authError = () => pollers.find((poller) => poller.error?.needsToken)?.error;
 
 async function loadHistory() {
@@ -188,7 +193,8 @@ function show() {
   showRows("trouble", alerts.shown, alerts.total, (entry) => alertRow(entry, page));
   if (status.data) showCluster(status.data);
   if (overview.data) {
-    showJobs(overview.data.jobs);
+    if (linkedJob) showLinkedJob(overview.data.jobs.total);
+    else showJobs(overview.data.jobs);
     showTasks(overview.data.tasks);
   }
   if (leases.data) showLeases(leases.data);
@@ -233,7 +239,7 @@ function showSummary(alerts) {
   render(byId("summary"), text);
   render(byId("next"), isUnresponsive
     ? "The grey data is old. The page asks again and again."
-    : next && ["next: ", h("strong", null, nameOf(next)), ` ${countdown(next.next.at)}`]);
+    : next && ["next: ", jobLink(next), ` ${countdown(next.next.at)}`]);
   const cluster = status.data?.cluster ?? "once";
   document.title = sanitize(isHealthy || !isLoaded ? cluster : `${isUnresponsive ? "No answer" : text} - ${cluster}`);
 }
@@ -263,6 +269,13 @@ function showJobs(jobs) {
   if (found) showRows("jobs", stableOrder(jobs, query), found, (job) => jobRow(job, page));
   else if (query) render(byId("jobs"), empty("No job has these words."));
   else render(byId("jobs"), empty("No jobs yet. Create one: ", code("once jobs create -f job.json")));
+}
+
+function showLinkedJob(total) {
+  const { data: job, error } = linkedJob;
+  render(byId("jobs-count"), h("a", { href: pageAddress() }, `Show all ${number(total)}`));
+  if (error && !error.isUnresponsive) render(byId("jobs"), empty(inlineCode(sentence(error.message))));
+  else if (job) showRows("jobs", [job], 1, () => jobRow(job, page));
 }
 
 function showTasks({ first: list, total }) {
@@ -301,6 +314,7 @@ async function runJobAction(verb, id, section) {
   }
   setTimeout(() => page.started.delete(id) && show(), RUN_DEBOUNCE_MS);
   overview.poll();
+  linkedJob?.poll();
 }
 
 const toggle = (set, item) => (set.has(item) ? set.delete(item) : set.add(item));
@@ -346,6 +360,7 @@ byId("find").addEventListener("input", () => overview.pollAfter(SEARCH_DEBOUNCE_
 
 function pollAll() {
   for (const poller of pollers) poller.poll();
+  linkedJob?.poll();
 }
 
 // http://127.0.0.1:8080/#TOKEN logs in. The token never goes to the server in a URL.
@@ -377,5 +392,6 @@ function tick() {
 
 readTokenFromHash();
 pollAll();
+if (linkedId) ACTIONS.history({ job: linkedId, place: "jobs" });
 tick();
 setInterval(() => document.hidden || loadHistory(), POLL_INTERVAL_MS);

@@ -58,7 +58,10 @@ function setAttributes(node, attributes) {
   for (const [name, value] of Object.entries(attributes)) {
     if (!isShown(value)) continue;
     const text = value === true ? "" : sanitize(value);
-    if (node.getAttribute(name) !== text) node.setAttribute(name, text);
+    if (node.getAttribute(name) === text) continue;
+    // The content security policy refuses a style attribute, but not the property.
+    if (name === "style") node.style.cssText = text;
+    else node.setAttribute(name, text);
   }
 }
 

@@ -17,6 +17,17 @@ const statusOf = (execution) => STATUS[execution.status] ?? execution.status;
 const RUNNING_MIN_MS = 2000;
 
 export const nameOf = (job) => job.name ?? `job ${job.id}`;
+
+// Returns the address of this page for one job, or for all jobs if `id` is undefined.
+export function pageAddress(id) {
+  const address = new URL(location.href);
+  if (id === undefined) address.searchParams.delete("job");
+  else address.searchParams.set("job", id);
+  return address.href;
+}
+
+export const jobLink = (job) => h("a", { href: pageAddress(job.id) }, h("strong", null, nameOf(job)));
+
 export const recentRuns = (job) => job.recent ?? (job.last ? [job.last] : []);
 const action = (job) =>
   job.api ? `${job.method ?? "POST"} ${job.api}` : (job.command ?? []).map(shellQuote).join(" ");
@@ -44,12 +55,23 @@ export const stopButton = (job, section, { started }) =>
 export const errorLines = (lines) =>
   h("code", { key: "error", class: "error lines" }, lines.map((line) => h("span", null, line)));
 
-// Marks are cached, because many are rendered every second but they change only with a new response.
-const markCache = new WeakMap();
-function mark(execution) {
-  const element = markCache.get(execution) ?? h("span", { class: `mark ${execution.status}`, title: describeRun(execution) });
-  markCache.set(execution, element);
-  return element;
+const mark = (execution) => h("span", { class: `mark ${execution.status}` });
+
+// The chart of a job's recent runs: a bar's height is its share of the longest duration. A mark above
+// the bar tells the other states from a success without relying on color.
+function runChart(runs) {
+  const label = Object.keys(STATUS)
+    .map((status) => [runs.filter((run) => run.status === status).length, STATUS[status]])
+    .filter(([amount]) => amount > 0).map((pair) => pair.join(" ")).join(", ");
+  const longestMs = Math.max(...runs.map((run) => run.durationMs ?? 0));
+  const scale = longestMs > 0 && duration(longestMs);
+  const description = `Last ${count(runs.length, "run")}: ${label}${scale ? `. The longest took ${scale}` : ""}`;
+
+  const bar = (run) => h("span", { class: "run", title: describeRun(run) },
+    run.status !== "SUCCESS" && mark(run),
+    h("span", { class: `bar ${run.status}`, style: `--share: ${(run.durationMs ?? 0) / (longestMs || 1)};` }));
+  return h("span", { class: "chart", role: "img", "aria-label": description },
+    runs.map(bar), h("span", { key: "scale", class: "scale soft", title: "The longest of these runs" }, scale));
 }
 
 function describeRun(execution) {
@@ -59,17 +81,13 @@ function describeRun(execution) {
   return `${statusOf(execution)} ${exactTime(execution.executionTime)}${durationText}${workerText}${error || output ? `: ${error || output}` : ""}`;
 }
 
-function marks(job) {
+// Charts are cached, because many are rendered every second but they change only with a new response.
+const chartCache = new WeakMap();
+function recentRunsCell(job) {
   const runs = recentRuns(job);
   if (!runs.length) return h("span", { class: "soft" }, "no runs yet");
-  const label = Object.keys(STATUS)
-    .map((status) => [runs.filter((run) => run.status === status).length, STATUS[status]])
-    .filter(([amount]) => amount > 0).map((pair) => pair.join(" ")).join(", ");
-  const ariaLabel = `Last ${count(runs.length, "run")}: ${label}`;
-  return [
-    h("span", { class: "marks", role: "img", "aria-label": ariaLabel }, runs.map(mark)),
-    h("span", { class: "soft line" }, ago(runs.at(-1).executionTime)),
-  ];
+  if (!chartCache.has(job)) chartCache.set(job, runChart(runs));
+  return [chartCache.get(job), h("span", { class: "soft line" }, ago(runs.at(-1).executionTime))];
 }
 
 function nextRun(job) {
@@ -94,10 +112,10 @@ export function jobRow(job, page) {
   const jobAttributes = { "data-job": job.id };
   return h("li", { key: job.id, class: "row job", ...jobAttributes },
     h("div", { class: "name" },
-      h("strong", { class: "line", title: nameOf(job) }, nameOf(job)),
+      h("span", { class: "line", title: nameOf(job) }, jobLink(job)),
       h("span", { class: "soft line", title: detail }, detail)),
     h("div", { class: "next" }, nextRun(job), h("span", { class: "soft line", title: schedule }, schedule)),
-    h("div", { class: "runs" }, marks(job)),
+    h("div", { class: "runs" }, recentRunsCell(job)),
     h("div", { class: "buttons", role: "group", "aria-label": nameOf(job) },
       historyButton(job, "jobs", page),
       runButton(job, "jobs", page),

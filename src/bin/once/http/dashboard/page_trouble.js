@@ -2,7 +2,7 @@
 
 import { h } from "./page_dom.js";
 import {
-  actionFeedback, button, errorLines, history, historyButton, nameOf, recentRuns, runButton, stopButton,
+  actionFeedback, button, errorLines, history, historyButton, jobLink, recentRuns, runButton, stopButton,
 } from "./page_jobs.js";
 import { capitalize, inlineCode, count, now, shellQuote, sentence, countdown, dateTimePhrase } from "./page_words.js";
 
@@ -98,7 +98,7 @@ const stuckJobsAlert = ({ note, count: amount, job }) => ({
   key: `note ${note}`, error: note, blockedJob: amount === 1 && job.isBlocked && job,
   title: amount > 1
     ? [h("strong", null, count(amount, "job")), " do not run"]
-    : [h("strong", null, nameOf(job)), " does not run"],
+    : [jobLink(job), " does not run"],
 });
 
 const STATUS_LABELS = {
@@ -117,7 +117,7 @@ function jobAlert(job) {
   return {
     key: `job ${job.id}`, noun: "job", state, job, isRetried, error: ended.error, lines: ended.errorLines,
     since: !isRetried && ended.executionTime,
-    title: [h("strong", null, nameOf(job)), ` ${verb} ${dateTimePhrase(ended.executionTime)}${suffix}`],
+    title: [jobLink(job), ` ${verb} ${dateTimePhrase(ended.executionTime)}${suffix}`],
     hint: [retryHint(job, ended), !isRetried && nextRunHint(job)].filter(Boolean).join(" "),
   };
 }
@@ -125,7 +125,7 @@ function jobAlert(job) {
 const notificationAlert = (job) => ({
   key: `notification ${job.id}`, noun: "job", state: "unreported", error: job.notificationError,
   since: `${job.last?.executionTime} ${job.notificationError}`,
-  title: ["A failure of ", h("strong", null, nameOf(job)), " was not reported"],
+  title: ["A failure of ", jobLink(job), " was not reported"],
   hint: "Check its webhook or command.",
 });
 
