@@ -34,6 +34,7 @@ pub(super) struct BackupWriter {
     file: File,
     /// Spreads the fsyncs over the transfer, because the file may share a disk with a voter's log.
     writeback: Writeback,
+    written_bytes: u64,
 }
 
 impl BackupWriter {
@@ -53,8 +54,15 @@ impl BackupWriter {
         file.rewind().map_err(BackupError::File)?;
         file.write_all(MAGIC).map_err(BackupError::File)?;
 
-        let writeback = Writeback::default();
-        Ok(Self { file, writeback })
+        Ok(Self {
+            file,
+            writeback: Writeback::default(),
+            written_bytes: MAGIC.len() as u64,
+        })
+    }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes
     }
 
     pub(super) fn write(mut self, piece: &[u8]) -> Result<Self, BackupError> {
@@ -62,6 +70,7 @@ impl BackupWriter {
         let checksum = crc32fast::hash(piece).to_le_bytes();
         for part in [&length, &checksum, piece] {
             self.file.write_all(part).map_err(BackupError::File)?;
+            self.written_bytes += part.len() as u64;
         }
 
         let sync = || match self.file.sync_data() {

@@ -28,30 +28,21 @@
 //! returning old voters would take over and revoked tickets would work again. Then add other
 //! voters, with empty data directories, using [`Network::set_voters`].
 
+pub(crate) mod file;
 pub(crate) mod format;
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::SystemTime;
-
-use futures::executor::block_on;
 
 use crate::clock::system_time;
 use crate::engine::peer::Denied;
-use crate::engine::peer::voter_list::check_voter_name;
-use crate::engine::server::{BackupPages, BackupPiece};
-use crate::engine::storage::StorageError;
-use crate::executor::boxed_in_runtime;
-use crate::id::{NodeId, Version};
-use crate::node::restore::RestoringVoter;
-use crate::node::stopped::StoppedVoter;
+use crate::id::Version;
 use crate::node::{Network, NetworkError};
 
-use format::{BackupContents, BackupWriter, read};
-
-/// How many times a backup is requested from a voter before `save` fails.
-const TRIES_MAX: u32 = 3;
+use file::BackupFile;
+use format::BackupContents;
 
 /// A summary of a backup whose every row has been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,83 +132,7 @@ debug_is_display!(BackupError);
 ///
 /// Dropping the future leaves a partial backup in the file.
 pub async fn save(network: &Network, file: &File) -> Result<Backup, BackupError> {
-    let mut last_error = BackupError::Offline;
-    let mut tried = Vec::new();
-    let mut warnings = Vec::new();
-
-    for _ in 0..TRIES_MAX {
-        let tried_before = tried.len();
-        // An interrupted transfer cannot be resumed, so each try starts over.
-        let result = boxed_in_runtime(receive(network, file, &mut tried)).await;
-
-        let voter = tried.get(tried_before);
-        let name = voter.and_then(|(_, name)| name.as_ref());
-        let with_name = |reason: String| match name {
-            Some(name) => format!("{name}: {reason}"),
-            None => reason,
-        };
-
-        match result {
-            Ok(true) => {
-                let backup = check(file).await?;
-                return Ok(Backup { warnings, ..backup });
-            }
-            Ok(false) if voter.is_some() => {
-                let reason = "a voter stopped sending its data; check it with `once status`";
-                warnings.push(with_name(reason.into()));
-            }
-            Ok(false) => {}
-            Err(BackupError::Voter(reason)) => {
-                last_error = BackupError::Voter(with_name(reason));
-                warnings.push(last_error.to_string());
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Err(last_error)
-}
-
-/// Writes one voter's backup to `file`, and returns whether it arrived completely.
-///
-/// Prefers a voter that is not in `tried`, and adds the chosen one there. Its name is recorded
-/// immediately, because an observer knows it only while it is connected.
-async fn receive(
-    network: &Network,
-    file: &File,
-    tried: &mut Vec<(NodeId, Option<String>)>,
-) -> Result<bool, BackupError> {
-    let output = file.try_clone().map_err(BackupError::File)?;
-    let client = network.client();
-    let earlier: Vec<NodeId> = tried.iter().map(|(voter, _)| *voter).collect();
-    let mut record = |voter| tried.push((voter, network.name_of(voter)));
-
-    // A voter uses its own state, unless that has already been tried and there are other voters.
-    let has_alternative = earlier.contains(&network.node_id()) && network.status().voters.len() > 1;
-    if !has_alternative && let Some(pages) = client.local_backup().await {
-        record(network.node_id());
-        let to_error = |error: StorageError| BackupError::Voter(error.to_string());
-        let pages = pages.map_err(to_error)?;
-        run_blocking(move || write_all(pages, output, to_error)).await?;
-        return Ok(true);
-    }
-
-    let Some((voter, mut stream)) = client.open_backup(&earlier).await? else {
-        return Ok(false);
-    };
-    record(voter);
-
-    let mut writer = run_blocking(move || BackupWriter::new(output)).await?;
-    while let Ok(Some(piece)) = stream.recv().await {
-        let is_last = match BackupPiece::decode(&piece) {
-            Ok(BackupPiece::Refused { reason }) => return Err(BackupError::Voter(reason)),
-            decoded => matches!(decoded, Ok(BackupPiece::End { .. })),
-        };
-        writer = run_blocking(move || writer.write(&piece)).await?;
-        if is_last {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    BackupFile::new(file).save(network).await
 }
 
 /// Saves the data of a stopped voter, for disaster recovery after quorum loss. The backup may
@@ -232,46 +147,7 @@ async fn receive(
 ///
 /// The operation continues in the background if the future is dropped.
 pub async fn save_stopped(data_dir: impl AsRef<Path>, file: &File) -> Result<Backup, BackupError> {
-    let dir = data_dir.as_ref().to_owned();
-    let output = file.try_clone().map_err(BackupError::File)?;
-
-    let has_torn_log = run_blocking(move || {
-        let voter = StoppedVoter::open(&dir).map_err(|error| error.into_network_error(&dir))?;
-        let has_torn_log = voter.has_torn_log();
-
-        let to_error = |error: &dyn std::fmt::Display| NetworkError::invalid_data(&dir, error);
-        let result = match voter.backup() {
-            Ok(Some(pages)) => write_all(pages, output, |error| to_error(&error).into()),
-            Ok(None) => Err(to_error(&"it has never joined a cluster").into()),
-            Err(error) => Err(error.into()),
-        };
-
-        // Close the directory after a failure too.
-        block_on(voter.close());
-        result.map(|()| has_torn_log)
-    })
-    .await?;
-
-    let mut backup = check(file).await?;
-    if has_torn_log {
-        let warning = "the last write of the voter's log is incomplete, and is not in the backup. \
-                       Unless the voter crashed during that write, it may have been acknowledged: \
-                       prefer the directory of another voter";
-        backup.warnings.push(warning.into());
-    }
-    Ok(backup)
-}
-
-fn write_all(
-    mut pages: BackupPages,
-    file: File,
-    to_error: impl Fn(StorageError) -> BackupError,
-) -> Result<(), BackupError> {
-    let mut writer = BackupWriter::new(file)?;
-    while let Some(piece) = pages.next().map_err(&to_error)? {
-        writer = writer.write(&piece.encode())?;
-    }
-    Ok(())
+    BackupFile::new(file).save_stopped(data_dir.as_ref()).await
 }
 
 /// Verifies a backup by reading all of it, and returns its summary.
@@ -284,10 +160,7 @@ fn write_all(
 ///
 /// This function is cancel safe because it only reads.
 pub async fn check(file: &File) -> Result<Backup, BackupError> {
-    let file = file.try_clone().map_err(BackupError::File)?;
-    run_blocking(move || read(&file, |_, _| Ok(())))
-        .await
-        .map(Backup::from)
+    BackupFile::new(file).check().await
 }
 
 /// Creates the data directory of a voter named `voter` from a backup. The directory must be
@@ -301,36 +174,15 @@ pub async fn check(file: &File) -> Result<Backup, BackupError> {
 ///
 /// # Cancel safety
 ///
-/// The operation continues in the background if the future is dropped.
+/// Once writing has begun, it continues in the background if the future is dropped.
 pub async fn restore(
     file: &File,
     data_dir: impl AsRef<Path>,
     voter: impl Into<String>,
 ) -> Result<Backup, BackupError> {
-    let file = file.try_clone().map_err(BackupError::File)?;
-    let dir: PathBuf = data_dir.as_ref().into();
-    let name: String = voter.into();
-    check_voter_name(&name).map_err(NetworkError::from)?;
+    let file = BackupFile::new(file);
+    let voter = voter.into();
 
-    let restored = run_blocking(move || {
-        // Verify the whole file before writing anything.
-        read(&file, |_, _| Ok(()))?;
-
-        let new_voter = RestoringVoter::begin(&dir)?;
-        let contents = read(&file, |_, piece| match piece {
-            BackupPiece::Page(page) => Ok(new_voter.put_page(page)?),
-            _ => Ok(()),
-        })?;
-        block_on(new_voter.finish(&contents.head, &name, &contents.active_jobs))?;
-        Ok(contents)
-    });
-    restored.await.map(Backup::from)
-}
-
-/// Runs disk I/O on the blocking pool, so that it does not stall the caller's executor.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
-) -> Result<T, BackupError> {
-    let result = boxed_in_runtime(async { tokio::task::spawn_blocking(work).await }).await;
-    result.unwrap_or_else(|join_error| Err(BackupError::File(join_error.into())))
+    file.check().await?;
+    file.restore_checked(data_dir.as_ref(), voter).await
 }

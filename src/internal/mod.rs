@@ -59,6 +59,9 @@ pub use crate::engine::peer::Diagnosis;
 pub use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, BOOTSTRAP_ID_FORM, RECOVERY_ADVICE};
 pub use crate::engine::peer::reported_fault::ReportedFault;
 
+// Backups that report their progress.
+pub use crate::backup::file::{BackupFile, BackupStep};
+
 // Starting a new cluster.
 pub use crate::engine::peer::bootstrap::init::Initialized;
 pub use crate::node::init::init_cluster;

@@ -42,6 +42,7 @@ mod revocation;
 mod scripts;
 mod shipped_scripts;
 mod supervision;
+mod terminal;
 mod unused_options;
 mod voter;
 mod web;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+use crate::supervision::terminal::on_terminal;
 use crate::support::once::{Cluster, Lab, NAMES, ended};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
@@ -115,11 +116,9 @@ fn status_without_any_voter_suspects_the_ticket_before_a_disaster() {
     assert!(before_recovery.contains("ticket is outdated"), "{status}");
 }
 
-#[apply(test_case!)]
-#[requires(PRELOAD)]
-fn replace_prints_progress_until_the_voter_has_caught_up() {
-    let (mut cluster, _library) = stallable_cluster("");
-    until_healthy(&cluster);
+/// Gives `c` an empty disk, and waits until it can be replaced.
+fn lose_disk_of_c(cluster: &mut Cluster) {
+    until_healthy(cluster);
     cluster.kill(2);
     fs::remove_dir_all(cluster.lab.path("data-c")).unwrap();
     cluster.serve(2);
@@ -127,6 +126,30 @@ fn replace_prints_progress_until_the_voter_has_caught_up() {
         let members = cluster.lab.once("members");
         members.out.contains("once members replace c")
     });
+}
+
+#[apply(test_case!)]
+#[requires(PRELOAD)]
+fn replace_shows_its_progress_beside_a_spinner_on_a_terminal() {
+    let (mut cluster, _library) = stallable_cluster("");
+    lose_disk_of_c(&mut cluster);
+    let marker = stall(&cluster, 2);
+    let mut terminal = on_terminal(&cluster.lab, "TERM=xterm once members replace c");
+
+    // Each frame ends with a carriage return.
+    let mut frames = BufReader::new(terminal.stdout.as_mut().unwrap()).split(b'\r');
+    let is_progress = |frame: Vec<u8>| String::from_utf8_lossy(&frame).contains("s c: ");
+    assert!(frames.any(|frame| is_progress(frame.unwrap())));
+
+    fs::remove_file(marker).unwrap();
+    assert!(!ended(terminal).expect(0).contains("once: c: "));
+}
+
+#[apply(test_case!)]
+#[requires(PRELOAD)]
+fn replace_prints_progress_until_the_voter_has_caught_up() {
+    let (mut cluster, _library) = stallable_cluster("");
+    lose_disk_of_c(&mut cluster);
     let marker = stall(&cluster, 2);
     let mut replace = cluster.lab.start_line("members replace c");
     let mut stderr = BufReader::new(replace.stderr.as_mut().unwrap()).lines();

@@ -19,7 +19,7 @@ mod proc_reads;
 #[cfg(target_os = "linux")]
 mod real_programs;
 pub(crate) mod signals;
-mod terminal;
+pub(crate) mod terminal;
 #[cfg(target_os = "linux")]
 mod unreadable_proc;
 #[cfg(target_os = "linux")]

@@ -14,7 +14,7 @@ use crate::voter::Voter;
 
 /// Runs a shell line on a terminal of its own, by `script` of util-linux. What is written to its
 /// standard input are the keys.
-fn on_terminal(lab: &Lab, line: &str) -> Child {
+pub(crate) fn on_terminal(lab: &Lab, line: &str) -> Child {
     // It puts `once` on the path.
     lab.script("true").expect(0);
     let paths = format!("{}:/usr/bin:/bin", lab.path("bin").display());

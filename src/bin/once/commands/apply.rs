@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
 use crate::output::console;
+use crate::output::progress::Progress;
 use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::resource::manifest::Manifest;
 use crate::store::TaskStore;
@@ -70,7 +71,7 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         Vec::new()
     } else {
         let store = TaskStore::open(common).await?;
-        let applied = store.apply(&desired).await;
+        let applied = store.apply(&desired, Progress::new(common.json)).await;
         store.close().await;
         applied?
     };

@@ -9,9 +9,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use indicatif::DecimalBytes;
 use nix::fcntl::OFlag;
 use raft_once::Network;
 use raft_once::backup::{self, Backup, BackupError};
+use raft_once::internal::{BackupFile, BackupStep};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +22,7 @@ use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
 use crate::files::owner::OwnedDir;
 use crate::local::name_lock::is_same_file;
 use crate::output::console;
+use crate::output::progress::Progress;
 use crate::store::cluster::{RETRY_BACKOFF, join, leave};
 use crate::store::load_ticket;
 
@@ -53,7 +56,8 @@ pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
     let saved = match &args.data_dir {
         Some(dir) => {
             let dir = OwnedDir::enter(dir)?;
-            let saved = backup::save_stopped(dir.path(), &file.file).await;
+            let output = with_progress(&file.file, "reading the data directory", common);
+            let saved = output.save_stopped(dir.path()).await;
             saved
                 .map_err(|error| dir.restore_display_path(to_cli_error("write", &file.path, error)))
         }
@@ -109,19 +113,22 @@ async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, 
     };
 
     let network = join(ticket, common).await?;
-    let saved = save_from(&network, file, Instant::now() + common.answer_within).await;
+    let saved = save_from(&network, file, common).await;
     leave(&network).await;
     saved
 }
 
-/// Saves a backup, retrying until `deadline` while the cluster is unreachable.
+/// Saves a backup, retrying for up to `--answer-within` while the cluster is unreachable.
 async fn save_from(
     network: &Network,
     file: &StagedFile,
-    deadline: Instant,
+    common: &CommonArgs,
 ) -> Result<Backup, CliError> {
+    let deadline = Instant::now() + common.answer_within;
+    let output = with_progress(&file.file, "waiting for a voter's data", common);
+
     loop {
-        match backup::save(network, &file.file).await {
+        match output.save(network).await {
             Err(BackupError::Offline)
                 if Instant::now() < deadline && network.permanent_fault().is_none() =>
             {
@@ -134,6 +141,18 @@ async fn save_from(
             }
         }
     }
+}
+
+/// Returns a handle that shows the progress of its work until it is dropped, beginning with `text`.
+fn with_progress<'a>(file: &'a File, text: &str, common: &CommonArgs) -> BackupFile<'a> {
+    let progress = Progress::new(common.json);
+    progress.spin(text);
+
+    BackupFile::with_progress(file, move |step, bytes, total| match step {
+        BackupStep::Saving => progress.spin(format_args!("saving: {}", DecimalBytes(bytes))),
+        BackupStep::Verifying => progress.advance("verifying", bytes, total),
+        BackupStep::Restoring => progress.advance("restoring", bytes, total),
+    })
 }
 
 fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
@@ -181,12 +200,13 @@ pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
     let read_error = |error| to_cli_error("read", &args.file, error);
 
     // Validate the backup before creating the data directory.
-    backup::check(&file).await.map_err(read_error)?;
+    let input = with_progress(&file, "reading the backup", common);
+    input.check().await.map_err(read_error)?;
 
     let dir = OwnedDir::enter(&args.data_dir)?;
-    let restored = backup::restore(&file, dir.path(), &args.voter).await;
+    let restored = input.restore_checked(dir.path(), args.voter.clone()).await;
     let restored = restored.map_err(|error| dir.restore_display_path(read_error(error)))?;
-    drop(dir);
+    drop((dir, input));
 
     print_summary(common, &restored, "restored")?;
     let text = format!(

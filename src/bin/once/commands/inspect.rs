@@ -79,6 +79,8 @@ pub(super) fn inspect(args: &InspectArgs, common: &CommonArgs) -> ExitResult {
     }
 
     let comparison = inspect::compare(&sources, &mut |progress| notes.on_entries(progress))?;
+    drop(notes);
+
     let summary = report::to_json(&sources, &comparison);
     console::print_result(common.json, &summary, || {
         report::to_text(&sources, &comparison)

@@ -230,7 +230,7 @@ fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
     }
 
     let name = console::escape(&status.name);
-    let state = console::colored_state(status.state);
+    let state = console::colored_state(console::state_label(status.state));
     let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
     let description = console::escape(
         &status

@@ -26,7 +26,7 @@ use crate::local::lock_heirs::Heirs;
 use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
 use crate::local::state_dir;
 use crate::nesting;
-use crate::output::{console, stderr};
+use crate::output::{console, stderr, table};
 use crate::process::child::{self, Safeguard, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
@@ -561,5 +561,5 @@ pub(super) async fn locks(store: &TaskStore, common: &CommonArgs, _: &LocksArgs)
         let name = name.unwrap_or_else(|| "(a free lock)".into());
         [name, state_label(is_waiting).into(), who]
     });
-    console::print(&console::escaped_table(["NAME", "STATE", "WHO"], rows))
+    console::print(&table::format(["NAME", "STATE", "WHO"], rows))
 }

@@ -11,7 +11,8 @@ use super::credentials::parse_voter;
 use super::outdated_ticket;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
-use crate::output::{confirm, console};
+use crate::output::progress::Progress;
+use crate::output::{confirm, console, table};
 use crate::store::TaskStore;
 use crate::store::cluster::{Cluster, retry_while_offline};
 
@@ -120,11 +121,14 @@ pub(super) async fn members(
     })
 }
 
-/// Prints on standard error what a replacement waits for, whenever that changes.
+/// Shows what a replacement waits for: beside a spinner, or else in a note whenever that changes.
 async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> ! {
     let Some(MembersCommand::Replace { name }) = command else {
         std::future::pending::<!>().await
     };
+
+    let spinner = Progress::new(cluster.json);
+    spinner.spin(format_args!("replacing {name}"));
 
     let mut printed = None;
     loop {
@@ -133,7 +137,7 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
         if progress != printed
             && let Some(text) = &progress
         {
-            console::note(cluster.json, text);
+            spinner.spin_or_note(text);
             printed = progress;
         }
     }
@@ -235,7 +239,7 @@ fn members_table(members: &[MemberStatus]) -> String {
         let state = member.error.as_deref().unwrap_or("up");
         [&*member.name, &member.addr, role(member), state].map(String::from)
     });
-    console::escaped_table(MEMBERS_HEADER, rows)
+    table::format(MEMBERS_HEADER, rows)
 }
 
 pub(super) fn members_json(members: &[MemberStatus]) -> Vec<Value> {

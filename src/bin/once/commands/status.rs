@@ -22,8 +22,8 @@ use super::members::{members_json, require_cluster, role};
 use super::outdated_ticket;
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
-use crate::output::console;
 use crate::output::node_status::{StatusView, millis};
+use crate::output::{console, table};
 use crate::store::TaskStore;
 use crate::store::cluster::{Cluster, retry_while_offline};
 
@@ -526,7 +526,7 @@ fn leader_view_table(members: &[MemberStatus], status: &NetworkStatus) -> String
         let cells = [&*member.name, &member.addr, role(member), state];
         status_row(cells, health_of(member, status))
     });
-    console::escaped_table(STATUS_HEADER, rows)
+    table::format(STATUS_HEADER, rows)
 }
 
 /// Renders the voters as this node sees them, for when no leader responds.
@@ -540,7 +540,7 @@ fn local_view_table(status: &NetworkStatus) -> String {
         };
         status_row([&voter.name, &voter.addr, "voter", state], voter.health)
     });
-    console::escaped_table(STATUS_HEADER, rows)
+    table::format(STATUS_HEADER, rows)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::task_names::PREFIX;
 use crate::error::{CliError, ExitResult, describe_outcome};
 use crate::output::console;
 use crate::output::format::{OutputFormat, render_template};
+use crate::output::table::{Table, time_cell};
 use crate::resource::{Resource, yaml};
 
 /// Prints tasks. With `is_list`, JSON output is an array even for a single task.
@@ -24,23 +25,8 @@ pub(super) fn print(
     };
 
     match output {
-        OutputFormat::Table => console::print(&console::table(
-            &HEADER,
-            &tasks.iter().map(row).collect::<Vec<_>>(),
-        )),
-        OutputFormat::Wide => {
-            let header = [&HEADER[..], &["PID", "COMMAND"]].concat();
-            let rows = tasks.iter().map(|status| {
-                let process = status.process.clone();
-                let pid = process
-                    .as_ref()
-                    .map_or("-".into(), |process| process.pid.to_string());
-                let command =
-                    process.map_or("-".into(), |process| console::escape(&process.command));
-                [row(status), vec![pid, command]].concat()
-            });
-            console::print(&console::table(&header, &rows.collect::<Vec<_>>()))
-        }
+        OutputFormat::Table => console::print(&fitted_table(tasks)),
+        OutputFormat::Wide => console::print(&wide_table(tasks)),
         OutputFormat::Name => {
             let names = tasks
                 .iter()
@@ -74,21 +60,33 @@ const HEADER: [&str; 7] = [
     "NAME", "STATE", "HOST", "STARTED", "DURATION", "ATTEMPT", "OUTCOME",
 ];
 
-fn row(status: &Status) -> Vec<String> {
+fn fitted_table(tasks: &[Status]) -> String {
+    let rows = tasks.iter().map(|status| row(status, time_cell));
+    Table::new(&HEADER, rows).fit(&["ATTEMPT", "DURATION", "HOST"])
+}
+
+fn wide_table(tasks: &[Status]) -> String {
+    let header = [&HEADER[..], &["PID", "COMMAND"]].concat();
+    let rows = tasks.iter().map(|status| {
+        let process = match &status.process {
+            Some(process) => [process.pid.to_string(), process.command.clone()],
+            None => ["-".into(), "-".into()],
+        };
+        row(status, console::format_time).into_iter().chain(process)
+    });
+    Table::new(&header, rows).whole()
+}
+
+fn row(status: &Status, format_time: fn(SystemTime) -> String) -> [String; 7] {
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-    vec![
-        console::escape(&status.name),
-        console::colored_state(status.state),
-        or_none(status.executor.as_deref().map(console::escape)),
-        or_none(status.executed_at.map(console::format_time)),
+    [
+        status.name.clone(),
+        console::state_label(status.state).into(),
+        or_none(status.executor.clone()),
+        or_none(status.executed_at.map(format_time)),
         or_none(attempt_duration(status).map(duration::format)),
         status.attempt.to_string(),
-        or_none(
-            status
-                .outcome
-                .as_ref()
-                .map(|outcome| console::escape(&describe_outcome(outcome))),
-        ),
+        or_none(status.outcome.as_ref().map(describe_outcome)),
     ]
 }
 

@@ -16,7 +16,7 @@ use crate::error::{
     CliError, ExitResult, FAILED, IN_DOUBT, RUNNING, TASK_FAILED, describe_outcome,
     status_exit_code,
 };
-use crate::output::console;
+use crate::output::{console, table};
 use crate::resource::Resource;
 use crate::store::TaskStore;
 
@@ -199,8 +199,5 @@ pub(super) async fn history(store: &TaskStore, common: &CommonArgs, _: &HistoryA
         let action = label(&entry, is_job).into();
         [console::format_time(entry.at), entry.task, action, entry.by]
     });
-    console::print(&console::escaped_table(
-        ["AT", "NAME", "ACTION", "BY"],
-        rows,
-    ))
+    console::print(&table::format(["AT", "NAME", "ACTION", "BY"], rows))
 }

@@ -14,6 +14,7 @@ use super::members::require_cluster;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
+use crate::output::table::{self, time_cell};
 use crate::store::TaskStore;
 use crate::store::cluster::retry_while_offline;
 
@@ -151,7 +152,7 @@ fn state(ticket: &TicketStatus) -> &'static str {
 }
 
 fn table(tickets: &[TicketStatus]) -> String {
-    let time = |at: Option<SystemTime>| at.map_or("-".into(), console::format_time);
+    let time = |at: Option<SystemTime>| at.map_or("-".into(), time_cell);
     let rows = tickets.iter().map(|ticket| {
         let scope = ticket.scope.as_ref();
         [
@@ -163,7 +164,7 @@ fn table(tickets: &[TicketStatus]) -> String {
         ]
     });
     let header = ["NAME", "MAY", "EXPIRES", "FIRST USED", "STATE"];
-    console::escaped_table(header, rows)
+    table::format(header, rows)
 }
 
 fn to_json(ticket: &TicketStatus) -> Value {

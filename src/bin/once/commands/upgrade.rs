@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::members::require_cluster;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
-use crate::output::{confirm, console};
+use crate::output::{confirm, console, table};
 use crate::store::TaskStore;
 use crate::store::cluster::retry_while_offline;
 
@@ -90,7 +90,7 @@ fn to_text(status: &UpgradeStatus) -> String {
         "the voters are up to date".into()
     };
 
-    let table = console::escaped_table(["VOTER", "LEVEL"], rows);
+    let table = table::format(["VOTER", "LEVEL"], rows);
     format!(
         "{table}level of the cluster: {}\n{}\n",
         status.level,

@@ -5,12 +5,12 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use raft_once::task::State;
 use serde::Serialize;
-use unicode_width::UnicodeWidthStr;
 
 use super::stderr;
 use crate::error::{CliError, ExitResult};
@@ -18,9 +18,6 @@ use crate::files::secret_file;
 
 /// How often to check whether standard output is closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The number of spaces between the columns of a table.
-const COLUMN_GAP: usize = 3;
 
 /// Prints to standard output.
 ///
@@ -34,7 +31,7 @@ pub(crate) fn print(text: &str) -> ExitResult {
 /// Prints raw bytes to standard output, with the same errors as `print`.
 pub(crate) fn print_bytes(bytes: &[u8]) -> ExitResult {
     let mut out = io::stdout().lock();
-    let result = out.write_all(bytes).and_then(|()| out.flush());
+    let result = stderr::above_bar(|| out.write_all(bytes).and_then(|()| out.flush()));
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::new(0, "")),
         Err(error) => Err(CliError::new(
@@ -166,25 +163,30 @@ fn colors_enabled() -> bool {
     !is_dumb && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Returns the label of a state and its ANSI color code, which is 0 for no color.
-pub(crate) fn state_label(state: State) -> (&'static str, u8) {
+pub(crate) fn state_label(state: State) -> &'static str {
     match state {
-        State::Pending => ("pending", 0),
-        State::Running => ("running", 36),
-        State::Succeeded => ("succeeded", 32),
-        State::Failed => ("failed", 31),
-        State::Abandoned => ("abandoned", 33),
+        State::Pending => "pending",
+        State::Running => "running",
+        State::Succeeded => "succeeded",
+        State::Failed => "failed",
+        State::Abandoned => "abandoned",
     }
 }
 
-/// Returns the label of a state, colored if standard output is a terminal.
-pub(crate) fn colored_state(state: State) -> String {
-    let (label, color) = state_label(state);
-    if io::stdout().is_terminal() && colors_enabled() && color > 0 {
-        format!("\x1b[{color}m{label}\x1b[0m")
-    } else {
-        label.into()
-    }
+/// Colors the label of a task's, a job's or an execution's state, if standard output is a terminal.
+pub(crate) fn colored_state(label: &str) -> String {
+    static HAS_COLORS: LazyLock<bool> =
+        LazyLock::new(|| io::stdout().is_terminal() && colors_enabled());
+
+    let color = match label {
+        _ if !*HAS_COLORS => return label.into(),
+        "failed" | "FAILED" => 31,
+        "succeeded" | "SUCCESS" => 32,
+        "abandoned" | "ABANDONED" | "MISSED" | "RETRYING" | "PAUSED" => 33,
+        "running" | "RUNNING" => 36,
+        _ => return label.into(),
+    };
+    format!("\x1b[{color}m{label}\x1b[0m")
 }
 
 /// Returns whether a character enables spoofing. Bidirectional controls can make `exe.txt` look
@@ -239,68 +241,9 @@ pub(crate) fn escape_on_terminal(name: &str) -> String {
     }
 }
 
-/// Formats a table with aligned columns. Cells are not escaped.
-pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    let header: Vec<String> = header.iter().map(ToString::to_string).collect();
-    let mut widths: Vec<usize> = header.iter().map(|cell| visible_width(cell)).collect();
-    for row in rows {
-        for (column_width, cell) in widths.iter_mut().zip(row) {
-            *column_width = (*column_width).max(visible_width(cell));
-        }
-    }
-
-    let mut text = String::new();
-    for row in [&header].into_iter().chain(rows) {
-        let mut line = String::new();
-        for (cell, column_width) in row.iter().zip(&widths) {
-            line.push_str(cell);
-            line.push_str(&" ".repeat(column_width + COLUMN_GAP - visible_width(cell)));
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    text
-}
-
-/// Returns how many columns `text` takes in a terminal. Color codes, which run from ESC to `m`,
-/// take none.
-fn visible_width(text: &str) -> usize {
-    let mut parts = text.split('\x1b');
-    let uncolored = parts.next().unwrap_or_default();
-    let after_codes = parts.filter_map(|part| Some(part.split_once('m')?.1));
-    uncolored.width() + after_codes.map(str::width).sum::<usize>()
-}
-
-/// Formats a table of untrusted text, escaping each cell.
-pub(crate) fn escaped_table<const N: usize>(
-    header: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
-) -> String {
-    let rows = rows.map(|row| row.iter().map(|cell| escape(cell)).collect());
-    table(&header, &rows.collect::<Vec<_>>())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn color_codes_do_not_affect_column_width() {
-        let rows = [
-            vec!["\x1b[32mab\x1b[0m".to_string(), "x".into()],
-            vec!["abc".into(), "y".into()],
-        ];
-        assert_eq!(
-            table(&["A", "B"], &rows),
-            "A     B\n\x1b[32mab\x1b[0m    x\nabc   y\n"
-        );
-    }
-
-    #[test]
-    fn wide_characters_take_two_columns() {
-        let rows = [vec!["日本".to_string(), "x".into()]];
-        assert_eq!(table(&["A", "B"], &rows), "A      B\n日本   x\n");
-    }
 
     #[test]
     fn control_and_invisible_characters_are_escaped() {

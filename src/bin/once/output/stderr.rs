@@ -10,6 +10,7 @@ use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use indicatif::ProgressBar;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use raft_once::internal::lock;
 
@@ -21,6 +22,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a message to be written, so that it precedes whatever this process or its
 /// command prints next.
 const MESSAGE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The progress bar that is on the screen.
+static BAR: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 static IS_STARTED: OnceLock<()> = OnceLock::new();
 /// Notified when a text has been queued or written.
@@ -133,7 +137,20 @@ fn run_writer() {
     }
 }
 
+pub(super) fn set_bar(bar: Option<ProgressBar>) {
+    *lock(&BAR) = bar;
+}
+
+/// Runs `write` while the progress bar is off the screen, so that its lines appear above the bar.
+pub(super) fn above_bar<T>(write: impl FnOnce() -> T) -> T {
+    let bar = lock(&BAR).clone();
+    match bar {
+        Some(bar) => bar.suspend(write),
+        None => write(),
+    }
+}
+
 fn write_now(text: &str) {
     // There is nowhere left to report a failure, such as a closed terminal.
-    let _ = stderr().write_all(text.as_bytes());
+    let _ = above_bar(|| stderr().write_all(text.as_bytes()));
 }

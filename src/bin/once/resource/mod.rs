@@ -229,7 +229,7 @@ impl Resource {
     /// Returns the state in `status`, as `once get` exports it, unless that is pending.
     pub(super) fn started_state(&self) -> Option<&str> {
         let state = self.status.as_ref()?.get("state")?.as_str()?;
-        (state != console::state_label(State::Pending).0).then_some(state)
+        (state != console::state_label(State::Pending)).then_some(state)
     }
 
     pub(super) fn spec(&self) -> Result<TaskSpec, CliError> {
@@ -298,7 +298,7 @@ fn status_json(status: &Status) -> Value {
         "executor": status.executor,
         "executedAt": status.executed_at.map(console::format_time),
         "phase": if executed { "Executed" } else { "Pending" },
-        "state": console::state_label(status.state).0,
+        "state": console::state_label(status.state),
         "attempt": status.attempt,
         "endedAt": status.ended_at.map(console::format_time),
         "exitCode": exit_code,

@@ -23,6 +23,7 @@ use crate::files::secret_file;
 use crate::local::{ClaimHolder, LocalTasks, TaskStoreError, own_voter, state_dir};
 use crate::nesting;
 use crate::output::console;
+use crate::output::progress::Progress;
 use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::task_steps::new_claim_id;
 use cluster::{Cluster, RETRY_BACKOFF, join, leave};
@@ -420,9 +421,13 @@ impl TaskStore {
     pub(super) async fn apply(
         &self,
         desired: &[DesiredTask],
+        progress: Progress,
     ) -> Result<Vec<AppliedTask>, CliError> {
         let cluster = match self {
-            Self::Local(tasks) => return tasks.apply(desired),
+            Self::Local(tasks) => {
+                progress.spin("applying");
+                return tasks.apply(desired);
+            }
             Self::Cluster(cluster) => cluster,
         };
 
@@ -430,17 +435,17 @@ impl TaskStore {
             Tasks::new(&cluster.network, &task.namespace).identity(cluster.tasks.caller())
         };
 
-        let validation =
-            iter(desired)
-                .map(Ok)
-                .try_for_each_concurrent(APPLY_CONCURRENCY, async |task| {
-                    let handle = tasks_for(task).task(&task.name);
-                    let status = cluster.request(|| handle.status()).await?;
-                    task.check(status.as_ref())
-                });
+        let validation = iter(progress.track("checking", desired))
+            .map(Ok)
+            .try_for_each_concurrent(APPLY_CONCURRENCY, async |task| {
+                let handle = tasks_for(task).task(&task.name);
+                let status = cluster.request(|| handle.status()).await?;
+                task.check(status.as_ref())
+            });
         validation.await?;
 
-        let applied = iter(desired).map(|task| task.apply(tasks_for(task)));
+        let applied =
+            iter(progress.track("applying", desired)).map(|task| task.apply(tasks_for(task)));
         applied.buffered(APPLY_CONCURRENCY).try_collect().await
     }
 

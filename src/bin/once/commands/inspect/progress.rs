@@ -1,23 +1,26 @@
-//! Progress notes on standard error: one for each source, and more only during long steps.
+//! The progress of an inspection. Without a terminal it is a note for each source, and more notes
+//! only during long steps.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use raft_once::internal::inspect::Progress;
+use raft_once::internal::inspect;
 
-use crate::output::console;
+use crate::output::progress::Progress;
 
 const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct ProgressNotes {
-    json: bool,
+    progress: Progress,
     last_note_at: Instant,
 }
 
 impl ProgressNotes {
     pub(super) fn new(json: bool) -> Self {
-        let last_note_at = Instant::now();
-        Self { json, last_note_at }
+        Self {
+            progress: Progress::new(json),
+            last_note_at: Instant::now(),
+        }
     }
 
     pub(super) fn on_source(&mut self, path: &Path, number: usize, sources: usize) {
@@ -33,9 +36,12 @@ impl ProgressNotes {
         }
     }
 
-    pub(super) fn on_entries(&mut self, progress: Progress) {
-        if self.is_due() {
-            let percent = 100 * progress.entries_read / progress.entries_total.max(1);
+    pub(super) fn on_entries(&mut self, entries: inspect::Progress) {
+        let (read, total) = (entries.entries_read, entries.entries_total);
+        if self.progress.is_shown() {
+            self.progress.advance("processing entries", read, total);
+        } else if self.is_due() {
+            let percent = 100 * read / total.max(1);
             self.note(&format!("processing entries: {percent}%"));
         }
     }
@@ -45,7 +51,7 @@ impl ProgressNotes {
     }
 
     fn note(&mut self, text: &str) {
-        console::note(self.json, text);
+        self.progress.spin_or_note(text);
         self.last_note_at = Instant::now();
     }
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 use crate::args::CommonArgs;
 use crate::error::ExitResult;
 use crate::output::console;
+use crate::output::table::{Table, age_on_terminal, time_cell};
 
 /// Prints when a job will run next, or why it will not.
 pub(super) fn print_schedule(common: &CommonArgs, job: &Status) {
@@ -56,7 +57,11 @@ pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> Exit
         let next = if job.is_blocked() {
             "blocked".into()
         } else {
-            text(&view["next"]["local"])
+            let wait = job
+                .next_runs(1)
+                .first()
+                .and_then(|next| age_on_terminal(next.at));
+            wait.unwrap_or_else(|| text(&view["next"]["local"]))
         };
 
         [
@@ -71,7 +76,7 @@ pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> Exit
     });
 
     let header = ["ID", "NAME", "STATE", "NEXT", "LAST", "SCHEDULE", "ACTION"];
-    console::print(&console::escaped_table(header, rows))?;
+    console::print(&Table::new(&header, rows).fit(&["ACTION"]))?;
 
     for job in &statuses {
         for note in notes(job).chain(job.notification_error().map(String::from)) {
@@ -92,7 +97,7 @@ pub(super) fn print_history(common: &CommonArgs, executions: &[Execution]) -> Ex
             execution.slot.to_string(),
             execution.state.as_str().into(),
             execution.retries.to_string(),
-            console::format_time(execution.at),
+            time_cell(execution.at),
             duration.unwrap_or_else(|| "-".into()),
             execution.worker.clone(),
             text(&execution.error),
@@ -103,5 +108,7 @@ pub(super) fn print_history(common: &CommonArgs, executions: &[Execution]) -> Ex
     let header = [
         "TICK", "STATUS", "RETRIES", "AT", "TOOK", "WORKER", "ERROR", "OUTPUT",
     ];
-    console::print_result(common.json, &views, || console::escaped_table(header, rows))
+    console::print_result(common.json, &views, || {
+        Table::new(&header, rows).fit(&["TICK", "RETRIES", "WORKER"])
+    })
 }

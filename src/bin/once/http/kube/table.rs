@@ -1,6 +1,6 @@
 //! The response formats: whole objects, metadata only, or the table of `kubectl get`.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use hyper::header::{ACCEPT, HeaderMap};
 use raft_once::task::Status;
@@ -10,6 +10,7 @@ use super::error::KubeError;
 use super::object::object;
 use super::options::QueryOptions;
 use crate::error::describe_outcome;
+use crate::output::table::format_age;
 use crate::resource::{API_VERSION, KIND};
 
 const META_VERSION: &str = "meta.k8s.io/v1";
@@ -157,53 +158,4 @@ fn cells(status: &Status) -> Vec<Value> {
         format_age(age.unwrap_or_default()).into(),
         outcome.unwrap_or_default().into(),
     ]
-}
-
-/// Formats an age as `kubectl` does, with one or two units and less precision for older ages.
-fn format_age(age: Duration) -> String {
-    let seconds = age.as_secs();
-    let minutes = seconds / 60;
-    let hours = seconds / 3_600;
-    let days = seconds / 86_400;
-    let two_units = |large: u64, unit: &str, small: u64, small_unit: &str| match small {
-        0 => format!("{large}{unit}"),
-        _ => format!("{large}{unit}{small}{small_unit}"),
-    };
-
-    if seconds < 120 {
-        format!("{seconds}s")
-    } else if minutes < 10 {
-        two_units(minutes, "m", seconds % 60, "s")
-    } else if hours < 3 {
-        format!("{minutes}m")
-    } else if hours < 8 {
-        two_units(hours, "h", minutes % 60, "m")
-    } else if hours < 48 {
-        format!("{hours}h")
-    } else if days < 8 {
-        two_units(days, "d", hours % 24, "h")
-    } else {
-        format!("{days}d")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ages_have_one_or_two_units() {
-        for (seconds, text) in [
-            (0, "0s"),
-            (119, "119s"),
-            (125, "2m5s"),
-            (600, "10m"),
-            (4 * 3_600 + 60, "4h1m"),
-            (9 * 3_600 + 60, "9h"),
-            (50 * 3_600, "2d2h"),
-            (30 * 86_400 + 3_600, "30d"),
-        ] {
-            assert_eq!(format_age(Duration::from_secs(seconds)), text);
-        }
-    }
 }
