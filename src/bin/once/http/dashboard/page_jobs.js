@@ -21,6 +21,8 @@ export const nameOf = (job) => job.name ?? `job ${job.id}`;
 // Returns the address of this page for one job, or for all jobs if `id` is undefined.
 export function pageAddress(id) {
   const address = new URL(location.href);
+  // The fragment may be the API token.
+  address.hash = "";
   if (id === undefined) address.searchParams.delete("job");
   else address.searchParams.set("job", id);
   return address.href;
