@@ -123,6 +123,12 @@ fn confirmations_hold_when_standard_input_is_a_pipe() {
 }
 
 #[apply(test_case!)]
+fn koncli_check_exits_after_a_usage_error_if_it_prints_to_a_terminal() {
+    let lab = Lab::new();
+    ended(on_terminal(&lab, "koncli once check a --unknown")).expect(64);
+}
+
+#[apply(test_case!)]
 fn changes_of_a_job_are_confirmed_only_on_a_terminal() {
     let voter = Voter::start(":", "--allow-commands");
     let lab = &voter.lab;
