@@ -149,6 +149,12 @@ fn apply_shows_a_bar_and_erases_it() {
     let output = shown(&voter.lab, 80, "once apply -f once.yaml");
     let result = after_bar(&output, &["checking [", "applying ["]);
     assert_eq!(result, "once a created\n");
+
+    let job = json!({"schedule": "0 0 3 1 1 *", "isRecurring": true, "type": "AT_MOST_ONCE",
+        "api": "https://example.com/report"});
+    std::fs::write(voter.lab.path("report.json"), job.to_string()).unwrap();
+    let output = shown(&voter.lab, 80, "once jobs apply -f report.json");
+    assert_eq!(after_bar(&output, &["applying [", "report created\n"]), "");
 }
 
 #[apply(test_case!)]

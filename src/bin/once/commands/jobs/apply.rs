@@ -13,6 +13,7 @@ use super::renames::OtherJobs;
 use super::request;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult, FAILED};
+use crate::output::progress::Progress;
 use crate::output::{confirm, console};
 
 /// How many jobs are looked up concurrently.
@@ -60,6 +61,8 @@ pub(super) async fn create(
     document: &Document,
 ) -> ExitResult {
     let documents = slice::from_ref(document);
+    let progress = Progress::new(common.json);
+    progress.spin("looking up the jobs");
     let existing = find_all(jobs, common, documents).await?;
     let others = OtherJobs::list(jobs, common, documents, &existing, false).await?;
     others.check_new(document)?;
@@ -96,12 +99,14 @@ pub(super) async fn apply(
     documents: &[Document],
     will_prune: bool,
 ) -> ExitResult {
+    let progress = Progress::new(common.json);
+    progress.spin("looking up the jobs");
     let existing = find_all(jobs, common, documents).await?;
     let others = OtherJobs::list(jobs, common, documents, &existing, will_prune).await?;
 
     let mut statuses = Vec::new();
     let mut code = 0;
-    for (document, existing) in documents.iter().zip(existing) {
+    for (document, existing) in progress.track("applying", documents).zip(existing) {
         if existing.is_none()
             && let Err(error) = others.check_new(document)
         {
