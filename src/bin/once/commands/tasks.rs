@@ -17,7 +17,7 @@ use crate::error::{
     status_exit_code,
 };
 use crate::local::TaskStoreError;
-use crate::output::console;
+use crate::output::{console, table};
 use crate::resource::Resource;
 use crate::store::TaskStore;
 use crate::task_steps::ttl_of;
@@ -244,8 +244,5 @@ pub(super) async fn history(store: &TaskStore, common: &CommonArgs, _: &HistoryA
         let action = label(&entry, is_job).into();
         [console::format_time(entry.at), entry.task, action, entry.by]
     });
-    console::print(&console::escaped_table(
-        ["AT", "NAME", "ACTION", "BY"],
-        rows,
-    ))
+    console::print(&table::format(["AT", "NAME", "ACTION", "BY"], rows))
 }
