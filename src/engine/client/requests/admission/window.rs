@@ -7,7 +7,7 @@
 //! the *baseline*, which is the lowest recent latency and stands for the link and the disk.
 //!
 //! Under sustained overload the window oscillates, and the baseline depends on that. Each trough
-//! lowers the latency to a quarter of the limit, so the next limit is at most 2.5 / 4 of the last.
+//! lowers the latency to a quarter of the limit, so the next limit is at most 3.5 / 4 of the last.
 //! If the window settled instead, the baseline would include the queue and the limit would creep
 //! upward.
 //!
@@ -39,6 +39,13 @@ const LATENCY_TARGET: Duration = Duration::from_millis(250);
 /// A response is late only if it takes more than this multiple of the baseline. A write can take
 /// twice the baseline without any overload, by just missing an fsync.
 const BASELINE_FACTOR: f32 = 2.5;
+
+/// Concurrent writes take up to three fsyncs where a lone one, which sets the baseline, takes one.
+/// This multiple therefore applies instead, as far as it adds at most [`QUEUE_DELAY_MAX`].
+const FSYNC_BASELINE_FACTOR: f32 = 3.5;
+
+/// On a long link, the baseline is the round trip, and all time beyond it is spent in a queue.
+const QUEUE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The window grows only while the latency is below this share of the limit. Commands are committed
 /// in batches, so a whole window's responses can be barely on time, and doubling it would
@@ -178,7 +185,10 @@ impl Window {
         let recent = [self.lowest_latency, self.previous_lowest_latency];
         let baseline = recent.into_iter().flatten().min().unwrap_or_default();
         let typical_limit = (2 * self.typical_latency).clamp(LATENCY_TARGET, TYPICAL_LIMIT_MAX);
-        baseline.mul_f32(BASELINE_FACTOR).max(typical_limit)
+        let fsync_limit = (baseline.mul_f32(FSYNC_BASELINE_FACTOR)).min(baseline + QUEUE_DELAY_MAX);
+
+        let baseline_limit = baseline.mul_f32(BASELINE_FACTOR).max(fsync_limit);
+        baseline_limit.max(typical_limit)
     }
 }
 
@@ -243,6 +253,17 @@ mod tests {
         };
         let (rate, _) = saturate(5_000, round_trip);
         assert!(rate >= 3_500, "{rate}");
+    }
+
+    #[test]
+    fn limit_allows_three_slow_fsyncs_but_no_long_queue_behind_a_long_link() {
+        let limit_ms = |baseline_ms| {
+            let (mut window, now) = (Window::new(), Instant::now());
+            window.on_response(1, now, now + Duration::from_millis(baseline_ms), false);
+            (1_000.0 * window.latency_limit().as_secs_f64()).round()
+        };
+        let limits = [1, 300, 600, 800].map(limit_ms);
+        assert_eq!(limits, [250.0, 1_050.0, 1_600.0, 2_000.0]);
     }
 
     #[test]
