@@ -128,7 +128,8 @@ use start::Node;
 /// | Request | If the wait is long | If 100,000 are waiting |
 /// |---|---|---|
 /// | Heartbeats | keeps waiting | is retried |
-/// | Work that has begun: an initializer's or reservation's value, a release, an outcome, and up to eight concurrent calls inside an initializer or an action | keeps waiting | `Overloaded`; the library's own requests are retried |
+/// | The later requests of `try_reserve`, and the value of its reservation | the value keeps waiting; the call is `Overloaded` after the write timeout | `Overloaded`; the value is retried |
+/// | Other work that has begun: an initializer's or reservation's value, a release, an outcome, and up to eight concurrent calls inside an initializer or an action | keeps waiting | `Overloaded`; the library's own requests are retried |
 /// | Calls of one request, such as `claim`, `get`, `try_acquire` and `try_reserve` | `Overloaded` after the write timeout | `Overloaded` |
 /// | Calls that wait anyway, and any further calls inside an initializer or an action | keeps waiting while the cluster responds | `QueueFull`; a task's `run` and `ensure` return `Busy` |
 ///

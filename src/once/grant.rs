@@ -12,7 +12,7 @@ use super::commit::or_decision;
 use super::propose;
 use super::slot::{OwnedSlot, Slot};
 use crate::backoff::Backoff;
-use crate::engine::client::Call;
+use crate::engine::client::Continuation;
 use crate::engine::state_machine::{Proposal, Record};
 use crate::error::OnceError;
 use crate::lease::Lease;
@@ -31,6 +31,8 @@ pub(crate) struct Grant {
     pub(super) work: Option<TaskTrackerToken>,
     pub(super) pool: LeasePool,
     pub(super) slot: OwnedSlot,
+    /// Gives the commit the priority of the call that has reserved the slot.
+    pub(super) call: Continuation,
 }
 
 impl Grant {
@@ -59,7 +61,7 @@ impl Grant {
         proposal: Proposal,
         tx: oneshot::Sender<Result<Arc<Record>, OnceError>>,
     ) {
-        let committed = Call::begun(commit(&self.slot.as_slot(), proposal)).await;
+        let committed = self.call.run(commit(&self.slot.as_slot(), proposal)).await;
         if let Ok(record) = &committed {
             self.slot.observe(record);
         }

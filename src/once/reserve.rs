@@ -129,6 +129,7 @@ async fn grant(
         work: Some(work),
         pool,
         slot,
+        call: Call::continuation(),
     })))
 }
 

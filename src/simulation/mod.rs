@@ -13,6 +13,7 @@
 //! - `liveness`: faults that never end, beside a quorum that must make progress
 //! - `lost_disks`: disks that are lost together or in turn, under each setting for an empty disk
 //! - `full_disks`: disks that fill while reservations are held
+//! - `starvation`: calls that admission must not hold back, beside a burst or on slow disks
 //! - `twins`: two builds that name a type differently
 //! - `states`: checks each node's state against its errors and health checks
 //! - `run`: runs one seed and checks the result
@@ -84,6 +85,7 @@ mod reservations;
 mod rollbacks;
 mod run;
 mod slow;
+mod starvation;
 mod states;
 mod subscriber;
 mod tasks;

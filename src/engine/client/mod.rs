@@ -24,7 +24,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
 pub(crate) use requests::abandoned_claims::AbandonedClaims;
-pub(crate) use requests::admission::{Call, Permit};
+pub(crate) use requests::admission::{Call, Continuation, Permit};
 #[cfg(feature = "jobs")]
 pub(crate) use requests::response::JobStepResponse;
 pub(crate) use requests::response::{
@@ -200,7 +200,7 @@ impl Client {
         &self,
         group: GroupId,
         op: Op,
-        mut permit: Permit,
+        permit: Permit,
     ) -> Result<Response, RequestError> {
         self.metrics.proposals.increment();
 
@@ -293,7 +293,7 @@ impl Client {
         };
 
         let demand = Demand::of_query(&body);
-        let send = move |mut permit: Permit| async move {
+        let send = move |permit: Permit| async move {
             let response = client.sender.send(&body, None, &permit).await;
             permit.record(&response);
             response

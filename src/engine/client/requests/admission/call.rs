@@ -1,12 +1,14 @@
 //! Gives each request its priority, from the call that it is part of.
 //!
 //! A call of several requests waits for admission as new work only once. After that it has begun,
-//! and its other requests go first, until it fails or waits for another caller. The call is a
-//! task-local, which works on any executor and also reaches into a user's initializer or action.
+//! and its other requests go first, until it fails or waits for another caller. Among those, the
+//! requests of a call with a timeout go first. The call is a task-local, which works on any
+//! executor and also reaches into a user's initializer or action.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::scheduler::Priority;
@@ -30,15 +32,20 @@ pub(crate) struct Call {
     /// Whether the call's next request continues work that was admitted earlier.
     has_begun: AtomicBool,
     /// The innermost initializer or action around this call.
-    closure: Option<Arc<Closure>>,
+    closure: Option<Closure>,
 }
 
+/// The priority that a call has once it has begun, for work that continues it in another task.
+#[derive(Clone, Copy)]
+pub(crate) struct Continuation(Priority);
+
 /// A running initializer or action of the user.
+#[derive(Clone)]
 struct Closure {
     /// The number of initializers and actions that are nested here, including this one.
     depth: u8,
-    /// The calls inside it whose first request has not ended.
-    starting: AtomicUsize,
+    /// One permit for each call inside it that may start as begun work.
+    nested_calls: Arc<Semaphore>,
 }
 
 impl Call {
@@ -54,7 +61,13 @@ impl Call {
 
     /// Runs requests that continue earlier work, even after one of them has failed.
     pub(crate) fn begun<F: Future>(future: F) -> impl Future<Output = F::Output> {
-        Self::scope(Some(Priority::Begun), Self::closure(), future)
+        Self::continuation().run(future)
+    }
+
+    /// Returns the continuation of the current call.
+    pub(crate) fn continuation() -> Continuation {
+        let priority = CURRENT.try_with(Self::priority_once_begun);
+        Continuation(priority.unwrap_or(Priority::Begun))
     }
 
     /// Runs a few small requests for which many calls wait, ahead of the work that has begun.
@@ -66,9 +79,9 @@ impl Call {
     pub(crate) fn user_code<F: Future>(future: F) -> impl Future<Output = F::Output> {
         let closure = Closure {
             depth: Self::depth().saturating_add(1),
-            starting: AtomicUsize::new(0),
+            nested_calls: Arc::new(Semaphore::new(NESTED_CALLS_MAX)),
         };
-        Self::scope(None, Some(Arc::new(closure)), future)
+        Self::scope(None, Some(closure), future)
     }
 
     /// Returns the number of initializers and actions that enclose the caller.
@@ -102,13 +115,20 @@ impl Call {
             .ok()?
     }
 
-    fn closure() -> Option<Arc<Closure>> {
+    fn priority_once_begun(&self) -> Priority {
+        match self.first {
+            Some(Priority::Bounded | Priority::BegunBounded) => Priority::BegunBounded,
+            _ => Priority::Begun,
+        }
+    }
+
+    fn closure() -> Option<Closure> {
         CURRENT.try_with(|call| call.closure.clone()).ok()?
     }
 
     fn scope<F: Future>(
         first: Option<Priority>,
-        closure: Option<Arc<Closure>>,
+        closure: Option<Closure>,
         future: F,
     ) -> impl Future<Output = F::Output> {
         let call = Self {
@@ -121,13 +141,20 @@ impl Call {
     }
 }
 
+impl Continuation {
+    /// Runs requests that continue the call, even after one of them has failed.
+    pub(crate) fn run<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+        Call::scope(Some(self.0), Call::closure(), future)
+    }
+}
+
 /// The priority and size of one request. Keep it until the request has ended.
 pub(in crate::engine::client) struct Demand {
     pub(super) priority: Priority,
     /// The size of the value that it proposes.
     pub(super) value_bytes: usize,
-    /// The closure whose count of starting calls includes this request.
-    counted_in: Option<Arc<Closure>>,
+    /// Held by the first request of a nested call that starts as begun work.
+    _nested_call: Option<OwnedSemaphorePermit>,
 }
 
 impl Demand {
@@ -157,27 +184,25 @@ impl Demand {
     /// Returns the demand of a request whose kind implies no priority.
     pub(in crate::engine::client) fn of_call() -> Self {
         let demand = CURRENT.try_with(|call| {
-            if let Some(priority @ (Priority::Heartbeat | Priority::Begun)) = call.first {
-                return Self::fixed(priority);
+            let first = call.first.unwrap_or(Priority::Bounded);
+            if !first.is_new_work() {
+                return Self::fixed(first);
             }
             if call.has_begun.load(Relaxed) {
-                return Self::fixed(Priority::Begun);
+                return Self::fixed(call.priority_once_begun());
             }
             let Some(closure) = &call.closure else {
-                return Self::fixed(call.first.unwrap_or(Priority::Bounded));
+                return Self::fixed(first);
             };
 
             // A nested call is part of its closure's work, which has begun, unless the closure
-            // starts too many calls concurrently. `Drop` reverses this increment.
-            let is_burst = closure.starting.fetch_add(1, Relaxed) >= NESTED_CALLS_MAX;
-            Self {
-                priority: if is_burst {
-                    Priority::Waiting
-                } else {
-                    Priority::Begun
+            // starts too many calls concurrently.
+            match closure.nested_calls.clone().try_acquire_owned() {
+                Ok(permit) => Self {
+                    _nested_call: Some(permit),
+                    ..Self::fixed(call.priority_once_begun())
                 },
-                value_bytes: 0,
-                counted_in: Some(closure.clone()),
+                Err(_) => Self::fixed(Priority::Waiting),
             }
         });
         demand.unwrap_or(Self::fixed(Priority::Bounded))
@@ -187,15 +212,7 @@ impl Demand {
         Self {
             priority,
             value_bytes: 0,
-            counted_in: None,
-        }
-    }
-}
-
-impl Drop for Demand {
-    fn drop(&mut self) {
-        if let Some(closure) = &self.counted_in {
-            closure.starting.fetch_sub(1, Relaxed);
+            _nested_call: None,
         }
     }
 }

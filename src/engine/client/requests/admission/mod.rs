@@ -3,10 +3,14 @@
 //!
 //! ```text
 //! caller -> room in its lane? -- yes ------> the node's runner sends the request
-//!                 | no                          ^
-//!                 v                             |
-//!           bounded queue -> scheduler ---------+
+//!                 | no                          ^                   |
+//!                 v                             |                   v
+//!           bounded queue ----------------> `dispatch` <-------- `finish`
 //! ```
+//!
+//! The rules have no I/O, clock or lock: `call` gives a request its priority, `scheduler` and
+//! `queue` choose the next one, and `window` sets the limit. This file connects them to the callers
+//! and to the `runner`, which owns each request from its admission to its end.
 //!
 //! Invariants:
 //!
@@ -15,6 +19,7 @@
 //! - Attempt timers start after admission, so waiting causes no retry.
 //! - A canceled request still counts until its response arrives or it would be retried, because
 //!   the leader still works on it.
+//! - Only the runner ends a request. Dropping one starts no other, so `dispatch` never recurses.
 //! - A request starts, finishes and stops counting without its caller being polled. A program may
 //!   block a runtime, or leave thousands of futures in a `buffered` stream.
 
@@ -24,7 +29,7 @@ mod runner;
 mod scheduler;
 mod window;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -34,13 +39,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{Instrument, Span};
 
-pub(crate) use call::Call;
 pub(in crate::engine::client) use call::Demand;
+pub(crate) use call::{Call, Continuation};
 pub(in crate::engine::client) use scheduler::Lane;
 
 use queue::Position;
 use runner::Runner;
-use scheduler::{Priority, Scheduler};
+use scheduler::{Admitted, Priority, Request, Scheduler};
 
 use crate::engine::context::Context;
 use crate::engine::node_state::{RequestError, StateCell};
@@ -66,7 +71,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(in crate::engine::client) struct Admission {
     state: Mutex<State>,
-    runner: Runner,
+    /// Exempt requests are not counted as in flight.
+    runner: Runner<Option<InFlight>>,
     context: Arc<Context>,
     node_state: Arc<StateCell>,
     metrics: Arc<NodeMetrics>,
@@ -75,8 +81,6 @@ pub(in crate::engine::client) struct Admission {
 struct State {
     scheduler: Scheduler<QueuedRequest>,
     queued_max: usize,
-    /// Whether a thread is in `dispatch`, and will see any change before it returns.
-    is_dispatching: bool,
 
     last_refusal_at: Option<Instant>,
     last_warning_at: Option<Instant>,
@@ -86,71 +90,38 @@ struct State {
 ///
 /// Never drop one under the lock: it may own a lease or a node, whose `Drop` makes requests.
 struct QueuedRequest {
-    value_bytes: usize,
-    timeout: Duration,
-    caller_has_left: Arc<AtomicBool>,
+    signals: Arc<Signals>,
     start: Box<dyn FnOnce(Permit) -> BoxFuture<'static, ()> + Send>,
 }
 
-/// The right to have one request in flight. Dropping it starts the next queued requests.
+/// What the runner keeps of an admitted request until that has ended.
+struct InFlight {
+    admitted: Admitted,
+    signals: Arc<Signals>,
+}
+
+/// What a request shares with its caller and with the runner.
+#[derive(Default)]
+struct Signals {
+    has_caller_left: AtomicBool,
+    has_response: AtomicBool,
+}
+
+/// The right to send one request.
 pub(crate) struct Permit {
-    admission: Arc<Admission>,
-    lane: Lane,
-    priority: Priority,
-    /// How many commands the request counts as in the window.
-    weight: usize,
-
-    queued_at: Instant,
-    admitted_at: Instant,
     pub(in crate::engine::client) deadline: Instant,
-
-    caller_has_left: Arc<AtomicBool>,
-    has_response: bool,
+    signals: Arc<Signals>,
 }
 
 impl Permit {
     /// Records how the request has ended.
-    pub(in crate::engine::client) fn record<T>(&mut self, result: &Result<T, RequestError>) {
-        self.has_response = result.is_ok();
+    pub(in crate::engine::client) fn record<T>(&self, result: &Result<T, RequestError>) {
+        self.signals.has_response.store(result.is_ok(), Relaxed);
     }
 
     /// Returns whether the caller has been canceled, so that no further attempt should start.
     pub(in crate::engine::client) fn is_abandoned(&self) -> bool {
-        self.caller_has_left.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut state = lock(&self.admission.state);
-        let now = Instant::now();
-
-        // A timeout is a sign of overload if the queue took all of the request's time, or much of
-        // it.
-        let admitted_at = self.admitted_at;
-        let has_waited =
-            self.deadline <= admitted_at || admitted_at - self.queued_at >= OVERLOAD_WAIT;
-        let has_timed_out = !self.has_response && now >= self.deadline;
-        if has_waited && has_timed_out {
-            self.admission
-                .record_expiry(&mut state, self.lane, self.queued_at);
-
-            // Otherwise each request could start just before its deadline, and none would expire in
-            // the queue to show that.
-            if self.priority == Priority::Bounded {
-                state.scheduler.record_departure(now - self.queued_at, now);
-            }
-        }
-
-        state.scheduler.release(
-            self.lane,
-            self.priority,
-            self.weight,
-            admitted_at,
-            self.has_response,
-            now,
-        );
-        self.admission.dispatch(state);
+        self.signals.has_caller_left.load(Relaxed)
     }
 }
 
@@ -167,17 +138,25 @@ impl Admission {
         let state = State {
             scheduler,
             queued_max: QUEUED_MAX,
-            is_dispatching: false,
             last_refusal_at: None,
             last_warning_at: None,
         };
-        Arc::new(Self {
+        let (runner, arrivals) = Runner::new();
+        let admission = Arc::new(Self {
             state: Mutex::new(state),
-            runner: Runner::start(&context),
+            runner,
             context,
             node_state,
             metrics,
-        })
+        });
+
+        let owner = admission.clone();
+        admission.context.spawn(arrivals.run(move |ended| {
+            if let Some(in_flight) = ended {
+                owner.finish(in_flight);
+            }
+        }));
+        admission
     }
 
     /// Runs `send` on the node's thread once it is admitted. It must be polled in a runtime
@@ -186,7 +165,7 @@ impl Admission {
     /// An error means that `send` was not called, or that the node's runtime has stopped. If this
     /// future is dropped after `send` was called, the request continues and its output is dropped.
     pub(in crate::engine::client) async fn run<T, F>(
-        self: &Arc<Self>,
+        &self,
         lane: Lane,
         demand: Demand,
         deadline: Instant,
@@ -197,9 +176,15 @@ impl Admission {
         F: Future<Output = T> + Send + 'static,
     {
         let now = Instant::now();
-        let priority = demand.priority;
-        let span = Span::current();
+        let request = Request {
+            lane,
+            priority: demand.priority,
+            value_bytes: demand.value_bytes,
+            arrived_at: now,
+            timeout: deadline - now,
+        };
 
+        let span = Span::current();
         let (tx, rx) = oneshot::channel();
         let start = move |permit| {
             let sending = send(permit).map(|output| {
@@ -211,32 +196,21 @@ impl Admission {
 
         let mut caller = Caller {
             admission: self,
-            has_left: Arc::default(),
+            signals: Arc::default(),
+            queued: None,
             waiting_since: Some(Call::started_at().unwrap_or(now)),
         };
-        let caller_has_left = caller.has_left.clone();
+        let signals = caller.signals.clone();
 
-        let admitted_weight = {
-            let scheduler = &mut lock(&self.state).scheduler;
-            if scheduler.try_admit(lane, priority, now) {
-                Some(scheduler.weigh(lane, priority, demand.value_bytes, now))
-            } else {
-                None
-            }
-        };
-
-        let output = if let Some(weight) = admitted_weight {
-            let permit = self.permit(lane, priority, weight, deadline, caller_has_left);
-            self.runner.run(start(permit));
+        let admitted = lock(&self.state).scheduler.try_admit(request, now);
+        let output = if let Some(admitted) = admitted {
+            self.start(admitted, signals, start);
             self.receive(rx, deadline).await
         } else {
-            let request = QueuedRequest {
-                value_bytes: demand.value_bytes,
-                timeout: deadline - now,
-                caller_has_left,
-                start: Box::new(start),
-            };
-            self.run_queued(lane, priority, request, rx).boxed().await
+            let start = Box::new(start);
+            let position = self.enqueue(request, QueuedRequest { signals, start });
+            caller.queued = position.map(|position| (request, position));
+            self.receive_queued(rx, request, position).boxed().await
         };
 
         // The caller has stayed to the end, so its wait is no evidence of a timeout of its own.
@@ -262,7 +236,7 @@ impl Admission {
             let _ = tx.send(output);
         };
 
-        self.runner.run(task.in_current_span().boxed());
+        self.runner.run(task.in_current_span().boxed(), None);
         self.receive(rx, deadline).await
     }
 
@@ -283,150 +257,124 @@ impl Admission {
         Err(self.timeout_error())
     }
 
-    /// Queues a request and waits for its output.
+    /// Waits for the output of a request that has been queued at `position`, or refused.
     ///
     /// The timer only decides when to check on the request. If it has left the queue by then, the
     /// task that sends it enforces the deadline. If it is still queued, responses in its lane may
-    /// have postponed the deadline (see `State::timer_start`), so a long queue that keeps moving
-    /// fails only calls of [`Priority::Bounded`].
-    async fn run_queued<T>(
-        self: &Arc<Self>,
-        lane: Lane,
-        priority: Priority,
-        request: QueuedRequest,
+    /// have postponed the deadline, so a long queue that keeps moving fails only calls of
+    /// [`Priority::Bounded`].
+    async fn receive_queued<T>(
+        &self,
         mut output: oneshot::Receiver<T>,
+        request: Request,
+        position: Option<Position>,
     ) -> Result<T, RequestError> {
-        let timeout = request.timeout;
-        let Some(entry) = self.enqueue(lane, priority, request) else {
+        let Some(position) = position else {
             sleep(self.context.jittered(REFUSAL_DELAY_MS)).await;
-            return Err(match priority {
+            return Err(match request.priority {
                 Priority::Waiting => RequestError::QueueFull,
                 _ => self.timeout_error(),
             });
         };
 
-        let queued_at = entry.position.0;
-        let mut deadline = queued_at + timeout;
-        loop {
-            if let Ok(output) = timeout_at(deadline, &mut output).await {
-                return output.map_err(|_| self.timeout_error());
+        let waiting = async {
+            let mut deadline = request.arrived_at + request.timeout;
+            loop {
+                if let Ok(output) = timeout_at(deadline, &mut output).await {
+                    return output.ok();
+                }
+
+                let mut state = lock(&self.state);
+                if !state.scheduler.queue_of(&request).contains(position) {
+                    break;
+                }
+
+                deadline = state.scheduler.deadline_of(&request);
+                if deadline <= Instant::now() {
+                    self.record_expiry(&mut state, &request);
+                    return None;
+                }
             }
 
-            let mut state = lock(&self.state);
-            let is_queued = state
-                .scheduler
-                .queue(lane, priority)
-                .contains(entry.position);
-            if !is_queued {
-                break;
-            }
+            // The request has started, with a deadline that is at most this far away.
+            let deadline = Instant::now() + request.timeout + TASK_MARGIN;
+            timeout_at(deadline, output).await.ok()?.ok()
+        };
 
-            deadline = state.timer_start(lane, priority, queued_at) + timeout;
-            if deadline <= Instant::now() {
-                self.record_expiry(&mut state, lane, queued_at);
-                drop(state);
-                return Err(self.timeout_error());
-            }
-        }
-
-        // The request has started, with a deadline that is at most this far away.
-        let output = timeout_at(Instant::now() + timeout + TASK_MARGIN, output).await;
-        match output {
-            Ok(Ok(output)) => Ok(output),
-            _ => Err(self.timeout_error()),
-        }
+        // The runner ends with the node, and no queue moves after that.
+        let shutdown = self.context.shutdown_token();
+        let output = shutdown.run_until_cancelled(waiting).await;
+        output.flatten().ok_or_else(|| self.timeout_error())
     }
 
-    /// Queues a request until the returned entry is dropped. Returns `None` if the queue is full.
-    fn enqueue(
-        self: &Arc<Self>,
-        lane: Lane,
-        priority: Priority,
-        request: QueuedRequest,
-    ) -> Option<QueueEntry<'_>> {
+    /// Queues a request and returns its position, or `None` if the queue is full.
+    fn enqueue(&self, request: Request, queued: QueuedRequest) -> Option<Position> {
         let mut state = lock(&self.state);
-        if state.scheduler.queue(lane, priority).len() >= state.queued_max {
+        if state.scheduler.queue_of(&request).len() >= state.queued_max {
             self.record_refusal(&mut state);
             drop(state);
             return None;
         }
 
-        let position = state
-            .scheduler
-            .push(lane, priority, request, Instant::now());
-        self.dispatch(state);
-        Some(QueueEntry {
-            admission: self,
-            lane,
-            priority,
-            position,
-        })
+        let position = state.scheduler.push(request, queued);
+        self.dispatch(state, Instant::now());
+        Some(position)
+    }
+
+    /// Hands an admitted request to the runner, which calls [`finish`](Self::finish) at its end.
+    fn start(
+        &self,
+        admitted: Admitted,
+        signals: Arc<Signals>,
+        start: impl FnOnce(Permit) -> BoxFuture<'static, ()>,
+    ) {
+        let sending = start(Permit {
+            deadline: admitted.deadline,
+            signals: signals.clone(),
+        });
+        let in_flight = InFlight { admitted, signals };
+        self.runner.run(sending, Some(in_flight));
+    }
+
+    /// Stops counting a request that has ended, and starts the next ones.
+    fn finish(&self, InFlight { admitted, signals }: InFlight) {
+        let has_response = signals.has_response.load(Relaxed);
+        let request = admitted.request;
+        let mut state = lock(&self.state);
+        let now = Instant::now();
+
+        // A timeout is a sign of overload if the queue took all of the request's time, or much of
+        // it.
+        let has_timed_out = !has_response && now >= admitted.deadline;
+        let waited = admitted.admitted_at - request.arrived_at;
+        if has_timed_out && (admitted.has_expired_in_queue() || waited >= OVERLOAD_WAIT) {
+            self.record_expiry(&mut state, &request);
+
+            // Otherwise each request could start just before its deadline, and none would expire in
+            // the queue to show that.
+            if request.priority == Priority::Bounded {
+                let elapsed = now - request.arrived_at;
+                state.scheduler.record_departure(elapsed, now);
+            }
+        }
+
+        state.scheduler.release(admitted, has_response, now);
+        self.dispatch(state, now);
     }
 
     /// Starts the queued requests for which there is room.
-    ///
-    /// Each is started with the lock released, because dropping a request or a permit takes the
-    /// lock and dispatches again. That happens here to a request that has expired, and to every
-    /// request once the runtime has stopped. `is_dispatching` makes such a nested call return, so
-    /// that this loop does its work instead of recursing once per queued request.
-    fn dispatch<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
-        if state.is_dispatching {
-            return;
-        }
-
-        loop {
-            let now = Instant::now();
-            let Some(next) = state.scheduler.pop(now) else {
-                break;
-            };
-
-            let request = next.entry;
-            let timer_start = state.timer_start(next.lane, next.priority, next.queued_at);
-            let deadline = timer_start + request.timeout;
-            let weight = state
-                .scheduler
-                .weigh(next.lane, next.priority, request.value_bytes, now);
-
-            state.is_dispatching = true;
-            drop(state);
-            let caller_has_left = request.caller_has_left;
-            let mut permit =
-                self.permit(next.lane, next.priority, weight, deadline, caller_has_left);
-            permit.queued_at = next.queued_at;
-            if deadline > now {
-                self.runner.run((request.start)(permit));
-            } else {
-                // The request has expired in the queue, so it is never sent.
-                drop(request.start);
-                drop(permit);
-            }
-
-            state = lock(&self.state);
-            state.is_dispatching = false;
-        }
-
+    fn dispatch(&self, mut state: MutexGuard<'_, State>, now: Instant) {
+        let next: Vec<_> = std::iter::from_fn(|| state.scheduler.pop(now)).collect();
         self.publish(&state);
-    }
+        drop(state);
 
-    fn permit(
-        self: &Arc<Self>,
-        lane: Lane,
-        priority: Priority,
-        weight: usize,
-        deadline: Instant,
-        caller_has_left: Arc<AtomicBool>,
-    ) -> Permit {
-        let now = Instant::now();
-        Permit {
-            admission: self.clone(),
-            lane,
-            priority,
-            weight,
-            queued_at: now,
-            admitted_at: now,
-            deadline,
-            caller_has_left,
-            has_response: false,
+        for (admitted, QueuedRequest { signals, start }) in next {
+            if admitted.has_expired_in_queue() {
+                // The request ends without being sent.
+                self.start(admitted, signals, |_| async {}.boxed());
+            } else {
+                self.start(admitted, signals, start);
+            }
         }
     }
 
@@ -445,10 +393,10 @@ impl Admission {
     }
 
     /// Counts a request that has timed out in its queue as refused, unless an outage is to blame.
-    fn record_expiry(&self, state: &mut State, lane: Lane, queued_at: Instant) {
-        let last_response_at = state.scheduler.last_response_at(lane);
-        let is_lane_progressing =
-            last_response_at.is_some_and(|at| at > queued_at && at.elapsed() < OVERLOAD_WAIT);
+    fn record_expiry(&self, state: &mut State, request: &Request) {
+        let last_response_at = state.scheduler.last_response_at(request.lane);
+        let is_lane_progressing = last_response_at
+            .is_some_and(|at| at > request.arrived_at && at.elapsed() < OVERLOAD_WAIT);
         if is_lane_progressing {
             self.record_refusal(state);
         }
@@ -527,59 +475,39 @@ fn is_recent(at: Option<Instant>) -> bool {
     at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL)
 }
 
-impl State {
-    /// Returns from when a queued request's timeout counts. It restarts with each response in its
-    /// lane, so it measures an outage rather than the queue. The exception is
-    /// [`Priority::Bounded`], whose timeout includes the wait for admission.
-    fn timer_start(&self, lane: Lane, priority: Priority, queued_at: Instant) -> Instant {
-        match self.scheduler.last_response_at(lane) {
-            Some(at) if priority != Priority::Bounded => at.max(queued_at),
-            _ => queued_at,
-        }
-    }
-}
-
-/// Removes its request from the queue when the caller leaves.
-struct QueueEntry<'a> {
-    admission: &'a Admission,
-    lane: Lane,
-    priority: Priority,
-    position: Position,
-}
-
-impl Drop for QueueEntry<'_> {
-    fn drop(&mut self) {
-        let mut state = lock(&self.admission.state);
-        let now = Instant::now();
-        let request = state
-            .scheduler
-            .remove(self.lane, self.priority, self.position, now);
-        self.admission.publish(&state);
-
-        // The request must not be dropped under the lock: see `QueuedRequest`.
-        drop(state);
-        drop(request);
-    }
-}
-
 /// Notifies a request and the queues when its caller leaves.
 ///
 /// A caller that leaves early may have a timeout of its own. The queues infer it from how long the
 /// caller has waited, and then prefer new work whose callers still have time (see `queue.rs`).
 struct Caller<'a> {
     admission: &'a Admission,
-    has_left: Arc<AtomicBool>,
+    signals: Arc<Signals>,
+    /// Where the request was queued, if it was. It may have left the queue since.
+    queued: Option<(Request, Position)>,
     /// When the call began. `None` once the request has ended.
     waiting_since: Option<Instant>,
 }
 
 impl Drop for Caller<'_> {
     fn drop(&mut self) {
-        self.has_left.store(true, Ordering::Relaxed);
-        if let Some(since) = self.waiting_since {
-            let now = Instant::now();
-            let mut state = lock(&self.admission.state);
-            state.scheduler.record_departure(now - since, now);
+        self.signals.has_caller_left.store(true, Relaxed);
+        if self.queued.is_none() && self.waiting_since.is_none() {
+            return;
         }
+
+        let mut state = lock(&self.admission.state);
+        let now = Instant::now();
+        let scheduler = &mut state.scheduler;
+        let unsent = self
+            .queued
+            .and_then(|(request, position)| scheduler.remove(&request, position, now));
+        if let Some(since) = self.waiting_since {
+            scheduler.record_departure(now - since, now);
+        }
+        self.admission.publish(&state);
+
+        // The request must not be dropped under the lock: see `QueuedRequest`.
+        drop(state);
+        drop(unsent);
     }
 }

@@ -84,12 +84,12 @@ impl<T> Queue<T> {
         }
     }
 
-    pub(super) fn pop_oldest(&mut self) -> Option<(Position, T)> {
-        self.entries.pop_first()
+    pub(super) fn pop_oldest(&mut self) -> Option<T> {
+        self.entries.pop_first().map(|(_, entry)| entry)
     }
 
     /// Removes the oldest entry whose caller has time left, or else the newest.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<(Position, T)> {
+    pub(super) fn pop(&mut self, now: Instant) -> Option<T> {
         let inferred = self
             .inferred_timeout
             .filter(|(at, _)| now - *at < INFERRED_TIMEOUT_TTL);
@@ -100,8 +100,8 @@ impl<T> Queue<T> {
 
         // Entries that arrived before the cutoff have too little time left.
         match self.entries.range((cutoff, 0)..).next() {
-            Some((&position, _)) => self.entries.remove_entry(&position),
-            None => self.entries.pop_last(),
+            Some((&position, _)) => self.entries.remove(&position),
+            None => self.entries.pop_last().map(|(_, entry)| entry),
         }
     }
 }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn pop(queue: &mut Queue<u32>, now: Instant) -> u32 {
-        queue.pop(now).unwrap().1
+        queue.pop(now).unwrap()
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Decides which waiting request starts next. It has no clock, task or lock of its own.
 //!
 //! Requests are admitted by priority. While begun work waits in one lane, new work also waits in
-//! the others, because its next request would only join that backlog. To prevent starvation, new
-//! work that has been passed over [`PASSED_OVER_MAX`] times gets one turn.
+//! the others, because its next request would only join that backlog. To prevent starvation, a
+//! queue that has been passed over [`PASSED_OVER_MAX`] times gets one turn.
+//!
+//! Begun work has no bound, because an initializer may wait for a call that it makes itself. Its
+//! backlog can therefore outlast any timeout, so the calls that have one continue ahead of it.
 
 use std::time::Duration;
 
@@ -12,9 +15,9 @@ use super::queue::{Position, Queue};
 use super::window::Window;
 use crate::engine::peer::{HEARTBEAT_STREAMS, client_requests_max};
 
-/// How often new work is passed over before it gets a turn. It must exceed the number of requests
+/// How often a queue is passed over before it gets a turn. It must exceed the number of requests
 /// in any one call, or the turns alone would overload the node.
-const PASSED_OVER_MAX: u32 = 16;
+const PASSED_OVER_MAX: usize = 16;
 
 /// A lane that has had no response for this long holds back no other lane, so that reads continue
 /// without a quorum.
@@ -25,7 +28,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum Priority {
     /// Keeps a lease or an attempt alive, or is otherwise [urgent](super::Call::urgent).
     Heartbeat,
-    /// Continues or cleans up work that was admitted earlier.
+    /// Continues a call that ends within the write timeout, or commits the reservation it has made.
+    BegunBounded,
+    /// Continues or cleans up any other work that was admitted earlier.
     Begun,
     /// A call whose write timeout includes its wait for admission.
     Bounded,
@@ -34,9 +39,15 @@ pub(super) enum Priority {
 }
 
 impl Priority {
-    const ALL: [Self; 4] = [Self::Heartbeat, Self::Begun, Self::Bounded, Self::Waiting];
+    const ALL: [Self; 5] = [
+        Self::Heartbeat,
+        Self::BegunBounded,
+        Self::Begun,
+        Self::Bounded,
+        Self::Waiting,
+    ];
 
-    fn is_new_work(self) -> bool {
+    pub(super) fn is_new_work(self) -> bool {
         self > Self::Begun
     }
 }
@@ -74,17 +85,35 @@ struct LaneState<T> {
     last_response_at: Option<Instant>,
 
     /// One queue for each priority.
-    queues: [Queue<T>; Priority::ALL.len()],
+    queues: [Queue<(Request, T)>; Priority::ALL.len()],
     /// For each priority, how often its queue has been passed over since it was last served.
-    passed_over: [u32; Priority::ALL.len()],
+    passed_over: [usize; Priority::ALL.len()],
 }
 
-/// A request that has left its queue and counts as in flight.
-pub(super) struct Admitted<T> {
+/// What the rules need to know about a request.
+#[derive(Clone, Copy)]
+pub(super) struct Request {
     pub(super) lane: Lane,
     pub(super) priority: Priority,
-    pub(super) queued_at: Instant,
-    pub(super) entry: T,
+    /// The size of the value that it proposes.
+    pub(super) value_bytes: usize,
+    pub(super) arrived_at: Instant,
+    pub(super) timeout: Duration,
+}
+
+/// A request that counts as in flight until it is [released](Scheduler::release).
+pub(super) struct Admitted {
+    pub(super) request: Request,
+    pub(super) admitted_at: Instant,
+    pub(super) deadline: Instant,
+    /// How many commands the request counts as in the window.
+    weight: usize,
+}
+
+impl Admitted {
+    pub(super) fn has_expired_in_queue(&self) -> bool {
+        self.deadline <= self.admitted_at
+    }
 }
 
 impl<T> Scheduler<T> {
@@ -115,8 +144,9 @@ impl<T> Scheduler<T> {
         self.window.size()
     }
 
-    pub(super) fn queue(&self, lane: Lane, priority: Priority) -> &Queue<T> {
-        &self.lanes[lane as usize].queues[priority as usize]
+    /// Returns the queue in which `request` waits if there is no room for it.
+    pub(super) fn queue_of(&self, request: &Request) -> &Queue<(Request, T)> {
+        &self.lanes[request.lane as usize].queues[request.priority as usize]
     }
 
     pub(super) fn last_response_at(&self, lane: Lane) -> Option<Instant> {
@@ -131,35 +161,39 @@ impl<T> Scheduler<T> {
         waits.max().unwrap_or_default()
     }
 
-    /// Admits a request without queueing it, if no other waits and its lane has room.
-    pub(super) fn try_admit(&mut self, lane: Lane, priority: Priority, now: Instant) -> bool {
-        let is_admitted = self.queued == 0 && self.has_room(lane, priority);
-        if is_admitted {
-            self.occupy(lane, priority, now);
-        }
-        is_admitted
+    /// Returns when a queued request fails unless its lane gets another response.
+    ///
+    /// The timeout restarts with each response, so it measures an outage rather than the queue. The
+    /// exception is [`Priority::Bounded`], whose timeout includes the wait for admission.
+    pub(super) fn deadline_of(&self, request: &Request) -> Instant {
+        let timer_start = match self.last_response_at(request.lane) {
+            Some(at) if request.priority != Priority::Bounded => at.max(request.arrived_at),
+            _ => request.arrived_at,
+        };
+        timer_start + request.timeout
     }
 
-    pub(super) fn push(
-        &mut self,
-        lane: Lane,
-        priority: Priority,
-        entry: T,
-        now: Instant,
-    ) -> Position {
+    /// Admits a request without queueing it, if no other waits and its lane has room.
+    pub(super) fn try_admit(&mut self, request: Request, now: Instant) -> Option<Admitted> {
+        let may_start = self.queued == 0 && self.has_room(request.lane, request.priority);
+        may_start.then(|| self.admit(request, now))
+    }
+
+    pub(super) fn push(&mut self, request: Request, entry: T) -> Position {
         self.queued += 1;
-        self.lanes[lane as usize].queues[priority as usize].push(entry, now)
+        let queue = self.queue_mut(request.lane, request.priority);
+        queue.push((request, entry), request.arrived_at)
     }
 
     /// Removes a request whose caller has given up, unless it has been admitted.
     pub(super) fn remove(
         &mut self,
-        lane: Lane,
-        priority: Priority,
+        request: &Request,
         position: Position,
         now: Instant,
     ) -> Option<T> {
-        let entry = self.lanes[lane as usize].queues[priority as usize].remove(position, now)?;
+        let queue = self.queue_mut(request.lane, request.priority);
+        let (_, entry) = queue.remove(position, now)?;
         self.queued -= 1;
         Some(entry)
     }
@@ -172,7 +206,7 @@ impl<T> Scheduler<T> {
     }
 
     /// Admits the next waiting request, if one may start.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<Admitted<T>> {
+    pub(super) fn pop(&mut self, now: Instant) -> Option<(Admitted, T)> {
         if self.queued == 0 {
             return None;
         }
@@ -181,59 +215,28 @@ impl<T> Scheduler<T> {
         let (lane, priority) = lanes.find_map(|lane| Some((lane, self.next_in(lane, now)?)))?;
 
         // Only new work is skipped when its caller has little time left: see `Queue::pop`.
-        let queue = &mut self.lanes[lane as usize].queues[priority as usize];
-        let ((queued_at, _), entry) = if priority.is_new_work() {
+        let queue = self.queue_mut(lane, priority);
+        let (request, entry) = if priority.is_new_work() {
             queue.pop(now)?
         } else {
             queue.pop_oldest()?
         };
-
         self.queued -= 1;
-        self.occupy(lane, priority, now);
-        self.count_turn(lane, priority);
-        Some(Admitted {
-            lane,
-            priority,
-            queued_at,
-            entry,
-        })
+
+        let admitted = self.admit(request, now);
+        self.count_turn(&admitted);
+        Some((admitted, entry))
     }
 
-    /// Charges a request that has just been admitted for the `bytes` of its value. Returns its
-    /// weight.
-    pub(super) fn weigh(
-        &mut self,
-        lane: Lane,
-        priority: Priority,
-        bytes: usize,
-        now: Instant,
-    ) -> usize {
-        // Admission has already counted the request as one.
-        let weight = self.window.weight(bytes);
-        if weight > 1 {
-            self.add_in_flight(lane, weight - 1, now);
-
-            // A call with a timeout could not outwait as many large values as small ones.
-            let state = &mut self.lanes[lane as usize];
-            if priority == Priority::Begun && state.has_queued(Priority::Bounded) {
-                let count = &mut state.passed_over[Priority::Bounded as usize];
-                *count = count.saturating_add(weight as u32 - 1);
-            }
-        }
-        weight
-    }
-
-    /// Stops counting a request that was admitted at `admitted_at`.
-    pub(super) fn release(
-        &mut self,
-        lane: Lane,
-        priority: Priority,
-        weight: usize,
-        admitted_at: Instant,
-        has_response: bool,
-        now: Instant,
-    ) {
-        let state = &mut self.lanes[lane as usize];
+    /// Stops counting a request that has ended.
+    pub(super) fn release(&mut self, admitted: Admitted, has_response: bool, now: Instant) {
+        let Admitted {
+            request,
+            admitted_at,
+            weight,
+            ..
+        } = admitted;
+        let state = &mut self.lanes[request.lane as usize];
 
         // The window should grow only if it is what holds calls back. A full lane would be too
         // strict a test, because a call that reads before it commits waits in the lane of its
@@ -241,14 +244,14 @@ impl<T> Scheduler<T> {
         let is_limiting = self.queued > 0 && 4 * state.in_flight >= self.window.size();
 
         state.in_flight -= weight;
-        if priority == Priority::Heartbeat {
+        if request.priority == Priority::Heartbeat {
             state.heartbeats -= 1;
         }
         if has_response {
             state.last_response_at = Some(now);
         }
 
-        match lane {
+        match request.lane {
             Lane::Commit if has_response => {
                 self.window
                     .on_response(weight, admitted_at, now, is_limiting);
@@ -256,6 +259,10 @@ impl<T> Scheduler<T> {
             Lane::Commit => self.window.on_failure(weight, now - admitted_at),
             Lane::Remote | Lane::Local | Lane::Stale => {}
         }
+    }
+
+    fn queue_mut(&mut self, lane: Lane, priority: Priority) -> &mut Queue<(Request, T)> {
+        &mut self.lanes[lane as usize].queues[priority as usize]
     }
 
     /// Returns the total weight that `lane` may have in flight.
@@ -277,25 +284,30 @@ impl<T> Scheduler<T> {
         has_reserve || state.in_flight < self.limit(lane)
     }
 
-    /// Counts an admitted request as in flight, with a weight of one.
-    fn occupy(&mut self, lane: Lane, priority: Priority, now: Instant) {
-        if priority == Priority::Heartbeat {
-            self.lanes[lane as usize].heartbeats += 1;
+    /// Counts a request as in flight.
+    fn admit(&mut self, request: Request, now: Instant) -> Admitted {
+        let weight = self.window.weight(request.value_bytes);
+        let state = &mut self.lanes[request.lane as usize];
+        state.in_flight += weight;
+        if request.priority == Priority::Heartbeat {
+            state.heartbeats += 1;
         }
-        self.add_in_flight(lane, 1, now);
-    }
-
-    fn add_in_flight(&mut self, lane: Lane, weight: usize, now: Instant) {
-        self.lanes[lane as usize].in_flight += weight;
 
         // An unused window shrinks to twice the peak use of all lanes together.
         let in_flight = self.lanes.iter().map(|each| each.in_flight).sum();
         self.window.on_admitted(in_flight, now);
+
+        Admitted {
+            request,
+            admitted_at: now,
+            deadline: self.deadline_of(&request),
+            weight,
+        }
     }
 
     /// Returns the queue of `lane` whose request may start now.
     ///
-    /// If the lane has room, heartbeats go first, then new work that is owed a turn, then the
+    /// If the lane has room, heartbeats go first, then a queue that is owed a turn, then the
     /// highest priority. New work without a turn also waits for the begun work of other lanes. A
     /// lease holder, for example, may read and then commit. If reads were admitted faster than the
     /// commits that follow them, ever more calls would be half done, each holding a lease while it
@@ -317,17 +329,16 @@ impl<T> Scheduler<T> {
         }
 
         let holds_back = |other: &LaneState<T>| {
-            let has_begun_work =
-                other.has_queued(Priority::Heartbeat) || other.has_queued(Priority::Begun);
-            has_begun_work && other.is_progressing(now)
+            let is_begun_backlog = |it: Priority| !it.is_new_work() && other.has_queued(it);
+            Priority::ALL.into_iter().any(is_begun_backlog) && other.is_progressing(now)
         };
         let may_start = !highest.is_new_work() || !self.lanes.iter().any(holds_back);
         may_start.then_some(highest)
     }
 
-    /// Records that `priority` has had a turn in `lane`, and that the new work below it was passed
-    /// over.
-    fn count_turn(&mut self, lane: Lane, priority: Priority) {
+    /// Records that a request has had a turn, and that those of lower priority were passed over.
+    fn count_turn(&mut self, admitted: &Admitted) {
+        let Request { lane, priority, .. } = admitted.request;
         self.lanes[lane as usize].passed_over[priority as usize] = 0;
 
         for (other, state) in LANES.into_iter().zip(&mut self.lanes) {
@@ -337,10 +348,18 @@ impl<T> Scheduler<T> {
             }
 
             for lower in Priority::ALL {
-                if lower > priority && lower.is_new_work() && state.has_queued(lower) {
-                    let count = &mut state.passed_over[lower as usize];
-                    *count = count.saturating_add(1);
+                if lower <= priority || !state.has_queued(lower) {
+                    continue;
                 }
+
+                // A call with a timeout could not outwait as many large values as small ones. A
+                // call that waits anyway can, and may well add another large value to the backlog.
+                let passes = match lower {
+                    Priority::Waiting => 1,
+                    _ => admitted.weight,
+                };
+                let count = &mut state.passed_over[lower as usize];
+                *count = count.saturating_add(passes);
             }
         }
     }
@@ -361,56 +380,128 @@ impl<T> LaneState<T> {
 mod tests {
     use super::*;
 
-    /// Returns a scheduler whose `lane` is full of requests from its queue.
-    fn with_full(lane: Lane, now: Instant) -> Scheduler<()> {
-        let mut scheduler = Scheduler::new(false);
-        for _ in 0..scheduler.limit(lane) {
-            scheduler.push(lane, Priority::Bounded, (), now);
-            scheduler.pop(now).unwrap();
+    fn request(lane: Lane, priority: Priority, now: Instant) -> Request {
+        Request {
+            lane,
+            priority,
+            value_bytes: 0,
+            arrived_at: now,
+            timeout: Duration::from_secs(5),
         }
-        scheduler
     }
 
-    /// Finishes one request of `lane`, and returns the priority of the next that starts.
-    fn step(scheduler: &mut Scheduler<()>, lane: Lane, now: Instant) -> Priority {
-        scheduler.release(lane, Priority::Bounded, 1, now, true, now);
-        scheduler.pop(now).unwrap().priority
+    /// A scheduler and its requests in flight, at one moment.
+    struct Node {
+        scheduler: Scheduler<()>,
+        in_flight: Vec<Admitted>,
+        now: Instant,
+    }
+
+    impl Node {
+        /// Returns an observer whose `lane` is full.
+        fn with_full(lane: Lane) -> Self {
+            let (mut scheduler, now) = (Scheduler::new(false), Instant::now());
+            let admit = || scheduler.try_admit(request(lane, Priority::Bounded, now), now);
+            let in_flight = std::iter::from_fn(admit).collect();
+            Self {
+                scheduler,
+                in_flight,
+                now,
+            }
+        }
+
+        fn push(&mut self, count: usize, lane: Lane, priority: Priority) {
+            for _ in 0..count {
+                self.scheduler.push(request(lane, priority, self.now), ());
+            }
+        }
+
+        /// Returns the next request that starts, if there is room.
+        fn pop(&mut self) -> Option<Request> {
+            let (admitted, ()) = self.scheduler.pop(self.now)?;
+            let request = admitted.request;
+            self.in_flight.push(admitted);
+            Some(request)
+        }
+
+        /// Finishes requests until another starts, and returns its priority.
+        fn step(&mut self) -> Priority {
+            loop {
+                if let Some(request) = self.pop() {
+                    return request.priority;
+                }
+                let oldest = self.in_flight.remove(0);
+                self.scheduler.release(oldest, true, self.now);
+            }
+        }
+
+        fn steps(&mut self, count: usize) -> Vec<Priority> {
+            (0..count).map(|_| self.step()).collect()
+        }
     }
 
     #[test]
     fn begun_work_goes_first_but_starves_nothing() {
-        let now = Instant::now();
-        let mut scheduler = with_full(Lane::Remote, now);
+        let mut node = Node::with_full(Lane::Remote);
         for priority in [Priority::Waiting, Priority::Bounded, Priority::Begun] {
-            (0..100).for_each(|_| _ = scheduler.push(Lane::Remote, priority, (), now));
+            node.push(100, Lane::Remote, priority);
         }
-        let order: Vec<_> = (0..19)
-            .map(|_| step(&mut scheduler, Lane::Remote, now))
-            .collect();
-        assert_eq!(order[..16], [Priority::Begun; 16]);
+
+        assert_eq!(node.steps(16), [Priority::Begun; 16]);
         let expected = [Priority::Bounded, Priority::Waiting, Priority::Begun];
-        assert_eq!(order[16..], expected);
+        assert_eq!(node.steps(3), expected);
+    }
+
+    #[test]
+    fn bounded_calls_continue_ahead_of_other_begun_work_but_do_not_starve_it() {
+        let mut node = Node::with_full(Lane::Remote);
+        node.push(100, Lane::Remote, Priority::Begun);
+        node.push(100, Lane::Remote, Priority::BegunBounded);
+
+        assert_eq!(node.steps(16), [Priority::BegunBounded; 16]);
+        assert_eq!(node.steps(2), [Priority::Begun, Priority::BegunBounded]);
+    }
+
+    #[test]
+    fn large_values_hasten_the_turn_of_bounded_calls_in_every_lane() {
+        let mut node = Node::with_full(Lane::Commit);
+        let large = Request {
+            value_bytes: 10_000,
+            ..request(Lane::Commit, Priority::Begun, node.now)
+        };
+        for _ in 0..100 {
+            node.scheduler.push(large, ());
+        }
+        assert_eq!(node.step(), Priority::Begun);
+
+        node.push(1, Lane::Stale, Priority::Bounded);
+        node.push(1, Lane::Stale, Priority::Waiting);
+        let expected = [Priority::Begun, Priority::Begun, Priority::Bounded];
+        assert_eq!(node.steps(3), expected);
+        assert_eq!(node.steps(10), [Priority::Begun; 10]);
     }
 
     #[test]
     fn only_heartbeats_start_in_a_full_lane() {
-        let now = Instant::now();
-        let mut scheduler = with_full(Lane::Remote, now);
-        scheduler.push(Lane::Remote, Priority::Begun, (), now);
-        assert!(scheduler.pop(now).is_none());
-        scheduler.push(Lane::Remote, Priority::Heartbeat, (), now);
-        assert_eq!(scheduler.pop(now).unwrap().priority, Priority::Heartbeat);
+        let mut node = Node::with_full(Lane::Remote);
+        node.push(1, Lane::Remote, Priority::BegunBounded);
+        node.push(1, Lane::Remote, Priority::Begun);
+        assert!(node.pop().is_none());
+
+        node.push(1, Lane::Remote, Priority::Heartbeat);
+        assert_eq!(node.pop().unwrap().priority, Priority::Heartbeat);
     }
 
     #[test]
     fn heartbeats_keep_their_reserve_when_the_window_shrinks_under_a_stalled_lane() {
-        let now = Instant::now();
-        let mut scheduler = Scheduler::<()>::new(true);
-        while scheduler.try_admit(Lane::Local, Priority::Bounded, now) {}
-        (0..200).for_each(|_| scheduler.window.on_failure(1, Duration::from_secs(5)));
-        (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Begun, (), now));
-        (0..20).for_each(|_| _ = scheduler.push(Lane::Local, Priority::Heartbeat, (), now));
-        let started = std::iter::from_fn(|| scheduler.pop(now)).map(|next| next.priority);
+        let mut node = Node::with_full(Lane::Local);
+        for _ in 0..200 {
+            node.scheduler.window.on_failure(1, Duration::from_secs(5));
+        }
+        node.push(20, Lane::Local, Priority::Begun);
+        node.push(20, Lane::Local, Priority::Heartbeat);
+
+        let started = std::iter::from_fn(|| node.pop()).map(|request| request.priority);
         assert_eq!(
             Vec::from_iter(started),
             [Priority::Heartbeat; HEARTBEAT_STREAMS]
@@ -419,13 +510,14 @@ mod tests {
 
     #[test]
     fn backlog_of_begun_work_holds_back_other_lanes_until_it_stalls() {
-        let now = Instant::now();
-        let mut scheduler = with_full(Lane::Remote, now);
-        (0..2).for_each(|_| _ = scheduler.push(Lane::Remote, Priority::Begun, (), now));
-        step(&mut scheduler, Lane::Remote, now);
-        scheduler.push(Lane::Commit, Priority::Waiting, (), now);
-        assert!(scheduler.pop(now).is_none());
-        let next = scheduler.pop(now + STALL_TIMEOUT).unwrap();
-        assert_eq!(next.lane, Lane::Commit);
+        let mut node = Node::with_full(Lane::Remote);
+        node.push(2, Lane::Remote, Priority::Begun);
+        node.step();
+
+        node.push(1, Lane::Commit, Priority::Waiting);
+        assert!(node.pop().is_none());
+
+        node.now += STALL_TIMEOUT;
+        assert_eq!(node.pop().unwrap().lane, Lane::Commit);
     }
 }
