@@ -25,7 +25,7 @@ pub(super) struct CommonArgs {
     #[arg(long = "as", global = true, value_name = "WHO", env = "ONCE_EXECUTOR")]
     pub(super) who: Option<String>,
     /// Give up if a quorum of the voters is unreachable for this long. Commands that start together
-    /// on one host connect in turns, which can take as long again.
+    /// on one host connect in turns, and the wait for a turn does not count.
     #[arg(long, global = true, value_name = "DURATION", default_value = "30s", value_parser = duration::parse, env = "ONCE_ANSWER_WITHIN")]
     pub(super) answer_within: Duration,
     /// Print machine-readable JSON.

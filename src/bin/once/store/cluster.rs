@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use raft_once::internal::{MaybeOffline, TaskClaim, TaskClient, join_briefly};
 use raft_once::task::{ClaimId, TaskError, Tasks};
-use raft_once::{Network, Ticket};
+use raft_once::{Network, NodeState, Ticket};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -40,20 +40,25 @@ const CLOSE_ACK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Joins the ticket's cluster. Fails immediately if the voters reject the ticket.
 pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network, CliError> {
-    let join_timeout = common.answer_within;
-    let permit = DialPermit::acquire(join_timeout).await;
-    let network = join_briefly(&ticket, join_timeout, common.relay.clone()).await?;
+    let permit = DialPermit::acquire().await;
+    let network = join_briefly(&ticket, common.answer_within, common.relay.clone()).await?;
+    tokio::spawn(permit.hold_until(wait_for_response(network.clone())));
 
     // If the voters are slow to accept or reject the ticket, continue: the first request waits for
     // them.
     let response = timeout(SLOW_NOTICE_DELAY, network.wait_until_accepted()).await;
-    permit.release(response.is_ok());
     let Ok(Some(reason)) = response else {
         return Ok(network);
     };
 
     leave(&network).await;
     Err(CliError::new(UNAVAILABLE, reason))
+}
+
+/// Waits until a voter accepts or rejects the ticket. Returns `false` if the node stops first.
+async fn wait_for_response(network: Network) -> bool {
+    network.wait_until_accepted().await;
+    !matches!(network.state(), NodeState::Stopped { .. })
 }
 
 /// Leaves the cluster gracefully before this process exits.

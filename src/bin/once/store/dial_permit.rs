@@ -2,8 +2,12 @@
 //!
 //! It prevents a thundering herd: if hundreds of processes dialed in the same second, each would
 //! get so little CPU that no handshake finished in time, not even in a voter on the same machine.
+//!
+//! The wait has no deadline, because the processes of a burst would all reach it together. A
+//! process stops waiting only if the queue has stalled, or if the voters seem to be down.
 
 use std::fs::{File, OpenOptions};
+use std::future::pending;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::thread;
@@ -12,43 +16,54 @@ use std::time::{Duration, SystemTime};
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// The number of a user's processes that may dial concurrently, per CPU core.
 const DIALERS_PER_CORE: u32 = 2;
 
-/// A permit is held for about a second at most. If none is released for this long, its holder has
-/// been suspended.
+/// How long a dialer keeps its permit without a response. A permit that is released early would let
+/// processes dial faster than a busy machine completes their handshakes.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After this many dials in a row without a response, all voters may be down, and dialers no longer
+/// wait for each other. A single one may just have been interrupted.
+const UNANSWERED_DIALS_MAX: u64 = 2;
+
+/// How often a permit's holder updates the file's modification time.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// If the file is not modified for this long, its holder has been suspended.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Permission to dial, released on drop.
 ///
 /// The permit is a lock on a file in the temporary directory, so it is also released when the
-/// process dies. The file is one byte long if no voter responded to the last dialer. In that case
-/// dialers do not wait for each other, because all voters may be down. They also do not wait if the
-/// file cannot be opened.
+/// process dies. The file's length is the number of dials that have started since a voter last
+/// responded.
 pub(super) struct DialPermit(io::Result<File>);
 
 impl DialPermit {
-    /// Waits up to `max_wait` for a permit. Permits only smooth the load, so the caller dials even
-    /// if it got none.
+    /// Waits for a permit. Permits only smooth the load, so the caller dials even if it got none,
+    /// for example because the file cannot be opened.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub(super) async fn acquire(max_wait: Duration) -> Self {
-        Self::acquire_file(open_permit_file(), max_wait).await
+    pub(super) async fn acquire() -> Self {
+        Self::acquire_file(open_permit_file()).await
     }
 
-    async fn acquire_file(file: io::Result<File>, max_wait: Duration) -> Self {
+    async fn acquire_file(file: io::Result<File>) -> Self {
         let permit = async {
             let file = file?;
             if file.try_lock().is_err() {
-                timeout(max_wait, lock_unless_stalled(&file)).await??;
+                lock_unless_stalled(&file).await?;
             }
 
-            // No voter responded to the last dialer, so do not make the next one wait.
-            if file.metadata()?.len() > 0 {
+            let unanswered = file.metadata()?.len();
+            if unanswered < UNANSWERED_DIALS_MAX {
+                file.set_len(unanswered + 1)?;
+            } else {
                 file.unlock()?;
             }
             Ok(file)
@@ -56,19 +71,35 @@ impl DialPermit {
         Self(permit.await)
     }
 
-    /// Releases the permit, and records whether a voter responded.
-    pub(super) fn release(self, has_response: bool) {
-        if let Ok(file) = self.0 {
-            let length = if has_response { 0 } else { 1 };
-            let _ = file.set_len(length);
+    /// Keeps the permit until `response` resolves, but at most for [`HOLD_TIMEOUT`]. Its output is
+    /// whether a voter has responded, which is recorded even if that is late.
+    pub(super) async fn hold_until(self, response: impl Future<Output = bool>) {
+        let Ok(file) = self.0 else {
+            return;
+        };
 
-            // Not every system counts an unchanged length as a modification.
-            let _ = file.set_modified(SystemTime::now());
+        let hold = async {
+            let release_at = Instant::now() + HOLD_TIMEOUT;
+            while Instant::now() < release_at {
+                let _ = file.set_modified(SystemTime::now());
+                sleep(HEARTBEAT_INTERVAL).await;
+            }
+
+            let _ = file.unlock();
+            pending().await
+        };
+
+        let has_response = tokio::select! {
+            has_response = response => has_response,
+            never = hold => never,
+        };
+        if has_response {
+            let _ = file.set_len(0);
         }
     }
 }
 
-/// Waits for the lock as long as the queue makes progress. Each release updates the file's
+/// Waits for the lock as long as the queue makes progress. Its holder updates the file's
 /// modification time.
 async fn lock_unless_stalled(file: &File) -> io::Result<()> {
     let modified = || file.metadata()?.modified();
@@ -114,7 +145,8 @@ fn open_permit_file() -> io::Result<File> {
 
     // Any user can plant a file there, or a hard link to another file.
     let metadata = file.metadata()?;
-    let is_trusted = metadata.uid() == user && metadata.nlink() == 1 && metadata.len() <= 1;
+    let is_own = metadata.uid() == user && metadata.nlink() == 1;
+    let is_trusted = is_own && metadata.len() <= UNANSWERED_DIALS_MAX;
     if is_trusted {
         Ok(file)
     } else {
@@ -128,69 +160,102 @@ mod tests {
     use std::pin::pin;
 
     use futures::poll;
-    use tokio::time::{Instant, sleep};
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    async fn acquire_at(path: &Path) -> DialPermit {
+        DialPermit::acquire_file(File::options().create(true).append(true).open(path)).await
+    }
 
-    async fn acquire_at(path: &Path, max_wait: Duration) -> DialPermit {
-        DialPermit::acquire_file(
-            File::options().create(true).append(true).open(path),
-            max_wait,
-        )
-        .await
+    fn is_locked(path: &Path) -> bool {
+        File::open(path).unwrap().try_lock().is_err()
     }
 
     #[tokio::test]
-    async fn dialer_waits_for_permit_unless_no_voter_responded() {
+    async fn dialer_waits_until_the_holder_has_a_response() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        let acquire = || acquire_at(&path, HOUR);
-        let first = acquire().await;
-        let mut second = pin!(acquire());
+
+        let first = acquire_at(&path).await;
+        let mut second = pin!(acquire_at(&path));
         assert!(poll!(&mut second).is_pending());
-        first.release(true);
-        second.await.release(false);
-        let (third, fourth) = (acquire().await, acquire().await);
-        third.release(true);
-        drop(fourth);
-        let _fifth = acquire().await;
-        assert!(poll!(pin!(acquire())).is_pending());
+
+        first.hold_until(async { true }).await;
+        assert!(second.await.0.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_holder_delays_others_by_the_stall_timeout_or_their_deadline() {
+    async fn holder_without_a_response_sends_heartbeats_until_the_hold_timeout() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        let _stalled = acquire_at(&path, HOUR).await;
-        for max_wait in [Duration::from_secs(2), HOUR] {
-            let start = Instant::now();
-            acquire_at(&path, max_wait).await;
-            assert_eq!(
-                start.elapsed().as_secs(),
-                max_wait.min(STALL_TIMEOUT).as_secs()
-            );
+        tokio::spawn(acquire_at(&path).await.hold_until(pending()));
+        let file = File::open(&path).unwrap();
+
+        sleep(HOLD_TIMEOUT / 2).await;
+        file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        sleep(HEARTBEAT_INTERVAL).await;
+        assert!(file.metadata().unwrap().modified().unwrap() > SystemTime::UNIX_EPOCH);
+        assert!(is_locked(&path));
+
+        sleep(HOLD_TIMEOUT / 2).await;
+        assert!(!is_locked(&path));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn dialers_take_turns_unless_several_in_a_row_have_no_response() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("turn");
+
+        let mut voters = Vec::new();
+        for _ in 0..UNANSWERED_DIALS_MAX {
+            let (voter, response) = oneshot::channel();
+            let permit = acquire_at(&path).await;
+            assert!(is_locked(&path));
+
+            let holder = tokio::spawn(permit.hold_until(async { response.await.is_ok() }));
+            voters.push((voter, holder));
+            sleep(2 * HOLD_TIMEOUT).await;
         }
+        let _unlocked = acquire_at(&path).await;
+        assert!(!is_locked(&path));
+
+        // A late response shows that the machine is only busy.
+        let (voter, holder) = voters.remove(0);
+        voter.send(()).unwrap();
+        holder.await.unwrap();
+        let _locked = acquire_at(&path).await;
+        assert!(is_locked(&path));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn moving_queue_is_waited_for_until_the_deadline() {
+    async fn stalled_holder_delays_others_by_the_stall_timeout() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        let holder = acquire_at(&path, HOUR).await.0.unwrap();
-        let simulate_releases = async {
-            for second in 0..=u64::MAX {
+        let _stalled = acquire_at(&path).await;
+
+        let start = Instant::now();
+        acquire_at(&path).await;
+        assert_eq!(start.elapsed().as_secs(), STALL_TIMEOUT.as_secs());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queue_is_waited_for_as_long_as_it_moves() {
+        const MOVES_FOR: Duration = Duration::from_secs(3_600);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("turn");
+        let holder = acquire_at(&path).await.0.unwrap();
+
+        let simulate_dials = async {
+            for second in 0..MOVES_FOR.as_secs() {
                 let time = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
                 holder.set_modified(time).unwrap();
                 sleep(Duration::from_secs(1)).await;
             }
         };
         let start = Instant::now();
-        tokio::select! {
-            _ = acquire_at(&path, Duration::from_secs(30)) => {}
-            () = simulate_releases => {}
-        }
-        assert_eq!(start.elapsed().as_secs(), 30);
+        tokio::join!(acquire_at(&path), simulate_dials);
+
+        let expected = MOVES_FOR + STALL_TIMEOUT..=MOVES_FOR + 2 * STALL_TIMEOUT;
+        assert!(expected.contains(&start.elapsed()), "{:?}", start.elapsed());
     }
 }
