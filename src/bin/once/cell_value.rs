@@ -6,7 +6,7 @@
 //! program reads them as `Once<Vec<u8>>` with the type name of `String`.
 
 use raft_once::internal::{VALUE_BYTES_CAP, decode_value, encode_value};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The `type_name` of the cell and map types. They are hard-coded so that a compiler change cannot
 /// make stored values unreachable.
@@ -33,7 +33,16 @@ pub(super) fn check(value: &[u8]) -> Result<(), &'static str> {
 
 /// Encodes a value that has passed `check`.
 pub(super) fn encode(value: &[u8]) -> Vec<u8> {
-    encode_value(&value, VALUE_BYTES_CAP).expect("the value's size was checked")
+    /// serde would otherwise visit each byte. bincode gives both forms the same encoding.
+    struct Bytes<'a>(&'a [u8]);
+
+    impl Serialize for Bytes<'_> {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.serialize_bytes(self.0)
+        }
+    }
+
+    encode_value(&Bytes(value), VALUE_BYTES_CAP).expect("the value's size was checked")
 }
 
 /// Decodes a cell's value. Returns the raw bytes if a Rust program has written another type under
@@ -62,7 +71,7 @@ impl<'de> Deserialize<'de> for CellBytes {
         // Only the self-describing encoding, which counts as human-readable, distinguishes text
         // from bytes.
         if !deserializer.is_human_readable() {
-            return Vec::deserialize(deserializer).map(Self);
+            return <&[u8]>::deserialize(deserializer).map(|bytes| Self(bytes.into()));
         }
 
         Ok(Self(match TextOrBytes::deserialize(deserializer)? {

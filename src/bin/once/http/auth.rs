@@ -1,19 +1,20 @@
-//! Authentication middleware: bearer tokens and tickets, and protection against cross-site request
-//! forgery (CSRF).
+//! Authentication by bearer tokens and tickets, and protection against cross-site request forgery
+//! (CSRF).
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::middleware::Next;
+use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, ORIGIN, WWW_AUTHENTICATE};
 use hyper::{StatusCode, Uri, Version};
 use raft_once::admin::TicketRefused;
+use raft_once::internal::lock;
 use raft_once::{Network, Ticket};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
-use super::Api;
 use super::api::permissions::Permissions;
 use super::response::ApiError;
 use super::token::Token;
@@ -28,114 +29,172 @@ const INSUFFICIENT_SCOPE: &str = r#"Bearer realm="once", error="insufficient_sco
 /// How often the ticket of an in-flight request is checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The most parsed tickets that a voter keeps. Further ones make it start over.
+const PARSED_TICKETS_MAX: usize = 256;
+
 /// Requires exactly one `Host` header. With two, a proxy and this server could disagree about the
 /// host.
-pub(super) async fn require_single_host(request: Request, next: Next) -> Response {
+pub(super) fn check_host(request: &Request) -> Result<(), ApiError> {
     let hosts = request.headers().get_all(HOST).iter().count();
     let is_host_optional = request.version() < Version::HTTP_11;
 
     if hosts == 1 || (is_host_optional && hosts == 0) {
-        next.run(request).await
+        Ok(())
     } else {
-        ApiError::bad_request("host", "the request must have exactly one Host header")
-            .into_response()
+        let message = "the request must have exactly one Host header";
+        Err(ApiError::bad_request("host", message))
     }
 }
 
-/// Admits clients that present the API token or a valid ticket, and attaches their `Permissions` to
-/// the request.
-pub(super) async fn authenticate(
-    State((token, api)): State<(Token, Arc<Api>)>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let ticket = match check_token(request.headers(), token) {
-        Ok(()) => {
-            request.extensions_mut().insert(Permissions::ALL);
-            return next.run(request).await;
-        }
-        // A cross-site request is refused whatever its credential.
-        Err(error) if error.status != StatusCode::UNAUTHORIZED => return error.into_response(),
-        // The credential is not the API token, but it may be a ticket.
-        Err(error) => match bearer(request.headers()).map(str::parse::<Ticket>) {
-            Some(Ok(ticket)) => ticket,
-            Some(Err(_)) => return ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response(),
-            None => return ([(WWW_AUTHENTICATE, CHALLENGE)], error).into_response(),
-        },
-    };
+/// Admits clients that present the API token or a valid ticket.
+pub(super) struct Authenticator {
+    network: Network,
+    token: Token,
+    /// Tickets that have been accepted, by the hash of their text. This saves only the parsing:
+    /// each request's ticket is verified again.
+    parsed_tickets: Mutex<HashMap<Token, Arc<Ticket>>>,
+}
 
-    match run_with_ticket(&api.network, &ticket, request, next).await {
-        Ok(response) if response.status() == StatusCode::FORBIDDEN => {
-            ([(WWW_AUTHENTICATE, INSUFFICIENT_SCOPE)], response).into_response()
+impl Authenticator {
+    pub(super) fn new(network: &Network, token: Token) -> Self {
+        Self {
+            network: network.clone(),
+            token,
+            parsed_tickets: Mutex::default(),
         }
-        Ok(response) => response,
-        Err(TicketRefused::NotAVoter) => {
-            let message = match api.network.status().waiting_for.as_str() {
+    }
+
+    /// Attaches the client's `Permissions` to the request and runs `handle`, or refuses it.
+    pub(super) async fn authenticate<F: Future<Output = Response>>(
+        &self,
+        mut request: Request,
+        handle: impl FnOnce(Request) -> F,
+    ) -> Response {
+        let ticket = match self.identify(request.headers()) {
+            Ok(ticket) => ticket,
+            Err(refusal) => return *refusal,
+        };
+
+        let is_read = request.method().is_safe();
+        let permissions = Permissions::new(ticket.clone());
+        request.extensions_mut().insert(permissions);
+
+        let handling = pin!(handle(request));
+        let Some(ticket) = ticket else {
+            return handling.await;
+        };
+
+        match self.while_valid(&ticket, is_read, handling).await {
+            Ok(response) if response.status() == StatusCode::FORBIDDEN => {
+                ([(WWW_AUTHENTICATE, INSUFFICIENT_SCOPE)], response).into_response()
+            }
+            Ok(response) => response,
+            Err(reason) => self.refuse_ticket(&reason),
+        }
+    }
+
+    /// Returns the client's verified ticket, `None` for the API token, or the refusal.
+    fn identify(&self, headers: &HeaderMap) -> Result<Option<Arc<Ticket>>, Box<Response>> {
+        let unauthorized =
+            |challenge| ([(WWW_AUTHENTICATE, challenge)], missing_credential()).into_response();
+
+        // A cross-site request is refused whatever its credential.
+        check_origin(headers).map_err(IntoResponse::into_response)?;
+        let credential = bearer(headers).ok_or_else(|| unauthorized(CHALLENGE))?;
+        let hash = Token::new(credential);
+        if hash == self.token {
+            return Ok(None);
+        }
+
+        let parsed = lock(&self.parsed_tickets).get(&hash).cloned();
+        let is_new = parsed.is_none();
+        let ticket = match parsed {
+            Some(ticket) => ticket,
+            None => Arc::new(
+                credential
+                    .parse()
+                    .map_err(|_| unauthorized(INVALID_TOKEN))?,
+            ),
+        };
+        let checked = self.network.check_ticket(&ticket);
+        checked.map_err(|reason| self.refuse_ticket(&reason))?;
+
+        if is_new {
+            let mut parsed_tickets = lock(&self.parsed_tickets);
+            if parsed_tickets.len() >= PARSED_TICKETS_MAX {
+                parsed_tickets.clear();
+            }
+            parsed_tickets.insert(hash, ticket.clone());
+        }
+        Ok(Some(ticket))
+    }
+
+    /// Awaits a response for as long as the request's ticket is neither revoked nor expired.
+    async fn while_valid(
+        &self,
+        ticket: &Ticket,
+        is_read: bool,
+        mut handling: Pin<&mut impl Future<Output = Response>>,
+    ) -> Result<Response, TicketRefused> {
+        let recheck = || match self.network.check_ticket(ticket) {
+            // This only means that the voter is shutting down, not that the ticket is invalid.
+            Err(TicketRefused::NotAVoter) => Ok(()),
+            result => result,
+        };
+
+        loop {
+            let Ok(response) = timeout(RECHECK_INTERVAL, &mut handling).await else {
+                recheck()?;
+                continue;
+            };
+
+            // A read may return data that was written after the revocation, so check again. A write
+            // has already taken effect, so its response is always returned.
+            if is_read {
+                recheck()?;
+            }
+            return Ok(response);
+        }
+    }
+
+    fn refuse_ticket(&self, reason: &TicketRefused) -> Response {
+        if let TicketRefused::NotAVoter = reason {
+            let message = match self.network.status().waiting_for.as_str() {
                 "" => "this voter is stopping and cannot verify tickets; use another one".into(),
                 reason => format!("this voter cannot verify tickets; use another one: {reason}"),
             };
-            ApiError::offline(message).into_response()
+            return ApiError::offline(message).into_response();
         }
-        Err(reason) => {
-            let message = format!("the voter refuses this ticket: {reason}");
-            let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
-            ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response()
-        }
-    }
-}
 
-/// Handles a request for as long as its ticket is neither revoked nor expired.
-async fn run_with_ticket(
-    network: &Network,
-    ticket: &Ticket,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, TicketRefused> {
-    network.check_ticket(ticket)?;
-    request
-        .extensions_mut()
-        .insert(Permissions::from_ticket(ticket));
-
-    let is_read = request.method().is_safe();
-    let recheck = || match network.check_ticket(ticket) {
-        // This only means that the voter is shutting down, not that the ticket is invalid.
-        Err(TicketRefused::NotAVoter) => Ok(()),
-        result => result,
-    };
-
-    let mut handling = std::pin::pin!(next.run(request));
-    loop {
-        tokio::select! {
-            biased;
-            response = &mut handling => {
-                // A read may return data that was written after the revocation, so check again. A
-                // write has already taken effect, so its response is always returned.
-                if is_read {
-                    recheck()?;
-                }
-                return Ok(response);
-            }
-            () = sleep(RECHECK_INTERVAL) => recheck()?,
-        }
+        let message = format!("the voter refuses this ticket: {reason}");
+        let error = ApiError::new(StatusCode::UNAUTHORIZED, message);
+        ([(WWW_AUTHENTICATE, INVALID_TOKEN)], error).into_response()
     }
 }
 
 /// Rejects cross-site requests and requests without the API token.
 pub(super) fn check_token(headers: &HeaderMap, token: Token) -> Result<(), ApiError> {
-    if !is_same_origin(headers) {
-        let message = "this API refuses requests from other websites";
-        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
-    }
+    check_origin(headers)?;
 
     if bearer(headers).is_some_and(|credential| Token::new(credential) == token) {
         Ok(())
     } else {
-        Err(ApiError::new(
-            StatusCode::UNAUTHORIZED,
-            "send the header \"Authorization: Bearer TOKEN\" with this voter's API token or a \
-             ticket",
-        ))
+        Err(missing_credential())
     }
+}
+
+fn missing_credential() -> ApiError {
+    let message = "send the header \"Authorization: Bearer TOKEN\" with this voter's API token or \
+                   a ticket";
+    ApiError::new(StatusCode::UNAUTHORIZED, message)
+}
+
+fn check_origin(headers: &HeaderMap) -> Result<(), ApiError> {
+    if is_same_origin(headers) {
+        return Ok(());
+    }
+    let message = "this API refuses requests from other websites";
+    Err(ApiError::new(StatusCode::FORBIDDEN, message))
 }
 
 /// Returns `false` if a browser has sent the request on behalf of another website.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
-use axum::middleware::from_fn;
+use axum::middleware::map_request;
 use axum::response::Response;
 use axum::routing::get;
 use hyper::StatusCode;
@@ -138,7 +138,9 @@ async fn serve(
         .route("/status", get(status))
         .route("/metrics", get(render_metrics))
         .fallback(not_found)
-        .layer(from_fn(auth::require_single_host))
+        .layer(map_request(async |request| {
+            auth::check_host(&request).map(|()| request)
+        }))
         .with_state(network.clone());
 
     let upkeep = async {

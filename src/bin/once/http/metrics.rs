@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use axum::extract::{MatchedPath, Request, State};
-use axum::middleware::Next;
-use axum::response::Response;
+use axum::extract::MatchedPath;
 use metrics::{Counter, Gauge, Label, counter, describe_counter, describe_gauge, gauge};
 use raft_once::internal::lock;
 
@@ -158,7 +156,8 @@ impl HttpMetrics {
         }
     }
 
-    fn record_response(&self, route: &str, status: u16) {
+    pub(super) fn record_response(&self, route: Option<&MatchedPath>, status: u16) {
+        let route = route.map_or(UNKNOWN_ROUTE, MatchedPath::as_str);
         let mut requests = lock(&self.requests);
         if let Some(by_status) = requests.get(route)
             && let Some(counter) = by_status.get(&status)
@@ -177,18 +176,4 @@ impl HttpMetrics {
         let by_status = requests.entry(route.into()).or_default();
         by_status.insert(status, counter);
     }
-}
-
-/// Middleware that counts responses.
-pub(super) async fn count_responses(
-    State(metrics): State<Arc<HttpMetrics>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let route = request.extensions().get::<MatchedPath>().cloned();
-    let response = next.run(request).await;
-
-    let route = route.as_ref().map_or(UNKNOWN_ROUTE, MatchedPath::as_str);
-    metrics.record_response(route, response.status().as_u16());
-    response
 }

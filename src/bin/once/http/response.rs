@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
-use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use raft_once::{Network, NodeState};
 use serde::Serialize;
 use utoipa::{IntoResponses, ToSchema};
@@ -14,11 +14,13 @@ pub(super) fn with_content_type(
     content_type: &'static str,
     text: impl Into<Body>,
 ) -> Response {
-    let headers: [(HeaderName, &str); 2] = [
-        (CONTENT_TYPE, content_type),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
-    (status, headers, text.into()).into_response()
+    let mut response = Response::new(text.into());
+    *response.status_mut() = status;
+
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
 }
 
 pub(super) fn text(status: StatusCode, text: impl Into<String>) -> Response {

@@ -5,18 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::middleware::{from_fn, from_fn_with_state, map_response};
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
+use futures::FutureExt;
+use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::{StatusCode, Uri};
 
 use super::api::openapi::OPENAPI_JSON;
-use super::metrics::{HttpMetrics, count_responses};
+use super::auth::Authenticator;
+use super::metrics::HttpMetrics;
 use super::response::{ApiError, with_content_type};
 use super::server::phase::Timeouts;
 use super::shedding::classes::Routes;
-use super::shedding::permits::{Shedder, shed};
+use super::shedding::permits::Shedder;
 use super::{Api, Port, Token, api, auth, kube};
 
 const TIMEOUTS: Timeouts = Timeouts {
@@ -41,23 +44,22 @@ const NAMED_PATHS: [&str; 4] = [
 pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<HttpMetrics>) {
     let Routes { router, classes } = api::routes();
     let shedder = Shedder::new(&api.network, classes, port.connections_max, metrics.clone());
-    let api = Arc::new(api);
     let kube = kube::KubeApi::new(&api, port.connections_max);
+    let middleware = Arc::new(Middleware {
+        authenticator: Authenticator::new(&api.network, token),
+        shedder: shedder.clone(),
+        metrics: metrics.clone(),
+    });
 
-    // The last layer runs first, so a request is authenticated before it can take a permit.
-    let authenticated = router
+    let api_routes = router
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
-        .layer(from_fn_with_state(shedder.clone(), shed::<ApiError>))
-        .layer(from_fn_with_state((token, api.clone()), auth::authenticate))
-        .layer(map_response(disable_caching))
-        .with_state(api);
-
+        .layer(from_fn_with_state(middleware.clone(), around_api))
+        .with_state(Arc::new(api));
     let routes = dashboard_routes()
-        .merge(authenticated)
         .merge(kube::routes(token, &kube, shedder))
-        .layer(from_fn(auth::require_single_host))
-        .layer(from_fn_with_state(metrics.clone(), count_responses));
+        .layer(from_fn_with_state(middleware, around_others))
+        .merge(api_routes);
 
     let server = port.serve(TIMEOUTS, routes, metrics);
     tokio::select! {
@@ -66,10 +68,60 @@ pub(crate) async fn serve_api(api: Api, port: &Port, token: Token, metrics: Arc<
     }
 }
 
-/// Forbids caching, because a cache would serve a stale lease holder, or 404 for a cell that has
-/// since been written.
-async fn disable_caching(response: Response) -> Response {
-    ([(CACHE_CONTROL, "no-store")], response).into_response()
+struct Middleware {
+    authenticator: Authenticator,
+    shedder: Arc<Shedder>,
+    metrics: Arc<HttpMetrics>,
+}
+
+impl Middleware {
+    /// Runs `handle` if the request names its host correctly, and counts the response.
+    async fn count<F: Future<Output = Response>>(
+        &self,
+        request: Request,
+        handle: impl FnOnce(Request) -> F,
+    ) -> Response {
+        let route = request.extensions().get::<MatchedPath>().cloned();
+        let response = match auth::check_host(&request) {
+            Ok(()) => handle(request).await,
+            Err(error) => error.into_response(),
+        };
+
+        let status = response.status().as_u16();
+        self.metrics.record_response(route.as_ref(), status);
+        response
+    }
+}
+
+/// All steps around a handler of the API. They are one layer, because axum boxes and clones each
+/// layer, and all below it, for every request.
+async fn around_api(
+    State(middleware): State<Arc<Middleware>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let middleware = &*middleware;
+    let shed = |request| {
+        let handling = middleware.shedder.handle(request, next);
+        handling.map(IntoResponse::into_response)
+    };
+
+    // A request is authenticated before it can take a permit.
+    let authenticate = |request| middleware.authenticator.authenticate(request, shed);
+    let mut response = middleware.count(request, authenticate).await;
+
+    // A cache would serve a stale lease holder, or 404 for a cell that has since been written.
+    let no_store = HeaderValue::from_static("no-store");
+    response.headers_mut().insert(CACHE_CONTROL, no_store);
+    response
+}
+
+async fn around_others(
+    State(middleware): State<Arc<Middleware>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    middleware.count(request, |request| next.run(request)).await
 }
 
 async fn not_found(uri: Uri) -> ApiError {

@@ -9,8 +9,9 @@ use crate::files::secret_file;
 
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
-/// The hash of the API token. Comparing hashes takes constant time.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The hash of the API token, or of another bearer credential. Comparing hashes takes constant
+/// time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Token(blake3::Hash);
 
 impl Token {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::{IntoResponse, Response};
-use hyper::header::{CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
+use axum::response::Response;
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use raft_once::admin::Permission;
 use raft_once::internal::{RawClaim, RawSlot, RawValue, RemoteReservation, RequestError};
@@ -17,7 +17,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 use super::slot::SlotRequest;
 use super::{Api, ApiResult};
 use crate::cell_value::{self, BYTES_MAX};
-use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline, with_content_type};
 use crate::http::shedding::body;
 use crate::http::shedding::classes::{Class, Routes};
 use crate::http::shedding::permits::RequestPermit;
@@ -104,8 +104,10 @@ pub(super) async fn claim(
         reservation.finish(winner.version());
     }
 
-    let headers = [(WON, if is_won { "true" } else { "false" })];
-    Ok((headers, value_response(&winner)).into_response())
+    let mut response = value_response(&winner);
+    let is_won = HeaderValue::from_static(if is_won { "true" } else { "false" });
+    response.headers_mut().insert(WON, is_won);
+    Ok(response)
 }
 
 /// Reads the body of a write, and encodes it as it is stored.
@@ -144,12 +146,10 @@ pub(super) fn value_response(decided: &RawValue) -> Response {
         Err(_) => "application/octet-stream",
     };
 
-    let version = decided.version().to_string();
-    let headers = [
-        (CONTENT_TYPE, content_type),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
-    (headers, [(VERSION, version)], value).into_response()
+    let mut response = with_content_type(StatusCode::OK, content_type, value);
+    let version = decided.version().as_u64();
+    response.headers_mut().insert(VERSION, version.into());
+    response
 }
 
 /// The name of a cell.

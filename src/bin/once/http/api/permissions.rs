@@ -1,27 +1,26 @@
 //! Authorization: the API token permits everything, and a ticket permits what its scope allows.
 
+use std::sync::Arc;
+
 use hyper::StatusCode;
+use raft_once::Ticket;
 use raft_once::admin::{Denied, GroupId, Permission};
 use raft_once::internal::RawSlot;
-use raft_once::{Ticket, TicketScope};
 
 use crate::http::response::ApiError;
 
-/// Request extension with an authenticated client's ticket scope, or `None` for the API token.
+/// Request extension with an authenticated client's ticket, or `None` for the API token.
 #[derive(Clone)]
-pub(crate) struct Permissions(Option<TicketScope>);
+pub(crate) struct Permissions(Option<Arc<Ticket>>);
 
 impl Permissions {
-    pub(crate) const ALL: Self = Self(None);
-
-    /// Returns the permissions of a ticket that the voter has accepted.
-    pub(crate) fn from_ticket(ticket: &Ticket) -> Self {
-        Self(Some(ticket.scope().clone()))
+    pub(crate) fn new(accepted_ticket: Option<Arc<Ticket>>) -> Self {
+        Self(accepted_ticket)
     }
 
     /// Returns the name for the audit trail, unless the client has the API token.
     pub(crate) fn ticket_name(&self) -> Option<&str> {
-        self.0.as_ref().map(TicketScope::ticket_name)
+        Some(self.0.as_ref()?.scope().ticket_name())
     }
 
     /// Fails unless the client has the `required` permission on the namespace of `group`.
@@ -44,7 +43,8 @@ impl Permissions {
         group: GroupId,
         remedy: &str,
     ) -> Result<(), ApiError> {
-        let Some(scope) = &self.0 else { return Ok(()) };
+        let Some(ticket) = &self.0 else { return Ok(()) };
+        let scope = ticket.scope();
 
         match (scope.allows(required, group), scope.only_namespace()) {
             (Err(Denied::Namespace), Some(ticket_namespace)) => {

@@ -46,7 +46,7 @@ use serde_json::Value;
 
 use super::aggregator::Aggregator;
 use super::kube_auth::front_proxy::ForwardedFor;
-use super::shedding::permits::{Shedder, shed};
+use super::shedding::permits::Shedder;
 use super::token::Token;
 use super::{Api, auth, response};
 use error::KubeError;
@@ -137,9 +137,17 @@ pub(super) fn routes(token: Token, api: &KubeApi, shedder: Arc<Shedder>) -> Rout
         .route("/api/v1/namespaces/{namespace}/events", get(events::list))
         .route("/apis/{*path}", any(unknown_path))
         .route("/api/v1/{*path}", any(unknown_path))
-        .layer(from_fn_with_state(shedder, shed::<KubeError>))
+        .layer(from_fn_with_state(shedder, shed))
         .layer(from_fn_with_state((token, api.clone()), authenticate))
         .with_state(api.clone())
+}
+
+async fn shed(
+    State(shedder): State<Arc<Shedder>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, KubeError> {
+    Ok(shedder.handle(request, next).await?)
 }
 
 /// Accepts requests forwarded by the API server, which has already authorized the user. All other

@@ -11,9 +11,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::HttpBody;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use hyper::{Method, StatusCode};
 use raft_once::Network;
 use raft_once::internal::lock;
@@ -99,7 +99,11 @@ impl Shedder {
     }
 
     /// Receives the body, waits for a permit, runs the handler, and charges for its response.
-    async fn handle(self: Arc<Self>, request: Request, next: Next) -> Result<Response, ApiError> {
+    pub(crate) async fn handle(
+        self: &Arc<Self>,
+        request: Request,
+        next: Next,
+    ) -> Result<Response, ApiError> {
         let (mut head, mut body) = request.into_parts();
         let mut charge = self.memory.open_charge();
 
@@ -198,15 +202,6 @@ impl Shedder {
     }
 }
 
-/// Middleware that runs a request under a [`RequestPermit`], or refuses it in the format of `E`.
-pub(crate) async fn shed<E: From<ApiError> + IntoResponse>(
-    State(shedder): State<Arc<Shedder>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, E> {
-    Ok(shedder.handle(request, next).await?)
-}
-
 /// Lets hyper read from the socket again. If the client has sent its request and left while the
 /// connection waited in the backlog, hyper finds the end of the stream and drops the request.
 async fn yield_to_connection() {
@@ -278,13 +273,24 @@ impl RequestPermit {
     /// Resolves at the deadline if the request has queued and the voter has no quorum. The
     /// handler's own timeout started only after the queue, and would end too late.
     async fn expired_in_outage(&self) {
-        sleep_until(self.0.deadline).await;
+        let may_have_waited = || {
+            let pass = lock(&self.0.pass);
+            self.0.is_large_write || pass.as_ref().is_some_and(|pass| pass.was_queued)
+        };
 
-        let was_queued = lock(&self.0.pass)
-            .as_ref()
-            .is_some_and(|pass| pass.was_queued);
-        let may_have_waited = was_queued || self.0.is_large_write;
-        if !may_have_waited || self.0.shedder.network.has_quorum() {
+        // Most requests never wait, and need no timer. This needs no waker either, because only the
+        // handler requeues, and it is polled first in the same task.
+        poll_fn(|_| {
+            if may_have_waited() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+
+        sleep_until(self.0.deadline).await;
+        if !may_have_waited() || self.0.shedder.network.has_quorum() {
             pending::<()>().await;
         }
     }
