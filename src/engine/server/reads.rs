@@ -90,8 +90,8 @@ pub(super) fn execute<R: Rows>(
 /// Reads whether a slot is decided, without loading its value.
 fn presence<R: Rows>(rows: &R, key: &WatchKey) -> Result<Presence, R::Error> {
     let deadline_ms = if key.group.is_expiring_map() {
-        let lifetime = expiring::lifetime(rows, key.group, &key.slot)?;
-        let live = lifetime.filter(|lifetime| lifetime.decided.is_some());
+        let stored = expiring::lifetime(rows, key.group, &key.slot)?;
+        let live = stored.filter(|lifetime| lifetime.decided.is_some());
         live.map(|lifetime| lifetime.deadline_ms)
     } else {
         slots::is_decided(rows, key)?.then_some(u64::MAX)

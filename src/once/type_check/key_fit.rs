@@ -24,8 +24,8 @@ pub(super) enum KeyFit {
 
 impl KeyFit {
     pub(super) fn of(key: &[u8], read_key: ReadKey) -> Self {
-        let mut remaining = key;
-        if read_key(&mut remaining) && remaining.is_empty() {
+        let mut unread = key;
+        if read_key(&mut unread) && unread.is_empty() {
             return Self::Valid;
         }
 

@@ -106,8 +106,8 @@ pub(super) async fn apply(
 
     let mut statuses = Vec::new();
     let mut code = 0;
-    for (document, existing) in progress.track("applying", documents).zip(existing) {
-        if existing.is_none()
+    for (document, stored) in progress.track("applying", documents).zip(existing) {
+        if stored.is_none()
             && let Err(error) = others.check_new(document)
         {
             console::error(common.json, &error);
@@ -115,7 +115,7 @@ pub(super) async fn apply(
             continue;
         }
 
-        let result = match existing {
+        let result = match stored {
             Some(job) if job.matches_document(&document.job) => Ok((job, Applied::Unchanged)),
             _ => retry_change(common, || jobs.apply(document.name(), &document.json)).await,
         };
