@@ -107,7 +107,9 @@ impl CliError {
         let remedy = match error.kind() {
             io::ErrorKind::PermissionDenied => ". Give this user access, or run as the owner",
             io::ErrorKind::ReadOnlyFilesystem => ". Mount a writable volume there",
-            io::ErrorKind::StorageFull => ". Free disk space (df -h) or inodes (df -i)",
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                ". Free disk space (df -h) or inodes (df -i), or raise a quota that df may not show"
+            }
             _ => "",
         };
         let message = format!("{action} {}: {error}{remedy}", path.display());

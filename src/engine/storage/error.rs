@@ -15,8 +15,8 @@ pub enum StorageError {
     /// A write, fsync or read failed. The contents of the disk are unknown until recovery verifies
     /// them at the next start, so this process performs no further I/O and retries nothing.
     #[error(
-        "the storage has stopped: {0}; check the disk, its free space (df -h) and its free inodes \
-         (df -i), then restart"
+        "the storage has stopped: {0}; check the disk, its free space (df -h), its free inodes \
+         (df -i) and any quota, which df may not show, then restart"
     )]
     Poisoned(Arc<str>),
     /// A page of the state does not match its checksum, or the disk cannot read it. A restart does
@@ -116,6 +116,7 @@ mod tests {
                 io::ErrorKind::StorageFull,
                 "free disk space (df -h) or inodes",
             ),
+            (io::ErrorKind::QuotaExceeded, "raise a quota"),
         ] {
             let error = OpenError::io("the log cannot be read")(kind.into());
             assert!(error.to_string().contains(remedy), "{error}");

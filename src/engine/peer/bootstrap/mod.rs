@@ -72,8 +72,8 @@ pub(crate) enum BootstrapError {
     #[error("the data directory has a log but no voter identity; restore the whole directory")]
     NoIdentity,
     #[error(
-        "cannot save this voter's identity: {0}; check the disk, its free space (df -h) and its \
-         free inodes (df -i), then restart"
+        "cannot save this voter's identity: {0}; check the disk, its free space (df -h), its free \
+         inodes (df -i) and any quota, which df may not show, then restart"
     )]
     SaveFailed(#[from] io::Error),
 }
