@@ -68,7 +68,8 @@ pub enum OnceError {
     Full,
     /// The voters' disks are nearly full, so they take no new value or reservation. No initializer
     /// has run, and nothing is held. Decided slots, locks and the commits of reservations keep
-    /// working, and the refusals end when disks are enlarged or entries expire.
+    /// working, and the refusals end when disks are enlarged or entries expire. A voter whose data
+    /// directory was deleted counts as full.
     #[error("{}", DISK_FULL)]
     DiskFull,
     /// The voters reject this node or this request, for example because of a wrong secret or a

@@ -9,6 +9,7 @@ mod expiry;
 mod failed_fsyncs;
 mod failed_opens;
 mod false_refusals;
+mod filled_disks;
 mod first_start;
 mod guarded_bootstrap;
 mod health;

@@ -403,7 +403,8 @@ pub(super) async fn run_data_dir_check(dir: PathBuf, store: Arc<Store>) {
             tracing::error!(
                 dir = %dir.display(),
                 "the data directory was deleted or moved: do not stop this voter, since only this \
-                 process still has its data; run `once backup` now, then replace the voter"
+                 process still has its data; run `once backup` now, then replace the voter, or \
+                 restore that backup if it is the only voter"
             );
         }
     }

@@ -6,8 +6,12 @@ use crate::engine::peer::Denied;
 
 /// The reason with which a leader refuses new data. Clients compare it, so it is part of the wire
 /// format.
-pub(crate) const DISK_FULL: &str = "the voters' disks are nearly full, so new data is refused: \
+pub(crate) const NO_ROOM: &str = "the voters' disks are nearly full, so new data is refused: \
     enlarge those that `once status` names, or wait until entries expire";
+
+/// The message of that refusal, which does not tell a client why the voters have no room.
+pub(crate) const DISK_FULL: &str = "new data is refused, because the voters' disks are nearly full \
+    or their data directories are missing: `once status` says which, and what to do";
 
 pub(crate) const NETWORK_DOWN: &str =
     "this node was shut down or has failed; check its status, then start a new one";

@@ -51,7 +51,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
-pub(crate) use error::{DISK_FULL, NETWORK_DOWN, impl_from_request_error};
+pub(crate) use error::{DISK_FULL, NETWORK_DOWN, NO_ROOM, impl_from_request_error};
 pub use error::{MaybeOffline, OfflineCause, RequestError};
 
 use crate::engine::peer::bootstrap::wait_reason::WaitReason;

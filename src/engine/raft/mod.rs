@@ -366,8 +366,13 @@ impl Raft {
         Some(())
     }
 
-    /// Opens a consistent view of the stored state, for snapshot transfers and backups.
+    /// Opens a consistent view of the state for a backup. It flushes first if it can, so that the
+    /// view does not keep a memtable in memory.
     pub(crate) async fn read_stored(&self) -> Option<StateReader> {
+        if !background::snapshots::can_flush(self) {
+            return self.state.read().ok();
+        }
+
         let state = self.state.clone();
         let reader = self
             .blocking
@@ -486,6 +491,11 @@ impl Raft {
     /// Works like [`disk_space`](Self::disk_space), but first waits briefly for a new measurement.
     pub(crate) async fn measure_disk(&self) -> Option<DiskSpace> {
         self.disk_monitor.measure().await
+    }
+
+    /// Returns whether this voter's data directory was deleted or moved.
+    pub(crate) fn is_data_dir_missing(&self) -> bool {
+        self.log.metrics().data_dir_missing.get() > 0
     }
 
     /// Subscribes to this voter's view of the leader, the term and the membership.

@@ -1,5 +1,6 @@
 //! Decides whether the cluster has room for new data: whether the voters whose disks have some are
-//! a quorum. `leader::new_data` says which commands need it.
+//! a quorum. `leader::new_data` says which commands need it. A voter whose data directory is missing
+//! has none, because it stops when its log needs a new file, and may have the only copy by then.
 //!
 //! Writes can outrun any timer, so each assessment grants a *credit*, which is a small part of the
 //! room. A command takes its size from that, at the cost of one atomic operation, and waits for the
@@ -39,6 +40,30 @@ const CREDIT_MIN: u64 = 256 * 1024;
 
 /// The room of a voter that reports none, because its platform does not measure it.
 const UNLIMITED: u64 = u64::MAX;
+
+/// What one voter can take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Room {
+    Bytes(u64),
+    NoDirectory,
+}
+
+impl Room {
+    /// Returns `None` if the voter does not measure its disk.
+    fn of(space: Option<DiskSpace>, is_data_dir_missing: bool) -> Option<Self> {
+        if is_data_dir_missing {
+            return Some(Self::NoDirectory);
+        }
+        space.map(|space| Self::Bytes(space.room()))
+    }
+
+    fn bytes(self) -> u64 {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            Self::NoDirectory => 0,
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct RoomGate {
@@ -91,7 +116,7 @@ pub(super) async fn run_room_monitor(server: Weak<Server>) {
 
     while let Some(server) = server.upgrade() {
         let Some(raft) = server.raft() else { return };
-        let own = raft.measure_disk().await.map(DiskSpace::room);
+        let own = Room::of(raft.measure_disk().await, raft.is_data_dir_missing());
 
         // A follower goes by its own disk, so that its first writes as the leader need not wait for
         // a dead voter's report. It refuses nothing without the others' reports.
@@ -99,15 +124,16 @@ pub(super) async fn run_room_monitor(server: Weak<Server>) {
         if let Some(own) = own.filter(|_| raft.is_leader()) {
             rooms = collect_rooms(&server, raft, &rooms).await;
             rooms.insert(server.local_id, own);
-            of_quorum = room_of_quorum(&raft.status().borrow().members, &rooms);
+
+            let bytes = rooms.iter().map(|(id, room)| (*id, room.bytes())).collect();
+            of_quorum = room_of_quorum(&raft.status().borrow().members, &bytes);
         }
 
         let is_full = of_quorum == Some(0);
-        server
-            .room
-            .publish(of_quorum.or(own).unwrap_or(UNLIMITED), is_full);
+        let room = of_quorum.or(own.map(Room::bytes)).unwrap_or(UNLIMITED);
+        server.room.publish(room, is_full);
         if of_quorum.is_some() && std::mem::replace(&mut was_full, is_full) != is_full {
-            log_change(is_full);
+            log_change(is_full, &rooms);
         }
 
         let exhausted = server.room.exhausted.clone();
@@ -117,14 +143,19 @@ pub(super) async fn run_room_monitor(server: Weak<Server>) {
     }
 }
 
-fn log_change(is_full: bool) {
-    if is_full {
+fn log_change(is_full: bool, rooms: &BTreeMap<NodeId, Room>) {
+    if !is_full {
+        tracing::warn!("the voters' disks have room again, so new data is accepted");
+    } else if rooms.values().any(|room| *room == Room::NoDirectory) {
+        tracing::error!(
+            "too few voters have a data directory with room, so new data is refused; run `once \
+             backup` now, and then `once status`"
+        );
+    } else {
         tracing::error!(
             "the voters' disks are nearly full, so new data is refused; enlarge those that \
              `once status` names"
         );
-    } else {
-        tracing::warn!("the voters' disks have room again, so new data is accepted");
     }
 }
 
@@ -132,8 +163,8 @@ fn log_change(is_full: bool) {
 async fn collect_rooms(
     server: &Server,
     raft: &Raft,
-    earlier: &BTreeMap<NodeId, u64>,
-) -> BTreeMap<NodeId, u64> {
+    earlier: &BTreeMap<NodeId, Room>,
+) -> BTreeMap<NodeId, Room> {
     let members = raft.status().borrow().members.clone();
     let voters = members.nodes.keys().filter(|id| members.is_voter(**id));
     let peers = voters.filter_map(|id| server.links.peer(*id));
@@ -146,7 +177,7 @@ async fn collect_rooms(
     join_all(rooms).await.into_iter().flatten().collect()
 }
 
-async fn request_room(server: &Server, voter: NodeId) -> Option<u64> {
+async fn request_room(server: &Server, voter: NodeId) -> Option<Room> {
     let base = HealthRequest {
         committed: 0,
         probe: false,
@@ -167,7 +198,8 @@ async fn request_room(server: &Server, voter: NodeId) -> Option<u64> {
     let response = timeout(REPORT_TIMEOUT, call).await.ok()??;
 
     let report = DiskHealthReport::decode(&response).ok()?;
-    Some(report.space.map_or(UNLIMITED, DiskSpace::room))
+    let room = Room::of(report.space, report.is_data_dir_missing);
+    Some(room.unwrap_or(Room::Bytes(UNLIMITED)))
 }
 
 /// Returns the most room that a whole quorum has, or `None` if `rooms` covers no quorum.

@@ -26,7 +26,7 @@ use super::leader::new_data::{self, Verdict};
 use super::leader::tasks::TaskLeader;
 use super::leader::{Leader, LeaderError, expiry, members};
 use super::{RunningVoter, STEP_TIMEOUT, Server, backpressure, tickets};
-use crate::engine::node_state::DISK_FULL;
+use crate::engine::node_state::NO_ROOM;
 use crate::engine::protocol::{HOPS_MAX, Request, RequestBody, Response};
 use crate::engine::raft::Payload;
 use crate::engine::state_machine::{Command, Op, level};
@@ -180,7 +180,7 @@ impl<'a> Route<'a> {
                 }
                 Verdict::Refuse => {
                     self.server.metrics.refused_disk_full.increment();
-                    return Ok(Response::refused(DISK_FULL));
+                    return Ok(Response::refused(NO_ROOM));
                 }
             }
         }

@@ -13,6 +13,9 @@ use crate::codec::{Decode, Encode};
 /// The largest reserve, which is the most that the log can take.
 pub(super) const RESERVE_BYTES_MAX: u64 = 320 * 1024 * 1024;
 
+/// A row can take this multiple of its size, because redb's page sizes are powers of two.
+pub(super) const PAGE_BYTES_PER_ROW_BYTE: u64 = 2;
+
 /// Space is low once the data may grow by less than its size divided by this.
 const DATA_TO_ROOM_MAX: u64 = 3;
 
@@ -60,6 +63,11 @@ impl DiskSpace {
     /// space too, so it is not worth the last quarter of the reserve.
     pub(crate) fn needs_flush(self) -> bool {
         self.room() == 0 && self.free > self.reserve() / 4
+    }
+
+    /// Returns whether a flush of `row_bytes` is likely to fit, even if it takes the reserve.
+    pub(crate) fn fits_flush(self, row_bytes: u64) -> bool {
+        PAGE_BYTES_PER_ROW_BYTE * row_bytes <= self.free.saturating_add(self.reusable)
     }
 
     /// A small cluster needs little, and must work on a disk that is nearly full of other things.
@@ -113,6 +121,13 @@ mod tests {
         assert!(!space([321, 1_000, 0, 0]).needs_flush());
         assert!(space([81, 1_000, 0, 0]).needs_flush());
         assert!(!space([80, 1_000, 0, 0]).needs_flush());
+    }
+
+    #[test]
+    fn flush_fits_if_free_space_and_free_pages_take_twice_its_rows() {
+        assert!(space([4, 100, 8, 0]).fits_flush(6 * MIB));
+        assert!(!space([4, 100, 7, 0]).fits_flush(6 * MIB));
+        assert!(space([0, 100, 0, 0]).fits_flush(0));
     }
 
     #[test]

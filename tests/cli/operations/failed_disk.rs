@@ -4,7 +4,7 @@ use std::io::Read;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::once::{Cluster, Lab, ended};
+use crate::support::once::{Cluster, Lab, NAMES, ended};
 use crate::support::ports::free_addr;
 use crate::support::prerequisites::unshare_mounts;
 use crate::support::wait::until;
@@ -91,6 +91,49 @@ fn voter_whose_directory_is_deleted_is_replaced_as_advised() {
     });
     lab.once("members replace c").expect(0);
     until("all is well", || lab.once("status").code == Some(0));
+}
+
+#[apply(test_case!)]
+fn voters_whose_directories_are_all_deleted_refuse_new_data_until_they_are_replaced() {
+    let mut cluster = Cluster::start_with("");
+    let lab = cluster.lab.clone();
+    lab.once("cell seed only-copy").expect(0);
+
+    // No flush must fall between the deletion and the voters' next look at their directories. They
+    // flush once after their start, and then ten seconds after the last write.
+    until("every voter has flushed", || {
+        let flushed = "for name in a b c; do grep -qa only-copy data-$name/state* || exit 1; done";
+        lab.script(flushed).code == Some(0) && lab.once("status").code == Some(0)
+    });
+    lab.once("cell last 1").expect(0);
+    lab.script("rm -r data-a data-b data-c").expect(0);
+
+    until("the leader says why it refuses", || {
+        (0..3).any(|at| cluster.has_logged(at, "too few voters have a data directory"))
+    });
+    let refused = lab.once("cell new 1");
+    assert!(refused.err.contains("`once status` says"), "{refused:?}");
+    refused.expect(69);
+
+    let status = lab.once("status").expect(1);
+    assert!(status.contains(": new data is refused"), "{status}");
+    assert!(status.contains("run `once backup` now"), "{status}");
+    lab.once("backup saved").expect(0);
+
+    // The backup has both the flushed value and the later one.
+    lab.once("restore saved --data-dir restored").expect(0);
+    let inspected = lab.once("inspect restored").expect(0);
+    assert!(inspected.contains("2 cells"), "{inspected}");
+
+    for (at, name) in NAMES.into_iter().enumerate() {
+        cluster.kill(at);
+        cluster.serve(at);
+        until("the voter is replaced", || {
+            lab.once(&format!("members replace {name}")).code == Some(0)
+        });
+    }
+    until("writes resume", || lab.once("cell new 1").code == Some(0));
+    assert_eq!(lab.once("cell seed").expect(0), "only-copy");
 }
 
 /// Each start gets one more inode, so it fails at every file and directory that a voter creates.

@@ -392,6 +392,7 @@ fn summarize_health(
     let mut up = Vec::new();
     let mut down = 0;
     let mut doomed = 0;
+    let mut without_dir = 0;
     let mut with_room = 0;
     let mut faults = Vec::new();
     for voter in voters {
@@ -409,6 +410,7 @@ fn summarize_health(
             }
             Some(health) if health.is_data_dir_missing => {
                 doomed += 1;
+                without_dir += 1;
                 faults.push(format!("{name} has lost its data directory"));
             }
             Some(health) if health.is_disk_stalled => faults.push(format!("{name} cannot fsync")),
@@ -446,6 +448,9 @@ fn summarize_health(
         _ if fault_list.is_empty() => ("all voters are up".into(), 0),
         // A doomed voter still votes, but may stop at any time.
         _ if up.len() + doomed < quorum => (format!("{fault_list}: writes are stalled"), FAILED),
+        _ if without_dir > 0 && with_room + doomed < quorum + without_dir => {
+            (format!("{fault_list}: new data is refused"), FAILED)
+        }
         _ if up.len() >= quorum && tolerates_another_failure(total, &up, broken) => {
             (format!("{fault_list}: writes go on"), 0)
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::admission::{Admission, Permit};
 use super::hedge::{self, Hedging};
 use crate::backoff::Backoff;
-use crate::engine::node_state::{DISK_FULL, RequestError, State, StateCell};
+use crate::engine::node_state::{NO_ROOM, RequestError, State, StateCell};
 use crate::engine::peer::{Links, knows_other_cluster, wait_for_voter_link};
 use crate::engine::protocol::{
     AsOf, HOPS_MAX, LEVEL_TOO_LOW, MembersRequest, Request, RequestBody, Response,
@@ -265,7 +265,7 @@ impl Sender {
                 }
                 Response::Refused { reason } if awaits_raise(&reason, &mut level_too_low_since) => {
                 }
-                Response::Refused { reason } if reason == DISK_FULL => {
+                Response::Refused { reason } if reason == NO_ROOM => {
                     return first_admitted(in_flight.map(|(_, other, _)| other)).await;
                 }
                 Response::Refused { reason } => return Err(self.report_refusal(reason)),

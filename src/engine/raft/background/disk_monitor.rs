@@ -34,11 +34,17 @@ impl DiskMonitor {
     }
 
     pub(crate) async fn measure(&self) -> Option<DiskSpace> {
+        let _ = timeout(MEASURE_TIMEOUT, self.refresh()).await;
+        self.latest()
+    }
+
+    /// Requests a measurement, and waits for it.
+    pub(super) async fn refresh(&self) {
         let mut measurements = self.latest.subscribe();
         self.wanted.notify_one();
 
-        let _ = timeout(MEASURE_TIMEOUT, measurements.changed()).await;
-        self.latest()
+        // This cannot fail, because `self` owns the sender.
+        let _ = measurements.changed().await;
     }
 }
 

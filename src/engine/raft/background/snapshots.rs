@@ -3,6 +3,9 @@
 //! idleness.
 //!
 //! Invariant: the log is purged only up to a state that is durable.
+//!
+//! Every flush here is optional, because the log has the same data. A failed write would stop the
+//! voter, so none begins unless [`can_flush`] expects it to succeed.
 
 use std::ops::Range;
 use std::sync::Weak;
@@ -77,7 +80,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
     // openraft treats the stored state as a snapshot and would purge the log before it. The last
     // process may have died before its commit was durable, so repeat that first. A failure means
     // that the storage has failed, which stops the voter.
-    if persist(&state, &blocking).await.is_err() {
+    if !wait_until_flush_fits(&raft).await || persist(&state, &blocking).await.is_err() {
         return;
     }
 
@@ -91,10 +94,15 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
         sleep(CHECK_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
 
+        // A purge or a snapshot would stop a process that may have the only copy of the data.
+        if raft.is_data_dir_missing() {
+            continue;
+        }
+
         if is_maintaining || state.needs_maintenance() {
             is_maintaining = maintain(&state, &blocking).await;
         }
-        if raft.state.has_grown() {
+        if raft.state.has_grown() && can_flush(&raft) {
             check_free_space(&raft).await;
         }
 
@@ -103,9 +111,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
             applied = metrics.last_applied;
             last_applied_at = Instant::now();
         }
-        // Without its directory, a snapshot would stop the only process that still has the data.
-        let has_directory = raft.log.metrics().data_dir_missing.get() == 0;
-        let is_idle = has_directory && last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
+        let is_idle = last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY;
 
         // Keep more log while a follower receives a snapshot and for ten minutes afterward.
         catch_up_bytes = if state.has_recently_sent_snapshot() {
@@ -154,6 +160,27 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
             trigger_snapshot(&raft).await;
         }
     }
+}
+
+/// Returns whether the voter has its directory, and space for the rows of the memtable.
+pub(crate) fn can_flush(raft: &Raft) -> bool {
+    let fits = |space: DiskSpace| space.fits_flush(raft.state.pressure().bytes());
+    !raft.is_data_dir_missing() && raft.disk_space().is_none_or(fits)
+}
+
+/// Waits until the entries that were replayed at the start can be flushed. Returns `false` if the
+/// voter is dropped first.
+async fn wait_until_flush_fits(raft: &Weak<Raft>) -> bool {
+    while let Some(voter) = raft.upgrade() {
+        voter.disk_monitor.refresh().await;
+        if can_flush(&voter) {
+            return true;
+        }
+
+        drop(voter);
+        sleep(CHECK_INTERVAL).await;
+    }
+    false
 }
 
 /// Shortens the log while the disk has little room, and sees to it that the purged segments are deleted.
@@ -223,8 +250,13 @@ async fn purge(raft: &Raft, index: u64) {
     raft.call(trigger).await;
 }
 
-/// Requests a snapshot. openraft ignores the request while it builds one, or after it has stopped.
+/// Requests a snapshot if it can be written. openraft ignores the request while it builds one, or
+/// after it has stopped.
 async fn trigger_snapshot(raft: &Raft) {
+    if !can_flush(raft) {
+        return;
+    }
+
     let trigger = |core: OpenRaft| async move { core.trigger().snapshot().await };
     raft.call(trigger).await;
 }

@@ -30,6 +30,11 @@ async fn claim(voters: &TunedCluster, name: char, cell: &str) -> Result<(), Once
     cell.claim(1).await.map(drop)
 }
 
+fn set_directory_missing(voters: &TunedCluster, name: char, is_missing: bool) {
+    let metrics = &voters.server(name).metrics;
+    metrics.data_dir_missing.set(is_missing.into());
+}
+
 #[test]
 fn room_is_that_of_the_best_quorum_of_each_voter_set() {
     let ids = |ids: &[u64]| ids.iter().copied().map(NodeId::from_u64).collect();
@@ -76,6 +81,28 @@ async fn data_is_refused_at_once_while_the_voters_with_room_are_no_quorum() {
     assert_eq!(voters.committed(leader).await, committed);
 
     fill(&voters, &[]).await;
+    assert_eq!(claim(&voters, leader, "two").await, Ok(()));
+}
+
+/// These disks report no space, like a directory that is gone.
+#[tokio::test(start_paused = true)]
+async fn voter_without_its_directory_has_no_room() {
+    let voters = TunedCluster::voters("abc").await;
+    let (leader, others) = voters.roles().await;
+
+    set_directory_missing(&voters, leader, true);
+    sleep(2 * INTERVAL_MAX).await;
+    assert_eq!(claim(&voters, leader, "one").await, Ok(()));
+
+    set_directory_missing(&voters, others[0], true);
+    sleep(2 * INTERVAL_MAX).await;
+    assert_eq!(
+        claim(&voters, leader, "two").await,
+        Err(OnceError::DiskFull)
+    );
+
+    set_directory_missing(&voters, others[0], false);
+    sleep(2 * INTERVAL_MAX).await;
     assert_eq!(claim(&voters, leader, "two").await, Ok(()));
 }
 
@@ -222,7 +249,7 @@ async fn pages_of_expired_entries_count_as_room_although_the_cluster_is_never_id
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_voter_deletes_the_log_that_its_state_covers() {
+async fn full_voter_deletes_the_log_that_its_state_covers_unless_its_directory_is_missing() {
     let voters = TunedCluster::voters("a").await;
     let map = OnceMap::<u8, String>::writer(voters.node('a'), "map");
     for key in 0..75 {
@@ -245,7 +272,12 @@ async fn full_voter_deletes_the_log_that_its_state_covers() {
     sleep(15 * INTERVAL_MAX).await;
     assert_eq!(segments(), 2);
 
+    set_directory_missing(&voters, 'a', true);
     voters.disk('a').set_free_bytes(0);
+    sleep(5 * INTERVAL_MAX).await;
+    assert_eq!(segments(), 2);
+
+    set_directory_missing(&voters, 'a', false);
     sleep(5 * INTERVAL_MAX).await;
     assert_eq!(segments(), 1);
 }

@@ -8,10 +8,7 @@ use std::sync::atomic::Ordering;
 use super::VoterState;
 use super::stored::StoredRows;
 use crate::engine::storage::error::StorageError;
-use crate::engine::storage::space::DiskSpace;
-
-/// A row can take this multiple of its size, because redb's page sizes are powers of two.
-const PAGE_BYTES_PER_ROW_BYTE: u64 = 2;
+use crate::engine::storage::space::{DiskSpace, PAGE_BYTES_PER_ROW_BYTE};
 
 /// The result of a scan. The default is that no page is free.
 #[derive(Debug, Clone, Copy, Default)]

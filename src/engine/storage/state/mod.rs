@@ -178,8 +178,7 @@ impl VoterState {
         StateReader::new(&self.shared)
     }
 
-    /// Flushes the memtable and returns a reader for [`StateReader::next_page`], which sees only
-    /// the rows in redb.
+    /// Flushes the memtable and returns a reader that sees only the rows in redb.
     pub(crate) fn read_stored(&self) -> Result<StateReader, StorageError> {
         self.shared.flush()?;
         self.read_flushed()

@@ -15,12 +15,12 @@ use super::layout;
 use super::page_file::PageFile;
 use super::stored::StoredRows;
 use super::tables::{
-    BATCHES, BytesTable, INCOMING, MEMBERSHIP, META, TRANSFER, batch_keys, decode, encode,
-    encode_batch, raise_format, split_row,
+    BATCHES, BytesTable, INCOMING, MEMBERSHIP, META, StoredRowVisitor, TRANSFER, batch_keys,
+    decode, encode, encode_batch, raise_format, split_row,
 };
 use crate::codec::{Decode, Encode, MalformedError, versioned};
-use crate::engine::state_machine::level;
-use crate::engine::storage::LogPosition;
+use crate::engine::state_machine::{Rows, level};
+use crate::engine::storage::{LogPosition, StorageError};
 
 /// The format version of an encoded page.
 const PAGE_VERSION: u8 = 1;
@@ -70,7 +70,7 @@ pub(super) struct TransferId {
 
 /// A position in a transfer: a batch, and a key within it. A full snapshot counts as a single
 /// batch, number 0.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(super) struct PageCursor {
     batch: u64,
     key: Vec<u8>,
@@ -191,7 +191,7 @@ pub(super) fn next_page(
     };
 
     let (page_rows, next) = if is_full {
-        all_rows(rows, &from, bytes_max)?
+        all_rows(|visit| rows.scan(&from.key, None, visit), bytes_max)?
     } else {
         changed_rows(rows, batches, &from, bytes_max)?
     };
@@ -204,6 +204,43 @@ pub(super) fn next_page(
     Ok(Some(StatePage {
         snapshot,
         is_first,
+        from,
+        next,
+        rows: page_rows,
+    }))
+}
+
+/// Reads the page that `request` names from rows of which some are not flushed. Those are in no
+/// batch, so the snapshot is a full one, and every row gets the snapshot's version.
+pub(super) fn next_unflushed_page(
+    rows: &impl Rows<Error = StorageError>,
+    SnapshotId { source, at }: SnapshotId,
+    request: &PageRequest,
+    bytes_max: usize,
+) -> Result<Option<StatePage>, StorageError> {
+    let snapshot = TransferId {
+        source,
+        at,
+        is_full: true,
+    };
+    let transfer = request.transfer.as_ref();
+    let transfer = transfer.filter(|transfer| transfer.snapshot == snapshot);
+    let from = match transfer.map(|transfer| &transfer.next) {
+        Some(None) => return Ok(None),
+        Some(Some(next)) => next.clone(),
+        None => PageCursor::default(),
+    };
+
+    // No table has the last byte as its tag.
+    let range = from.key.clone()..vec![u8::MAX];
+    let (page_rows, next) = all_rows(
+        |visit| rows.scan(&range, &mut |key, value| visit(key, at.index, value)),
+        bytes_max,
+    )?;
+
+    Ok(Some(StatePage {
+        snapshot,
+        is_first: transfer.is_none(),
         from,
         next,
         rows: page_rows,
@@ -238,12 +275,15 @@ fn with_version(version: u64, value: &[u8]) -> Vec<u8> {
     [&version.to_be_bytes(), value].concat()
 }
 
-/// Reads a page of a full snapshot.
-fn all_rows(rows: &StoredRows, from: &PageCursor, bytes_max: usize) -> Result<PageRows, Error> {
+/// Reads a page of a full snapshot, which begins with the first row that `scan` visits.
+fn all_rows<E>(
+    scan: impl FnOnce(&mut StoredRowVisitor<'_>) -> Result<(), E>,
+    bytes_max: usize,
+) -> Result<PageRows, E> {
     let mut page_rows = Vec::new();
     let mut next = None;
     let mut bytes = 0;
-    rows.scan(&from.key, None, &mut |key, version, value| {
+    scan(&mut |key, version, value| {
         let key = key.to_vec();
         if bytes >= bytes_max {
             next = Some(PageCursor { batch: 0, key });

@@ -84,20 +84,23 @@ impl StateReader {
     }
 
     /// Reads the page that `request` names, or returns `None` if the follower has all pages of
-    /// this snapshot. A page ends with the row that brings it to `bytes_max`. The reader must come
-    /// from `VoterState::read_stored`.
+    /// this snapshot. A page ends with the row that brings it to `bytes_max`. Only a reader from
+    /// `VoterState::read_stored` can send an incremental snapshot.
     pub(crate) fn next_page(
         &self,
         request: &PageRequest,
         bytes_max: usize,
     ) -> Result<Option<StatePage>, StorageError> {
-        let Some(at) = self.stored.applied.at else {
+        let Some(at) = self.memtable.at.or(self.stored.applied.at) else {
             return Ok(None);
         };
         let snapshot = pages::SnapshotId {
             source: self.shared.id,
             at,
         };
+        if self.memtable.at.is_some() {
+            return pages::next_unflushed_page(self, snapshot, request, bytes_max);
+        }
 
         // A follower that lacks very many changes normally gets all rows instead, with two
         // exceptions. The first is a follower that has just received a snapshot: if it got all rows
