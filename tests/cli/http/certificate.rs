@@ -92,13 +92,16 @@ kill -9 $voter
 #[apply(test_case!)]
 #[requires(CURL, NETWORK_NAMESPACES, IPV6)]
 fn plain_http_is_served_only_on_loopback() {
-    // On the second address, IPv4 clients have IPv4-mapped addresses.
-    for address in ["0.0.0.0", "[::]"] {
+    // On the second address, IPv4 clients have IPv4-mapped addresses. A setting from the time before
+    // the certificate does not weaken it.
+    for (address, plain) in [("0.0.0.0", ""), ("[::]", "allow")] {
         let lab = Lab::new();
         issue(&lab, "a");
         lab.write_private("requests", PLAIN_AND_TLS_REQUESTS);
 
-        let statuses = lab.script(&format!("unshare --net sh requests '{address}'"));
+        let statuses = lab.script(&format!(
+            "ONCE_HTTP_PLAIN={plain} unshare --net sh requests '{address}'"
+        ));
         assert_eq!(statuses.expect(0), "200 400 200 ", "{address}");
     }
 }

@@ -11,6 +11,7 @@ mod large_values;
 mod lease_release;
 mod openapi_tools;
 mod parity;
+mod plain;
 mod reservations;
 mod same_value;
 mod semantics;

@@ -1,5 +1,6 @@
 //! `once serve`: runs a voter with its job worker and HTTP ports, and shuts it down gracefully.
 
+mod plain_http;
 mod ports;
 
 use std::net::SocketAddr;
@@ -35,6 +36,7 @@ use crate::output::console;
 use crate::process::child::{proc_status_mask, reset_signal_handler};
 use crate::process::open_files::FileBudget;
 use crate::process::stop_signals::StopSignals;
+use plain_http::PlainHttp;
 use ports::Ports;
 
 /// Bounds the closing of the voter, which a hung disk would otherwise block forever.
@@ -143,6 +145,10 @@ pub(super) struct ServeArgs {
     /// Serve the HTTP API and the web dashboard on this address. Programs authenticate with a
     /// ticket from `once ticket`. Operators can also use the API token, which allows everything and
     /// is in the file `http.token` of the data directory.
+    ///
+    /// An address that is not on loopback needs --http-cert-file, or the environment variable
+    /// ONCE_HTTP_PLAIN: `refuse` serves other hosts only HTTPS, with a self-signed certificate, and
+    /// `allow` also accepts their credentials unencrypted.
     #[arg(long, value_name = "IP:PORT", env = "ONCE_HTTP")]
     pub(super) http: Option<SocketAddr>,
     /// Read the API token from this file instead of `http.token`.
@@ -206,6 +212,14 @@ pub(super) struct ServeArgs {
     health: Option<SocketAddr>,
 }
 
+impl ServeArgs {
+    /// Returns the address of the HTTP API if other hosts may reach it.
+    fn exposed_http(&self) -> Option<SocketAddr> {
+        self.http
+            .filter(|addr| !addr.ip().to_canonical().is_loopback())
+    }
+}
+
 fn parse_empty_disk(text: &str) -> Result<EmptyDisk, String> {
     EmptyDisk::from_name(text.trim()).ok_or_else(|| format!("expected {}", EmptyDisk::NAMES))
 }
@@ -245,6 +259,7 @@ pub(super) async fn serve(
     reset_signal_handler(Signal::SIGCHLD);
 
     let name = local_voter_name(args)?;
+    let plain_http = PlainHttp::choose(args, common)?;
     let data_dir = data_dir(&args.data_dir)?;
     trusted_dir::check(&data_dir)?;
     if args.data_dir.is_none() {
@@ -260,7 +275,7 @@ pub(super) async fn serve(
 
     // Open the API before the voter starts, unless that would add files to a data directory that
     // the voter may still refuse. In that case, the second `open_api` below opens it.
-    let mut ports = Ports::bind(args, name, &budget)?;
+    let mut ports = Ports::bind(args, name, plain_http, &budget)?;
     if !ApiPort::would_change(&data_dir, args.http_token_file.as_deref()) {
         ports.open_api(args, &data_dir)?;
     }

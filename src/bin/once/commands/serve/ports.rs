@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft_once::Network;
 
-use super::ServeArgs;
+use super::{PlainHttp, ServeArgs};
 use crate::commands::api_port::ApiPort;
 use crate::commands::api_service::authority;
 use crate::error::{CliError, UNAVAILABLE};
@@ -37,6 +37,7 @@ impl Ports {
     pub(super) fn bind(
         args: &ServeArgs,
         voter: &str,
+        plain_http: PlainHttp,
         budget: &FileBudget,
     ) -> Result<Self, CliError> {
         let health = bind("health checks", args.health, budget.health_connections)?;
@@ -47,6 +48,7 @@ impl Ports {
         };
 
         let bound_api = bind("the API", args.http, budget.api_connections)?;
+        let bound_api = bound_api.map(|port| port.refusing_plain(plain_http == PlainHttp::Refuse));
         let aggregation = args.service_account.as_deref().map(|dir| {
             let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
             Ok::<_, CliError>((aggregator, authority(&args.cluster)?))

@@ -197,8 +197,8 @@ impl Connection {
 }
 
 async fn refuse_plaintext() -> ApiError {
-    let message = "this voter has a certificate, and serves plain HTTP only on loopback: use \
-                   https://, and replace a credential that you have sent unencrypted";
+    let message = "this voter serves plain HTTP only on loopback: use https://, and replace a \
+                   credential that you have sent unencrypted";
     ApiError::bad_request("", message)
 }
 

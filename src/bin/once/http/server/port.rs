@@ -29,6 +29,7 @@ pub(crate) struct Port {
     pub(crate) connections_max: usize,
     /// `None` if the port is plaintext only.
     pub(crate) tls: Option<Arc<Tls>>,
+    refuses_plain: bool,
 }
 
 impl Port {
@@ -46,6 +47,7 @@ impl Port {
             listener: socket.listen(BACKLOG)?,
             connections_max,
             tls: None,
+            refuses_plain: false,
         })
     }
 
@@ -53,6 +55,14 @@ impl Port {
     pub(crate) fn with_tls(self, certificate: Certificate) -> Result<Self, String> {
         let tls = Some(Arc::new(Tls::new(certificate)?));
         Ok(Self { tls, ..self })
+    }
+
+    /// Sets whether clients that are not on loopback must use TLS.
+    pub(crate) fn refusing_plain(self, refuses_plain: bool) -> Self {
+        Self {
+            refuses_plain,
+            ..self
+        }
     }
 
     /// Moves the listener to the current runtime.
@@ -65,12 +75,9 @@ impl Port {
         self.listener.local_addr().ok()
     }
 
-    /// Returns whether a client at this address must use TLS. An operator who provides a
-    /// certificate does not want credentials to cross the network unencrypted.
+    /// Returns whether a client at this address must use TLS.
     pub(crate) fn requires_tls(&self, client: IpAddr) -> bool {
-        let tls = self.tls.as_ref();
-        tls.is_some_and(|tls| tls.has_operator_certificate())
-            && !client.to_canonical().is_loopback()
+        self.refuses_plain && !client.to_canonical().is_loopback()
     }
 
     /// Serves until the future is dropped. Connections then close after their current request.

@@ -145,10 +145,6 @@ impl Tls {
         })
     }
 
-    pub(super) fn has_operator_certificate(&self) -> bool {
-        self.certificate.operator.is_some()
-    }
-
     /// Accepts forwarded requests from `front_proxy` instead of an earlier one. A client
     /// certificate remains optional, but one that is presented must come from the proxy's CA.
     pub(crate) fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
