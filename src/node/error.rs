@@ -129,10 +129,12 @@ pub enum NetworkError {
         /// What failed, and what to do.
         reason: String,
     },
-    /// The data directory belongs to another voter or cluster.
+    /// The data directory belongs to another voter or cluster. One in which a voter has only waited
+    /// for its cluster is not refused.
     #[error(
         "{} holds the data of voter {found_voter:?} of cluster {found_network:?}, not of \
-         {voter:?} of {network:?}; give each voter its own data directory",
+         {voter:?} of {network:?}; correct this voter's names, or give each voter its own data \
+         directory",
         dir.display()
     )]
     DataDirOfAnother {

@@ -13,7 +13,7 @@ use futures::executor::block_on;
 use tokio::sync::oneshot;
 
 use super::NetworkError;
-use super::voter_store::{IDENTITY, Store, UNFINISHED, is_data};
+use super::voter_store::{IDENTITY, Store, check_empty, is_data};
 use crate::clock::Clock;
 use crate::engine::peer::{Identity, Member, VoterStore};
 use crate::engine::raft::Members;
@@ -88,9 +88,7 @@ impl RestoringVoter {
                           empty directory";
             return Err(NetworkError::invalid_data(dir, &reason));
         }
-        if names.iter().any(|name| is_data(name)) {
-            return Err(NetworkError::invalid_data(dir, &UNFINISHED));
-        }
+        check_empty(&names).map_err(|error| NetworkError::invalid_data(dir, &error))?;
 
         let state = VoterState::open(&disk, StateConfig::default()).map_err(open_error)?;
         let dir = dir.into();

@@ -4,7 +4,6 @@
 //! Invariant: background tasks hold the node only weakly, so dropping the last handle stops it.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -26,8 +25,8 @@ use crate::engine::context::Context;
 use crate::engine::node_state::{DrainStep, Event, State, StateCell, StopCause};
 use crate::engine::peer::bootstrap::{self, BootstrapOutcome};
 use crate::engine::peer::{
-    self, Access, Contact, Diagnosis, EmptyDisk, Guard, Links, REACTION_TIMEOUT, Ticket,
-    VoterConfig, VoterStore,
+    self, Access, ConfiguredBy, Contact, Diagnosis, EmptyDisk, Guard, Links, REACTION_TIMEOUT,
+    Ticket, VoterConfig, VoterStore,
 };
 use crate::engine::raft::{self, Members, Raft, Timing};
 use crate::engine::server::Server;
@@ -61,6 +60,7 @@ pub(super) struct NodeConfig {
     pub(super) voter: Option<(String, DataLocation)>,
     pub(super) empty_disk: EmptyDisk,
     pub(super) bootstrap_id: Option<NodeId>,
+    pub(super) configured_by: ConfiguredBy,
     pub(super) voters: Vec<Contact>,
     pub(super) access: Access,
     pub(super) ticket: Ticket,
@@ -124,11 +124,6 @@ impl Node {
         let (store, voter) = open_store(&config)?;
         config.thread.forbid_fsync();
         metrics.is_voter.set(store.is_some().into());
-
-        let data_dir = match &config.voter {
-            Some((_, DataLocation::Dir(dir))) => Some(dir.clone()),
-            _ => None,
-        };
 
         let links = peer::start(peer::Config {
             network: config.network.clone(),
@@ -200,17 +195,13 @@ impl Node {
             stop_once: OnceCell::new(),
         });
 
-        node.spawn_tasks(data_dir, config.timing);
+        node.spawn_tasks(config.timing);
         Ok(node)
     }
 
-    fn spawn_tasks(self: &Arc<Self>, data_dir: Option<PathBuf>, timing: Timing) {
+    fn spawn_tasks(self: &Arc<Self>, timing: Timing) {
         let links = &self.links;
         monitor::spawn(links.clone(), self.state.clone(), self.health.clone());
-        if let (Some(dir), Some(store)) = (data_dir, self.store.clone()) {
-            let check = voter_store::run_data_dir_check(dir, store);
-            links.context.spawn(check);
-        }
 
         match &self.store {
             Some(store) => self.spawn_voter(store, timing),
@@ -222,9 +213,10 @@ impl Node {
         }
     }
 
-    fn spawn_voter(self: &Arc<Self>, store: &Store, timing: Timing) {
+    fn spawn_voter(self: &Arc<Self>, store: &Arc<Store>, timing: Timing) {
         let links = &self.links;
         let context = &links.context;
+        context.spawn(voter_store::run_data_dir_check(store.clone()));
         context.spawn(store.log.run_warnings());
         context.spawn(self.health.clone().run_polls(self.metrics.clone()));
         context.spawn(store.log.run_idle_flush());
@@ -428,6 +420,7 @@ fn open_store(
         guard: Guard {
             setting: config.empty_disk,
             bootstrap_id: config.bootstrap_id,
+            configured_by: config.configured_by,
             temporary_storage: location.temporary_storage(),
         },
     };

@@ -6,8 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use super::NetworkError;
-pub(crate) use super::voter_store::StoppedError;
 use super::voter_store::Store;
+pub(crate) use super::voter_store::{NotEmpty, StoppedError};
 use crate::engine::peer::{Identity, Retirement};
 use crate::engine::raft::replay_entire_log;
 use crate::engine::server::BackupPages;

@@ -35,6 +35,7 @@ mod tickets;
 mod timing;
 pub(crate) mod tuned;
 mod upgrade;
+mod wrong_names;
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //!
 //! Invariant: a refused directory is unchanged, because it may be the last copy of the data. The
 //! identity, the log and the state are all checked before the first write.
+//!
+//! Invariant: a directory changes its names only while no cluster can depend on it, and then gets a
+//! new ID. That is one atomic write, so a crash leaves the same empty voter under either identity.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,8 +24,8 @@ use crate::engine::peer::{EmptyDisk, Identity, Retirement, VoterStore};
 use crate::engine::raft::{self, BlockingPool, Members};
 use crate::engine::storage::file_system::ephemeral_storage;
 use crate::engine::storage::{
-    AtomicFile, DISPLACED, DataDir, Disk, Log, LogConfig, LogPosition, LogWriterMode, MemoryDisk,
-    OpenError, Overlay, StateConfig, VoterState,
+    AtomicFile, DISPLACED, DataDir, Disk, Log, LogConfig, LogPosition, LogSummary, LogWriterMode,
+    MemoryDisk, OpenError, Overlay, StateConfig, VoterState,
 };
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -33,16 +36,6 @@ pub(super) const IDENTITY: &str = "identity";
 /// The first byte of an identity file that holds a `Retirement`, followed by the identity.
 const RETIRED_VERSION: u8 = 2;
 
-/// The error for a directory that has data but no identity.
-pub(super) const UNFINISHED: &str = "a restore into it was not finished, or files are missing; \
-    put the files back, or move it aside before you restore again. Start the voter without it only \
-    if `once status` says to replace it";
-
-/// The error for a directory that a running voter has found in the place of its own.
-const TOOK_THE_PLACE: &str = "it took the place of this voter's own directory; unmount it or move \
-    it aside, and put that directory back. Start the voter without its data only if `once status` \
-    says to replace it";
-
 /// How often a voter checks that its data directory still exists.
 const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const DIR_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -50,6 +43,36 @@ const DIR_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Returns whether a file is part of a voter's log or state.
 pub(super) fn is_data(name: &str) -> bool {
     name.starts_with("log/") || name.starts_with("state")
+}
+
+/// Why a directory without an identity is not empty.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotEmpty {
+    /// A running voter has found it in the place of its own.
+    #[error(
+        "it took the place of this voter's own directory; unmount it or move it aside, and put \
+         that directory back. If that is lost, delete `{DISPLACED}` to restore a backup here. \
+         Start the voter without its data only if `once status` says to replace it"
+    )]
+    Displaced,
+    /// A voter writes its identity first, so this is an unfinished restore or a partial deletion.
+    #[error(
+        "its file `{IDENTITY}` is missing: a restore into it was not finished, or files are missing; \
+         put the files back, or move it aside before you restore again. Start the voter without it \
+         only if `once status` says to replace it"
+    )]
+    Incomplete,
+}
+
+/// Classifies a directory without an identity by the names of its files.
+pub(super) fn check_empty(names: &[String]) -> Result<(), NotEmpty> {
+    if names.iter().any(|name| name == DISPLACED) {
+        Err(NotEmpty::Displaced)
+    } else if names.iter().any(|name| is_data(name)) {
+        Err(NotEmpty::Incomplete)
+    } else {
+        Ok(())
+    }
 }
 
 /// Where a voter keeps its data.
@@ -82,6 +105,8 @@ pub(super) struct Store {
 
     identity: Mutex<IdentityFile>,
     disk: Arc<dyn Disk>,
+    /// The absolute path of a running voter's data directory, if it has one.
+    dir: Option<PathBuf>,
     /// Runs the saves of the identity, and reads of the log.
     pub(super) blocking: BlockingPool,
 }
@@ -91,8 +116,8 @@ pub(super) struct Store {
 pub(crate) enum StoppedError {
     #[error("there is no voter's data in it; check the path")]
     NoData,
-    #[error("it has data, but its file `{IDENTITY}` is missing; keep it, and put that file back")]
-    NoIdentity,
+    #[error(transparent)]
+    NoIdentity(#[from] NotEmpty),
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(transparent)]
@@ -118,6 +143,17 @@ struct IdentityFile {
 }
 
 impl IdentityFile {
+    /// Durably stores the identity of an empty voter, in place of any other.
+    fn create(file: AtomicFile, identity: Identity) -> Result<Self, OpenError> {
+        let created = Self {
+            file,
+            identity,
+            retirement: None,
+        };
+        created.save()?;
+        Ok(created)
+    }
+
     fn decode(file: AtomicFile, bytes: &[u8]) -> Result<Self, MalformedError> {
         let (retirement, identity) = match bytes.first() {
             Some(&RETIRED_VERSION) => {
@@ -142,6 +178,20 @@ impl IdentityFile {
         };
         self.file.replace(&bytes)
     }
+
+    /// Returns whether this voter has only waited: it has accepted no proposal, joined no cluster,
+    /// and stored no vote, entry or state. Any doubt, such as an unreadable file, counts as data.
+    ///
+    /// The identity alone does not prove that, because it may be an old copy beside newer files.
+    fn has_only_waited(&self, disk: &Arc<dyn Disk>) -> bool {
+        // Beside a log without records, the check accepts only an empty state.
+        let is_state_empty = || VoterState::check(disk, LogSummary::default(), false).is_ok();
+
+        self.identity.is_new()
+            && self.retirement.is_none()
+            && Log::is_blank(disk).unwrap_or(false)
+            && is_state_empty()
+    }
 }
 
 impl DataLocation {
@@ -152,6 +202,14 @@ impl DataLocation {
             #[cfg(feature = "testing")]
             Self::Aborting(dir, _) => dir.clone(),
             _ => PathBuf::from("memory"),
+        }
+    }
+
+    /// Returns the absolute path of a real data directory.
+    fn absolute_dir(&self) -> Option<PathBuf> {
+        match self {
+            Self::Dir(dir) => std::path::absolute(dir).ok(),
+            _ => None,
         }
     }
 
@@ -186,7 +244,8 @@ impl DataLocation {
 }
 
 impl Store {
-    /// Opens and verifies the storage of voter `name`, creating an identity if the disk is empty.
+    /// Opens and verifies the storage of voter `name`. It gets a new identity if the disk is empty,
+    /// or if a voter has only waited in it under other names.
     pub(super) fn open(
         location: &DataLocation,
         empty_disk: EmptyDisk,
@@ -200,39 +259,40 @@ impl Store {
         let (disk, log_writer) = location.open_disk(empty_disk).map_err(open_error)?;
 
         let file = AtomicFile::new(disk.clone(), IDENTITY);
-        let bytes = match file.read().map_err(open_error)? {
-            Some(bytes) => bytes,
+        let new_identity = || Identity::new(network, name, id_bytes);
+        let mut file = match file.read().map_err(open_error)? {
+            Some(bytes) => IdentityFile::decode(file, &bytes)
+                .map_err(|error| NetworkError::invalid_data(&dir, &error))?,
             None => {
                 let to_list_error = OpenError::io("its files cannot be listed");
                 let names = disk.list().map_err(to_list_error).map_err(open_error)?;
-                if names.iter().any(|file_name| file_name == DISPLACED) {
-                    return Err(NetworkError::invalid_data(&dir, &TOOK_THE_PLACE));
-                }
-                // A voter writes its identity first, so this is an unfinished restore or a partial
-                // deletion.
-                if names.iter().any(|file_name| is_data(file_name)) {
-                    return Err(NetworkError::invalid_data(&dir, &UNFINISHED));
-                }
+                check_empty(&names).map_err(|error| NetworkError::invalid_data(&dir, &error))?;
 
-                let bytes = Identity::new(network, name, id_bytes).encode();
-                file.replace(&bytes).map_err(open_error)?;
-                bytes
+                IdentityFile::create(file, new_identity()).map_err(open_error)?
             }
         };
 
-        let file = IdentityFile::decode(file, &bytes);
-        let file = file.map_err(|error| NetworkError::invalid_data(&dir, &error))?;
-        let identity = file.identity.clone();
+        if file.identity.network_name != network || file.identity.name != name {
+            if !file.has_only_waited(&disk) {
+                return Err(NetworkError::DataDirOfAnother {
+                    found_voter: file.identity.name,
+                    found_network: file.identity.network_name,
+                    voter: name.into(),
+                    network: network.into(),
+                    dir,
+                });
+            }
 
-        if identity.network_name != network || identity.name != name {
-            return Err(NetworkError::DataDirOfAnother {
-                found_voter: identity.name,
-                found_network: identity.network_name,
-                voter: name.into(),
-                network: network.into(),
-                dir,
-            });
+            tracing::warn!(
+                former_voter = file.identity.name,
+                former_cluster = file.identity.network_name,
+                "a voter has waited in this data directory under other names; it has no data, so \
+                 this voter takes it, with a new ID"
+            );
+            file = IdentityFile::create(file.file, new_identity()).map_err(open_error)?;
         }
+
+        let identity = file.identity.clone();
         if identity.is_removed {
             return Err(NetworkError::Removed { dir });
         }
@@ -243,24 +303,24 @@ impl Store {
 
         let log = open_log(&disk, &identity, config, log_writer).map_err(open_error)?;
         let state = VoterState::open(&disk, state_config).map_err(open_error)?;
-        Ok((Self::new(log, state, file, disk), identity))
+
+        let mut store = Self::new(log, state, file, disk);
+        store.dir = location.absolute_dir();
+        Ok((store, identity))
     }
 
     /// Opens the storage of a stopped voter. All changes stay in memory.
     pub(super) fn open_stopped(dir: &Path) -> Result<(Self, Identity), StoppedError> {
         let has_identity = dir.join(IDENTITY).try_exists();
-        if !has_identity.map_err(StoppedError::Read)? {
-            let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-            let mut names = files.map(|file| file.file_name());
-            let has_data = names.any(|name| is_data(&name.to_string_lossy()));
-            return Err(if has_data {
-                StoppedError::NoIdentity
-            } else {
-                StoppedError::NoData
-            });
-        }
+        let has_identity = has_identity.map_err(StoppedError::Read)?;
 
         let disk = Overlay::over(Arc::new(DataDir::open_read_only(dir)?));
+        if !has_identity {
+            // A directory that does not exist has no files.
+            check_empty(&disk.list().unwrap_or_default())?;
+            return Err(StoppedError::NoData);
+        }
+
         let file = AtomicFile::new(disk.clone(), IDENTITY);
         let bytes = file.read()?.ok_or(StoppedError::NoData)?;
         let file = IdentityFile::decode(file, &bytes).map_err(StoppedError::Identity)?;
@@ -289,6 +349,7 @@ impl Store {
             committed_members_index,
             identity: Mutex::new(identity),
             disk,
+            dir: None,
             blocking: BlockingPool::inline(),
         }
     }
@@ -334,6 +395,10 @@ fn open_log(
 }
 
 impl VoterStore for Store {
+    fn dir(&self) -> Option<&Path> {
+        self.dir.as_deref()
+    }
+
     fn synced(&self) -> u64 {
         self.log.synced_sequence()
     }
@@ -380,7 +445,9 @@ impl VoterStore for Store {
 ///
 /// Stops a voter whose volume has been mounted since its start, because it may not open a file for a
 /// long time. Meanwhile it could replace that disk, or serve a new cluster as the sole voter.
-pub(super) async fn run_data_dir_check(dir: PathBuf, store: Arc<Store>) {
+pub(super) async fn run_data_dir_check(store: Arc<Store>) {
+    let Some(dir) = &store.dir else { return };
+
     let mut logged_at: Option<Instant> = None;
     loop {
         sleep(DIR_CHECK_INTERVAL).await;

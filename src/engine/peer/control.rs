@@ -15,7 +15,9 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::codec::{AtMost, Decode, Encode, versioned};
-use crate::engine::peer::guard::{Consent, are_all_empty, is_guarded, local_consent};
+use crate::engine::peer::guard::{
+    Consent, are_all_empty, is_guarded, local_consent, local_obstacle,
+};
 use crate::engine::peer::identity::{Identity, Member, NetworkProposal, ProposalRejection};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Link, Peer, kind};
@@ -85,8 +87,8 @@ pub(crate) enum ControlResponse {
         /// Whether it is connected to every voter of its list, and none of them has a cluster.
         are_all_empty: bool,
     },
-    /// The response to `Init` and `Permit` if no cluster can start, with the reason for the
-    /// operator.
+    /// The response to `Init` and `Permit` if no cluster can start, and to the `State` of a
+    /// cluster's member if this voter must not join it. It has the reason for the operator.
     Blocked(String),
 }
 
@@ -199,6 +201,15 @@ pub(crate) async fn request_consent(links: &Links, voter: NodeId) -> Option<bool
     ))
 }
 
+/// Returns why a voter cannot be added to this voter's cluster, if it cannot.
+pub(crate) async fn request_obstacle(links: &Links, voter: NodeId) -> Option<String> {
+    match request_state(links, voter).await {
+        Some(ControlResponse::Blocked(obstacle)) => Some(obstacle),
+        Some(_) => None,
+        None => Some("it does not respond".into()),
+    }
+}
+
 /// Returns whether a linked voter refuses a bootstrap while all voters are empty.
 ///
 /// That voter judges it, because the list of an observer may lack the voters that have data.
@@ -239,6 +250,15 @@ pub(crate) async fn handle_request(links: &Arc<Links>, peer: &Peer, request: &[u
     let response = match ControlRequest::decode(request) {
         Ok(ControlRequest::Unreachable) => {
             ControlResponse::Unreachable(AtMost::new(unreachable_voters(links)))
+        }
+        Ok(ControlRequest::State)
+            if peer.is_voter()
+                && peer.network.is_some()
+                && let Some(kind) = local_obstacle(links) =>
+        {
+            ControlResponse::Blocked(format!(
+                "it keeps its data on temporary storage ({kind}), so give it a persistent volume"
+            ))
         }
         Ok(ControlRequest::State | ControlRequest::Propose { .. }) if is_guarded(links) => {
             ControlResponse::Guarded {

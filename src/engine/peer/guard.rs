@@ -22,6 +22,9 @@ use crate::id::NodeId;
 /// | `Wait` | It waits for a restore or a [first start](crate::NetworkBuilder::bootstrap) | It waits for an operator to replace it |
 /// | `Rejoin` | As with `Wait` | It is replaced automatically |
 /// | `Bootstrap` | A new cluster starts | As with `Wait` |
+///
+/// A voter whose data is in memory, on tmpfs or in a container's writable layer on overlayfs founds
+/// or joins a cluster only with `Bootstrap`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EmptyDisk {
@@ -40,8 +43,7 @@ pub enum EmptyDisk {
     /// lost with their machines.
     ///
     /// A wrong path or a volume that mounts late looks like a lost disk, and the real disk is then
-    /// refused permanently. A voter whose data is in memory, on tmpfs or in a container's writable
-    /// layer on overlayfs only waits.
+    /// refused permanently.
     Rejoin,
 }
 
@@ -62,31 +64,39 @@ impl EmptyDisk {
     }
 }
 
+/// Where a voter's settings come from, so that its advice names one that it reads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum ConfiguredBy {
+    /// The methods of `NetworkBuilder`.
+    #[default]
+    Builder,
+    /// The `RAFT_ONCE_*` environment variables.
+    Environment,
+    /// The flags and environment variables of `once serve`.
+    Command,
+}
+
 /// A voter's settings, with what it knows about its storage.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Guard {
     pub(crate) setting: EmptyDisk,
     /// The ID of the empty data directory with which a cluster may start.
     pub(crate) bootstrap_id: Option<NodeId>,
+    pub(crate) configured_by: ConfiguredBy,
     /// Describes the voter's file system if its contents are lost with the process, the container
     /// or on reboot.
     pub(crate) temporary_storage: Option<&'static str>,
 }
 
+#[cfg(test)]
 impl Guard {
     /// The guard of a voter that bootstraps by itself.
-    #[cfg(test)]
     pub(crate) const NONE: Self = Self {
         setting: EmptyDisk::Bootstrap,
         bootstrap_id: None,
+        configured_by: ConfiguredBy::Builder,
         temporary_storage: None,
     };
-
-    /// Describes the temporary storage on which this voter takes no permit.
-    pub(super) fn obstacle(self) -> Option<&'static str> {
-        let is_disposable = self.setting == EmptyDisk::Bootstrap;
-        self.temporary_storage.filter(|_| !is_disposable)
-    }
 }
 
 /// Whether a voter wants to replace its old disk automatically.
@@ -112,8 +122,8 @@ impl fmt::Display for Consent {
             ),
             Self::TemporaryStorage(kind) => write!(
                 f,
-                ". It does not rejoin by itself, because its data directory is on a temporary file \
-                 system ({kind}): give it a persistent volume instead of running that command"
+                ". First give this voter a persistent volume, because it joins no cluster while its \
+                 data is on temporary storage ({kind})"
             ),
             Self::SeveralClusters => f.write_str(
                 ". It does not rejoin by itself, because it reaches voters of different clusters",
@@ -127,6 +137,13 @@ pub(super) fn local_guard(links: &Links) -> Option<Guard> {
     links.config.voter.as_ref().map(|voter| voter.guard)
 }
 
+/// Describes the temporary storage on which this voter neither founds nor joins a cluster.
+pub(super) fn local_obstacle(links: &Links) -> Option<&'static str> {
+    let guard = local_guard(links)?;
+    let is_disposable = guard.setting == EmptyDisk::Bootstrap;
+    guard.temporary_storage.filter(|_| !is_disposable)
+}
+
 /// Returns whether this voter refuses to bootstrap a cluster.
 pub(super) fn is_guarded(links: &Links) -> bool {
     let needs_permit = |guard: Guard| guard.setting != EmptyDisk::Bootstrap;
@@ -136,11 +153,11 @@ pub(super) fn is_guarded(links: &Links) -> bool {
 /// Returns whether this voter wants to replace its old disk. The leader also asks a learner, whose
 /// setting must still decide whether it is promoted.
 pub(super) fn local_consent(links: &Links) -> Consent {
-    let Some(guard) = local_guard(links).filter(|guard| guard.setting == EmptyDisk::Rejoin) else {
-        return Consent::NotConfigured;
-    };
-    if let Some(kind) = guard.temporary_storage {
+    if let Some(kind) = local_obstacle(links) {
         return Consent::TemporaryStorage(kind);
+    }
+    if local_guard(links).is_none_or(|guard| guard.setting != EmptyDisk::Rejoin) {
+        return Consent::NotConfigured;
     }
 
     // A voter that has not joined is linked to the voters of any cluster, whereas a learner only

@@ -91,6 +91,11 @@ impl Identity {
         }
     }
 
+    /// Returns whether nothing has been recorded since the identity was created.
+    pub(crate) fn is_new(&self) -> bool {
+        *self == Self::with_id(&self.network_name, &self.name, self.id)
+    }
+
     /// Returns the current proposal.
     pub(super) fn proposal(&self) -> Option<&NetworkProposal> {
         self.proposals.last()

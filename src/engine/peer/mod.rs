@@ -38,6 +38,7 @@ mod work;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,13 +55,15 @@ pub use voter_list::VoterListError;
 pub(crate) use auth::access::Access;
 pub(crate) use broken_links::broken_links;
 pub(crate) use contacts::Contact;
-pub(crate) use control::{REACTION_TIMEOUT, request_consent, request_standing};
+pub(crate) use control::{REACTION_TIMEOUT, request_consent, request_obstacle, request_standing};
 pub(crate) use diagnosis::{Presence, describe_wait, permanent_refusal};
 pub(crate) use dial::{
     answers_at_address, is_responsive, link_voter, wait_for_new_observers, wait_for_voter_link,
 };
 pub(crate) use establish::check_presented_ticket;
-pub(crate) use guard::Guard;
+pub(crate) use guard::{ConfiguredBy, Guard};
+#[cfg(test)]
+pub(crate) use identity::NetworkProposal;
 pub(crate) use identity::{Identity, Member};
 pub(crate) use limits::{HEARTBEAT_STREAMS, client_requests_max};
 pub(crate) use link::checked::Purpose;
@@ -96,6 +99,11 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 
 /// The durable state that this layer needs on a voter.
 pub(crate) trait VoterStore: Send + Sync + 'static {
+    /// Returns the absolute path of the data directory, if there is one.
+    fn dir(&self) -> Option<&Path> {
+        None
+    }
+
     /// Returns the number of the last fsynced record in this voter's log. It never decreases.
     fn synced(&self) -> u64;
 

@@ -9,6 +9,9 @@ pub(crate) const NAME_BYTES_MAX: usize = 64;
 /// The longest host name that DNS allows, in bytes.
 const HOST_BYTES_MAX: usize = 253;
 
+/// The name of a cluster for which the environment or the command line gives none.
+pub(crate) const DEFAULT_NETWORK: &str = "once";
+
 /// The most voters in a cluster.
 pub(crate) const VOTERS_MAX: usize = 5;
 

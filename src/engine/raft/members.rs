@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::types::{log_id, position};
 use super::{Members, OpenRaft, Raft, RaftStatus, WriteError, change_result};
 use crate::codec::{Decode, Encode};
-use crate::engine::peer::{Member, is_responsive, link_voter};
+use crate::engine::peer::{Member, is_responsive, link_voter, request_obstacle};
 use crate::engine::storage::LogPosition;
 use crate::id::NodeId;
 
@@ -43,7 +43,7 @@ pub enum MembersRefused {
         /// The voter's name.
         name: String,
     },
-    /// Some of the new voters did not respond.
+    /// Some of the new voters did not respond, or cannot join.
     #[error(
         "{}; start it with an empty data directory and a voter list that includes a running \
          voter, then retry",
@@ -134,6 +134,7 @@ pub(super) async fn set_voters(
         }
         .into());
     }
+    check_newcomers(raft, &members, &voters).await?;
 
     // Remove the learners of earlier changes, except one that is catching up to replace a voter
     // that stays.
@@ -174,6 +175,7 @@ pub(super) async fn replace_voter(
         // An earlier request already replaced it, but the response was lost.
         (None, true) => {}
     }
+    check_newcomers(raft, &members, &voters).await?;
 
     let is_abandoned = |learner: &Member| learner.name == name;
     change_voters(raft, &members, &voters, is_abandoned, deadline, deadline).await
@@ -459,6 +461,27 @@ async fn check_availability(
         Ok(())
     } else {
         Err(MembersRefused::NoMajority)
+    }
+}
+
+/// Checks that the voters that are not yet learners may join. Only each of them knows whether its
+/// storage is temporary, as when the volume with the disk that it would retire is not mounted.
+async fn check_newcomers(
+    raft: &Raft,
+    members: &Members,
+    voters: &[Member],
+) -> Result<(), MembersRefused> {
+    let is_new = |voter: &&Member| !members.nodes.contains_key(&voter.id);
+    let requests = voters.iter().filter(is_new).map(async |voter| {
+        let obstacle = request_obstacle(&raft.links, voter.id).await?;
+        Some((voter.name.clone(), obstacle))
+    });
+
+    let blocked: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+    if blocked.is_empty() {
+        Ok(())
+    } else {
+        Err(MembersRefused::NoAnswer { voters: blocked })
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use crate::backup::BackupError;
 use crate::codec::MalformedError;
 use crate::engine::storage::{OpenError, StorageError};
-use crate::node::stopped::StoppedError;
+use crate::node::stopped::{NotEmpty, StoppedError};
 
 /// A source that cannot be read, and why.
 #[derive(thiserror::Error)]
@@ -29,6 +29,11 @@ pub(super) enum Fault {
     SpecialFile,
     #[error("it holds no voter's data; check the path, or leave it out")]
     NoData,
+    #[error(
+        "it took the place of a voter's own directory, and holds no data; unmount it or move it \
+         aside, and inspect that directory"
+    )]
+    Displaced,
     #[error("its voter has never received any data from a cluster; leave it out")]
     NeverJoined,
     #[error("a running voter is using it; stop that voter first, or inspect a backup")]
@@ -54,7 +59,8 @@ impl From<StoppedError> for Fault {
     fn from(error: StoppedError) -> Self {
         match error {
             StoppedError::NoData => Self::NoData,
-            StoppedError::NoIdentity => {
+            StoppedError::NoIdentity(NotEmpty::Displaced) => Self::Displaced,
+            StoppedError::NoIdentity(NotEmpty::Incomplete) => {
                 Self::CorruptDirectory("its file `identity` is missing".into())
             }
             StoppedError::Open(error) => error.into(),

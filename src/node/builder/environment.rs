@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use super::NetworkBuilder;
 use crate::engine::peer::advice::BOOTSTRAP_ID_FORM;
-use crate::engine::peer::{EmptyDisk, Ticket};
+use crate::engine::peer::voter_list::DEFAULT_NETWORK;
+use crate::engine::peer::{ConfiguredBy, EmptyDisk, Ticket};
 #[cfg(unix)]
 use crate::engine::storage::permissions;
 use crate::engine::transport::RelayUrl;
@@ -28,9 +29,6 @@ const NETWORK: &str = "RAFT_ONCE_NETWORK";
 const RELAY: &str = "RAFT_ONCE_RELAY";
 
 const VOTERS_EXAMPLE: &str = "list the voters as a=10.0.0.1:7400,b=10.0.0.2:7400,c=10.0.0.3:7400";
-
-/// The cluster name if `RAFT_ONCE_NETWORK` is not set.
-const DEFAULT_NETWORK: &str = "once";
 
 pub(super) fn builder() -> Result<NetworkBuilder, NetworkError> {
     let lookup = |variable: &str| std::env::var(variable).ok();
@@ -204,6 +202,7 @@ fn configure(
     let network = variables.get(NETWORK).unwrap_or(DEFAULT_NETWORK.into());
     let mut builder = Network::builder(network).voters(voters).name(&name);
     builder.relay = relay;
+    builder.configured_by = ConfiguredBy::Environment;
 
     if is_voter {
         let dir = variables.require(DATA_DIR, "a voter needs a directory for its data")?;
@@ -341,6 +340,32 @@ mod tests {
             "RAFT_ONCE_EMPTY_DISK: expected bootstrap, wait or rejoin"
         );
         assert!(configured(&[(EMPTY_DISK, "join")], "web-7").is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_voter_names_the_variable_that_starts_its_cluster() {
+        let builder = |id: &str| {
+            // The address exists only on the simulated network.
+            let lookup = |variable: &str| match variable {
+                VOTERS => Some("a=192.0.2.1:7400".into()),
+                DATA_DIR => Some("simulated".into()),
+                BOOTSTRAP => Some(id.to_owned()),
+                _ => None,
+            };
+            let builder = configure(lookup, Some("a".into())).unwrap();
+            builder.secret("a secret of the tests")
+        };
+
+        let mut cluster = crate::testing::sim_cluster::SimCluster::new(1);
+        let waiting = cluster.start_with('a', builder("")).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        let advice = waiting.status().waiting_for;
+        let step = advice.split_once("run `once init`, or set RAFT_ONCE_BOOTSTRAP=");
+        let (_, rest) = step.expect(&advice);
+
+        cluster.kill('a');
+        cluster.start_with('a', builder(&rest[..16])).await.unwrap();
+        cluster.ready('a').await;
     }
 
     #[test]

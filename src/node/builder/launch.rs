@@ -222,6 +222,7 @@ async fn spawn_node(
             voter,
             empty_disk: builder.empty_disk.unwrap_or_default(),
             bootstrap_id: builder.bootstrap_id,
+            configured_by: builder.configured_by,
             voters: ticket.voters.clone(),
             access,
             ticket,

@@ -13,7 +13,9 @@ use super::voter_store::DataLocation;
 use super::{Network, NetworkError};
 use crate::clock::Clock;
 use crate::engine::peer::voter_list::VoterList;
-use crate::engine::peer::{Contact, EmptyDisk, Secret, SecretError, Ticket, TicketScope};
+use crate::engine::peer::{
+    ConfiguredBy, Contact, EmptyDisk, Secret, SecretError, Ticket, TicketScope,
+};
 use crate::engine::raft::{ELECTION_DURATION, LINKED_QUORUM_TIMEOUT, Timing};
 use crate::engine::storage::{LogConfig, StateConfig};
 use crate::engine::transport::{LinkConfig, RelayUrl, public_key};
@@ -64,6 +66,7 @@ pub struct NetworkBuilder {
     /// `None` until it is chosen, because the default depends on the addresses.
     empty_disk: Option<EmptyDisk>,
     bootstrap_id: Option<NodeId>,
+    configured_by: ConfiguredBy,
     bind: Option<SocketAddr>,
     pub(super) relay: Option<Result<RelayUrl, String>>,
 
@@ -94,6 +97,7 @@ impl NetworkBuilder {
             storage: None,
             empty_disk: None,
             bootstrap_id: None,
+            configured_by: ConfiguredBy::Builder,
             bind: None,
             relay: None,
             write_timeout: DEFAULT_WRITE_TIMEOUT,
@@ -210,7 +214,7 @@ impl NetworkBuilder {
 
     /// Keeps this voter's data in memory, so that a restart counts as a lost disk. This suits
     /// tests, and clusters whose voters start and stop together. Unless they are all on loopback,
-    /// such voters start a cluster only with [`EmptyDisk::Bootstrap`].
+    /// such voters start or join a cluster only with [`EmptyDisk::Bootstrap`].
     ///
     /// If it is the only voter, it has no thread of its own, like [`Network::new`]: it runs on the
     /// tokio runtime that starts it, and stops with that runtime.
@@ -248,6 +252,13 @@ impl NetworkBuilder {
     /// container's writable layer on overlayfs. An observer ignores the setting.
     pub fn bootstrap(mut self, id: NodeId) -> Self {
         self.bootstrap_id = Some(id);
+        self
+    }
+
+    /// Makes this voter's advice name the settings of `once serve`.
+    #[doc(hidden)]
+    pub fn configured_by_command(mut self) -> Self {
+        self.configured_by = ConfiguredBy::Command;
         self
     }
 

@@ -133,7 +133,10 @@ async fn only_a_voter_that_is_listed_and_bound_on_loopback_starts_by_itself() {
 async fn every_way_of_looking_offers_the_restore_and_then_init() {
     let cluster = waiting("abc", "abc").await;
     let observer = observer(&cluster, "abc").await;
-    let setting = format!("RAFT_ONCE_BOOTSTRAP={}", cluster.node('a').node_id());
+    let id = cluster.node('a').node_id();
+    let setting = format!(
+        "`once init` with `--cluster \"test\"`, or pass the ID {id} to NetworkBuilder::bootstrap"
+    );
 
     for node in cluster.nodes.values().chain([&observer]) {
         let texts = [
@@ -145,6 +148,7 @@ async fn every_way_of_looking_offers_the_restore_and_then_init() {
         for text in texts {
             assert_offers_restore_then_init(&text);
             assert_eq!(text.contains(&setting), node.client().is_voter(), "{text}");
+            assert!(!text.contains("ONCE_BOOTSTRAP"), "{text}");
         }
     }
 }

@@ -10,6 +10,8 @@ use crate::voter::Voter;
 
 const NO_DATA: &str = "this voter has no data";
 
+const NEEDS_VOLUME: &str = "First give this voter a persistent volume";
+
 /// Bootstraps a cluster whose cell `seed` has the value `first`. Voters that start later get `more`.
 fn cluster_then(more: &'static str) -> Cluster {
     let mut cluster = Cluster::start_with("");
@@ -216,6 +218,31 @@ fn unguarded_voter_does_not_bootstrap_in_an_empty_directory_that_displaces_its_o
 }
 
 #[apply(test_case!)]
+fn every_command_recognizes_a_directory_that_has_displaced_a_voters_own() {
+    let mut voter = Voter::start(":", "");
+    let lab = voter.lab.clone();
+    lab.once("cell seed first").expect(0);
+    lab.once("backup nightly").expect(0);
+    voter.kill();
+    lab.script("rm -r data && mkdir data && touch data/state.displaced")
+        .expect(0);
+
+    let restore = "restore nightly --data-dir data";
+    for line in [restore, "inspect data", "backup saved --data-dir data"] {
+        let refused = lab.once(line);
+        assert!(refused.err.contains("took the place"), "{refused:?}");
+        assert_ne!(refused.code, Some(0));
+    }
+
+    let advice = lab.once(restore).err;
+    assert!(advice.contains("delete `state.displaced`"), "{advice}");
+    lab.script("rm data/state.displaced").expect(0);
+    lab.once(restore).expect(0);
+    voter.restart_with_new_ticket();
+    assert_eq!(lab.once("cell seed second").expect(0), "first");
+}
+
+#[apply(test_case!)]
 fn guarded_voter_stops_when_an_empty_directory_takes_the_place_of_its_own() {
     let mut cluster = cluster_then("--empty-disk wait");
     cluster.kill(2);
@@ -306,21 +333,27 @@ fn leader_does_not_take_an_empty_twin_for_the_voter_at_its_address() {
     until_all_are_up(&cluster);
 }
 
+/// Restarts `c` in an empty directory on tmpfs, which it returns.
+fn serve_on_tmpfs(cluster: &mut Cluster) -> tempfile::TempDir {
+    lose_disk(cluster, 2);
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    std::os::unix::fs::symlink(memory.path(), cluster.lab.path("data-c")).unwrap();
+    cluster.serve(2);
+    memory
+}
+
 #[apply(test_case!)]
 #[requires(SHARED_MEMORY_DIR)]
 fn status_leads_to_the_missing_volume_of_a_voter_on_tmpfs() {
     let mut cluster = cluster_then("--empty-disk rejoin");
-    lose_disk(&mut cluster, 2);
-    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-    std::os::unix::fs::symlink(memory.path(), cluster.lab.path("data-c")).unwrap();
-    cluster.serve(2);
+    let _memory = serve_on_tmpfs(&mut cluster);
 
     until("the status points to the log", || {
         let status = cluster.lab.once("status").out;
         status.contains("next: read the log of c, and first repair")
     });
     until("the log names the fault", || {
-        cluster.has_logged(2, "give it a persistent volume instead")
+        cluster.has_logged(2, NEEDS_VOLUME)
     });
 
     cluster.kill(2);
@@ -330,17 +363,57 @@ fn status_leads_to_the_missing_volume_of_a_voter_on_tmpfs() {
 }
 
 #[apply(test_case!)]
-#[requires(SHARED_MEMORY_DIR)]
-fn voter_on_tmpfs_says_that_it_does_not_rejoin() {
-    let mut cluster = cluster_then("--empty-disk rejoin");
-    lose_disk(&mut cluster, 2);
-    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-    std::os::unix::fs::symlink(memory.path(), cluster.lab.path("data-c")).unwrap();
-    cluster.serve(2);
-
+#[requires(PERSISTENT_TMP, SHARED_MEMORY_DIR)]
+fn voter_on_tmpfs_replaces_no_disk_until_it_has_a_volume() {
+    let mut cluster = cluster_then("--empty-disk wait");
+    let _memory = serve_on_tmpfs(&mut cluster);
     until("c says why it waits", || {
-        cluster.has_logged(2, "temporary file system (in memory)")
+        cluster.has_logged(2, NEEDS_VOLUME)
     });
-    cluster.lab.once("members replace c").expect(0);
+
+    let refused = cluster.lab.once("members replace c");
+    let reason = "c: it keeps its data on temporary storage (in memory), so give it a persistent";
+    assert!(refused.err.contains(reason), "{refused:?}");
+    assert_ne!(refused.code, Some(0));
+    assert!(!cluster.lab.once("members").expect(0).contains("learner"));
+
+    cluster.kill(2);
+    cluster.lab.script("rm data-c").expect(0);
+    cluster.serve(2);
+    until("c is replaced", || {
+        cluster.lab.once("members replace c").code == Some(0)
+    });
+    until_all_are_up(&cluster);
+}
+
+#[apply(test_case!)]
+#[requires(SHARED_MEMORY_DIR)]
+fn voter_on_tmpfs_is_not_added() {
+    let cluster = cluster_then("");
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (a_and_b, _) = cluster.voters.rsplit_once(',').unwrap();
+    let voters = format!("{a_and_b},d={}", free_addr());
+    let _d = KillOnDrop(cluster.lab.start_line(&format!(
+        "serve --voter d --voters {voters} --secret-file secret --empty-disk wait --data-dir {}",
+        memory.path().display()
+    )));
+
+    until("the change is refused", || {
+        let refused = cluster.lab.once(&format!("members set {voters}"));
+        assert_ne!(refused.code, Some(0));
+        refused.err.contains("d: it keeps its data on temporary")
+    });
+    until_all_are_up(&cluster);
+}
+
+#[apply(test_case!)]
+#[requires(SHARED_MEMORY_DIR)]
+fn disposable_voter_on_tmpfs_replaces_a_disk() {
+    let mut cluster = cluster_then("--empty-disk bootstrap");
+    let _memory = serve_on_tmpfs(&mut cluster);
+
+    until("c is replaced", || {
+        cluster.lab.once("members replace c").code == Some(0)
+    });
     until_all_are_up(&cluster);
 }

@@ -7,8 +7,11 @@ use std::fs;
 use crate::support::once::{Cluster, KillOnDrop, Lab, NAMES, ended};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
+use crate::voter::Voter;
 
 const WAIT: &str = "--empty-disk wait";
+
+const STARTED: &str = "a new cluster has started";
 
 fn waiting() -> Cluster {
     let mut cluster = Cluster::prepare(WAIT);
@@ -29,7 +32,7 @@ fn lose_all_disks(cluster: &mut Cluster) {
 fn logged_id(cluster: &Cluster, name: &str) -> String {
     until("the voter logs the ID", || {
         let log = cluster.lab.lines(&format!("{name}.log")).concat();
-        let (_, rest) = log.split_once("RAFT_ONCE_BOOTSTRAP=")?;
+        let (_, rest) = log.split_once("set ONCE_BOOTSTRAP=")?;
         Some(rest.get(..16)?.to_owned())
     })
 }
@@ -60,6 +63,108 @@ fn sole_voter_that_other_machines_can_reach_waits_for_init() {
     assert_eq!(write.expect(0).trim(), "second");
 }
 
+/// Its address as a voter is on loopback, but the values reach other hosts.
+#[apply(test_case!)]
+#[requires(PERSISTENT_TMP)]
+fn sole_voter_that_serves_http_to_a_network_gives_no_second_value_without_its_volume() {
+    let lab = Lab::new();
+    let cluster = format!("--voters a={} --secret-file secret", free_addr());
+    lab.once("secret --out secret").expect(0);
+    lab.write_private("ticket", &lab.once(&format!("ticket {cluster}")).expect(0));
+
+    let serve = || {
+        let line = format!("serve {cluster} --data-dir volume/voter --http 0.0.0.0:0");
+        let mut command = lab.command(env!("CARGO_BIN_EXE_once"));
+        command
+            .args(line.split(' '))
+            .env("ONCE_HTTP_PLAIN", "refuse");
+        KillOnDrop(command.spawn().unwrap())
+    };
+    let until_it_waits = || {
+        until("a write names the step", || {
+            let write = lab.once("--ticket-file ticket --answer-within 1s cell seed early");
+            assert_ne!(write.code, Some(0));
+            write.err.contains("put the original disks back") && write.err.contains("`once init`")
+        });
+    };
+
+    let voter = serve();
+    until_it_waits();
+    lab.once(&format!("init {cluster}")).expect(0);
+    lab.once("--ticket-file ticket cell seed first").expect(0);
+    drop(voter);
+
+    lab.script("mv volume unmounted").expect(0);
+    let voter = serve();
+    until_it_waits();
+    drop(voter);
+
+    lab.script("rm -r volume && mv unmounted volume").expect(0);
+    let _voter = serve();
+    let write = lab.once("--ticket-file ticket cell seed second");
+    assert_eq!(write.expect(0), "first");
+}
+
+#[apply(test_case!)]
+fn disposable_voter_that_serves_http_to_a_network_starts_by_itself() {
+    let more = "--http 0.0.0.0:0 --empty-disk bootstrap";
+    let voter = Voter::start("export ONCE_HTTP_PLAIN=refuse", more);
+    assert_eq!(voter.lab.once("cell seed first").expect(0), "first");
+}
+
+#[apply(test_case!)]
+fn only_the_start_of_a_cluster_warns_with_the_absolute_directory() {
+    let mut voter = Voter::with_http("");
+    let dir = voter.lab.path("data").canonicalize().unwrap();
+
+    let log = voter.lab.lines("log");
+    let start = log.iter().find(|line| line.contains(STARTED));
+    let start = start.unwrap_or_else(|| panic!("{log:?}"));
+    assert!(start.contains(&format!("dir={dir:?}")), "{start}");
+
+    voter.restart();
+    assert!(!voter.has_logged(STARTED));
+}
+
+#[apply(test_case!)]
+#[requires(PERSISTENT_TMP)]
+fn voter_that_has_waited_under_wrong_names_starts_under_the_right_ones() {
+    let mut cluster = Cluster::prepare(WAIT);
+    let common = format!(
+        "serve {WAIT} --voters {} --secret-file secret",
+        cluster.voters
+    );
+    let mistakes = [
+        "--data-dir data-b --voter a",
+        "--data-dir data-c --voter c --cluster typo",
+    ];
+
+    for mistake in mistakes {
+        let mut command = cluster.lab.command(env!("CARGO_BIN_EXE_once"));
+        command.args(format!("{common} {mistake}").split(' '));
+        command.stderr(fs::File::create(cluster.lab.path("wrong.log")).unwrap());
+
+        let _wrong = KillOnDrop(command.spawn().unwrap());
+        until("the voter waits", || {
+            let log = cluster.lab.lines("wrong.log").concat();
+            log.contains("this voter has no data")
+        });
+    }
+
+    (0..3).for_each(|at| cluster.serve(at));
+    cluster.lab.once("init").expect(0);
+    until("all voters are up", || {
+        cluster.lab.once("status").code == Some(0)
+    });
+
+    // Now they have data.
+    (0..3).for_each(|at| cluster.kill(at));
+    for mistake in mistakes {
+        let refused = cluster.lab.once(&format!("{common} {mistake}"));
+        assert!(refused.err.contains("holds the data of"), "{refused:?}");
+    }
+}
+
 #[apply(test_case!)]
 #[requires(PERSISTENT_TMP)]
 fn init_starts_the_cluster_once_and_prints_its_id() {
@@ -71,7 +176,7 @@ fn init_starts_the_cluster_once_and_prints_its_id() {
     assert_eq!(first["started"], true);
     cluster.lab.once("cell seed first").expect(0);
     until("the voter logs the cluster", || {
-        cluster.has_logged(0, &format!("a new cluster has started cluster_id={id}"))
+        cluster.has_logged(0, &format!("{STARTED} cluster_id={id}"))
     });
 
     let second = cluster.lab.once("init").expect(0);

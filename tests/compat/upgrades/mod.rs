@@ -2,6 +2,7 @@
 
 mod client;
 mod exclusive;
+mod first_start;
 mod jobs;
 mod load;
 mod locks;

@@ -67,7 +67,7 @@ pub(super) struct ServeArgs {
     #[arg(long, value_name = "FOLDER", env = "ONCE_DATA_DIR")]
     data_dir: Option<PathBuf>,
     /// What this voter does if its data directory is empty: wait, rejoin or bootstrap [default:
-    /// wait, or bootstrap if all voters are on loopback]
+    /// wait, or bootstrap if all voters and --http are on loopback]
     ///
     /// `wait` waits for `once init`, a restore or `once members replace`. `rejoin` also replaces
     /// this voter's old disk permanently once that has been unresponsive for a minute. `bootstrap`
@@ -440,14 +440,16 @@ fn voter_builder(
     common: &CommonArgs,
     budget: &FileBudget,
 ) -> Result<NetworkBuilder, CliError> {
-    let mut builder = cluster_builder(&args.cluster)?;
+    let mut builder = cluster_builder(&args.cluster)?.configured_by_command();
     let mut rules = job_rules(args, common)?;
     rules.concurrency_max = Some(budget.executions);
     builder = builder.job_rules(rules);
     // `--drain` is the grace period after a signal. A voter that stops for another reason has none.
     builder = builder.shutdown_grace(Duration::ZERO);
 
-    if let Some(setting) = args.empty_disk {
+    // The library bootstraps a cluster that no other host can reach, but knows nothing of HTTP.
+    let guard = args.exposed_http().map(|_| EmptyDisk::Wait);
+    if let Some(setting) = args.empty_disk.or(guard) {
         builder = builder.empty_disk(setting);
     }
     if let Some(id) = args.bootstrap {

@@ -97,15 +97,22 @@ pub(crate) async fn run(
     };
 
     if !had_joined && outcome.initialize.is_some() {
-        // After a warning about the wait, a log that has only warnings must also show its end.
-        let cluster_id = outcome.network;
-        if started_at.elapsed() >= WARN_DELAY {
-            tracing::warn!(%cluster_id, "a new cluster has started");
-        } else {
-            tracing::info!(%cluster_id, "a new cluster has started");
-        }
+        log_start(links, outcome.network, started_at.elapsed());
     }
     Ok(outcome)
+}
+
+/// Logs the start of a cluster. On a disk that is a warning, because nothing else shows that a
+/// volume is missing or that a relative path has led to another directory.
+fn log_start(links: &Links, cluster_id: NetworkId, waited: Duration) {
+    let store = links.local.store();
+
+    match store.as_ref().and_then(|store| store.dir()) {
+        Some(dir) => tracing::warn!(%cluster_id, ?dir, "a new cluster has started"),
+        // After a warning about the wait, a log that has only warnings must also show its end.
+        None if waited >= WARN_DELAY => tracing::warn!(%cluster_id, "a new cluster has started"),
+        None => tracing::info!(%cluster_id, "a new cluster has started"),
+    }
 }
 
 async fn wait_until_joined(
@@ -321,9 +328,11 @@ fn guarded_reason(links: &Links, local: &Identity) -> WaitReason {
     let guard = guard::local_guard(links);
     let is_unknown = |id: &NodeId| !permit::is_empty_voter(links, *id);
     let first_start = FirstStart {
+        cluster: local.network_name.clone(),
+        configured_by: guard.map(|it| it.configured_by).unwrap_or_default(),
         first_id,
         unknown_id: guard.and_then(|it| it.bootstrap_id).filter(is_unknown),
-        temporary_storage: guard.and_then(|it| it.obstacle()),
+        temporary_storage: guard::local_obstacle(links),
     };
 
     WaitReason::Guarded {

@@ -9,10 +9,11 @@ use std::fmt;
 
 use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, KEEP_DATA_ADVICE, RECOVERY_ADVICE};
 use crate::engine::peer::contacts::LinkError;
-use crate::engine::peer::guard::Consent;
+use crate::engine::peer::guard::{ConfiguredBy, Consent};
 use crate::engine::peer::identity::ProposalRejection;
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::engine::peer::voter_list::DEFAULT_NETWORK;
 use crate::id::NodeId;
 
 /// What keeps a voter from joining or leading its cluster.
@@ -72,6 +73,8 @@ pub(crate) enum WaitReason {
 /// What the operator of a guarded voter must know to start a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FirstStart {
+    pub(super) cluster: String,
+    pub(super) configured_by: ConfiguredBy,
     /// The ID of the first voter by name, if it is in reach. All voters name the same one.
     pub(super) first_id: Option<NodeId>,
     /// The configured ID, if no empty voter in reach has it.
@@ -82,6 +85,10 @@ pub(crate) struct FirstStart {
 /// Formats the end of a message that has just named `once init`.
 impl fmt::Display for FirstStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.cluster != DEFAULT_NETWORK {
+            write!(f, " with `--cluster {:?}`", self.cluster)?;
+        }
+
         if let Some(kind) = self.temporary_storage {
             return write!(
                 f,
@@ -91,10 +98,12 @@ impl fmt::Display for FirstStart {
         }
 
         if let Some(id) = self.first_id {
-            write!(
-                f,
-                ", or set RAFT_ONCE_BOOTSTRAP={id} (for `once serve`, ONCE_BOOTSTRAP) on any voter"
-            )?;
+            let step = match self.configured_by {
+                ConfiguredBy::Builder => format!("pass the ID {id} to NetworkBuilder::bootstrap"),
+                ConfiguredBy::Environment => format!("set RAFT_ONCE_BOOTSTRAP={id}"),
+                ConfiguredBy::Command => format!("set ONCE_BOOTSTRAP={id}"),
+            };
+            write!(f, ", or {step} on any voter")?;
         }
         if let Some(id) = self.unknown_id {
             write!(

@@ -41,8 +41,7 @@ pub(super) fn take_permit(links: &Links, voters: &[String]) -> Result<(), String
         ));
     }
 
-    let guard = local_guard(links);
-    if let Some(kind) = guard.and_then(|guard| guard.obstacle()) {
+    if let Some(kind) = guard::local_obstacle(links) {
         return Err(format!(
             "{name} keeps its data on temporary storage ({kind}); give it a persistent volume"
         ));

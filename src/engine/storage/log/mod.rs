@@ -150,6 +150,14 @@ impl Log {
         })))
     }
 
+    /// Returns whether the log on `disk` has neither a vote nor an entry, without changing a file.
+    pub(crate) fn is_blank(disk: &Arc<dyn Disk>) -> Result<bool, OpenError> {
+        let overlay = super::Overlay::over(disk.clone());
+        let contents = recovery::recover(overlay, &LogConfig::default(), &|_| Ok(()))?.contents;
+
+        Ok(contents.last().is_none() && contents.state.vote.is_none())
+    }
+
     /// Returns whether opening the log dropped an incomplete write at its end.
     pub(crate) fn had_torn_tail(&self) -> bool {
         self.0.had_torn_tail
