@@ -77,8 +77,8 @@ impl VoterHealth {
         if self.is_state_corrupt {
             Some("its state is corrupt: replace this voter".into())
         } else if self.is_data_dir_missing {
-            let advice = "run `once backup` now, then replace this voter, or restore that backup if \
-                          it is the only one";
+            let advice = "run `once backup` now, then replace this voter, or restore that backup \
+                          if it is the only one";
             Some(format!("its data directory was deleted or moved: {advice}"))
         } else if self.is_disk_stalled {
             Some("its disk does not complete an fsync in time".into())

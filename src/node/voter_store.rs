@@ -57,9 +57,9 @@ pub(crate) enum NotEmpty {
     Displaced,
     /// A voter writes its identity first, so this is an unfinished restore or a partial deletion.
     #[error(
-        "its file `{IDENTITY}` is missing: a restore into it was not finished, or files are missing; \
-         put the files back, or move it aside before you restore again. Start the voter without it \
-         only if `once status` says to replace it"
+        "its file `{IDENTITY}` is missing: a restore into it was not finished, or files are \
+         missing; put the files back, or move it aside before you restore again. Start the voter \
+         without it only if `once status` says to replace it"
     )]
     Incomplete,
 }

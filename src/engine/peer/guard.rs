@@ -122,8 +122,8 @@ impl fmt::Display for Consent {
             ),
             Self::TemporaryStorage(kind) => write!(
                 f,
-                ". First give this voter a persistent volume, because it joins no cluster while its \
-                 data is on temporary storage ({kind})"
+                ". First give this voter a persistent volume, because it joins no cluster while \
+                 its data is on temporary storage ({kind})"
             ),
             Self::SeveralClusters => f.write_str(
                 ". It does not rejoin by itself, because it reaches voters of different clusters",

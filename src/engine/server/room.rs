@@ -1,6 +1,6 @@
 //! Decides whether the cluster has room for new data: whether the voters whose disks have some are
-//! a quorum. `leader::new_data` says which commands need it. A voter whose data directory is missing
-//! has none, because it stops when its log needs a new file, and may have the only copy by then.
+//! a quorum. `leader::new_data` says which commands need it. A voter whose data directory is
+//! missing has none, because it stops when its log needs a new file, perhaps with the only copy.
 //!
 //! Writes can outrun any timer, so each assessment grants a *credit*, which is a small part of the
 //! room. A command takes its size from that, at the cost of one atomic operation, and waits for the

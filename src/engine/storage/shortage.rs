@@ -19,7 +19,8 @@ use crate::backoff::Backoff;
 pub(super) const NO_DESCRIPTOR: &[i32] = if cfg!(unix) { &[24, 23] } else { &[4] };
 
 /// The remedy for `ENOSPC` and `EDQUOT`, which do not say what the disk lacks.
-pub(crate) const FULL_DISK_REMEDY: &str = "free disk space (df -h) or inodes (df -i), or raise a quota that df may not show, then restart";
+pub(crate) const FULL_DISK_REMEDY: &str = "free disk space (df -h) or inodes (df -i), or raise a \
+    quota that df may not show, then restart";
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 

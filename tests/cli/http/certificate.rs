@@ -92,8 +92,8 @@ kill -9 $voter
 #[apply(test_case!)]
 #[requires(CURL, NETWORK_NAMESPACES, IPV6)]
 fn plain_http_is_served_only_on_loopback() {
-    // On the second address, IPv4 clients have IPv4-mapped addresses. A setting from the time before
-    // the certificate does not weaken it.
+    // On the second address, IPv4 clients have IPv4-mapped addresses. A setting from the time
+    // before the certificate does not weaken it.
     for (address, plain) in [("0.0.0.0", ""), ("[::]", "allow")] {
         let lab = Lab::new();
         issue(&lab, "a");

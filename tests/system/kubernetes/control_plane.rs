@@ -151,7 +151,8 @@ impl ControlPlane {
         let ip = VOTER_IPS[voter];
         let command = format!(
             "env -u ONCE_TICKET_FILE KUBERNETES_SERVICE_HOST={API_SERVER} KUBERNETES_SERVICE_PORT=6443 \
-             ONCE_HTTP_PLAIN=refuse once serve --voter once-{voter} --voters {VOTERS} --secret-file secret \
+             ONCE_HTTP_PLAIN=refuse \
+             once serve --voter once-{voter} --voters {VOTERS} --secret-file secret \
              --empty-disk bootstrap \
              --data-dir once-{voter} --health {ip}:7401 --http {ip}:7402 --service-account account {flags}"
         );
