@@ -409,7 +409,7 @@ async fn voter_in_memory_does_not_rejoin() {
     sleep(2 * MINUTE).await;
     assert_eq!(cluster.members().await, before);
     let reason = empty.status().waiting_for;
-    assert!(reason.contains("temporary file system"), "{reason}");
+    assert!(reason.contains("a persistent volume"), "{reason}");
     assert!(reason.contains("`once members replace c`"), "{reason}");
 }
 
