@@ -3,6 +3,7 @@
 mod changelog_steps;
 mod client;
 mod exclusive;
+mod first_start;
 mod jobs;
 mod load;
 mod locks;
