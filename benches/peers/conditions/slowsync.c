@@ -1,4 +1,4 @@
-// Runs a command whose fsync and fdatasync calls are delayed. It uses seccomp rather than
+// Runs a command whose fsync, fdatasync and msync calls are delayed. It uses seccomp rather than
 // LD_PRELOAD, because Go programs bypass the C library.
 //
 //   slowsync FILE COMMAND...
@@ -66,6 +66,7 @@ static void delay_calls(int listener, const char *path) {
 int main(int argc, char **argv) {
   struct sock_filter filter[] = {
       BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+      BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_msync, 3, 0),
       BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fsync, 2, 0),
       BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_fdatasync, 1, 0),
       BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),

@@ -12,11 +12,6 @@
 //! `workloads/` defines the measurements, `systems/` starts and drives each system, `ours.rs` has
 //! the calls into raft-once, and `report/` formats the results.
 
-#![cfg_attr(
-    not(feature = "hiqlite"),
-    allow(dead_code, unused_imports, reason = "some code serves only hiqlite")
-)]
-
 mod baseline;
 mod busy;
 mod child;
@@ -48,15 +43,16 @@ mod proc;
 #[path = "../../harness/samples.rs"]
 mod samples;
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 use options::Options;
-use report::machine;
 use report::section::{self, Section};
+use report::{chart, machine};
 use run::Run;
 use systems::{Available, voter};
 
@@ -85,7 +81,7 @@ fn begin(mut args: Vec<String>) -> Result<ExitCode> {
         Some(voter::OBSERVER_SUBCOMMAND) => runtime.block_on(voter::run_observer(&args[1..]))?,
         #[cfg(feature = "hiqlite")]
         Some(systems::hiqlite::SUBCOMMAND) => {
-            runtime.block_on(systems::hiqlite::run(&args[1..]))?
+            runtime.block_on(systems::hiqlite_node::run(&args[1..]))?
         }
         first => {
             let isolated = first == Some(isolation::FLAG);
@@ -127,22 +123,22 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
     let start = Instant::now();
     let mut run = Run::new(options.plan(), Available::detect(isolated)?)?;
     if let Some(program) = &options.baseline {
-        for workload in options.baseline_workloads() {
-            ensure!(
-                isolated || workload != "zone",
-                "zone needs a network namespace"
-            );
-            let table = baseline::compare(&mut run, program, workload == "zone").await?;
-            println!("{}", table.to_markdown());
-        }
+        compare_builds(options, &mut run, program).await?;
         return Ok(ExitCode::SUCCESS);
     }
+    ensure!(
+        options.chart.is_none() || run.available.etcd.is_some(),
+        "--chart needs etcd; set ETCD to its path"
+    );
+
     let mut report = String::new();
     let mut print = |block: String| {
         println!("{block}");
         report += &format!("{block}\n");
     };
-    print(machine::describe(run.data(), &run.available).to_markdown());
+    let conditions = machine::describe(run.data(), &run.available);
+    print(conditions.to_markdown());
+
     let (mut headlines, mut failed) = (Vec::new(), false);
     for (workload, systems) in workloads::ALL {
         if !options.runs(workload) {
@@ -184,11 +180,30 @@ async fn measure(options: &Options, isolated: bool) -> Result<ExitCode> {
         std::fs::create_dir_all(directory)?;
         std::fs::write(directory.join("benchmarks.md"), report)?;
     }
+    if let Some(file) = &options.chart {
+        let svg = chart::draw(&headlines, &machine::caption(&conditions))?;
+        std::fs::write(file, svg).with_context(|| format!("cannot write {}", file.display()))?;
+    }
+
     Ok(if failed {
         ExitCode::FAILURE
     } else {
         ExitCode::SUCCESS
     })
+}
+
+async fn compare_builds(options: &Options, run: &mut Run, program: &Path) -> Result<()> {
+    for workload in options.baseline_workloads() {
+        let is_zone = workload == "zone";
+        ensure!(
+            run.available.isolated || !is_zone,
+            "zone needs a network namespace"
+        );
+
+        let table = baseline::compare(run, program, is_zone).await?;
+        println!("{}", table.to_markdown());
+    }
+    Ok(())
 }
 
 fn time_limit(options: &Options, workload: &str, elapsed: Duration) -> Duration {

@@ -17,6 +17,7 @@ Measures raft-once beside etcd, hiqlite and Redis on this machine, and prints Ma
   --only NAME,...  Run only these workloads: loopback, zone, http, footprint, failover, outage,
                    expiring, idempotency, overload, tails, claims [default: all but tails]
   --out DIR        Also save the report as DIR/benchmarks.md
+  --chart FILE     Also draw the summary beside etcd, as SVG
   --baseline FILE  Instead, compare CPU per claim in loopback and zone with another build of this
                    program, in 20 turns or --rounds, and print the result
   --quick          Use small sizes, as a smoke test
@@ -60,6 +61,7 @@ pub struct Options {
     pub events: Vec<String>,
     pub keep: Option<PathBuf>,
     pub out: Option<PathBuf>,
+    pub chart: Option<PathBuf>,
     pub baseline: Option<PathBuf>,
     pub help: bool,
 }
@@ -76,6 +78,7 @@ impl Options {
                 "--events" => options.events = value()?.split(',').map(String::from).collect(),
                 "--keep" => options.keep = Some(std::path::absolute(value()?)?),
                 "--out" => options.out = Some(value()?.into()),
+                "--chart" => options.chart = Some(value()?.into()),
                 "--baseline" => options.baseline = Some(std::path::absolute(value()?)?),
                 "--help" | "-h" => options.help = true,
                 _ if SIZES.contains(&arg.as_str()) => {
@@ -110,7 +113,8 @@ impl Options {
             sizes
                 .entry("--rounds".into())
                 .or_insert(vec![BASELINE_ROUNDS]);
-            let has_other_options = sizes.len() > 1 || options.quick || options.out.is_some();
+            let has_output = options.out.is_some() || options.chart.is_some();
+            let has_other_options = sizes.len() > 1 || options.quick || has_output;
             ensure!(
                 !has_other_options && options.only.len() <= options.baseline_workloads().count(),
                 "--baseline takes only --rounds, and --only with loopback or zone"
@@ -212,6 +216,8 @@ mod tests {
             "--update --quick",
             "--baseline old --only http",
             "--baseline old --turn-ms 5",
+            "--baseline old --chart a.svg",
+            "--chart",
         ] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -4,12 +4,14 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use tokio::task::JoinSet;
 
 /// Writes start at this interval regardless of earlier ones, so that neither a client timeout nor a
 /// request that was lost with the leader adds to the measured outage.
 pub const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the monotonic clock that all processes of a machine share, in nanoseconds.
 pub fn now() -> u64 {
@@ -65,28 +67,25 @@ impl Prober {
         }
     }
 
-    /// Returns the number of acknowledged writes.
-    pub fn count(&self) -> usize {
-        let acked = self.acked.lock();
-        acked.unwrap_or_else(PoisonError::into_inner).len()
-    }
-
     /// Waits for the first acknowledgment of a write that began at `since` or later, and returns
     /// its time. Earlier writes do not count, because the old leader may have committed them.
-    pub async fn first_since(&self, since: u64, within: Duration) -> Option<u64> {
+    pub async fn first_since(&self, since: u64) -> Result<u64> {
+        let acked = || self.acked.lock().unwrap_or_else(PoisonError::into_inner);
+        ensure!(!acked().is_empty(), "nothing was ever acknowledged");
+
         let poll = async {
             loop {
-                let first = {
-                    let acked = self.acked.lock().unwrap_or_else(PoisonError::into_inner);
-                    let late = acked.iter().filter(|acked| acked.began >= since);
-                    late.map(|acked| acked.ended).min()
-                };
+                let first = (acked().iter())
+                    .filter(|acked| acked.began >= since)
+                    .map(|acked| acked.ended)
+                    .min();
                 if let Some(first) = first {
                     return first;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(within, poll).await.ok()
+        let first = tokio::time::timeout(OUTAGE_TIMEOUT, poll).await;
+        first.with_context(|| format!("no write was acknowledged in {OUTAGE_TIMEOUT:?}"))
     }
 }

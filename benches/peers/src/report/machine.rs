@@ -8,28 +8,29 @@ use std::time::Instant;
 
 use crate::child::find;
 use crate::format;
+use crate::plan::VALUE_BYTES;
 use crate::report::section::Table;
 use crate::systems::{Available, ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The versions that this program was built with.
 const LOCK: &str = include_str!("../../Cargo.lock");
 
+const CPU: &str = "CPU";
+const FSYNC: &str = "Append and fsync, median";
+
 /// Describes the machine, the disk under `data` and the available systems.
 pub fn describe(data: &Path, available: &Available) -> Table {
     let mut table = Table::new(&["Conditions", ""]);
     let mut line = |name: &str, value: String| table.rows.push(vec![name.into(), value]);
     line("Date", output_of("date", &["-u", "+%Y-%m-%d"]));
-    line("CPU", cpu_model());
+    line(CPU, cpu_model());
     line("Memory", memory());
     line(
         "Kernel",
         format!("Linux {}", read("/proc/sys/kernel/osrelease")),
     );
     line("Disk", disk(data));
-    line(
-        "Append and fsync, median",
-        fsync(data).unwrap_or(UNKNOWN.into()),
-    );
+    line(FSYNC, fsync(data).unwrap_or(UNKNOWN.into()));
     line(
         "Network",
         if available.isolated {
@@ -39,7 +40,7 @@ pub fn describe(data: &Path, available: &Available) -> Table {
         },
     );
     line("Load before the run", load_average());
-    line("raft-once", commit());
+    line(OURS, commit());
     line("Compiler", output_of("rustc", &["--version"]));
     let crates = ["openraft", "iroh", "redb", "tokio", "etcd-client", "redis"];
     let crates = crates.map(|name| format!("{name} {}", locked(name)));
@@ -53,6 +54,24 @@ pub fn describe(data: &Path, available: &Available) -> Table {
         }
     }
     table
+}
+
+/// Summarizes the table of [`describe`], for the chart.
+pub fn caption(conditions: &Table) -> String {
+    let value = |name: &str| {
+        let row = conditions.rows.iter().find(|row| row[0] == name);
+        row.map_or(UNKNOWN, |row| row[1].as_str())
+    };
+    let etcd = value(ETCD).trim_start_matches("etcd Version: ");
+
+    format!(
+        "{OURS} {} and {ETCD} {etcd}, with default settings. Three servers and their clients share \
+         one machine ({}; fsync {}). The clients run in another process, and commit new keys with \
+         {VALUE_BYTES}-byte values. Each pair of bars has its own scale.",
+        locked(OURS),
+        value(CPU),
+        value(FSYNC),
+    )
 }
 
 fn version(system: &str, available: &Available) -> Option<String> {
@@ -85,8 +104,9 @@ const SETTINGS: [(&str, &str); 5] = [
     ),
     (
         HIQLITE,
-        "three nodes, each a process with a `data_dir`; no TLS; `LogSync::Immediate`, because by \
-         default it responds before the fsync",
+        "three nodes, each a process with a `data_dir`; no TLS; `LogSync::Immediate`, which \
+         fsyncs the Raft log before each response, unless a row says \"default\": then the fsync \
+         follows within 200 ms; SQLite runs with `synchronous=OFF`, which cannot be changed",
     ),
     (
         REDIS,

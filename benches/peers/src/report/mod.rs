@@ -1,5 +1,6 @@
-//! The Markdown report that a run prints.
+//! The Markdown report that a run prints, and its chart.
 
+pub mod chart;
 pub mod machine;
 pub mod quantity;
 pub mod section;

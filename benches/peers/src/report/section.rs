@@ -46,18 +46,31 @@ impl Table {
 }
 
 /// A row of the summary, which is the table of docs/alternatives.md#compared-with-etcd.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Headline {
     pub what: String,
+    /// Whether the chart shows the row even if raft-once wins it.
+    pub is_main: bool,
     /// raft-once with clients in another process, as etcd's are.
     pub ours: Quantity,
     pub etcd: Quantity,
     /// raft-once with clients in a voter.
     pub embedded: Quantity,
+    /// hiqlite with clients in a node, and with an fsync before each response.
+    pub hiqlite: Quantity,
 }
 
 pub fn summary(headlines: &[Headline]) -> Table {
-    let mut table = Table::new(&["", "raft-once", "etcd", "Ratio", "Embedded", "Ratio"]);
+    let mut table = Table::new(&[
+        "",
+        "raft-once",
+        "etcd",
+        "Ratio",
+        "Embedded",
+        "Ratio",
+        "hiqlite",
+        "Embedded to hiqlite",
+    ]);
     table.rows.extend(headlines.iter().map(|row| {
         vec![
             row.what.clone(),
@@ -66,6 +79,8 @@ pub fn summary(headlines: &[Headline]) -> Table {
             row.ours.ratio_to(&row.etcd),
             row.embedded.shown(),
             row.embedded.ratio_to(&row.etcd),
+            row.hiqlite.shown(),
+            row.embedded.ratio_to(&row.hiqlite),
         ]
     }));
     table

@@ -1,17 +1,16 @@
-//! hiqlite: three nodes with SQLite on disk, each a process, with an fsync per write.
+//! hiqlite: three nodes with SQLite on disk, each a process that also holds the clients.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use hiqlite::{Client, LogSync, Node, NodeConfig, Param, start_node};
+use anyhow::{Context, Result, bail};
 
 use crate::child::Worker;
-use crate::load::{self, Load};
-use crate::plan::value;
-use crate::ports;
+use crate::footprint::Footprint;
+use crate::host::Host;
+use crate::load::Load;
 use crate::samples::Samples;
-use crate::worker;
+use crate::{ports, proc};
 
 /// The hidden subcommand that makes this program a node.
 pub const SUBCOMMAND: &str = "hiqlite-node";
@@ -19,115 +18,104 @@ pub const SUBCOMMAND: &str = "hiqlite-node";
 /// The nodes find each other within a few seconds.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-const NODES: usize = 3;
+/// When a node acknowledges a log entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// After it has reached the disk, as in the other systems.
+    Synced,
+    /// Before it has reached the disk, as by default.
+    Deferred,
+}
+
+impl Durability {
+    /// Encodes the durability as one word, for a node's arguments.
+    pub fn to_word(self) -> &'static str {
+        match self {
+            Self::Synced => "synced",
+            Self::Deferred => "deferred",
+        }
+    }
+}
 
 pub struct Hiqlite {
-    nodes: Vec<Worker>,
+    /// Each node with its data directory.
+    nodes: Vec<(Worker, PathBuf)>,
 }
 
 impl Hiqlite {
-    pub fn ids(&self) -> Vec<u32> {
-        self.nodes.iter().map(Worker::id).collect()
+    pub async fn start(directory: PathBuf) -> Result<Self> {
+        Self::start_on(&Host::three_local(), Durability::Synced, directory).await
     }
 
-    pub async fn start(directory: &Path) -> Result<Self> {
-        let ports = ports::free_tcp::<{ 2 * NODES }>()?;
-        let ports = ports.map(|port| port.to_string());
-        let start = (1..=NODES).map(|id| {
-            let ports = &ports;
-            async move {
-                let data = directory.join(id.to_string());
-                std::fs::create_dir_all(&data)?;
-                let data = data.to_str().context("the path is not UTF-8")?;
-                let mut args = vec![SUBCOMMAND.into(), id.to_string(), data.into()];
-                args.extend_from_slice(ports);
-                let (node, _) = Worker::start(&format!("hiqlite{id}"), &args, directory).await?;
-                anyhow::Ok(node)
-            }
-        });
-        let mut nodes = futures::future::try_join_all(start).await?;
-        for node in &mut nodes {
+    pub async fn start_on(
+        hosts: &[Host; 3],
+        durability: Durability,
+        directory: PathBuf,
+    ) -> Result<Self> {
+        let ports = ports::free_tcp::<6>()?;
+        let addresses: Vec<String> = (hosts.iter().zip(ports.chunks(2)))
+            .flat_map(|(host, ports)| ports.iter().map(|port| format!("{}:{port}", host.ip)))
+            .collect();
+
+        let mut nodes = Vec::new();
+        for (host, id) in hosts.iter().zip(1_u64..) {
+            let name = format!("hiqlite{id}");
+            let data = directory.join(&name);
+            std::fs::create_dir_all(&data)?;
+
+            let path = data.to_str().context("the path is not UTF-8")?;
+            let args = [SUBCOMMAND, &id.to_string(), path, durability.to_word()];
+            let args = [&args.map(String::from)[..], &addresses].concat();
+            let (node, _) = Worker::start_on(host, &name, &args, &directory).await?;
+            nodes.push((node, data));
+        }
+
+        for (node, _) in &mut nodes {
             node.request_within("ready", START_TIMEOUT).await?;
         }
-        nodes[0].request("create").await?;
-        Ok(Self { nodes })
+        let mut system = Self { nodes };
+        system.node(true).await?.request("create").await?;
+        Ok(system)
     }
 
-    /// Claims new keys from tasks in the leader or in a follower.
+    /// Returns each node's memory and disk use.
+    pub fn footprints(&self) -> Result<Vec<Footprint>> {
+        let nodes = self.nodes.iter();
+        nodes
+            .map(|(node, data)| Footprint::of(node.id(), data, "logs"))
+            .collect()
+    }
+
+    /// Claims new keys from tasks in the leader or in a follower, and meters the nodes' CPU time.
     pub async fn claim(&mut self, at_leader: bool, load: Load) -> Result<Samples> {
+        let ids: Vec<u32> = self.nodes.iter().map(|(node, _)| node.id()).collect();
+        let node = self.node(at_leader).await?;
+
         let request = format!("claim {}", load.to_words());
-        for node in &mut self.nodes {
-            if node.request("leads").await? == at_leader.to_string() {
-                return Samples::from_line(&node.request(&request).await?);
+        let within = load.within + Duration::from_secs(60);
+        let claim = async { Samples::from_line(&node.request_within(&request, within).await?) };
+        proc::metered(&ids, claim).await
+    }
+
+    /// Returns the nodes by role. Dropping one kills it.
+    pub async fn into_leader_and_followers(mut self) -> Result<(Worker, Vec<Worker>)> {
+        let index = self.position(true).await?;
+        let (leader, _) = self.nodes.remove(index);
+        let followers = self.nodes.into_iter().map(|(node, _)| node);
+        Ok((leader, followers.collect()))
+    }
+
+    async fn node(&mut self, is_leader: bool) -> Result<&mut Worker> {
+        let index = self.position(is_leader).await?;
+        Ok(&mut self.nodes[index].0)
+    }
+
+    async fn position(&mut self, is_leader: bool) -> Result<usize> {
+        for (index, (node, _)) in self.nodes.iter_mut().enumerate() {
+            if node.request("leads").await? == is_leader.to_string() {
+                return Ok(index);
             }
         }
         bail!("no node of hiqlite leads")
     }
-}
-
-/// `args`: the node's id, its directory, and the ports of all nodes.
-pub async fn run(args: &[String]) -> Result<()> {
-    let [id, directory, ports @ ..] = args else {
-        bail!("a node needs its id, its directory and the ports");
-    };
-    let mut requests = worker::requests();
-    let nodes = ports.chunks(2).zip(1..).map(|(ports, id)| Node {
-        id,
-        addr_raft: format!("127.0.0.1:{}", ports[0]),
-        addr_api: format!("127.0.0.1:{}", ports[1]),
-    });
-    let config = NodeConfig {
-        node_id: id.parse()?,
-        nodes: nodes.collect(),
-        listen_addr_api: "127.0.0.1".into(),
-        listen_addr_raft: "127.0.0.1".into(),
-        data_dir: directory.clone().into(),
-        // As in the other systems, an acknowledged write is on disk.
-        wal_sync: LogSync::Immediate,
-        secret_raft: "a secret of this machine".into(),
-        secret_api: "a secret of this machine".into(),
-        ..NodeConfig::default()
-    };
-    worker::respond(&Ok(String::new()));
-    let client = start_node(config).await?;
-    while let Some(request) = requests.recv().await {
-        worker::respond(&handle(&client, &request).await);
-    }
-    Ok(())
-}
-
-async fn handle(client: &Client, request: &str) -> Result<String> {
-    let words: Vec<&str> = request.split(' ').collect();
-    match *words {
-        ["ready"] => {
-            client.wait_until_healthy_db().await;
-            Ok(String::new())
-        }
-        ["create"] => {
-            let table = "CREATE TABLE slots (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT";
-            client.execute(table, Vec::new()).await?;
-            Ok(String::new())
-        }
-        ["leads"] => Ok(client.is_leader_db().await.to_string()),
-        ["claim", ref load @ ..] => {
-            let (client, load) = (client.clone(), Load::from_words(load)?);
-            let samples = load::run(load, move |_, slot| {
-                claim(client.clone(), slot, value(load.value_bytes))
-            });
-            Ok(samples.await?.to_line())
-        }
-        _ => bail!("no such request"),
-    }
-}
-
-async fn claim(client: Client, slot: u64, value: String) -> Result<()> {
-    let insert = "INSERT INTO slots (name, value) VALUES ($1, $2) ON CONFLICT DO NOTHING";
-    let rows = client
-        .execute(
-            insert,
-            vec![Param::Text(format!("slot-{slot}")), Param::Text(value)],
-        )
-        .await?;
-    ensure!(rows == 1, "a new key of hiqlite was already claimed");
-    Ok(())
 }

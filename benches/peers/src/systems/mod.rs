@@ -1,8 +1,9 @@
 //! The systems under comparison: how to start, load and kill each.
 
 pub mod etcd;
-#[cfg(feature = "hiqlite")]
 pub mod hiqlite;
+#[cfg(feature = "hiqlite")]
+pub mod hiqlite_node;
 pub mod once_serve;
 pub mod raft_once;
 pub mod redis;
@@ -26,6 +27,7 @@ pub struct Available {
     pub etcd: Option<PathBuf>,
     pub redis: Option<PathBuf>,
     pub once: Option<PathBuf>,
+    pub hiqlite: bool,
     /// Whether this process has its own network namespace.
     pub isolated: bool,
     /// Each system that is missing, with the reason.
@@ -47,7 +49,8 @@ impl Available {
         let etcd = program(ETCD, "etcd", "ETCD")?;
         let redis = program(REDIS, "redis-server", "REDIS")?;
         let once = program(ONCE, "once", "ONCE")?;
-        if !cfg!(feature = "hiqlite") {
+        let hiqlite = cfg!(feature = "hiqlite");
+        if !hiqlite {
             let reason = "hiqlite was skipped: this was built without the feature `hiqlite`.";
             missing.push((HIQLITE, reason.into()));
         }
@@ -55,6 +58,7 @@ impl Available {
             etcd,
             redis,
             once,
+            hiqlite,
             isolated,
             missing,
         })

@@ -1,7 +1,5 @@
 //! A voter of raft-once: a process of its own, as each server of etcd is one.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail, ensure};
 use raft_once::{EmptyDisk, Network, NetworkError, Ticket};
 
@@ -101,12 +99,9 @@ impl Voter {
                 self.prober = Some(probe(&self.network, first.parse()?));
                 Ok(String::new())
             }
-            ["acknowledged", since, within_ms] => {
+            ["acknowledged", since] => {
                 let prober = self.prober.take().context("no prober")?;
-                ensure!(prober.count() > 0, "nothing was ever acknowledged");
-                let within = Duration::from_millis(within_ms.parse()?);
-                let first = prober.first_since(since.parse()?, within).await;
-                Ok(first.map_or("never".into(), |first| first.to_string()))
+                Ok(prober.first_since(since.parse()?).await?.to_string())
             }
             _ => bail!("no such request"),
         }

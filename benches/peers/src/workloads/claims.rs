@@ -15,7 +15,6 @@ use crate::report::section::{Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::etcd::Etcd;
-#[cfg(feature = "hiqlite")]
 use crate::systems::hiqlite::Hiqlite;
 use crate::systems::raft_once::{Client, RaftOnce};
 use crate::systems::redis::Redis;
@@ -33,7 +32,6 @@ enum Target {
     Etcd {
         at_leader: bool,
     },
-    #[cfg(feature = "hiqlite")]
     Hiqlite {
         at_leader: bool,
     },
@@ -47,7 +45,6 @@ impl Target {
         match self {
             Self::Ours(_) => OURS,
             Self::Etcd { .. } => ETCD,
-            #[cfg(feature = "hiqlite")]
             Self::Hiqlite { .. } => HIQLITE,
             Self::Redis => REDIS,
             Self::Disk => "the disk alone",
@@ -61,9 +58,7 @@ impl Target {
             Self::Ours(Client::Observer) => "in an observer",
             Self::Etcd { at_leader: true } => "remote, to the leader",
             Self::Etcd { at_leader: false } => "remote, to a follower",
-            #[cfg(feature = "hiqlite")]
             Self::Hiqlite { at_leader: true } => "in the leader",
-            #[cfg(feature = "hiqlite")]
             Self::Hiqlite { at_leader: false } => "in another node",
             Self::Redis => "remote",
             Self::Disk => "append and fsync",
@@ -74,8 +69,7 @@ impl Target {
 struct Systems {
     ours: RaftOnce,
     etcd: Option<Etcd>,
-    #[cfg(feature = "hiqlite")]
-    hiqlite: Hiqlite,
+    hiqlite: Option<Hiqlite>,
     redis: Option<Redis>,
     disk: Arc<File>,
 }
@@ -87,8 +81,11 @@ impl Systems {
             Some(program) => Some(Etcd::start(&program, run.directory("etcd")).await?),
             None => None,
         };
-        #[cfg(feature = "hiqlite")]
-        let hiqlite = Hiqlite::start(&run.directory("hiqlite")).await?;
+        let hiqlite = if run.available.hiqlite {
+            Some(Hiqlite::start(run.directory("hiqlite")).await?)
+        } else {
+            None
+        };
         let redis = match run.available.redis.clone() {
             Some(program) => Some(Redis::start(&program, run.directory("redis")).await?),
             None => None,
@@ -97,7 +94,6 @@ impl Systems {
         Ok(Self {
             ours,
             etcd,
-            #[cfg(feature = "hiqlite")]
             hiqlite,
             redis,
             disk,
@@ -113,8 +109,9 @@ impl Systems {
         if self.etcd.is_some() {
             targets.extend([true, false].map(|at_leader| Target::Etcd { at_leader }));
         }
-        #[cfg(feature = "hiqlite")]
-        targets.extend([true, false].map(|at_leader| Target::Hiqlite { at_leader }));
+        if self.hiqlite.is_some() {
+            targets.extend([true, false].map(|at_leader| Target::Hiqlite { at_leader }));
+        }
         targets.extend(self.redis.iter().map(|_| Target::Redis));
         targets
     }
@@ -126,11 +123,10 @@ impl Systems {
                 Some(etcd) => etcd.claim(at_leader, load).await,
                 None => Ok(Samples::default()),
             },
-            #[cfg(feature = "hiqlite")]
-            Target::Hiqlite { at_leader } => {
-                let ids = self.hiqlite.ids();
-                crate::proc::metered(&ids, self.hiqlite.claim(at_leader, load)).await
-            }
+            Target::Hiqlite { at_leader } => match &mut self.hiqlite {
+                Some(hiqlite) => hiqlite.claim(at_leader, load).await,
+                None => Ok(Samples::default()),
+            },
             Target::Redis => match &self.redis {
                 Some(redis) => redis.claim(load).await,
                 None => Ok(Samples::default()),

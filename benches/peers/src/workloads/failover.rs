@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use super::shown;
+use crate::child::Worker;
 use crate::format;
 use crate::ours::{self, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
@@ -14,13 +15,13 @@ use crate::report::section::{Headline, Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::etcd::Etcd;
+use crate::systems::hiqlite::Hiqlite;
 use crate::systems::raft_once::RaftOnce;
 use crate::systems::voter;
-use crate::systems::{ETCD, OURS};
+use crate::systems::{ETCD, HIQLITE, OURS};
 
 /// How long writes run before the leader is killed.
 const WARM_UP: Duration = Duration::from_millis(500);
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The key numbers reserved for each prober, more than it can use.
 const NUMBERS: u64 = 1_000_000;
 
@@ -29,6 +30,7 @@ struct Results {
     voter: Samples,
     observer: Samples,
     etcd: Samples,
+    hiqlite: Samples,
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
@@ -42,6 +44,9 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         kill_ours(run, &mut ours, &mut results).await?;
         if let Some(etcd) = &mut etcd {
             kill_etcd(run, etcd, &mut results).await?;
+        }
+        if run.available.hiqlite {
+            kill_hiqlite(run, &mut results).await?;
         }
     }
     ours.stop().await;
@@ -60,15 +65,9 @@ async fn kill_ours(run: &mut Run, system: &mut RaftOnce, results: &mut Results) 
     tokio::time::sleep(WARM_UP).await;
     let killed = now();
     system.kill(leader)?;
-    let request = format!("acknowledged {killed} {}", FAILOVER_TIMEOUT.as_millis());
-    system.voter(survivor)?.send(&request).await?;
     results.observer.add(acknowledged(&prober, killed).await?);
-    let voter = system.voter(survivor)?;
-    let response = voter.receive(&request, FAILOVER_TIMEOUT * 2).await?;
-    let first: u64 = response
-        .parse()
-        .with_context(|| format!("no write of {survivor} was acknowledged: {response}"))?;
-    results.voter.add(since(killed, first));
+    let survivor = system.voter(survivor)?;
+    results.voter.add(acknowledged_in(survivor, killed).await?);
     drop(prober);
     system.restart(leader).await
 }
@@ -84,12 +83,35 @@ async fn kill_etcd(run: &mut Run, etcd: &mut Etcd, results: &mut Results) -> Res
     etcd.restart(leader).await
 }
 
+/// Kills the leader of a new cluster, because a killed node of hiqlite must rebuild its state.
+async fn kill_hiqlite(run: &mut Run, results: &mut Results) -> Result<()> {
+    let mut system = Hiqlite::start(run.directory("hiqlite")).await?;
+    // A successful claim proves that the follower is connected to the leader.
+    system.claim(false, run.warm_up(1)).await?;
+
+    let (leader, mut followers) = system.into_leader_and_followers().await?;
+    let survivor = followers.first_mut().context("three nodes")?;
+
+    let request = format!("probe {}", run.numbers(NUMBERS));
+    survivor.request(&request).await?;
+    tokio::time::sleep(WARM_UP).await;
+
+    let killed = now();
+    drop(leader);
+    results
+        .hiqlite
+        .add(acknowledged_in(survivor, killed).await?);
+    Ok(())
+}
+
 async fn acknowledged(prober: &Prober, killed: u64) -> Result<Samples> {
-    ensure!(prober.count() > 0, "nothing was ever acknowledged");
-    let first = prober.first_since(killed, FAILOVER_TIMEOUT).await;
-    let first =
-        first.with_context(|| format!("no write was acknowledged in {FAILOVER_TIMEOUT:?}"))?;
-    Ok(since(killed, first))
+    Ok(since(killed, prober.first_since(killed).await?))
+}
+
+/// Returns the outage that the prober in `node` has measured.
+async fn acknowledged_in(node: &mut Worker, killed: u64) -> Result<Samples> {
+    let first = node.request(&format!("acknowledged {killed}")).await?;
+    Ok(since(killed, first.parse()?))
 }
 
 fn since(killed: u64, first: u64) -> Samples {
@@ -101,6 +123,7 @@ fn section(results: &Results) -> Section {
         (OURS, "writes from another voter", &results.voter),
         (OURS, "writes from an observer", &results.observer),
         (ETCD, "writes to the other members", &results.etcd),
+        (HIQLITE, "writes from another node", &results.hiqlite),
     ];
     let rows = rows
         .into_iter()
@@ -130,15 +153,17 @@ fn section(results: &Results) -> Section {
         text: format!(
             "A write starts every {}, and the Raft leader gets SIGKILL. The result is the \
                time from the kill until a later write is acknowledged. etcd's client is already \
-               connected to the other members.",
+               connected to the other members. Each system has its default election timeout.",
             format::duration(WRITE_INTERVAL)
         ),
         tables: vec![table],
         headlines: vec![Headline {
             what: "Raft leader killed, until the next write".into(),
+            is_main: true,
             ours: Quantity::duration(results.observer.median()),
             etcd,
             embedded: Quantity::duration(results.voter.median()),
+            hiqlite: Quantity::duration(results.hiqlite.median()),
         }],
         ..Section::default()
     }

@@ -15,6 +15,7 @@ use crate::report::quantity::Quantity;
 use crate::report::section::{Headline, Section, Table};
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
+use crate::systems::hiqlite::Hiqlite;
 use crate::systems::raft_once::{Client, RaftOnce};
 
 /// The maps skip larger sizes, unless there is no other, to keep the run short.
@@ -44,6 +45,7 @@ impl Series {
 enum Cluster {
     Ours(RaftOnce, Store),
     Etcd(Etcd),
+    Hiqlite(Hiqlite),
 }
 
 impl Cluster {
@@ -66,6 +68,7 @@ impl Cluster {
                         ours.claim_in(*store, Client::Observer, load).await?
                     }
                     Self::Etcd(etcd) => etcd.claim(true, load).await?,
+                    Self::Hiqlite(hiqlite) => hiqlite.claim(true, load).await?,
                 };
                 ensure!(samples.count() as u64 == load.count, "too slow to fill");
                 filled = size;
@@ -74,6 +77,7 @@ impl Cluster {
             let servers = match &self {
                 Self::Ours(ours, _) => ours.footprints()?,
                 Self::Etcd(etcd) => etcd.footprints()?,
+                Self::Hiqlite(hiqlite) => hiqlite.footprints()?,
             };
             series.0.push((size, servers));
         }
@@ -85,8 +89,9 @@ impl Cluster {
 }
 
 pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
-    let directories = ["cells", "strings", "integers", "etcd"].map(|name| run.directory(name));
-    let [cells, strings, integers, etcd] = directories;
+    let directories =
+        ["cells", "strings", "integers", "etcd", "hiqlite"].map(|name| run.directory(name));
+    let [cells, strings, integers, etcd, hiqlite] = directories;
     let start = async |directory: PathBuf, store| {
         anyhow::Ok(Cluster::Ours(RaftOnce::start(directory).await?, store))
     };
@@ -98,21 +103,27 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         Some(program) => Some(Cluster::Etcd(Etcd::start(program, etcd).await?)),
         None => None,
     };
+    let hiqlite = if run.available.hiqlite {
+        Some(Cluster::Hiqlite(Hiqlite::start(hiqlite).await?))
+    } else {
+        None
+    };
+
     let (plan, turn) = (&run.plan, Mutex::new(()));
     let map_sizes = plan.sizes.partition_point(|size| *size <= MAP_ENTRIES_MAX);
     let map_sizes = &plan.sizes[..map_sizes.max(1)];
-    let etcd = async {
-        match etcd {
-            Some(etcd) => etcd.grow(plan, &plan.sizes, &turn).await,
-            None => Ok(Series::default()),
-        }
+    let grow_peer = async |peer: Option<Cluster>| match peer {
+        Some(peer) => peer.grow(plan, &plan.sizes, &turn).await,
+        None => Ok(Series::default()),
     };
-    let (cells, strings, integers, etcd) = tokio::try_join!(
+    let (cells, strings, integers, etcd, hiqlite) = tokio::try_join!(
         cells.grow(plan, &plan.sizes, &turn),
         strings.grow(plan, map_sizes, &turn),
         integers.grow(plan, map_sizes, &turn),
-        etcd,
+        grow_peer(etcd),
+        grow_peer(hiqlite),
     )?;
+
     let ours = [
         ("cell", &cells),
         ("map entry with etcd's keys", &strings),
@@ -124,50 +135,60 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
             "{} clients in another process fill a new cluster of each kind, with the keys `slot-0`, \
              `slot-1` and so on, cells named likewise, or ascending `u64` keys. Each metric is the \
              mean of the three servers, {} s after the last write. Memory is the resident set, \
-             which includes the touched pages of etcd's memory-mapped database.\n\n\
+             which includes the touched pages of etcd's memory-mapped database. hiqlite's clients \
+             are in its leader.\n\n\
              State is the allocated size of the data directory, as `du` counts it, **without the \
-             Raft log** (`log/` and etcd's `member/wal/`), which both systems preallocate and \
-             truncate. Neither system is compacted or defragmented. The files' length also counts \
-             the holes in sparse files.",
+             Raft log** (`log/`, etcd's `member/wal/` and hiqlite's `logs/`), which all preallocate \
+             and truncate. hiqlite's includes its snapshot, which is a copy of the database. No \
+             system is compacted or defragmented. The files' length also counts the holes in \
+             sparse files.",
             plan.clients,
             plan.settle.as_secs(),
         ),
-        tables: vec![table(&ours, &etcd)],
-        headlines: headlines(&ours, &etcd, map_sizes[map_sizes.len() - 1]),
+        tables: vec![table(&ours, &etcd, &hiqlite)],
+        headlines: headlines(&ours, &etcd, &hiqlite, map_sizes[map_sizes.len() - 1]),
         ..Section::default()
     }])
 }
 
-fn headlines(ours: &[(&str, &Series); 3], etcd: &Series, disk_size: u64) -> Vec<Headline> {
-    let row = |what, ours, etcd| Headline {
-        what,
-        ours,
-        etcd,
-        embedded: Quantity::default(),
-    };
+fn headlines(
+    ours: &[(&str, &Series); 3],
+    etcd: &Series,
+    hiqlite: &Series,
+    disk_size: u64,
+) -> Vec<Headline> {
+    let (cell_kind, cells) = ours[0];
     let mut rows = Vec::new();
-    for (kind, series) in ours {
-        rows.push(row(
-            format!(
-                "State on disk per {kind}, at {}",
-                format::count(disk_size as usize)
-            ),
-            series.state_per_key(disk_size),
-            etcd.state_per_key(disk_size),
-        ));
+
+    let count = format::count(disk_size as usize);
+    for &(kind, series) in ours {
+        rows.push(Headline {
+            what: format!("State on disk per {kind}, at {count}"),
+            is_main: kind == cell_kind,
+            ours: series.state_per_key(disk_size),
+            etcd: etcd.state_per_key(disk_size),
+            hiqlite: hiqlite.state_per_key(disk_size),
+            ..Headline::default()
+        });
     }
-    let (_, cells) = ours[0];
+
     for &(size, _) in &cells.0 {
-        let what = match size {
-            0 => "Memory per server, empty".into(),
-            _ => format!("Memory per server, {} cells", format::count(size as usize)),
-        };
-        rows.push(row(what, cells.memory(size), etcd.memory(size)));
+        rows.push(Headline {
+            what: match size {
+                0 => "Memory per server, empty".into(),
+                _ => format!("Memory per server, {} cells", format::count(size as usize)),
+            },
+            is_main: size == disk_size,
+            ours: cells.memory(size),
+            etcd: etcd.memory(size),
+            hiqlite: hiqlite.memory(size),
+            ..Headline::default()
+        });
     }
     rows
 }
 
-fn table(ours: &[(&str, &Series); 3], etcd: &Series) -> Table {
+fn table(ours: &[(&str, &Series); 3], etcd: &Series, hiqlite: &Series) -> Table {
     let mut table = Table::new(&[
         "Keys",
         "Each is",
@@ -180,7 +201,10 @@ fn table(ours: &[(&str, &Series); 3], etcd: &Series) -> Table {
         "Log",
     ]);
     for &(size, _) in &ours[0].1.0 {
-        for (kind, series) in ours.iter().chain(&[("key in etcd", etcd)]) {
+        for (kind, series) in ours
+            .iter()
+            .chain(&[("key in etcd", etcd), ("row in hiqlite", hiqlite)])
+        {
             if series.0.iter().all(|(at, _)| *at != size) {
                 continue;
             }

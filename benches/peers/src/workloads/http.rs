@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-use super::turns::{self, Metric};
+use super::turns::{self, Columns, Metric};
 use crate::report::section::Section;
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
@@ -42,7 +42,12 @@ pub async fn measure(run: &mut Run) -> Result<Vec<Section>> {
         Target::Etcd => etcd.as_ref().context("no etcd")?.claim_by_http(load).await,
     };
     let results = turns::measure(run, &targets, &CLIENTS, claim).await?;
-    let columns = (Target::Once, Target::Etcd, None);
+    let columns = Columns {
+        ours: Target::Once,
+        etcd: Target::Etcd,
+        embedded: None,
+        hiqlite: None,
+    };
     Ok(vec![Section {
         title: "Claims over HTTP".into(),
         text: format!(

@@ -20,11 +20,11 @@ use crate::systems::{ETCD, HIQLITE, ONCE, OURS, REDIS};
 
 /// The names that `--only` takes, in the order in which they run, each with the systems it uses.
 pub const ALL: [(&str, &[&str]); 11] = [
-    ("loopback", &[OURS, ETCD]),
-    ("zone", &[OURS, ETCD]),
+    ("loopback", &[OURS, ETCD, HIQLITE]),
+    ("zone", &[OURS, ETCD, HIQLITE]),
     ("http", &[ONCE, ETCD]),
-    ("footprint", &[OURS, ETCD]),
-    ("failover", &[OURS, ETCD]),
+    ("footprint", &[OURS, ETCD, HIQLITE]),
+    ("failover", &[OURS, ETCD, HIQLITE]),
     ("outage", &[OURS, ETCD]),
     ("overload", &[OURS, ETCD]),
     ("expiring", &[OURS, ETCD, REDIS]),

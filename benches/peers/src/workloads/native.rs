@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::turns::{self, Metric, Results};
+use super::turns::{self, Columns, Metric, Results};
 use crate::format;
 use crate::host::Host;
 use crate::ours::Store;
 use crate::report::section::Section;
 use crate::run::Run;
 use crate::systems::etcd::Etcd;
+use crate::systems::hiqlite::{Durability, Hiqlite};
 use crate::systems::raft_once::{Client, RaftOnce};
-use crate::systems::{ETCD, OURS};
+use crate::systems::{ETCD, HIQLITE, OURS};
 use crate::zone::Zone;
 
 const CLIENTS: [u64; 3] = [1, 64, 256];
@@ -25,10 +26,16 @@ enum Target {
     RemoteStruct,
     Etcd,
     Embedded,
+    Hiqlite,
+    HiqliteDeferred,
 }
 
-const COLUMNS: (Target, Target, Option<Target>) =
-    (Target::Remote, Target::Etcd, Some(Target::Embedded));
+const COLUMNS: Columns<Target> = Columns {
+    ours: Target::Remote,
+    etcd: Target::Etcd,
+    embedded: Some(Target::Embedded),
+    hiqlite: Some(Target::Hiqlite),
+};
 
 impl turns::Target for Target {
     fn label(self) -> (&'static str, &'static str) {
@@ -37,23 +44,31 @@ impl turns::Target for Target {
             Self::RemoteStruct => (OURS, "a struct, in another process"),
             Self::Etcd => (ETCD, "in another process"),
             Self::Embedded => (OURS, "embedded in the leader"),
+            Self::Hiqlite => (HIQLITE, "embedded in the leader"),
+            Self::HiqliteDeferred => (HIQLITE, "embedded, default: responds before the fsync"),
         }
     }
 }
 
 async fn measure(run: &mut Run, hosts: [Host; 3]) -> Result<Results<Target>> {
     let mut ours = RaftOnce::start_on(hosts.clone(), run.directory("raft-once")).await?;
-    let etcd = match run.available.etcd.clone() {
-        Some(program) => Some(Etcd::start_on(hosts, &program, run.directory("etcd")).await?),
-        None => None,
-    };
-    let mut targets = vec![
-        Target::Remote,
-        Target::RemoteStruct,
-        Target::Etcd,
-        Target::Embedded,
-    ];
-    targets.retain(|target| *target != Target::Etcd || etcd.is_some());
+    let mut targets = vec![Target::Remote, Target::RemoteStruct, Target::Embedded];
+
+    let mut etcd = None;
+    if let Some(program) = run.available.etcd.clone() {
+        etcd = Some(Etcd::start_on(hosts.clone(), &program, run.directory("etcd")).await?);
+        targets.push(Target::Etcd);
+    }
+
+    let (mut synced, mut deferred) = (None, None);
+    if run.available.hiqlite {
+        let mut start =
+            |durability| Hiqlite::start_on(&hosts, durability, run.directory("hiqlite"));
+        let both = tokio::try_join!(start(Durability::Synced), start(Durability::Deferred))?;
+        (synced, deferred) = (Some(both.0), Some(both.1));
+        targets.extend([Target::Hiqlite, Target::HiqliteDeferred]);
+    }
+
     let claim = async |target, load| match target {
         Target::Remote => ours.claim(Client::Observer, load).await,
         Target::RemoteStruct => {
@@ -62,6 +77,20 @@ async fn measure(run: &mut Run, hosts: [Host; 3]) -> Result<Results<Target>> {
         }
         Target::Etcd => etcd.as_ref().context("no etcd")?.claim(true, load).await,
         Target::Embedded => ours.claim(Client::Leader, load).await,
+        Target::Hiqlite => {
+            synced
+                .as_mut()
+                .context("no hiqlite")?
+                .claim(true, load)
+                .await
+        }
+        Target::HiqliteDeferred => {
+            deferred
+                .as_mut()
+                .context("no hiqlite")?
+                .claim(true, load)
+                .await
+        }
     };
     let results = turns::measure(run, &targets, &CLIENTS, claim).await?;
     ours.stop().await;
@@ -82,8 +111,9 @@ pub async fn on_loopback(run: &mut Run) -> Result<Vec<Section>> {
         text: format!(
             "Each client has one claim of a new key in flight. raft-once opens a `Once` and claims \
              it, with a `String` or with a struct of that and three more fields; etcd runs a \
-             transaction that puts the key if its version is 0. In another process, raft-once's \
-             clients share one observer, and etcd's have one gRPC connection each to the leader. \
+             transaction that puts the key if its version is 0, and hiqlite an `INSERT` with \
+             `ON CONFLICT DO NOTHING`. In another process, raft-once's clients share one observer, \
+             and etcd's have one gRPC connection each to the leader. \
              Server CPU is that of all three servers, so it includes the embedded clients but no \
              others. {}",
             turns::method(run)
@@ -115,8 +145,8 @@ pub async fn in_a_zone(run: &mut Run) -> Result<Vec<Section>> {
             "This is the `loopback` workload with the delays of a cloud zone. Each server and the \
              client process has its own network namespace. A user-space router adds {network_ms} \
              ms to every round trip between them (measured: {}), and a seccomp filter adds \
-             {fsync_ms} ms to every fsync. Both share the cores with the servers, but do not count \
-             as server CPU. Embedded clients save the round trip to the leader. {}",
+             {fsync_ms} ms to every fsync or msync. Both share the cores with the servers, but do \
+             not count as server CPU. Embedded clients save the round trip to the leader. {}",
             format::duration(round_trip),
             turns::method(run)
         ),

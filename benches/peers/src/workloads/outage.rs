@@ -11,7 +11,8 @@ use super::shown;
 use crate::format;
 use crate::ours::{self, VOTERS};
 use crate::plan::{VALUE_BYTES, value};
-use crate::report::section::{Section, Table};
+use crate::report::quantity::Quantity;
+use crate::report::section::{Headline, Section, Table};
 use crate::run::Run;
 use crate::samples::Samples;
 use crate::systems::etcd::{Consistency, Etcd};
@@ -22,6 +23,8 @@ use crate::systems::{ETCD, OURS};
 const OUTAGE_BEFORE_READS: Duration = Duration::from_secs(3);
 /// It exceeds the 7 s after which etcd gives up by itself.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+const SERIALIZABLE_READ: &str = "serializable read";
 
 /// The reads of one kind.
 struct Reads {
@@ -97,7 +100,7 @@ async fn measure_etcd(run: &mut Run, program: &Path) -> Result<Vec<Reads>> {
     let mut all = Vec::new();
     for (kind, consistency) in [
         ("default read", Consistency::Linearizable),
-        ("serializable read", Consistency::Serializable),
+        (SERIALIZABLE_READ, Consistency::Serializable),
     ] {
         let mut succeeded = Samples::default();
         for _ in 0..run.plan.rounds {
@@ -131,6 +134,16 @@ fn section(reads: &[Reads]) -> Section {
         ]
     }));
 
+    let median =
+        |reads: Option<&Reads>| Quantity::duration(reads.and_then(|it| it.succeeded.median()));
+    let headline = Headline {
+        what: "Two servers down: first read (etcd's may be stale)".into(),
+        is_main: true,
+        ours: median(reads.iter().find(|reads| reads.system == OURS)),
+        etcd: median(reads.iter().find(|reads| reads.kind == SERIALIZABLE_READ)),
+        ..Headline::default()
+    };
+
     Section {
         title: "Two of three servers are down".into(),
         text: format!(
@@ -140,6 +153,7 @@ fn section(reads: &[Reads]) -> Section {
             format::duration(OUTAGE_BEFORE_READS)
         ),
         tables: vec![table],
+        headlines: vec![headline],
         ..Section::default()
     }
 }

@@ -24,6 +24,15 @@ pub enum Metric {
     Cpu,
 }
 
+/// The targets whose figures fill the columns of the summary.
+#[derive(Clone, Copy)]
+pub struct Columns<T> {
+    pub ours: T,
+    pub etcd: T,
+    pub embedded: Option<T>,
+    pub hiqlite: Option<T>,
+}
+
 struct Series<T> {
     target: T,
     clients: u64,
@@ -93,11 +102,11 @@ impl<T: Target> Results<T> {
         }
     }
 
-    /// Returns a row of the headline table from the targets of its three columns.
+    /// Returns a row of the summary.
     pub fn headline(
         &self,
         prefix: &str,
-        (ours, etcd, embedded): (T, T, Option<T>),
+        columns: Columns<T>,
         clients: u64,
         metric: Metric,
     ) -> Headline {
@@ -110,9 +119,12 @@ impl<T: Target> Results<T> {
         let get = |target| self.get(target, clients, metric);
         Headline {
             what: format!("{prefix}: {what}, {}", count_of(clients)),
-            ours: get(ours),
-            etcd: get(etcd),
-            embedded: embedded.map(get).unwrap_or_default(),
+            // More clients show the same as the usual number does.
+            is_main: clients <= 64,
+            ours: get(columns.ours),
+            etcd: get(columns.etcd),
+            embedded: columns.embedded.map(get).unwrap_or_default(),
+            hiqlite: columns.hiqlite.map(get).unwrap_or_default(),
         }
     }
 
