@@ -155,6 +155,7 @@ mod codec;
 mod engine;
 mod error;
 mod executor;
+mod few;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -1,7 +1,8 @@
 //! Validation of the voter list that a node is configured with.
 
-use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
+
+use crate::few;
 
 /// The longest voter or cluster name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
@@ -141,7 +142,7 @@ impl VoterList {
             addrs.push(addr);
         }
 
-        voters.sort_by(|a, b| a.name.cmp(&b.name));
+        few::sort_by(&mut voters, |a, b| a.name.cmp(&b.name));
         Ok(Self { voters })
     }
 
@@ -173,7 +174,8 @@ impl VoterList {
         &self.voters
     }
 
-    pub(crate) fn names(&self) -> BTreeSet<&str> {
+    /// Returns the names, sorted.
+    pub(crate) fn names(&self) -> Vec<&str> {
         self.voters.iter().map(|voter| &*voter.name).collect()
     }
 }

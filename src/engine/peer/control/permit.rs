@@ -14,7 +14,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::{
@@ -24,6 +23,7 @@ use crate::codec::AtMost;
 use crate::engine::peer::guard::{self, local_guard};
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
+use crate::few;
 use crate::id::NodeId;
 
 /// How often a permit is renewed.
@@ -77,7 +77,11 @@ pub(super) async fn permit_all(links: &Links, voters: &[String]) -> Result<(), S
         let permit = ControlRequest::Permit { voters };
         find_obstacle(links, &peer, permit, REACTION_TIMEOUT).await
     });
-    let obstacles: Vec<String> = join_all(requests).await.into_iter().flatten().collect();
+    let obstacles: Vec<String> = few::join_all(requests)
+        .await
+        .into_iter()
+        .flatten()
+        .collect();
 
     if obstacles.is_empty() {
         Ok(())

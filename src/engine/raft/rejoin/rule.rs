@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use crate::engine::peer::Member;
 use crate::engine::raft::Members;
+use crate::few;
 use crate::id::NodeId;
 
 /// How long the old disk must be unresponsive beside its candidate. It also gives the candidate time
@@ -234,7 +235,7 @@ fn completed_replacements(
         };
         Some((new.name.clone(), report))
     });
-    completed.collect()
+    few::collect(completed)
 }
 
 /// Returns what restarts the wait for this voter's replacement, if anything does.

@@ -1,5 +1,6 @@
 //! Tests how reservations are divided near their limit.
 
+use std::collections::BTreeMap;
 use std::iter;
 
 use tokio::time::advance;
