@@ -155,7 +155,6 @@ mod codec;
 mod engine;
 mod error;
 mod executor;
-mod few;
 #[cfg(any(test, all(fuzzing, feature = "testing")))]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -4,7 +4,7 @@
 //! the voter's index of recent changes. If that lacks them, they are found by comparing the names
 //! that the stream has yielded with a fresh listing. Expiry is not logged: see [`Expiries`].
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
 use futures::stream::{BoxStream, StreamExt, try_unfold};
@@ -53,7 +53,7 @@ struct TaskChanges {
     /// The version of the latest removal that has been processed. It may be ahead of `cursor`.
     removal_cursor: Version,
     /// The tasks whose last change in the stream is not a removal, with their deadlines.
-    live: HashMap<String, Option<u64>>,
+    live: BTreeMap<String, Option<u64>>,
     expiries: Expiries,
     /// Changes that were fetched but not yet yielded.
     buffer: VecDeque<TaskChange>,
@@ -65,7 +65,7 @@ impl Watch {
             tasks,
             cursor: Version::ZERO,
             removal_cursor: Version::ZERO,
-            live: HashMap::new(),
+            live: BTreeMap::new(),
             expiries: Expiries::default(),
             buffer: VecDeque::new(),
         };

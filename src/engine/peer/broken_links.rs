@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::bootstrap::send_request;
 use super::control::{ControlRequest, ControlResponse, unreachable_voters};
 use super::link::registry::Links;
 use super::reported_fault::ReportedFault;
-use crate::few;
 
 /// A report that one voter cannot reach another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub(crate) async fn broken_links(links: &Links) -> Vec<BrokenLink> {
             }
         })
     });
-    let peer_reports = few::join_all(requests).await.into_iter().flatten();
+    let peer_reports = join_all(requests).await.into_iter().flatten();
     let reports = peer_reports.chain(local_report);
 
     let broken = reports.flat_map(|(from, unreachable)| {

@@ -14,7 +14,6 @@ use super::resolver::Resolver;
 use super::retirement::Retirement;
 use crate::codec::{Decode, Encode};
 use crate::engine::transport::{Closed, PeerKey, TransportError};
-use crate::few;
 use crate::sync::lock;
 
 /// An address and key at which a voter may be reachable.
@@ -163,7 +162,7 @@ impl Contacts {
     /// one that is not a member can reveal a split brain.
     pub(super) fn set_members(&self, voters: &[Member], non_voters: &[Member]) {
         let mut members: Vec<_> = voters.iter().map(Contact::from_member).collect();
-        few::sort_by(&mut members, |a, b| a.name.cmp(&b.name));
+        members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.members.send_replace(members.clone());
 
         *lock(&self.non_voters) = non_voters

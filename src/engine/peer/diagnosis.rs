@@ -11,7 +11,6 @@ use super::link::registry::Links;
 use super::refusal::Refusal;
 use super::reported_fault::NO_DATA;
 use super::split_brain::{describe_network_mismatch, knows_members};
-use crate::few;
 use crate::id::NodeId;
 
 /// The voters as this node sees them at one moment.
@@ -51,7 +50,7 @@ impl Diagnosis {
     pub(crate) fn new(links: &Links, startup: &WaitReason) -> Self {
         // During a secret rotation, each voter is listed once per key.
         let mut contacts = links.voters();
-        few::sort_by(&mut contacts, |left, right| left.name.cmp(&right.name));
+        contacts.sort_by(|left, right| left.name.cmp(&right.name));
         contacts.dedup_by(|left, right| left.name == right.name);
 
         let voters = contacts.into_iter();

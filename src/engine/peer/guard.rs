@@ -8,6 +8,7 @@
 //! A guarded voter still joins a cluster whose proposal it accepted earlier, because the proposer
 //! may have committed and would otherwise lack a quorum. It also accepts invitations.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::link::registry::Links;
@@ -163,8 +164,7 @@ pub(super) fn local_consent(links: &Links) -> Consent {
     // records that it has refused the others.
     let peers = links.peers();
     let voters = peers.iter().filter(|peer| peer.is_voter());
-    let mut clusters: Vec<_> = voters.filter_map(|voter| voter.network).collect();
-    clusters.dedup();
+    let clusters: BTreeSet<_> = voters.filter_map(|voter| voter.network).collect();
 
     if clusters.len() > 1 || !links.foreign_voters().is_empty() {
         Consent::SeveralClusters

@@ -1,6 +1,6 @@
 //! Resolves the addresses of voters for dialing, and tolerates a resolver that fails or hangs.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ type LookupFn = fn(&str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
 pub(super) struct Resolver {
     lookup: LookupFn,
-    addresses: Mutex<HashMap<String, Resolution>>,
+    addresses: Mutex<BTreeMap<String, Resolution>>,
 }
 
 #[derive(Default)]

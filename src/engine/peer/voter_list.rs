@@ -1,8 +1,7 @@
 //! Validation of the voter list that a node is configured with.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
-
-use crate::few;
 
 /// The longest voter or cluster name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
@@ -145,7 +144,7 @@ impl VoterList {
             addrs.push(addr);
         }
 
-        few::sort_by(&mut voters, |a, b| a.name.cmp(&b.name));
+        voters.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Self { voters })
     }
 
@@ -177,8 +176,7 @@ impl VoterList {
         &self.voters
     }
 
-    /// Returns the names, sorted.
-    pub(crate) fn names(&self) -> Vec<&str> {
+    pub(crate) fn names(&self) -> BTreeSet<&str> {
         self.voters.iter().map(|voter| &*voter.name).collect()
     }
 }

@@ -70,7 +70,7 @@ pub(crate) enum ClaimHint {
 
 /// A class of reservations that share one allowance when the number of reservations in the cluster
 /// is near its limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reserver {
     /// The number of initializers and actions inside which the reservations are nested.
     pub(crate) depth: u8,

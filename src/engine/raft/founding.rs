@@ -13,15 +13,16 @@ use super::types::{RaftEntry, encode_entry, log_id};
 use super::{OpenRaft, Raft};
 use crate::engine::peer::Member;
 use crate::engine::storage::{Log, LogPosition};
-use crate::few;
 
 /// Appends the entry to a log that has never had one.
 ///
 /// It does not wait for the fsync. A vote or an acknowledgment is fsynced after it, and a crash
 /// before that leads here again.
 pub(crate) fn write_first_entry(log: &Log, founders: Vec<Member>) {
-    let founders = founders.into_iter();
-    let nodes: BTreeMap<u64, Member> = few::collect(founders.map(|it| (it.id.as_u64(), it)));
+    let nodes: BTreeMap<_, _> = founders
+        .into_iter()
+        .map(|member| (member.id.as_u64(), member))
+        .collect();
     let voters: BTreeSet<_> = nodes.keys().copied().collect();
     let membership = Membership::new(vec![voters], nodes).expect("every voter has a node");
 

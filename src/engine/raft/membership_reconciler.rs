@@ -14,7 +14,6 @@ use super::config::RPC_TIMEOUT;
 use super::members::{change_membership, leave_joint_config};
 use super::{Members, Raft};
 use crate::engine::peer::{Member, MembershipPosition, bootstrap};
-use crate::few;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -133,5 +132,5 @@ fn changed_members(raft: &Raft, members: &Members) -> BTreeMap<u64, Member> {
     };
 
     let changed = advertised.filter(has_changed);
-    few::collect(changed.map(|member| (member.id.as_u64(), member)))
+    changed.map(|member| (member.id.as_u64(), member)).collect()
 }

@@ -35,7 +35,7 @@ mod status;
 pub(crate) mod tests;
 mod types;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -117,7 +117,7 @@ pub(crate) struct Raft {
     /// Serializes this leader's membership changes.
     membership_lock: tokio::sync::Mutex<()>,
     /// Why this leader has not replaced the empty voters that want to rejoin, by name.
-    rejoin_obstacles: Mutex<HashMap<String, rejoin::Obstacle>>,
+    rejoin_obstacles: Mutex<BTreeMap<String, rejoin::Obstacle>>,
 
     incoming_pages: Arc<background::catch_up::IncomingPages>,
     disk_monitor: background::disk_monitor::DiskMonitor,

@@ -18,7 +18,6 @@ use crate::codec::{self, Decode, Encode, MalformedError};
 use crate::engine::peer::Member;
 use crate::engine::state_machine::Reply;
 use crate::engine::storage::{AppliedTo, LogEntry, LogPosition, StateReader, Vote};
-use crate::few;
 use crate::id::NodeId;
 
 openraft::declare_raft_types!(
@@ -157,14 +156,17 @@ impl Members {
         Self {
             at,
             voters: voter_sets.map(to_node_ids).collect(),
-            nodes: few::collect(membership.nodes().map(to_node)),
+            nodes: membership.nodes().map(to_node).collect(),
         }
     }
 
     fn to_openraft(&self) -> Membership<u64, Member> {
         let to_raw_ids = |voters: &BTreeSet<NodeId>| voters.iter().map(|id| id.as_u64()).collect();
-        let to_raw_node = |(id, member): (&NodeId, &Member)| (id.as_u64(), member.clone());
-        let nodes: BTreeMap<u64, Member> = few::collect(self.nodes.iter().map(to_raw_node));
+        let nodes: BTreeMap<u64, Member> = self
+            .nodes
+            .iter()
+            .map(|(id, member)| (id.as_u64(), member.clone()))
+            .collect();
 
         if self.voters.is_empty() {
             Membership::default()

@@ -1,7 +1,7 @@
 //! Allows each peer one stream of a given kind, so that a per-stream limit is also a per-peer
 //! limit. A new stream cancels the peer's previous one.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use tokio_util::sync::CancellationToken;
@@ -11,7 +11,7 @@ use crate::sync::lock;
 
 /// The current stream of each peer, as a token that is canceled when a newer stream replaces it.
 #[derive(Default)]
-pub(crate) struct PeerStreams(Mutex<HashMap<NodeId, CancellationToken>>);
+pub(crate) struct PeerStreams(Mutex<BTreeMap<NodeId, CancellationToken>>);
 
 /// Unregisters a peer when its stream ends.
 struct StreamGuard<'a> {
@@ -22,7 +22,7 @@ struct StreamGuard<'a> {
 
 impl PeerStreams {
     /// Locks the map. No code that can panic runs under this lock.
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, CancellationToken>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, CancellationToken>> {
         lock(&self.0)
     }
 

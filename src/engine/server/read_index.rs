@@ -6,6 +6,7 @@
 //! Invariant: a read only gets the index of a request that was sent after the read began. The
 //! leader may have served an earlier request before a write that the read must see.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -52,7 +53,7 @@ where
 {
     let mut in_flight = FuturesUnordered::new();
     // The reads that wait for each request, by its sequence number.
-    let mut batches: Vec<(u64, Vec<IndexSender>)> = Vec::new();
+    let mut batches: BTreeMap<u64, Vec<IndexSender>> = BTreeMap::new();
     let mut last_sequence = 0;
     let mut hedge_at = Instant::now();
 
@@ -74,8 +75,7 @@ where
                 // An index is also valid for the reads of all earlier requests. A failure applies
                 // only to its own batch.
                 let first_sequence = if index.is_some() { 0 } else { sequence };
-                let sequences = first_sequence..=sequence;
-                let served = batches.extract_if(.., |(it, _)| sequences.contains(it));
+                let served = batches.extract_if(first_sequence..=sequence, |_, _| true);
                 for read in served.flat_map(|(_, batch)| batch) {
                     // The read may have been canceled.
                     let _ = read.send(index);
@@ -89,7 +89,7 @@ where
 
                 last_sequence += 1;
                 hedge_at = Instant::now() + HEDGE_DELAY;
-                batches.push((last_sequence, batch));
+                batches.insert(last_sequence, batch);
                 let request = request_index();
                 in_flight.push(async move { (last_sequence, request.await) });
             }

@@ -1,6 +1,6 @@
 //! An in-memory disk, for voters without persistence.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
@@ -11,20 +11,18 @@ use crate::sync::{lock, read, write};
 /// A disk whose contents are lost when it is dropped.
 #[derive(Default)]
 pub(crate) struct MemoryDisk {
-    files: Mutex<HashMap<String, MemoryFile>>,
+    files: Mutex<BTreeMap<String, MemoryFile>>,
 }
 
 impl MemoryDisk {
-    fn files(&self) -> MutexGuard<'_, HashMap<String, MemoryFile>> {
+    fn files(&self) -> MutexGuard<'_, BTreeMap<String, MemoryFile>> {
         lock(&self.files)
     }
 }
 
 impl Disk for MemoryDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        let mut names: Vec<String> = self.files().keys().cloned().collect();
-        names.sort_unstable();
-        Ok(names)
+        Ok(self.files().keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {

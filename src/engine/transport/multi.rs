@@ -4,13 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::future::{BoxFuture, select_all};
+use futures::future::{BoxFuture, join_all, select_all};
 
 use super::quic::IrohTransport;
 use super::quic_endpoint::EndpointConfig;
 use super::relay::Relay;
 use super::{Connection, LinkConfig, PeerKey, RebindDue, RelayUrl, Transport, TransportError};
-use crate::few;
 
 /// A transport on several addresses. A host name may resolve to several, of which a remote node may
 /// know or reach only one.
@@ -147,13 +146,13 @@ impl Transport for MultiTransport {
 
     fn rebind(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            few::join_all(self.sockets.iter().map(Transport::rebind)).await;
+            join_all(self.sockets.iter().map(Transport::rebind)).await;
         })
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            few::join_all(self.sockets.iter().map(Transport::close)).await;
+            join_all(self.sockets.iter().map(Transport::close)).await;
         })
     }
 }

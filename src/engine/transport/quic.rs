@@ -31,7 +31,6 @@ use super::{
     Connection, HANDSHAKES_MAX, LinkConfig, NO_ADDRESS, PeerKey, RebindDue, Transport,
     TransportError, public_key,
 };
-use crate::few;
 
 /// How long `close` waits for the socket to be released, which happens once all tasks have seen
 /// their connections close.
@@ -84,7 +83,9 @@ impl IrohTransport {
         // Keep the addresses as they were bound, with port 0 resolved, so that a rebind keeps the
         // port. The sort puts the first requested address first again.
         endpoint_config.addrs = endpoint.bound_sockets();
-        few::sort_by_key(&mut endpoint_config.addrs, |bound| bound.ip() != addr.ip());
+        endpoint_config
+            .addrs
+            .sort_by_key(|bound| bound.ip() != addr.ip());
         let Some(local_addr) = endpoint_config.addrs.first().copied() else {
             endpoint.close().await;
             return Err(bind_error("the socket has no address".into()));

@@ -3,7 +3,7 @@
 //! iroh's own resolver falls back to public DNS servers. It also waits for DNS when `/etc/hosts`
 //! has only one address family, until the probe of the relay times out.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 use std::sync::{Arc, Mutex};
 
@@ -19,7 +19,7 @@ type Records<T> = BoxFuture<'static, Result<BoxIter<T>, DnsError>>;
 
 /// Holds the latest lookup of each name, which iroh's many concurrent queries share.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SystemResolver(Arc<Mutex<HashMap<String, Lookup>>>);
+pub(super) struct SystemResolver(Arc<Mutex<BTreeMap<String, Lookup>>>);
 
 impl SystemResolver {
     /// Returns the pending lookup of `host`, or starts one.

@@ -3,6 +3,7 @@
 //! The text form is `once1` followed by the base32 encoding of a versioned body and a checksum. The
 //! checksum detects copying errors only; the key is what authenticates the holder.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
@@ -147,8 +148,7 @@ impl Ticket {
 
     /// Returns the name and the address of each voter that the ticket names.
     #[doc(hidden)]
-    #[cfg(feature = "cli")]
-    pub fn voter_addresses(&self) -> std::collections::BTreeSet<(String, String)> {
+    pub fn voter_addresses(&self) -> BTreeSet<(String, String)> {
         let voters = self.voters.iter();
         voters
             .map(|voter| (voter.name.clone(), voter.addr.clone()))
@@ -202,8 +202,8 @@ impl Ticket {
         }
         self.voter_list()?;
 
-        let voters_with = |key| self.voters.iter().filter(|it| it.key == key).count();
-        if self.voters.iter().any(|voter| voters_with(voter.key) > 1) {
+        let distinct_keys: BTreeSet<_> = self.voters.iter().map(|voter| voter.key).collect();
+        if distinct_keys.len() < self.voters.len() {
             return Err(TicketError::Malformed("two voters share one key".into()));
         }
         Ok(())

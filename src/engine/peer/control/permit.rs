@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::{
@@ -23,7 +24,6 @@ use crate::codec::AtMost;
 use crate::engine::peer::guard::{self, local_guard};
 use crate::engine::peer::link::Peer;
 use crate::engine::peer::link::registry::Links;
-use crate::few;
 use crate::id::NodeId;
 
 /// How often a permit is renewed.
@@ -76,11 +76,7 @@ pub(super) async fn permit_all(links: &Links, voters: &[String]) -> Result<(), S
         let permit = ControlRequest::Permit { voters };
         find_obstacle(links, &peer, permit, REACTION_TIMEOUT).await
     });
-    let obstacles: Vec<String> = few::join_all(requests)
-        .await
-        .into_iter()
-        .flatten()
-        .collect();
+    let obstacles: Vec<String> = join_all(requests).await.into_iter().flatten().collect();
 
     if obstacles.is_empty() {
         Ok(())

@@ -3,7 +3,7 @@
 //! Invariants: at most one link is registered per peer, no link leads to a node of another cluster,
 //! and no link advertises an outdated cluster ID of this node.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -55,7 +55,7 @@ pub(crate) struct Links {
     /// Canceled if this observer needs every voter, and therefore must not stagger its dials.
     pub(crate) dial_stagger: CancellationToken,
     /// For each voter's name, the lock under which an observer runs a handshake with it.
-    pub(in crate::engine::peer) hello_turns: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    pub(in crate::engine::peer) hello_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 
     table: Mutex<LinkTable>,
     /// Incremented when a link to a voter is added or removed.

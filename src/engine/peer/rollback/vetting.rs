@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -24,7 +25,6 @@ use super::own_disk::{check_own_membership, is_own_disk_current};
 use crate::engine::peer::control::{ControlRequest, ControlResponse};
 use crate::engine::peer::link::registry::Links;
 use crate::engine::peer::link::{Link, code, kind};
-use crate::few;
 use crate::id::NodeId;
 
 /// How long one request may take. It matches the handshake timeout.
@@ -100,7 +100,7 @@ fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<Re
 ///
 /// A link alone proves nothing, because its acceptor registers it before the dialer has checked it.
 pub(crate) async fn vet_own_disk(links: &Arc<Links>, names: &[String], wait_min: Duration) {
-    let responses = few::join_all(names.iter().map(|name| consult(links, name)));
+    let responses = join_all(names.iter().map(|name| consult(links, name)));
     let _ = timeout(wait_min.max(links.config.witness_timeout), responses).await;
 
     if links.local.retirement().is_some() {
@@ -149,7 +149,7 @@ async fn exchange(links: &Arc<Links>, link: &Link) -> Option<RecordNumbers> {
     }
 
     check_own_membership(links, members_index).await;
-    Some(few::collect(numbers.iter().copied()))
+    Some(numbers.iter().copied().collect())
 }
 
 /// Returns whether the peer's log has reached record `expected`, or `None` if it does not respond.

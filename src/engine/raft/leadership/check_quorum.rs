@@ -6,6 +6,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::step_aside::step_aside;
@@ -13,7 +14,6 @@ use crate::engine::peer::is_responsive;
 use crate::engine::raft::Raft;
 use crate::engine::raft::config::Timing;
 use crate::engine::raft::replication_gate::ReplicationGate;
-use crate::few;
 use crate::id::NodeId;
 
 /// The shortest [`quorum_timeout`], as a multiple of the lease.
@@ -101,7 +101,7 @@ async fn quorum_responds(raft: &Weak<Raft>) -> bool {
     drop(voter);
 
     let ping = async |id: &NodeId| is_responsive(&links, *id).await.then_some(*id);
-    let responded = few::join_all(members.nodes.keys().map(ping)).await;
+    let responded = join_all(members.nodes.keys().map(ping)).await;
     members.is_quorum(|id| *id == local_id || responded.contains(&Some(*id)))
 }
 

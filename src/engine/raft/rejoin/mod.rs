@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use self::rule::{Action, Candidate, Observation, RejoinRule};
 use super::members::{ChangeError, MembersRefused, advance_replacement, joining_voters};
 use super::{Raft, RaftStatus};
 use crate::engine::peer::{answers_at_address, request_consent};
-use crate::few;
 use crate::sync::lock;
 
 pub(crate) use rule::Obstacle;
@@ -76,7 +76,7 @@ async fn observe<'a>(raft: &Raft, status: &'a RaftStatus, rule: &RejoinRule) -> 
             && answers_at_address(&raft.links, &member).await,
         member,
     });
-    let candidates = few::join_all(candidates).await;
+    let candidates = join_all(candidates).await;
 
     let is_connected = |id: &_| *id == raft.local_id || raft.links.is_linked(*id);
     Observation {

@@ -27,7 +27,6 @@ use tokio::time::Instant;
 
 use crate::engine::peer::Member;
 use crate::engine::raft::Members;
-use crate::few;
 use crate::id::NodeId;
 
 /// How long the old disk must be unresponsive beside its candidate. It also gives the candidate time
@@ -235,7 +234,7 @@ fn completed_replacements(
         };
         Some((new.name.clone(), report))
     });
-    few::collect(completed)
+    completed.collect()
 }
 
 /// Returns what restarts the wait for this voter's replacement, if anything does.

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,7 +17,6 @@ use crate::engine::protocol::{Request, RequestBody, Response};
 use crate::engine::server::request_queue::RequestQueue;
 use crate::engine::server::{STEP_TIMEOUT, Server};
 use crate::engine::state_machine::expiring::TimeBounds;
-use crate::few;
 use crate::id::NodeId;
 use crate::sync::lock;
 
@@ -160,7 +160,7 @@ fn offset(remote: u64, local: u64) -> i64 {
 /// if there is no previous offset. In the latter case the uncertainty is the distance between the
 /// two, if that is so large that one clock must be wrong.
 fn median_offset(mut offsets_ms: Vec<i64>, previous_ms: Option<i64>) -> (i64, u64) {
-    few::sort_by(&mut offsets_ms, i64::cmp);
+    offsets_ms.sort_unstable();
     let middle = offsets_ms.len() / 2;
     let Some(&late) = offsets_ms.get(middle) else {
         return (0, 0);
@@ -252,7 +252,7 @@ async fn sync_clock(server: &Server) -> Option<i64> {
     lock(&cluster_clock.last_readings).take_if(|(_, previous)| *previous != voters);
 
     let local = ClockReading::local(server.clock.now_ms());
-    let measurements = few::join_all(others.map(|id| measure_offset(server, *id))).await;
+    let measurements = join_all(others.map(|id| measure_offset(server, *id))).await;
     let (mut offsets_ms, mut readings): (Vec<_>, Vec<_>) =
         measurements.into_iter().flatten().unzip();
     if voters.contains(&server.local_id) {

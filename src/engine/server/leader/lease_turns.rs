@@ -9,7 +9,7 @@
 //! node until the node retries. A call that is still waiting repeats its claim ID, and gets more
 //! time for its next turn. Any other ID is a new call, which starts with the shortest time.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ const WAITERS_MAX: usize = 128;
 pub(super) type LeaseKey = (GroupId, LeaseName);
 
 #[derive(Default)]
-pub(crate) struct LeaseTurns(Mutex<HashMap<LeaseKey, WaiterLine>>);
+pub(crate) struct LeaseTurns(Mutex<BTreeMap<LeaseKey, WaiterLine>>);
 
 /// The nodes that wait for one lease.
 #[derive(Default)]

@@ -7,7 +7,7 @@
 //! A timeout has three meanings. A lease is released permanently. An at-least-once attempt may be
 //! retried. An at-most-once attempt is abandoned, but its late outcome still counts.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ struct TermLiveness {
     /// The latest period with a quorum. It carries over between terms.
     quorum_period: Option<QuorumPeriod>,
 
-    executors: HashMap<(GroupId, String), ExecutorLiveness>,
+    executors: BTreeMap<(GroupId, String), ExecutorLiveness>,
     /// The number of executors that remained after the last eviction.
     executors_after_eviction: usize,
 

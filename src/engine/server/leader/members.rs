@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Leader, LeaderError};
@@ -16,7 +17,6 @@ use crate::engine::raft::{ChangeError, MembersRefused, WriteError};
 use crate::engine::server::{QUORUM_TIMEOUT, Server};
 use crate::engine::state_machine::level::{self, FLOOR, Raise};
 use crate::engine::state_machine::{Command, Op};
-use crate::few;
 use crate::id::{GroupId, NodeId};
 
 /// How long the leader works on a change before it reports its progress. It is shorter than the
@@ -117,7 +117,7 @@ async fn unresponsive_members(leader: &Leader) -> BTreeSet<NodeId> {
     let linked = linked.filter(|id| leader.links.is_linked(*id));
 
     let pings = linked.map(async |id| (id, is_responsive(&leader.links, id).await));
-    let pings = few::join_all(pings).await.into_iter();
+    let pings = join_all(pings).await.into_iter();
     let unresponsive = pings.filter(|(_, has_responded)| !has_responded);
     unresponsive.map(|(id, _)| id).collect()
 }
@@ -206,6 +206,9 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
     }));
 
     let is_waiting = |role| matches!(role, MemberRole::Learner | MemberRole::Guest);
-    few::sort_by_key(&mut statuses, |it| (is_waiting(it.role), it.name.clone()));
+    statuses.sort_by(|a, b| {
+        let key = |member: &MemberStatus| (is_waiting(member.role), member.name.clone());
+        key(a).cmp(&key(b))
+    });
     statuses
 }

@@ -11,7 +11,7 @@
 //! Only the limit of the namespace is part of the state machine. The rest is the leader's policy,
 //! which it forgets when it restarts.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ struct Allowance {
 pub(crate) struct ReservationQuota {
     /// Each [`Writing`] holds a clone, so the reference count shows how many exist.
     writing: Arc<()>,
-    allowances: Mutex<HashMap<Reserver, Allowance>>,
+    allowances: Mutex<BTreeMap<Reserver, Allowance>>,
 }
 
 impl ReservationQuota {

@@ -25,7 +25,6 @@
 use tokio::time::Instant;
 
 use crate::engine::state_machine::expiring::TimeBounds;
-use crate::few;
 
 /// The forward jump of the local clock above which there are no bounds, in milliseconds. It limits
 /// how much a jump can prolong a TTL.
@@ -79,10 +78,10 @@ impl QuorumReadings {
     /// been taken before the others were requested, and is among them if this node is a voter.
     pub(super) fn new(local: ClockReading, mut readings: Vec<ClockReading>) -> Self {
         let now = Instant::now();
-        few::sort_by_key(&mut readings, |reading| reading.earliest_ms(now));
+        readings.sort_by_key(|reading| reading.earliest_ms(now));
         let early = readings[(readings.len() - 1) / 2];
 
-        few::sort_by_key(&mut readings, |reading| reading.latest_ms(now));
+        readings.sort_by_key(|reading| reading.latest_ms(now));
         let late = readings[readings.len() / 2];
 
         Self { local, early, late }

@@ -1,6 +1,6 @@
 //! The redb database and the memtable in front of it.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,7 +51,7 @@ pub(super) struct StateDatabase {
     /// Identifies this process as the source of snapshot pages. Random, and new after each start.
     pub(super) id: u64,
     /// The versions whose snapshots are being sent to followers, and when each last sent a page.
-    pinned_versions: Mutex<HashMap<u64, Instant>>,
+    pinned_versions: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// The memtable and the redb snapshot beneath it. They are swapped under one lock, so that a reader
@@ -162,9 +162,8 @@ impl StateDatabase {
         let pinned_versions = lock(&self.pinned_versions);
         pinned_versions
             .iter()
-            .filter(|(_, sent_at)| sent_at.elapsed() < PINNED_VERSION_TTL)
+            .find(|(_, sent_at)| sent_at.elapsed() < PINNED_VERSION_TTL)
             .map(|(version, _)| *version)
-            .min()
     }
 
     /// Commits a batch that ends at `at` to the memtable.

@@ -1,6 +1,5 @@
 //! Tests how reservations are divided near their limit.
 
-use std::collections::BTreeMap;
 use std::iter;
 
 use tokio::time::advance;
