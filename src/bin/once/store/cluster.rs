@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use raft_once::internal::{MaybeOffline, TaskClaim, TaskClient, join_briefly};
 use raft_once::task::{ClaimId, TaskError, Tasks};
-use raft_once::{Network, NodeState, Ticket};
+use raft_once::{Network, Ticket};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -42,7 +42,8 @@ const CLOSE_ACK_TIMEOUT: Duration = Duration::from_millis(50);
 pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network, CliError> {
     let permit = DialPermit::acquire().await;
     let network = join_briefly(&ticket, common.answer_within, common.relay.clone()).await?;
-    tokio::spawn(permit.hold_until(wait_for_response(network.clone())));
+    let dialing = network.clone();
+    tokio::spawn(permit.hold_until(async move { dialing.wait_until_accepted().await }));
 
     // If the voters are slow to accept or reject the ticket, continue: the first request waits for
     // them.
@@ -53,12 +54,6 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
 
     leave(&network).await;
     Err(CliError::new(UNAVAILABLE, reason))
-}
-
-/// Waits until a voter accepts or rejects the ticket. Returns `false` if the node stops first.
-async fn wait_for_response(network: Network) -> bool {
-    network.wait_until_accepted().await;
-    !matches!(network.state(), NodeState::Stopped { .. })
 }
 
 /// Leaves the cluster gracefully before this process exits.

@@ -3,11 +3,10 @@
 //! It prevents a thundering herd: if hundreds of processes dialed in the same second, each would
 //! get so little CPU that no handshake finished in time, not even in a voter on the same machine.
 //!
-//! The wait has no deadline, because the processes of a burst would all reach it together. A
-//! process stops waiting only if the queue has stalled, or if the voters seem to be down.
+//! The wait has no deadline, because the processes of a burst would all reach it together. It ends
+//! early only if the queue has stalled, or if dials are slow although the machine has CPU to spare.
 
-use std::fs::{File, OpenOptions};
-use std::future::pending;
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::thread;
@@ -16,21 +15,19 @@ use std::time::{Duration, SystemTime};
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// The number of a user's processes that may dial concurrently, per CPU core.
 const DIALERS_PER_CORE: u32 = 2;
 
-/// How long a dialer keeps its permit without a response. A permit that is released early would let
-/// processes dial faster than a busy machine completes their handshakes.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+/// A dial that takes this long beside an idle core waits for DNS, the network or a dead voter.
+const IDLE_HOLD_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// After this many dials in a row without a response, all voters may be down, and dialers no longer
-/// wait for each other. A single one may just have been interrupted.
-const UNANSWERED_DIALS_MAX: u64 = 2;
+/// How long a dialer keeps its permit on a machine that stays busy.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a permit's holder updates the file's modification time.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a permit's holder looks at the load, and updates the file's modification time.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// If the file is not modified for this long, its holder has been suspended.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,8 +35,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Permission to dial, released on drop.
 ///
 /// The permit is a lock on a file in the temporary directory, so it is also released when the
-/// process dies. The file's length is the number of dials that have started since a voter last
-/// responded.
+/// process dies. The file is one byte long if the last dialer got no response in time. Dialers
+/// then do not wait for each other, because they would only add up their waits for the network.
 pub(super) struct DialPermit(io::Result<File>);
 
 impl DialPermit {
@@ -60,10 +57,7 @@ impl DialPermit {
                 lock_unless_stalled(&file).await?;
             }
 
-            let unanswered = file.metadata()?.len();
-            if unanswered < UNANSWERED_DIALS_MAX {
-                file.set_len(unanswered + 1)?;
-            } else {
+            if file.metadata()?.len() > 0 {
                 file.unlock()?;
             }
             Ok(file)
@@ -71,32 +65,47 @@ impl DialPermit {
         Self(permit.await)
     }
 
-    /// Keeps the permit until `response` resolves, but at most for [`HOLD_TIMEOUT`]. Its output is
-    /// whether a voter has responded, which is recorded even if that is late.
-    pub(super) async fn hold_until(self, response: impl Future<Output = bool>) {
+    /// Keeps the permit until `response` resolves or is overdue, and records which it was.
+    pub(super) async fn hold_until(self, response: impl Future) {
+        self.hold_on_machine(response, is_machine_busy).await;
+    }
+
+    async fn hold_on_machine(self, response: impl Future, is_busy: impl Fn() -> bool) {
         let Ok(file) = self.0 else {
             return;
         };
 
-        let hold = async {
-            let release_at = Instant::now() + HOLD_TIMEOUT;
-            while Instant::now() < release_at {
+        let overdue = async {
+            let mut idle_time = Duration::ZERO;
+            while idle_time < IDLE_HOLD_TIMEOUT {
                 let _ = file.set_modified(SystemTime::now());
                 sleep(HEARTBEAT_INTERVAL).await;
+                if !is_busy() {
+                    idle_time += HEARTBEAT_INTERVAL;
+                }
             }
-
-            let _ = file.unlock();
-            pending().await
         };
 
-        let has_response = tokio::select! {
-            has_response = response => has_response,
-            never = hold => never,
+        let length = tokio::select! {
+            biased;
+            _ = timeout(HOLD_TIMEOUT, overdue) => 1,
+            _ = response => 0,
         };
-        if has_response {
-            let _ = file.set_len(0);
-        }
+        let _ = file.set_len(length);
     }
+}
+
+/// Returns whether more threads are runnable than there are cores. Only Linux reports that.
+fn is_machine_busy() -> bool {
+    let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    runnable_threads(&load).is_some_and(|runnable| runnable > cores)
+}
+
+/// Parses the 3 out of `0.20 0.18 0.12 3/80 11206`.
+fn runnable_threads(load: &str) -> Option<usize> {
+    let (runnable, _total) = load.split(' ').nth(3)?.split_once('/')?;
+    runnable.parse().ok()
 }
 
 /// Waits for the lock as long as the queue makes progress. Its holder updates the file's
@@ -145,8 +154,7 @@ fn open_permit_file() -> io::Result<File> {
 
     // Any user can plant a file there, or a hard link to another file.
     let metadata = file.metadata()?;
-    let is_own = metadata.uid() == user && metadata.nlink() == 1;
-    let is_trusted = is_own && metadata.len() <= UNANSWERED_DIALS_MAX;
+    let is_trusted = metadata.uid() == user && metadata.nlink() == 1 && metadata.len() <= 1;
     if is_trusted {
         Ok(file)
     } else {
@@ -156,10 +164,12 @@ fn open_permit_file() -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
     use std::path::Path;
     use std::pin::pin;
 
     use futures::poll;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -180,51 +190,58 @@ mod tests {
         let mut second = pin!(acquire_at(&path));
         assert!(poll!(&mut second).is_pending());
 
-        first.hold_until(async { true }).await;
-        assert!(second.await.0.is_ok());
+        first.hold_until(async {}).await;
+        let _second = second.await;
+        assert!(is_locked(&path));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn holder_without_a_response_sends_heartbeats_until_the_hold_timeout() {
+    async fn slow_response_is_awaited_only_on_a_busy_machine() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("turn");
-        tokio::spawn(acquire_at(&path).await.hold_until(pending()));
+        let response_time = Duration::from_secs(5);
+
+        for (is_busy, held_for) in [(false, IDLE_HOLD_TIMEOUT), (true, response_time)] {
+            let (permit, start) = (acquire_at(&path).await, Instant::now());
+            permit
+                .hold_on_machine(sleep(response_time), || is_busy)
+                .await;
+            assert_eq!(start.elapsed(), held_for);
+
+            // After the overdue response, dialers take no turns until one has been in time.
+            let _next = acquire_at(&path).await;
+            assert_eq!(is_locked(&path), is_busy);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn holder_on_a_busy_machine_sends_heartbeats_until_the_hold_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("turn");
+        tokio::spawn(
+            acquire_at(&path)
+                .await
+                .hold_on_machine(pending::<()>(), || true),
+        );
         let file = File::open(&path).unwrap();
 
         sleep(HOLD_TIMEOUT / 2).await;
         file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        sleep(HEARTBEAT_INTERVAL).await;
+        sleep(2 * HEARTBEAT_INTERVAL).await;
         assert!(file.metadata().unwrap().modified().unwrap() > SystemTime::UNIX_EPOCH);
         assert!(is_locked(&path));
 
         sleep(HOLD_TIMEOUT / 2).await;
+        let _next = acquire_at(&path).await;
         assert!(!is_locked(&path));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn dialers_take_turns_unless_several_in_a_row_have_no_response() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("turn");
-
-        let mut voters = Vec::new();
-        for _ in 0..UNANSWERED_DIALS_MAX {
-            let (voter, response) = oneshot::channel();
-            let permit = acquire_at(&path).await;
-            assert!(is_locked(&path));
-
-            let holder = tokio::spawn(permit.hold_until(async { response.await.is_ok() }));
-            voters.push((voter, holder));
-            sleep(2 * HOLD_TIMEOUT).await;
-        }
-        let _unlocked = acquire_at(&path).await;
-        assert!(!is_locked(&path));
-
-        // A late response shows that the machine is only busy.
-        let (voter, holder) = voters.remove(0);
-        voter.send(()).unwrap();
-        holder.await.unwrap();
-        let _locked = acquire_at(&path).await;
-        assert!(is_locked(&path));
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn load_counts_the_thread_that_reads_it() {
+        let load = fs::read_to_string("/proc/loadavg").unwrap();
+        assert!(runnable_threads(&load) >= Some(1), "{load}");
+        assert_eq!(runnable_threads("0.20 0.18 0.12 3/80 11206\n"), Some(3));
     }
 
     #[tokio::test(start_paused = true)]
