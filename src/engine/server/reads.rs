@@ -93,8 +93,14 @@ fn presence<R: Rows>(rows: &R, key: &WatchKey) -> Result<Presence, R::Error> {
         let stored = expiring::lifetime(rows, key.group, &key.slot)?;
         let live = stored.filter(|lifetime| lifetime.decided.is_some());
         live.map(|lifetime| lifetime.deadline_ms)
+    } else if slots::is_decided(rows, key)? {
+        Some(u64::MAX)
     } else {
-        slots::is_decided(rows, key)?.then_some(u64::MAX)
+        // The Bloom filter answers most misses, whereas the map's version may be only on disk.
+        return Ok(Presence {
+            version: Version::ZERO,
+            deadline_ms: None,
+        });
     };
 
     Ok(Presence {
@@ -221,8 +227,9 @@ mod tests {
             for (slot, deadline_ms) in [(1, Some(deadline_ms)), (2, None)] {
                 let query = StateQuery::Presence(WatchKey::new(group, vec![slot]));
                 let response = execute(&state, &RecentChanges::default(), query).unwrap();
+                let has_version = deadline_ms.is_some() || group.is_expiring_map();
                 let expected = Presence {
-                    version,
+                    version: if has_version { version } else { Version::ZERO },
                     deadline_ms,
                 };
                 assert_eq!(response, Response::Presence(expected));
