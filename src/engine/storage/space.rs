@@ -65,9 +65,9 @@ impl DiskSpace {
         self.room() == 0 && self.free > self.reserve() / 4
     }
 
-    /// Returns whether a flush of `row_bytes` is likely to fit, even if it takes the reserve.
-    pub(crate) fn fits_flush(self, row_bytes: u64) -> bool {
-        PAGE_BYTES_PER_ROW_BYTE * row_bytes <= self.free.saturating_add(self.reusable)
+    /// Returns whether a flush that needs `bytes` is likely to fit, even if it takes the reserve.
+    pub(crate) fn fits_flush(self, bytes: u64) -> bool {
+        bytes <= self.free.saturating_add(self.reusable)
     }
 
     /// A small cluster needs little, and must work on a disk that is nearly full of other things.
@@ -124,9 +124,9 @@ mod tests {
     }
 
     #[test]
-    fn flush_fits_if_free_space_and_free_pages_take_twice_its_rows() {
-        assert!(space([4, 100, 8, 0]).fits_flush(6 * MIB));
-        assert!(!space([4, 100, 7, 0]).fits_flush(6 * MIB));
+    fn flush_fits_if_free_space_and_free_pages_take_it() {
+        assert!(space([4, 100, 8, 0]).fits_flush(12 * MIB));
+        assert!(!space([4, 100, 7, 0]).fits_flush(12 * MIB));
         assert!(space([0, 100, 0, 0]).fits_flush(0));
     }
 

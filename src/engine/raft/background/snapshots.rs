@@ -164,7 +164,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
 
 /// Returns whether the voter has its directory, and space for the rows of the memtable.
 pub(crate) fn can_flush(raft: &Raft) -> bool {
-    let fits = |space: DiskSpace| space.fits_flush(raft.state.pressure().bytes());
+    let fits = |space: DiskSpace| space.fits_flush(raft.state.flush_bytes());
     !raft.is_data_dir_missing() && raft.disk_space().is_none_or(fits)
 }
 

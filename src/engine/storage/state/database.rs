@@ -188,6 +188,10 @@ impl StateDatabase {
         Pressure::new(bytes, self.config.memtable_bytes_max, rows, current.flushes)
     }
 
+    pub(super) fn flush_bytes(&self) -> u64 {
+        lock(&self.current).memtable.flush_bytes()
+    }
+
     #[cfg(test)]
     pub(super) fn set_last_flush(&self, took: Duration) {
         lock(&self.current).flushes.last = Some((Instant::now(), took));

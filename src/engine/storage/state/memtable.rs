@@ -12,6 +12,7 @@ use super::run::{self, ChangedRow, Run};
 use crate::engine::state_machine::KeyRange;
 use crate::engine::storage::LogPosition;
 use crate::engine::storage::error::StorageError;
+use crate::engine::storage::space::PAGE_BYTES_PER_ROW_BYTE;
 
 /// No merge produces a larger run, which bounds how long it delays a commit.
 const RUN_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -69,6 +70,14 @@ impl Memtable {
     /// Returns the memory that the rows take, including shadowed ones.
     pub(super) fn bytes(&self) -> usize {
         self.runs.iter().map(|run| run.bytes()).sum()
+    }
+
+    /// Estimates the disk space that a flush needs. A deletion only copies a page, and must stay
+    /// affordable on a full disk, because its flush is what makes room.
+    pub(super) fn flush_bytes(&self) -> u64 {
+        let tombstones: usize = self.runs.iter().map(|run| run.tombstone_bytes).sum();
+        let new_rows = self.bytes() - tombstones;
+        PAGE_BYTES_PER_ROW_BYTE * new_rows as u64 + tombstones as u64
     }
 
     #[cfg(test)]
@@ -197,4 +206,23 @@ pub(super) fn scan_over<'a>(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flush_needs_twice_the_size_of_new_rows_but_not_of_tombstones() {
+        for (value, factor) in [(Some(vec![7; 50]), 2), (None, 1)] {
+            // The second batch is merged with the first.
+            let mut memtable = Memtable::default();
+            for batch in 0..2_u8 {
+                let changes = (0..=u8::MAX).map(|key| (vec![batch, key], value.clone()));
+                memtable.add(&changes.collect(), LogPosition { term: 1, index: 1 }, None);
+            }
+
+            assert_eq!(memtable.flush_bytes() / memtable.bytes() as u64, factor);
+        }
+    }
 }

@@ -220,6 +220,11 @@ impl VoterState {
         self.shared.pressure()
     }
 
+    /// Estimates the disk space that a flush needs.
+    pub(crate) fn flush_bytes(&self) -> u64 {
+        self.shared.flush_bytes()
+    }
+
     /// Pretends that the last flush took this long. In simulated time, a flush takes none.
     #[cfg(test)]
     pub(crate) fn set_last_flush(&self, took: std::time::Duration) {

@@ -26,6 +26,8 @@ pub(super) struct Run {
     /// Sorted by key.
     rows: Vec<RowHeader>,
     filter: Vec<u64>,
+    /// The part of [`bytes`](Self::bytes) that tombstones take.
+    pub(super) tombstone_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -101,6 +103,7 @@ impl Run {
             bytes: Vec::with_capacity(bytes),
             rows: Vec::with_capacity(rows),
             filter: vec![0; rows / ROWS_PER_FILTER_WORD + 1],
+            tombstone_bytes: 0,
         }
     }
 
@@ -108,6 +111,10 @@ impl Run {
     fn push(&mut self, header: RowHeader, bytes: &[u8]) {
         let (word, mask) = self.filter_bits(header.hash);
         self.filter[word] |= mask;
+
+        if header.key_bytes & TOMBSTONE != 0 {
+            self.tombstone_bytes += bytes.len() + size_of::<RowHeader>();
+        }
 
         let start = self.bytes.len();
         self.rows.push(RowHeader { start, ..header });
