@@ -17,9 +17,10 @@ use crate::support::once::{Cluster, Lab, NAMES, kill, signal};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
-const PAGES: [&str; 12] = [
+const PAGES: [&str; 14] = [
     "README.md",
     "docs/alternatives.md",
+    "docs/cautions.md",
     "docs/deploy.md",
     "docs/http.md",
     "docs/jobs.md",
@@ -30,6 +31,7 @@ const PAGES: [&str; 12] = [
     "docs/operations.md",
     "docs/recovery.md",
     "docs/reference.md",
+    "docs/tutorial.md",
 ];
 
 /// The programs that a reader supplies. Each appends its name to the file `ran`.

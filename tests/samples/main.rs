@@ -1,6 +1,6 @@
 //! The samples of the README and of docs/library.md do what their text says, also after a restart.
 //! They are files here, so that tests can call them; the pages have the same text. So do
-//! `examples/service.rs` and `examples/idempotency.rs`.
+//! `examples/service.rs`, `examples/idempotency.rs` and the tutorial.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -9,6 +9,7 @@ mod idempotency;
 mod production;
 mod replica;
 mod service;
+mod tutorial;
 mod web;
 
 use std::path::Path;
