@@ -24,7 +24,7 @@ use crate::error::{
 };
 use crate::local::lock_heirs::Heirs;
 use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
-use crate::local::state_dir;
+use crate::local::{is_state_dir_named, state_dir};
 use crate::nesting;
 use crate::output::{console, stderr};
 use crate::process::child::{self, Safeguard, Signals, Supervision};
@@ -44,18 +44,21 @@ const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// fencing token that increases with each holder. `once` forwards signals to the command and exits
 /// with its exit code.
 ///
+/// The lock is released when the command exits, so a script must `wait` for background work that
+/// needs the lock.
+///
 /// Waiters acquire the lock in FIFO order. `once locks` lists them.
 ///
-/// If `once` cannot renew the lock or is killed, another process may acquire it. Before that can
-/// happen, the command gets SIGTERM, then SIGKILL.
+/// If `once` cannot renew a cluster's lock or is killed, another process may acquire it. Before
+/// that can happen, the command gets SIGTERM, then SIGKILL.
 ///
 /// A waiter has its place in the queue once it prints "waiting until it is free". In a cluster, a
 /// killed waiter delays those behind it by the TTL, and one that is partitioned for 80% of the TTL
 /// rejoins at the back. If a wait ends without a quorum, the exit code is 69.
 ///
-/// With local state, the command and its background processes inherit a file lock, as with `flock`,
-/// and hold it until all have ended. On Linux, `once locks` names them. A command that closes
-/// inherited files, as `ssh` does, loses the lock when `once` is killed.
+/// If `once` is killed while it holds a local lock, the command and its background processes keep
+/// the lock until all have ended, unless they close inherited files, as `ssh` does. On Linux,
+/// `once locks` names them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -112,7 +115,13 @@ pub(super) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
 
     let exit = async {
         let (store, mut signals) = open_store(&args.name, common).await?;
-        store.warn_if_ephemeral(common.json);
+
+        // A lock need not outlive its container, and a user who names the directory has chosen who
+        // shares it.
+        if !is_state_dir_named() {
+            store.warn_if_ephemeral(common.json);
+        }
+
         let exit = run_locked(args, common, &store, &program, &mut signals).await;
         let exit = exit.map_err(|error| store.with_outage_reason(error));
         store.close().await;
