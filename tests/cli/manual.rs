@@ -184,7 +184,8 @@ fn quick_start_survives_a_killed_voter() {
     let (steps, _) = steps.split_once("\n## ").expect("another section");
 
     // The status exits with 1 while a voter is down. The trap stops the voters after a failure.
-    let code = blocks(steps).concat();
+    let fenced = steps.split("```");
+    let code: String = fenced.filter_map(|it| it.strip_prefix("sh\n")).collect();
     let code = code.replace("once status", "once status || true");
     let output = shell.run(&format!("trap 'kill $a $b $c' EXIT\n{code}trap - EXIT"));
     let count = |text| output.lines().filter(|line| *line == text).count();
