@@ -40,6 +40,8 @@ pub mod supervisor {
 
 // Jobs.
 pub use crate::job::action::command::{BEFORE_SPAWN, OUTER_CLUSTER, describe_exec_error};
+pub use crate::job::action::output_log::JOB_OUTPUT_TARGET;
+pub use crate::job::document::JobDocument;
 pub use crate::job::explain::{UPCOMING_RUNS_SHOWN, display_name, explain_waiting_run};
 pub use crate::job::new_job::NewJob;
 pub use crate::job::view::{ExecutionView, JobView};
@@ -58,6 +60,9 @@ pub use crate::engine::node_state::{MaybeOffline, RequestError};
 pub use crate::engine::peer::Diagnosis;
 pub use crate::engine::peer::advice::{ALL_EMPTY_ADVICE, BOOTSTRAP_ID_FORM, RECOVERY_ADVICE};
 pub use crate::engine::peer::reported_fault::ReportedFault;
+
+// Backups that report their progress.
+pub use crate::backup::file::{BackupFile, BackupStep};
 
 // Starting a new cluster.
 pub use crate::engine::peer::bootstrap::init::Initialized;

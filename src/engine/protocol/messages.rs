@@ -176,7 +176,8 @@ pub enum StateQuery {
         after: Version,
         range: Range,
     },
-    /// Counts the decided slots of a map.
+    /// Counts the decided slots of a map, or the held leases of a namespace. For the latter, a
+    /// voter of 0.2.0 responds with 0.
     Count(GroupId),
     /// Lists the other type names under which cells with the same store ID were decided.
     OtherTypes(CellName),
@@ -286,6 +287,7 @@ pub struct KeyState {
 /// A [`KeyState`] or an [`EntryState`] without its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Presence {
+    /// A version of the map that is no older than the slot's record.
     pub(crate) version: Version,
     /// Set if the slot is decided. A permanent record has the deadline `u64::MAX`.
     pub(crate) deadline_ms: Option<u64>,
@@ -296,15 +298,6 @@ impl From<KeyState> for Presence {
         Self {
             version: state.version,
             deadline_ms: state.record.map(|_| u64::MAX),
-        }
-    }
-}
-
-impl From<EntryState> for Presence {
-    fn from(state: EntryState) -> Self {
-        Self {
-            version: state.version,
-            deadline_ms: state.entry.map(|(_, deadline_ms)| deadline_ms),
         }
     }
 }

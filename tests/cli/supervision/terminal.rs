@@ -14,7 +14,7 @@ use crate::voter::Voter;
 
 /// Runs a shell line on a terminal of its own, by `script` of util-linux. What is written to its
 /// standard input are the keys.
-fn on_terminal(lab: &Lab, line: &str) -> Child {
+pub(crate) fn on_terminal(lab: &Lab, line: &str) -> Child {
     // It puts `once` on the path.
     lab.script("true").expect(0);
     let paths = format!("{}:/usr/bin:/bin", lab.path("bin").display());
@@ -126,6 +126,30 @@ fn confirmations_hold_when_standard_input_is_a_pipe() {
 fn koncli_check_exits_after_a_usage_error_if_it_prints_to_a_terminal() {
     let lab = Lab::new();
     ended(on_terminal(&lab, "koncli once check a --unknown")).expect(64);
+}
+
+#[apply(test_case!)]
+fn changes_of_a_job_are_confirmed_only_on_a_terminal() {
+    let voter = Voter::start(":", "--allow-commands");
+    let lab = &voter.lab;
+    let job = json!({"schedule": "@yearly", "isRecurring": true,
+        "type": "AT_MOST_ONCE", "command": ["true"]});
+    for file in ["seen.json", "piped.json"] {
+        lab.write_private(file, &job.to_string());
+    }
+    lab.once("jobs apply -f seen.json piped.json").expect(0);
+
+    for (subcommand, change) in [
+        ("pause", "paused"),
+        ("resume", "resumed"),
+        ("run-now", "asked to run"),
+        ("delete", "deleted"),
+    ] {
+        let line = format!("once jobs {subcommand} seen 2> /dev/null");
+        let shown = ended(on_terminal(lab, &line)).expect(0);
+        assert_eq!(shown, format!("job seen {change}\r\n"));
+        assert_eq!(lab.once(&format!("jobs {subcommand} piped")).expect(0), "");
+    }
 }
 
 /// On a hangup, the kernel signals only `once`, as the session leader.

@@ -9,6 +9,7 @@ mod expiring;
 mod failover;
 mod gateways;
 mod init;
+mod key_types;
 mod large_values;
 mod losses;
 mod map_misses;
@@ -33,6 +34,7 @@ cfg_select! {
         mod claims;
         mod ensure;
         mod exclusive;
+        mod first_write_cost;
         mod growth;
         mod idle_cost;
         mod initializer_cost;

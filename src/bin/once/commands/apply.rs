@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
 use crate::output::console;
+use crate::output::progress::Progress;
 use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::resource::manifest::Manifest;
 use crate::store::TaskStore;
@@ -16,8 +17,8 @@ use crate::store::TaskStore;
 /// Create or update the tasks in a manifest.
 ///
 /// This also accepts several documents in one file, and the output of `once get` or
-/// `kubectl get once` with `-o yaml`. It lists and skips other kinds, and creates nothing if a
-/// document is invalid or conflicts with an existing spec.
+/// `kubectl get once` with `-o yaml` or `-o json`. It lists and skips other kinds, and creates
+/// nothing if a document is invalid or conflicts with an existing spec.
 ///
 /// It adds labels and annotations, and sets or removes the TTL of a task that has run. For a task
 /// that has never run, another TTL is a conflict: delete the task and apply again.
@@ -70,7 +71,7 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         Vec::new()
     } else {
         let store = TaskStore::open(common).await?;
-        let applied = store.apply(&desired).await;
+        let applied = store.apply(&desired, Progress::new(common.json)).await;
         store.close().await;
         applied?
     };

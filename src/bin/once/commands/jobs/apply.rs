@@ -1,0 +1,196 @@
+//! Creates, updates and prunes jobs, so that the cluster matches their documents.
+
+use std::collections::BTreeSet;
+use std::slice;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use raft_once::internal::display_name;
+use raft_once::job::{self, Applied, JobsError, Status};
+
+use super::documents::Document;
+use super::listing::{print_schedule, views};
+use super::renames::OtherJobs;
+use super::request;
+use crate::args::CommonArgs;
+use crate::error::{CliError, ExitResult, FAILED};
+use crate::output::progress::Progress;
+use crate::output::{confirm, console};
+
+/// How many jobs are looked up concurrently.
+const LOOKUP_CONCURRENCY: usize = 32;
+
+/// Returns the current job of each document. This also waits until the cluster responds, so that a
+/// later retry indicates a lost response and not a slow connection.
+async fn find_all(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    documents: &[Document],
+) -> Result<Vec<Option<Status>>, JobsError> {
+    let lookups = documents
+        .iter()
+        .map(|document| request(common, || jobs.find(document.name())));
+    let lookups = stream::iter(lookups).buffered(LOOKUP_CONCURRENCY);
+    lookups.try_collect().await
+}
+
+/// Retries a change. If a response was lost, "unchanged" is reported as "changed", because an
+/// earlier attempt may have made the change.
+async fn retry_change<F>(
+    common: &CommonArgs,
+    mut send_change: impl FnMut() -> F,
+) -> Result<(Status, Applied), JobsError>
+where
+    F: Future<Output = Result<(Status, Applied), JobsError>>,
+{
+    let mut attempts = 0;
+    let (job, applied) = request(common, || {
+        attempts += 1;
+        send_change()
+    })
+    .await?;
+
+    match applied {
+        Applied::Unchanged if attempts > 1 => Ok((job, Applied::Changed)),
+        applied => Ok((job, applied)),
+    }
+}
+
+pub(super) async fn create(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    document: &Document,
+) -> ExitResult {
+    let documents = slice::from_ref(document);
+    let progress = Progress::new(common.json);
+    progress.spin("looking up the jobs");
+    let existing = find_all(jobs, common, documents).await?;
+    let others = OtherJobs::list(jobs, common, documents, &existing, false).await?;
+    others.check_new(document)?;
+
+    let body = &document.json;
+    let (status, is_new) = match document.job.name() {
+        None => {
+            // A job without a name needs an idempotency key, or a retry could create a second job.
+            let key = format!("{:032x}", rand::random::<u128>());
+            let status = request(common, || jobs.create_once(&key, body)).await?;
+            (status, true)
+        }
+        Some(name) => {
+            let (status, applied) = retry_change(common, || jobs.create_named(name, body)).await?;
+            (status, applied != Applied::Unchanged)
+        }
+    };
+
+    if !is_new {
+        let text = format!("{} already exists and is unchanged", display_name(&status));
+        console::note(common.json, &text);
+    }
+    print_schedule(common, &status);
+    console::print_result(common.json, &status.view(), || format!("{}\n", status.id()))
+}
+
+/// Creates or updates the job of each document. A job that is rejected does not stop the others.
+///
+/// Most jobs of a deployment are unchanged, so all are first looked up concurrently. Changes are
+/// sent one at a time, so that IDs follow the order of the files and none is sent after an outage.
+pub(super) async fn apply(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    documents: &[Document],
+    will_prune: bool,
+) -> ExitResult {
+    let progress = Progress::new(common.json);
+    progress.spin("looking up the jobs");
+    let existing = find_all(jobs, common, documents).await?;
+    let others = OtherJobs::list(jobs, common, documents, &existing, will_prune).await?;
+
+    let mut statuses = Vec::new();
+    let mut code = 0;
+    for (document, existing) in progress.track("applying", documents).zip(existing) {
+        if existing.is_none()
+            && let Err(error) = others.check_new(document)
+        {
+            console::error(common.json, &error);
+            code = error.code;
+            continue;
+        }
+
+        let result = match existing {
+            Some(job) if job.matches_document(&document.job) => Ok((job, Applied::Unchanged)),
+            _ => retry_change(common, || jobs.apply(document.name(), &document.json)).await,
+        };
+        let (job, applied) = match result {
+            Ok(result) => result,
+            Err(error) => {
+                let is_offline = matches!(
+                    error,
+                    JobsError::Offline(_) | JobsError::Refused(_) | JobsError::NetworkDown
+                );
+                let mut cli_error = CliError::from(error);
+                cli_error.message = format!("{}: {}", document.path.display(), cli_error.message);
+                // The remaining files would fail in the same way.
+                if is_offline {
+                    return Err(cli_error);
+                }
+                console::error(common.json, &cli_error);
+                code = cli_error.code;
+                continue;
+            }
+        };
+
+        let label = match applied {
+            Applied::Created => "created",
+            Applied::Changed => "changed",
+            Applied::Unchanged => "unchanged",
+        };
+        if !common.json {
+            let line = format!("{} {label}\n", console::escape(&display_name(&job)));
+            if let Err(write_error) = console::print(&line) {
+                // Apply the remaining jobs even if standard output is closed.
+                console::error(false, &write_error);
+                code = code.max(write_error.code);
+            }
+        }
+
+        if applied != Applied::Unchanged {
+            print_schedule(common, &job);
+        }
+        statuses.push(job);
+    }
+
+    if common.json {
+        console::print_json(&views(&statuses))?;
+    }
+    Ok(code)
+}
+
+/// Deletes the named jobs that are not among `documents`.
+pub(super) async fn prune(
+    jobs: &job::Jobs,
+    common: &CommonArgs,
+    documents: &[Document],
+    is_confirmed: bool,
+) -> ExitResult {
+    let desired: BTreeSet<&str> = documents.iter().map(Document::name).collect();
+    let mut obsolete = request(common, || jobs.list()).await?;
+    obsolete.retain(|job| job.name().is_some_and(|name| !desired.contains(name)));
+
+    let names: Vec<&str> = obsolete.iter().filter_map(Status::name).collect();
+    let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
+    let needs_confirmation = !names.is_empty() && !is_confirmed;
+    if needs_confirmation && !confirm::prompt(&prompt)? {
+        return Err(CliError::new(FAILED, "no job was deleted"));
+    }
+
+    for job in obsolete {
+        request(common, || jobs.delete(job.id())).await?;
+        let text = format!("{} deleted", display_name(&job));
+        if common.json {
+            console::note(true, &text);
+        } else {
+            // Delete the remaining jobs even if standard output is closed.
+            let _ = console::print(&format!("{text}\n"));
+        }
+    }
+    Ok(0)
+}
