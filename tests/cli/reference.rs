@@ -67,6 +67,22 @@ fn rows(page: &str, heading: &str) -> Vec<Vec<String>> {
     lines.map(row).collect()
 }
 
+/// The fields of each object in a table, from this column. A row without a name continues the
+/// object above it.
+#[track_caller]
+fn fields_by_object(heading: &str, column: usize) -> BTreeMap<String, Names> {
+    let mut objects = BTreeMap::<String, Names>::new();
+    let mut name = String::new();
+    for row in rows(PAGE, heading) {
+        if !row[0].is_empty() {
+            name = row[0].replace('`', "");
+        }
+        let fields = objects.entry(name.clone()).or_default();
+        fields.extend(codes(&row[column]));
+    }
+    objects
+}
+
 /// What a cell has in backticks.
 fn codes(cell: &str) -> Names {
     cell.split('`').skip(1).step_by(2).map(Into::into).collect()
@@ -275,9 +291,12 @@ fn every_endpoint_and_field_of_the_api_is_listed() {
     let listed = rows(PAGE, "HTTP endpoints").iter().map(endpoint).collect();
     assert_same("endpoints", &listed, &real);
 
-    let mut listed = BTreeSet::from([("NewJob".into(), first_column(PAGE, "Job documents"))]);
-    let objects = rows(PAGE, "JSON of the HTTP API");
-    listed.extend(objects.iter().map(|row| (code(&row[0]), codes(&row[1]))));
+    let document = first_column(PAGE, "Job documents");
+    let mut objects = fields_by_object("JSON of the HTTP API", 1);
+    objects.get_mut("Job").unwrap().extend(document.clone());
+    objects.insert("NewJob".into(), document);
+    let listed: BTreeSet<_> = objects.into_iter().collect();
+
     let schemas = entries(&api["components"]["schemas"]);
     let real = schemas.map(|(name, schema)| (name.clone(), keys(&schema["properties"])));
     let real = real.filter(|(_, fields)| !fields.is_empty()).collect();
@@ -340,9 +359,7 @@ revocation: until once tickets | grep -q web; do sleep 0.1; done; once tickets r
 
 #[apply(test_case!)]
 fn every_json_field_of_the_command_is_listed() {
-    let rows = rows(PAGE, "JSON of the CLI");
-    let fields = rows.iter().map(|row| (&*row[0], codes(&row[2])));
-    let mut fields: BTreeMap<_, _> = fields.collect();
+    let mut fields = fields_by_object("JSON of the CLI", 2);
     // Some fields appear only after faults, so the source vouches for those that no script prints.
     let source = source("src/bin/once").replace('_', "").to_lowercase();
     for field in fields.values().flatten().flat_map(|path| path.split('.')) {
