@@ -17,9 +17,10 @@ use crate::support::once::{Cluster, Lab, NAMES, kill, signal};
 use crate::support::ports::free_addr;
 use crate::support::wait::until;
 
-const PAGES: [&str; 12] = [
+const PAGES: [&str; 14] = [
     "README.md",
     "docs/alternatives.md",
+    "docs/cautions.md",
     "docs/deploy.md",
     "docs/http.md",
     "docs/jobs.md",
@@ -30,6 +31,7 @@ const PAGES: [&str; 12] = [
     "docs/operations.md",
     "docs/recovery.md",
     "docs/reference.md",
+    "docs/tutorial.md",
 ];
 
 /// The programs that a reader supplies. Each appends its name to the file `ran`.
@@ -182,7 +184,8 @@ fn quick_start_survives_a_killed_voter() {
     let (steps, _) = steps.split_once("\n## ").expect("another section");
 
     // The status exits with 1 while a voter is down. The trap stops the voters after a failure.
-    let code = blocks(steps).concat();
+    let fenced = steps.split("```");
+    let code: String = fenced.filter_map(|it| it.strip_prefix("sh\n")).collect();
     let code = code.replace("once status", "once status || true");
     let output = shell.run(&format!("trap 'kill $a $b $c' EXIT\n{code}trap - EXIT"));
     let count = |text| output.lines().filter(|line| *line == text).count();
