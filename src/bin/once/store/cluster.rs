@@ -43,7 +43,8 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
     let permit = DialPermit::acquire().await;
     let network = join_briefly(&ticket, common.answer_within, common.relay.clone()).await?;
     let dialing = network.clone();
-    tokio::spawn(permit.hold_until(async move { dialing.wait_until_accepted().await }));
+    let accepted = async move { dialing.wait_until_accepted().await };
+    tokio::spawn(permit.hold_until(accepted, common.answer_within));
 
     // If the voters are slow to accept or reject the ticket, continue: the first request waits for
     // them.

@@ -65,12 +65,14 @@ impl DialPermit {
         Self(permit.await)
     }
 
-    /// Keeps the permit until `response` resolves or is overdue, and records which it was.
-    pub(super) async fn hold_until(self, response: impl Future) {
-        self.hold_on_machine(response, is_machine_busy).await;
+    /// Keeps the permit until `response` resolves or is overdue, and records which it was. That is
+    /// within `answer_within`, so that a process has recorded an outage before it gives up.
+    pub(super) async fn hold_until(self, response: impl Future, answer_within: Duration) {
+        let time_limit = HOLD_TIMEOUT.min(answer_within);
+        self.hold(response, time_limit, is_machine_busy).await;
     }
 
-    async fn hold_on_machine(self, response: impl Future, is_busy: impl Fn() -> bool) {
+    async fn hold(self, response: impl Future, time_limit: Duration, is_busy: impl Fn() -> bool) {
         let Ok(file) = self.0 else {
             return;
         };
@@ -88,7 +90,7 @@ impl DialPermit {
 
         let length = tokio::select! {
             biased;
-            _ = timeout(HOLD_TIMEOUT, overdue) => 1,
+            _ = timeout(time_limit, overdue) => 1,
             _ = response => 0,
         };
         let _ = file.set_len(length);
@@ -190,7 +192,7 @@ mod tests {
         let mut second = pin!(acquire_at(&path));
         assert!(poll!(&mut second).is_pending());
 
-        first.hold_until(async {}).await;
+        first.hold_until(async {}, HOLD_TIMEOUT).await;
         let _second = second.await;
         assert!(is_locked(&path));
     }
@@ -204,7 +206,7 @@ mod tests {
         for (is_busy, held_for) in [(false, IDLE_HOLD_TIMEOUT), (true, response_time)] {
             let (permit, start) = (acquire_at(&path).await, Instant::now());
             permit
-                .hold_on_machine(sleep(response_time), || is_busy)
+                .hold(sleep(response_time), HOLD_TIMEOUT, || is_busy)
                 .await;
             assert_eq!(start.elapsed(), held_for);
 
@@ -221,7 +223,7 @@ mod tests {
         tokio::spawn(
             acquire_at(&path)
                 .await
-                .hold_on_machine(pending::<()>(), || true),
+                .hold(pending::<()>(), HOLD_TIMEOUT, || true),
         );
         let file = File::open(&path).unwrap();
 
@@ -232,6 +234,20 @@ mod tests {
         assert!(is_locked(&path));
 
         sleep(HOLD_TIMEOUT / 2).await;
+        let _next = acquire_at(&path).await;
+        assert!(!is_locked(&path));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outage_is_recorded_within_the_time_to_answer() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("turn");
+        let (answer_within, start) = (IDLE_HOLD_TIMEOUT / 2, Instant::now());
+
+        let permit = acquire_at(&path).await;
+        permit.hold_until(pending::<()>(), answer_within).await;
+        assert_eq!(start.elapsed(), answer_within);
+
         let _next = acquire_at(&path).await;
         assert!(!is_locked(&path));
     }
