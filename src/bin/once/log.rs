@@ -65,36 +65,33 @@ fn crate_filter(level: Level) -> Targets {
         .with_targets(always.map(|target| (target, level.max(Level::INFO))))
 }
 
-/// Returns the filter without `-v`. `RUST_LOG` replaces the default, unless it only turns targets
-/// off, which by itself would turn off all others too.
-fn default_filter(common: &CommonArgs, default_level: Option<Level>) -> Option<Targets> {
-    let default = default_level.map(crate_filter);
-    let Some(from_env) = filter_from_env(common) else {
-        return default;
+/// Returns the filter. The level comes from `-v`, then `RUST_LOG`, then `default_level`. A target
+/// that `RUST_LOG` turns off stays off in each case, because it may carry secrets.
+fn filter(common: &CommonArgs, default_level: Option<Level>) -> Option<Targets> {
+    let from_env = filter_from_env(common).unwrap_or_default();
+    let (off, on): (Vec<_>, Vec<_>) = from_env
+        .iter()
+        .partition(|(_, level)| *level == LevelFilter::OFF);
+    let sets_levels = from_env.default_level().is_some() || !on.is_empty();
+
+    let level = match common.verbose {
+        0 if sets_levels => return Some(from_env.clone()),
+        0 => default_level?,
+        1 => Level::INFO,
+        2 => Level::DEBUG,
+        _ => Level::TRACE,
     };
 
-    let only_turns_off = from_env.default_level().is_none()
-        && from_env.iter().all(|(_, level)| level == LevelFilter::OFF);
-    if !only_turns_off {
-        return Some(from_env);
-    }
-
-    let default = default?;
-    let is_off = |target: &str| from_env.iter().any(|(off, _)| target.starts_with(off));
-    let kept = default.iter().filter(|(target, _)| !is_off(target));
-    Some(from_env.clone().with_targets(kept))
+    let own = crate_filter(level);
+    let is_off = |target: &str| off.iter().any(|(prefix, _)| target.starts_with(prefix));
+    let kept = own.iter().filter(|(target, _)| !is_off(target));
+    Some(kept.chain(off.iter().copied()).collect())
 }
 
-/// Installs the logger. The level comes from `-v`, then `RUST_LOG`, then `default_level`.
+/// Installs the logger.
 pub(super) fn init(common: &CommonArgs, default_level: Option<Level>) {
-    let targets = match common.verbose {
-        0 => match default_filter(common, default_level) {
-            Some(targets) => targets,
-            None => return,
-        },
-        1 => crate_filter(Level::INFO),
-        2 => crate_filter(Level::DEBUG),
-        _ => crate_filter(Level::TRACE),
+    let Some(targets) = filter(common, default_level) else {
+        return;
     };
 
     stderr::start_queue();

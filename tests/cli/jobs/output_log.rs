@@ -70,10 +70,13 @@ fn logged_output_is_bounded_and_the_history_keeps_its_end() {
 
 #[apply(test_case!)]
 fn output_can_be_turned_off_without_silencing_the_worker() {
-    let voter = Voter::start("export RUST_LOG=raft_once::job_output=off", WORKER);
-    apply(&voter, "report", "echo private; exit 3");
-    run(&voter.lab, "report");
+    for verbosity in ["", "-v"] {
+        let flags = format!("{verbosity} {WORKER}");
+        let voter = Voter::start("export RUST_LOG=raft_once::job_output=off", &flags);
+        apply(&voter, "report", "echo private; exit 3");
+        run(&voter.lab, "report");
 
-    until("the failure is logged", || voter.has_logged("exit code 3"));
-    assert!(!voter.has_logged("raft_once::job_output"));
+        until("the failure is logged", || voter.has_logged("exit code 3"));
+        assert!(!voter.has_logged("raft_once::job_output"), "{flags}");
+    }
 }
