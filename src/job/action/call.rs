@@ -216,16 +216,23 @@ impl ActionRunner {
             Ok(call) => call,
             Err(reason) => return ActionResult::failed(reason),
         };
-        let credentials = Credentials::of(&call.url, &call.headers);
 
         let deadline = Instant::now() + time_limit;
         match timeout_at(deadline, self.call(Purpose::Action, &call, key)).await {
             Ok(Ok(response)) => {
                 let timeout_reason = timeout_reason(time_limit);
-                response::read_success(response, deadline, &timeout_reason, &credentials).await
+                response::read_success(
+                    response,
+                    deadline,
+                    &timeout_reason,
+                    &call.url,
+                    &call.headers,
+                )
+                .await
             }
             // Read the body outside the timeout, so that a slow body cannot hide the status.
             Ok(Err(RequestFailure::Rejected(reason, response))) => {
+                let credentials = Credentials::of(&call.url, &call.headers);
                 response::read_failure(*response, reason, attempt, &credentials).await
             }
             Ok(Err(RequestFailure::NoResponse(reason))) => ActionResult::failed(reason),

@@ -13,6 +13,10 @@ use crate::job::headers::MASK;
 /// The length from which a text may be a key, and is unlikely to occur within a word by chance.
 const KEY_BYTES_MIN: usize = 8;
 
+/// The length from which a run of letters and digits within such a text may be the key itself, as
+/// in `token=KEY` or `KEY.json`.
+const RUN_BYTES_MIN: usize = 12;
+
 /// The parts of a request that may be credentials, in each spelling that a server may quote.
 pub(super) struct Credentials {
     /// Longest first, because one may contain another.
@@ -21,20 +25,28 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn of(url: &Url, headers: &[(String, String)]) -> Self {
-        let is_long = |part: &&str| part.len() >= KEY_BYTES_MIN;
         let segments = url.path().split('/').filter(is_long);
-
         let parameters = url.query().unwrap_or_default().split('&');
         let values = parameters.map(|it| it.split_once('=').map_or(it, |(_, value)| value));
 
-        let header_words = headers
-            .iter()
-            .filter(|(name, _)| !name.eq_ignore_ascii_case("content-type"))
-            .flat_map(|(_, value)| value.split_whitespace())
-            .filter(is_long);
+        Self::of_parts(segments.chain(values).chain(header_words(headers)))
+    }
 
-        let parts = segments.chain(values).chain(header_words);
+    /// Returns only those of the headers. That suffices for the output of a success, which goes to
+    /// no log or notification, and which stands beside the job's URL.
+    pub(super) fn of_headers(headers: &[(String, String)]) -> Self {
+        Self::of_parts(header_words(headers))
+    }
+
+    fn of_parts<'a>(parts: impl Iterator<Item = &'a str>) -> Self {
         let mut spellings: Vec<String> = parts.flat_map(spellings_of).collect();
+
+        let runs = spellings
+            .iter()
+            .flat_map(|spelling| spelling.split(|char: char| !char.is_ascii_alphanumeric()))
+            .filter(|run| run.len() >= RUN_BYTES_MIN);
+        spellings.extend(Vec::from_iter(runs.map(String::from)));
+
         spellings.retain(|spelling| !spelling.trim().is_empty());
         spellings.sort_by(|a, b| (Reverse(a.len()), a).cmp(&(Reverse(b.len()), b)));
         spellings.dedup();
@@ -52,6 +64,18 @@ impl Credentials {
             }
         })
     }
+}
+
+fn is_long(part: &&str) -> bool {
+    part.len() >= KEY_BYTES_MIN
+}
+
+fn header_words(headers: &[(String, String)]) -> impl Iterator<Item = &str> {
+    headers
+        .iter()
+        .filter(|(name, _)| !name.eq_ignore_ascii_case("content-type"))
+        .flat_map(|(_, value)| value.split_whitespace())
+        .filter(is_long)
 }
 
 /// Returns `part` as it was sent, decoded, encoded again and escaped for JSON.
@@ -96,6 +120,16 @@ fn mask_word(text: &str, word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn key_within_a_longer_part_is_masked() {
+        let url = "https://a/cron/0123456789ab.json?key=base64base64%3D";
+        let headers = [("Cookie".into(), "sid=cookiecookie;".into())];
+        let credentials = Credentials::of(&url.parse().unwrap(), &headers);
+
+        let body = br"id=0123456789ab, cookiecookie, base64base64\u003d";
+        assert_eq!(credentials.mask(body), r"id=***, ***, ***\u003d");
+    }
 
     #[test]
     fn credentials_are_masked_in_each_spelling() {

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER, TRANSFER_ENCODING};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
+use url::Url;
 
 use super::credentials::Credentials;
 use super::html::visible_text;
@@ -71,7 +72,8 @@ pub(super) async fn read_success(
     mut response: Response,
     deadline: Instant,
     timeout_reason: &str,
-    credentials: &Credentials,
+    url: &Url,
+    headers: &[(String, String)],
 ) -> ActionResult {
     let status = response.status();
     let content_type = response.headers().get(CONTENT_TYPE);
@@ -99,7 +101,7 @@ pub(super) async fn read_success(
     let incomplete = |cause: &str| {
         ActionResult::failed(format!("HTTP {status} with an incomplete body: {cause}"))
     };
-    let result = match timeout_at(deadline, drain).await {
+    let result: ActionResult = match timeout_at(deadline, drain).await {
         Ok(Ok(())) => Outcome::SUCCESS.into(),
         // Such a body ends with its connection, which many servers close without `close_notify`.
         Ok(Err(error)) if !has_framing && is_unexpected_eof(&error) => Outcome::SUCCESS.into(),
@@ -107,6 +109,11 @@ pub(super) async fn read_success(
         Err(_) => incomplete(timeout_reason),
     };
 
+    let credentials = if result.outcome.is_success() {
+        Credentials::of_headers(headers)
+    } else {
+        Credentials::of(url, headers)
+    };
     let text = credentials.mask(tail.as_bytes());
     let text = if is_html { visible_text(&text) } else { text };
     result.with_output(text.as_bytes())

@@ -61,11 +61,6 @@ fn credentials_of_a_call_reach_neither_history_nor_log_nor_chat() {
             "no /cron/***?key=***",
         ),
         ("denied", "401 Unauthorized\r\n\r\nHEAD", "Bearer ***"),
-        (
-            "echoed",
-            "200 OK\r\n\r\nran TARGET",
-            "ran /cron/***?key=***",
-        ),
     ] {
         let addr = serve(response.into());
         let job = json!({
@@ -83,6 +78,20 @@ fn credentials_of_a_call_reach_neither_history_nor_log_nor_chat() {
     }
     until("the log quotes a body", || voter.has_logged("Bearer ***"));
     assert!(!voter.has_logged("s3cret"), "{:?}", voter.lab.lines("log"));
+}
+
+#[apply(test_case!)]
+fn output_of_a_success_loses_only_the_credentials_in_its_headers() {
+    let voter = Voter::start(":", WORKER);
+    let addr = serve("200 OK\r\n\r\n100 invoices for s3cret-in-header".into());
+    let job = json!({
+        "api": format!("http://{addr}/invoices?limit=100"),
+        "headers": {"Authorization": "Bearer s3cret-in-header"},
+    });
+
+    let execution = run_with(&voter, "echoed", job);
+    assert_eq!(execution["output"], "100 invoices for ***");
+    assert!(!voter.has_logged("invoices"));
 }
 
 #[apply(test_case!)]
