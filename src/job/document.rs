@@ -115,10 +115,15 @@ impl JobDocument {
     ///
     /// This is separate from parsing, because the document of an unchanged job must stay valid.
     pub(super) fn check_change(&self, job: CurrentJob) -> Result<()> {
-        if let Some(export) = &self.export {
-            export.check(job)?;
-        }
+        self.check_export(job)?;
         self.check_recurrence()
+    }
+
+    /// Fails if this is an export that says something about `job` which would be ignored.
+    pub(super) fn check_export(&self, job: CurrentJob) -> Result<()> {
+        self.export
+            .as_ref()
+            .map_or(Ok(()), |export| export.check(job))
     }
 
     /// Fails if the schedule has a second tick and the document does not say whether that runs.

@@ -158,10 +158,12 @@ impl Status {
         **current == spec
     }
 
-    /// Returns whether the job has this document's spec and `onFailure`.
+    /// Returns whether the job has this document's spec and `onFailure`, and an export's state.
     #[doc(hidden)]
     pub fn matches_document(&self, document: &JobDocument) -> bool {
-        self.matches_spec(&document.spec) && self.details.on_failure == document.on_failure
+        self.matches_spec(&document.spec)
+            && self.details.on_failure == document.on_failure
+            && document.check_export(self.as_current()).is_ok()
     }
 
     /// Returns whether the job has this document's schedule, time zone and action.

@@ -111,6 +111,16 @@ fn export_of_a_paused_job_does_not_create_a_scheduled_one() {
 }
 
 #[apply(test_case!)]
+fn state_that_was_edited_is_refused_although_nothing_else_changes() {
+    let voter = Voter::start(":", "");
+    apply(&voter.lab, &job("@yearly")).expect(0);
+
+    let mut export = voter.lab.json("jobs get x");
+    export["state"] = "PAUSED".into();
+    assert_refused(apply(&voter.lab, &export), "once jobs pause");
+}
+
+#[apply(test_case!)]
 fn export_of_a_job_without_a_name_does_not_create_a_second_one() {
     let voter = Voter::with_http("");
     let mut export = voter.create(&job("@yearly")).expect(201);
