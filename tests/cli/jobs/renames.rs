@@ -49,6 +49,26 @@ fn renamed_file_is_refused_unless_its_old_job_is_pruned() {
 }
 
 #[apply(test_case!)]
+fn renamed_file_is_refused_if_a_later_file_cancels_the_pruning() {
+    let (voter, _) = apply_and_rename();
+    let lab = &voter.lab;
+
+    // The file is valid, and only its job is refused.
+    let mut refused_job = job("@weekly");
+    refused_job
+        .as_object_mut()
+        .unwrap()
+        .remove("isRecurring")
+        .unwrap();
+    lab.write_private("jobs/later.json", &refused_job.to_string());
+
+    let refused = lab.once("jobs apply -f jobs --prune");
+    assert!(refused.err.contains("would run twice"), "{refused:?}");
+    refused.expect(64);
+    assert_eq!(names(lab), ["charge"]);
+}
+
+#[apply(test_case!)]
 fn name_keeps_the_old_job_or_adds_a_second_one() {
     let (voter, mut job) = apply_and_rename();
 

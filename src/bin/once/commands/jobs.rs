@@ -19,7 +19,7 @@ use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::console;
 use crate::store::cluster::{join, leave, retry_while_offline};
 use crate::store::{identity, load_ticket, refuse_empty_ticket};
-use apply::{apply, create, prune};
+use apply::{apply, apply_and_prune, create};
 use documents::{Document, read_all, read_json};
 use listing::{notes, print_history, print_list, print_schedule};
 
@@ -224,12 +224,11 @@ async fn dispatch(
             yes,
             ..
         } => {
-            // Prune only if every file was valid and applied. An invalid file is not among the
-            // documents, so its job would be deleted.
-            let will_prune = *is_requested && input.exit_code == 0;
-            match apply(jobs, common, &input.documents, will_prune).await? {
-                0 if will_prune => prune(jobs, common, &input.documents, *yes).await,
-                code => Ok(code),
+            // An invalid file is not among the documents, so pruning would delete its job.
+            if *is_requested && input.exit_code == 0 {
+                apply_and_prune(jobs, common, &input.documents, *yes).await
+            } else {
+                apply(jobs, common, &input.documents, false).await
             }
         }
         JobsCommand::List { failed } => {

@@ -64,8 +64,8 @@ pub(super) async fn create(
     let progress = Progress::new(common.json);
     progress.spin("looking up the jobs");
     let existing = find_all(jobs, common, documents).await?;
-    let others = OtherJobs::list(jobs, common, documents, &existing, false).await?;
-    others.check_new(document)?;
+    let others = OtherJobs::list(jobs, common, documents, &existing).await?;
+    others.check_new(document, false)?;
 
     let body = &document.json;
     let (status, is_new) = match document.job.name() {
@@ -102,13 +102,19 @@ pub(super) async fn apply(
     let progress = Progress::new(common.json);
     progress.spin("looking up the jobs");
     let existing = find_all(jobs, common, documents).await?;
-    let others = OtherJobs::list(jobs, common, documents, &existing, will_prune).await?;
+    let others = OtherJobs::list(jobs, common, documents, &existing).await?;
+
+    // A job that replaces a pruned one comes last, because any failure cancels the pruning.
+    let mut pairs = Vec::from_iter(documents.iter().zip(existing));
+    pairs.sort_by_cached_key(|(document, stored)| {
+        stored.is_none() && others.check_new(document, false).is_err()
+    });
 
     let mut statuses = Vec::new();
     let mut code = 0;
-    for (document, stored) in progress.track("applying", documents).zip(existing) {
+    for (document, stored) in progress.track("applying", &pairs) {
         if stored.is_none()
-            && let Err(error) = others.check_new(document)
+            && let Err(error) = others.check_new(document, will_prune && code == 0)
         {
             console::error(common.json, &error);
             code = error.code;
@@ -116,7 +122,9 @@ pub(super) async fn apply(
         }
 
         let result = match stored {
-            Some(job) if job.matches_document(&document.job) => Ok((job, Applied::Unchanged)),
+            Some(job) if job.matches_document(&document.job) => {
+                Ok((job.clone(), Applied::Unchanged))
+            }
             _ => retry_change(common, || jobs.apply(document.name(), &document.json)).await,
         };
         let (job, applied) = match result {
@@ -164,8 +172,8 @@ pub(super) async fn apply(
     Ok(code)
 }
 
-/// Deletes the named jobs that are not among `documents`.
-pub(super) async fn prune(
+/// Applies the documents, and then deletes the named jobs that are not among them.
+pub(super) async fn apply_and_prune(
     jobs: &job::Jobs,
     common: &CommonArgs,
     documents: &[Document],
@@ -179,7 +187,12 @@ pub(super) async fn prune(
     let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
     let needs_confirmation = !names.is_empty() && !is_confirmed;
     if needs_confirmation && !confirm::prompt(&prompt)? {
-        return Err(CliError::new(FAILED, "no job was deleted"));
+        return Err(CliError::new(FAILED, "no job was deleted or changed"));
+    }
+
+    let code = apply(jobs, common, documents, true).await?;
+    if code != 0 {
+        return Ok(code);
     }
 
     for job in obsolete {

@@ -13,7 +13,7 @@ use super::request;
 use crate::args::CommonArgs;
 use crate::error::CliError;
 
-/// The jobs that will still exist beside those of the documents.
+/// The jobs that exist beside those of the documents.
 pub(super) struct OtherJobs(Vec<Status>);
 
 impl OtherJobs {
@@ -24,7 +24,6 @@ impl OtherJobs {
         common: &CommonArgs,
         documents: &[Document],
         existing: &[Option<Status>],
-        will_prune: bool,
     ) -> Result<Self, CliError> {
         let mut pairs = documents.iter().zip(existing);
         if !pairs.any(|(document, job)| job.is_none() && document.job.has_default_name()) {
@@ -33,16 +32,17 @@ impl OtherJobs {
 
         let applied: BTreeSet<&str> = documents.iter().map(Document::name).collect();
         let mut others = request(common, || jobs.list()).await?;
-        others.retain(|job| {
-            job.name()
-                .is_none_or(|name| !will_prune && !applied.contains(name))
-        });
+        others.retain(|job| job.name().is_none_or(|name| !applied.contains(name)));
         Ok(Self(others))
     }
 
-    /// Fails if the new job of `document` is named after its file and repeats another job.
-    pub(super) fn check_new(&self, document: &Document) -> Result<(), CliError> {
-        let twin = self.0.iter().find(|job| job.has_same_work(&document.job));
+    /// Fails if the new job of `document` is named after its file and repeats a job that stays.
+    pub(super) fn check_new(&self, document: &Document, will_prune: bool) -> Result<(), CliError> {
+        let mut staying = self
+            .0
+            .iter()
+            .filter(|job| !will_prune || job.name().is_none());
+        let twin = staying.find(|job| job.has_same_work(&document.job));
         let Some(twin) = twin.filter(|_| document.job.has_default_name()) else {
             return Ok(());
         };
