@@ -83,6 +83,10 @@ fn voter_whose_directory_is_deleted_is_replaced_as_advised() {
         lab.once("status").code == Some(1)
     });
 
+    let early = lab.once("members replace c");
+    assert!(early.err.contains("restart c"), "{early:?}");
+    early.expect(1);
+
     lab.once("backup saved").expect(0);
     cluster.kill(2);
     cluster.serve(2);

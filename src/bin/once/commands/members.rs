@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus};
+use raft_once::admin::{AdminError, MemberRole, MemberStatus, NetworkStatus, VoterHealth};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::credentials::parse_voter;
 use super::outdated_ticket;
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult};
+use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::progress::Progress;
 use crate::output::{confirm, console, table};
 use crate::store::TaskStore;
@@ -106,6 +106,9 @@ pub(super) async fn members(
         never = print_progress(cluster, &args.command) => never,
     };
 
+    if let Some(MembersCommand::Replace { name }) = &args.command {
+        check_has_directory(cluster, name).await?;
+    }
     if let Some(MembersCommand::Set(args)) = &args.command
         && let Some(text) = address_mismatch_warning(&members, args)
     {
@@ -143,11 +146,34 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
     }
 }
 
+/// Fails if the voter `name` still runs on a deleted directory. It is then still the member, so its
+/// replacement has succeeded without doing anything.
+async fn check_has_directory(cluster: &Cluster, name: &str) -> Result<(), CliError> {
+    let health = health_of(cluster, name).await;
+    if !health.is_some_and(|health| health.is_data_dir_missing) {
+        return Ok(());
+    }
+
+    let message = format!(
+        "{name} still runs without its data directory: run `once backup`, restart {name}, and \
+         then repeat this command"
+    );
+    Err(CliError::new(FAILED, message))
+}
+
+async fn health_of(cluster: &Cluster, name: &str) -> Option<VoterHealth> {
+    let status = NetworkStatus::refresh(&cluster.network, false).await;
+    status
+        .voters
+        .iter()
+        .find(|voter| voter.name == name)?
+        .health
+}
+
 /// Describes how far the voter `name` has caught up. Returns `None` unless it is known to lag.
 async fn catch_up_progress(cluster: &Cluster, name: &str) -> Option<String> {
-    let status = NetworkStatus::refresh(&cluster.network, false).await;
-    let voter = status.voters.iter().find(|voter| voter.name == name)?;
-    let health = voter.health.filter(|health| health.lag > 0)?;
+    let health = health_of(cluster, name).await;
+    let health = health.filter(|health| health.lag > 0)?;
     let progress = health.fault().unwrap_or_else(|| {
         let megabytes = health.received_bytes as f64 / 1e6;
         format!(
