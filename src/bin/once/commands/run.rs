@@ -69,7 +69,7 @@ Examples:
   once run db-init -- run-migrations
   once run report --every week --timezone Europe/Berlin -- make-report
   once run import --at-least-once --retries 5 -- import-data
-  once run warm-up --wait 2m -- fill-cache          # 75 if another process takes longer
+  once run warm-up --wait 2m -- fill-cache          # 75 after 2m of waiting
   once run seed --skip-exit-code 100 -- seed-data   # 100 if it ran before")]
 pub(super) struct RunArgs {
     /// The name of the task.

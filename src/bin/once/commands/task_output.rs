@@ -62,7 +62,7 @@ const HEADER: [&str; 7] = [
 
 fn fitted_table(tasks: &[Status]) -> String {
     let rows = tasks.iter().map(|status| row(status, time_cell));
-    Table::new(&HEADER, rows).fit(&["ATTEMPT", "DURATION", "HOST"])
+    Table::new(&HEADER, rows).fit(&["ATTEMPT", "DURATION", "HOST", "STARTED"])
 }
 
 fn wide_table(tasks: &[Status]) -> String {

@@ -79,8 +79,8 @@ impl Progress {
 /// Begins a step, whose speed says nothing about that of the previous one.
 fn start(bar: &ProgressBar, template: &str) {
     let style = ProgressStyle::with_template(template).expect("the templates are valid");
-    bar.reset();
     bar.set_style(style.progress_chars("=> ").tick_chars("-\\|/ "));
+    bar.reset();
 
     bar.enable_steady_tick(REDRAW_INTERVAL);
     stderr::set_bar(Some(bar.clone()));

@@ -2,13 +2,15 @@
 //!
 //! A pipe gets every column, and one line per row, because scripts parse that. On a terminal, the
 //! states have colors and the table is fitted to the width: it omits the columns that its caller
-//! declares optional, and then wraps the widest of the others, so that no cell is cut.
+//! declares optional, and then wraps the widest of the others between words, so that no cell is cut
+//! and a name can be copied.
 
 use std::borrow::Cow;
 use std::io::{IsTerminal, stdout};
 use std::time::{Duration, SystemTime};
 
 use rustix::termios::tcgetwinsize;
+use textwrap::{Options, WordSplitter};
 use unicode_width::UnicodeWidthStr;
 
 use super::console;
@@ -20,7 +22,7 @@ const FITTED_GAP: usize = 2;
 /// Optional columns are omitted instead of wrapping another column to less than this width.
 const READABLE_WIDTH: usize = 32;
 
-/// No column is wrapped to less than this width, even if the table then exceeds the terminal.
+/// No column is wrapped to less than this width.
 const WRAP_WIDTH_MIN: usize = 10;
 
 /// The headings of the columns that hold states.
@@ -35,6 +37,8 @@ struct Column {
     cells: Vec<String>,
     /// The width of the widest cell.
     width: usize,
+    /// The width of the widest word.
+    word_width: usize,
 }
 
 impl Table {
@@ -45,6 +49,7 @@ impl Table {
         let columns = header.iter().map(|&heading| Column {
             cells: vec![heading.into()],
             width: heading.width(),
+            word_width: heading.width(),
         });
         let mut columns: Vec<_> = columns.collect();
 
@@ -52,6 +57,8 @@ impl Table {
             for (column, cell) in columns.iter_mut().zip(row) {
                 let escaped = console::escape(&cell);
                 column.width = column.width.max(escaped.width());
+                let word_widths = escaped.split(' ').map(UnicodeWidthStr::width);
+                column.word_width = word_widths.fold(column.word_width, usize::max);
                 column.cells.push(escaped);
             }
         }
@@ -79,14 +86,15 @@ impl Table {
             }
         }
 
+        // If the terminal wraps the lines anyway, wrapped cells would only scramble them.
         let mut limits = (WRAP_WIDTH_MIN..=terminal_width).rev();
         let limit = limits.find(|limit| self.fitted_width(*limit) <= terminal_width);
-        self.render(FITTED_GAP, limit.unwrap_or(WRAP_WIDTH_MIN))
+        self.render(FITTED_GAP, limit.unwrap_or(usize::MAX))
     }
 
     /// Returns the width of the table if its columns are wrapped at `limit`.
     fn fitted_width(&self, limit: usize) -> usize {
-        let widths = self.columns.iter().map(|column| column.width.min(limit));
+        let widths = self.columns.iter().map(|column| column.width_at(limit));
         widths.sum::<usize>() + FITTED_GAP * (self.columns.len() - 1)
     }
 
@@ -95,15 +103,17 @@ impl Table {
         let mut text = String::new();
 
         for row in 0..self.columns[0].cells.len() {
-            let cells = self.columns.iter().map(|column| &column.cells[row]);
-            let wrapped: Vec<_> = cells.map(|cell| wrap(cell, limit)).collect();
+            let columns = self.columns.iter();
+            let wrapped: Vec<_> = columns
+                .map(|column| wrap(&column.cells[row], column.width_at(limit)))
+                .collect();
             let height = wrapped.iter().map(Vec::len).max().unwrap_or_default();
 
             for index in 0..height {
                 let mut line = String::new();
                 for (column, parts) in self.columns.iter().zip(&wrapped) {
                     let part = parts.get(index).map_or("", |part| &**part);
-                    line.push_str(&column.pad(part, column.width.min(limit) + gap));
+                    line.push_str(&column.pad(part, column.width_at(limit) + gap));
                 }
                 text.push_str(line.trim_end());
                 text.push('\n');
@@ -114,6 +124,11 @@ impl Table {
 }
 
 impl Column {
+    /// Returns the column's width if it is wrapped at `limit`.
+    fn width_at(&self, limit: usize) -> usize {
+        self.width.min(limit).max(self.word_width)
+    }
+
     /// Pads a line of a cell to `width`, and colors it if it is a state.
     fn pad(&self, text: &str, width: usize) -> String {
         let padding = " ".repeat(width.saturating_sub(text.width()));
@@ -129,7 +144,8 @@ fn wrap(cell: &str, limit: usize) -> Vec<Cow<'_, str>> {
     if cell.width() <= limit {
         vec![cell.into()]
     } else {
-        textwrap::wrap(cell, limit)
+        let options = Options::new(limit).word_splitter(WordSplitter::NoHyphenation);
+        textwrap::wrap(cell, options)
     }
 }
 
@@ -215,6 +231,22 @@ mod tests {
              a     x     the disk of the\n            server is full\n\
              b     y\n"
         );
+    }
+
+    #[test]
+    fn name_stays_whole_and_table_that_cannot_fit_is_not_wrapped() {
+        let fit =
+            |width| table(&[["migrate-orders-v42", "x", "the disk is full"]]).fit_to(width, &[]);
+        let rows = |width| Vec::from_iter(fit(width).lines().skip(1).map(String::from));
+
+        assert_eq!(
+            rows(37),
+            [
+                "migrate-orders-v42  x     the disk is",
+                &format!("{:26}full", "")
+            ]
+        );
+        assert_eq!(rows(30), ["migrate-orders-v42  x     the disk is full"]);
     }
 
     #[test]
