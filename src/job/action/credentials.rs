@@ -60,7 +60,7 @@ impl Credentials {
             if spelling.len() >= KEY_BYTES_MIN {
                 text.replace(spelling, MASK)
             } else {
-                mask_word(&text, spelling)
+                mask_parameter(&text, spelling)
             }
         })
     }
@@ -99,16 +99,15 @@ fn spellings_of(part: &str) -> [String; 6] {
     ]
 }
 
-/// Masks `word` where it is not a part of a longer word, so that `?page=1` leaves `1024` readable.
-fn mask_word(text: &str, word: &str) -> String {
+/// Masks a short `value` only as that of a parameter, so that `?page=1` leaves `1 of 10` readable.
+fn mask_parameter(text: &str, value: &str) -> String {
     let mut masked = String::with_capacity(text.len());
     let mut copied = 0;
 
-    for (start, _) in text.match_indices(word) {
-        let end = start + word.len();
-        let is_within_word = text[..start].ends_with(char::is_alphanumeric)
-            || text[end..].starts_with(char::is_alphanumeric);
-        if !is_within_word {
+    for (start, _) in text.match_indices(value) {
+        let end = start + value.len();
+        let follows_name = ["=", "%3D"].iter().any(|it| text[..start].ends_with(it));
+        if follows_name && !text[end..].starts_with(char::is_alphanumeric) {
             masked.push_str(&text[copied..start]);
             masked.push_str(MASK);
             copied = end;
@@ -142,15 +141,15 @@ mod tests {
         let credentials = Credentials::of(&url.parse().unwrap(), &headers);
 
         for (body, masked) in [
-            (url, "https://a/cron/***?key=***&page=***&***&empty="),
+            (url, "https://a/cron/***?key=***&page=***&bare&empty="),
             ("no route /cron/pa th-key", "no route /cron/***"),
             ("ab/cd+ef== or ab/cd ef==", "*** or ***"),
             (r#"{"key":"ab\/cd+ef=="}"#, r#"{"key":"***"}"#),
             ("next=%2Fcron%2Fpa%2520th-key", "next=%2Fcron%2F***"),
             ("bad token Bearer header-key", "bad token Bearer ***"),
             (
-                "1024 barely é1 application/json",
-                "1024 barely é1 application/json",
+                "1 of n=10 é1 application/json",
+                "1 of n=10 é1 application/json",
             ),
         ] {
             assert_eq!(credentials.mask(body.as_bytes()), masked);
