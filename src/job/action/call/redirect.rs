@@ -59,7 +59,7 @@ fn is_same_server(from: &Url, to: &Url) -> bool {
 /// Returns whether two URLs of one server differ at most in their scheme and a final slash.
 fn is_same_resource(from: &Url, to: &Url) -> bool {
     let has_same_path = from.path().trim_end_matches('/') == to.path().trim_end_matches('/');
-    has_same_path && from.query() == to.query()
+    has_same_path && from.query_pairs().eq(to.query_pairs())
 }
 
 /// Returns whether two URLs have the same query and last path segment, as when `/v1/report` has
@@ -67,5 +67,5 @@ fn is_same_resource(from: &Url, to: &Url) -> bool {
 fn is_moved_resource(from: &Url, to: &Url) -> bool {
     let [old_name, new_name] =
         [from, to].map(|url| url.path().trim_end_matches('/').rsplit('/').next());
-    old_name == new_name && from.query() == to.query()
+    old_name == new_name && from.query_pairs().eq(to.query_pairs())
 }

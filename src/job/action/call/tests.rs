@@ -237,7 +237,7 @@ fn permanent_redirect_must_keep_the_last_segment_and_the_query() {
     ] {
         let is_followed = |to| redirect::target(&Method::GET, &from, status, Some(to)).is_ok();
 
-        for to in ["/v2/bill?key=k", "/cron/bill/?key=k", "/bill?key=k"] {
+        for to in ["/v2/bill?key=k", "/cron/bill/?key=k", "/bill?key=%6B"] {
             assert!(is_followed(to), "{status} {to}");
         }
         for to in ["/", "/?key=k", "/cron?key=k", "/cron/bill", "/bill?key=j"] {
