@@ -36,8 +36,9 @@ pub(super) const IDENTITY: &str = "identity";
 /// The first byte of an identity file that holds a `Retirement`, followed by the identity.
 const RETIRED_VERSION: u8 = 2;
 
-/// How often a voter checks that its data directory still exists.
-const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a voter checks that its data directory still exists. Until it knows better, a flush or
+/// a new segment of the log stops it.
+const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DIR_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns whether a file is part of a voter's log or state.
