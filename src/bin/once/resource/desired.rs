@@ -167,6 +167,8 @@ pub(crate) fn started_task_refusal(namespace: &str, name: &str, state: &str) -> 
     format!(
         "{name} has the state {state:?} in its manifest, but would be created as pending and run \
          again, so nothing was created. If it is done, record that with `{once} run {name} -- \
-         true` and its original --ttl and retry options. To let it run again, remove its `status`"
+         true` and its original --ttl and retry options. That command needs the cluster's \
+         ticket, or it records the task only on this machine. To let it run again, remove its \
+         `status`"
     )
 }
