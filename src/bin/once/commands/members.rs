@@ -14,7 +14,7 @@ use crate::error::{CliError, ExitResult, FAILED};
 use crate::output::progress::Progress;
 use crate::output::{confirm, console, table};
 use crate::store::TaskStore;
-use crate::store::cluster::{Cluster, retry_while_offline};
+use crate::store::cluster::{Cluster, retry_while_offline, wait_for_connection_errors};
 
 /// How long a membership change may take before a notice explains the delay.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(5);
@@ -149,6 +149,9 @@ async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> 
 /// Fails if the voter `name` still runs on a deleted directory. It is then still the member, so its
 /// replacement has succeeded without doing anything.
 async fn check_has_directory(cluster: &Cluster, name: &str) -> Result<(), CliError> {
+    cluster.network.dial_all_voters();
+    wait_for_connection_errors(cluster).await;
+
     let health = health_of(cluster, name).await;
     if !health.is_some_and(|health| health.is_data_dir_missing) {
         return Ok(());

@@ -15,7 +15,7 @@ use raft_once::admin::{
 };
 use raft_once::internal::{ALL_EMPTY_ADVICE, Diagnosis, ReportedFault};
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use self::next_step::{Cause, Condition};
 use super::members::{members_json, require_cluster, role};
@@ -25,15 +25,10 @@ use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::node_status::{StatusView, millis};
 use crate::output::{console, table};
 use crate::store::TaskStore;
-use crate::store::cluster::{Cluster, retry_while_offline};
+use crate::store::cluster::{Cluster, retry_while_offline, wait_for_connection_errors};
 
 /// How long `status` waits for a quorum.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long `status` waits for the connection error of an unreachable voter.
-const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Show the status of the cluster. Exit with 0 if it can tolerate another failure.
 ///
@@ -495,22 +490,6 @@ fn tolerates_another_failure(voters: usize, up: &[&str], broken: &[BrokenLink]) 
         survivors()
             .any(|leader| survivors().filter(|voter| reaches(leader, voter)).count() >= quorum)
     })
-}
-
-/// Waits briefly until every unreachable voter has a connection error to display.
-async fn wait_for_connection_errors(cluster: &Cluster) {
-    let deadline = Instant::now() + DIAGNOSIS_TIMEOUT;
-    loop {
-        let status = cluster.network.status();
-        let is_pending = status
-            .voters
-            .iter()
-            .any(|voter| !voter.linked && voter.error.is_none());
-        if !is_pending || Instant::now() >= deadline {
-            return;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 const STATUS_HEADER: [&str; 7] = ["NAME", "ADDRESS", "ROLE", "LAG", "RTT", "FSYNC", "STATE"];

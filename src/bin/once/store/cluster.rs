@@ -31,6 +31,10 @@ const OUTAGE_THRESHOLD: u32 = 5;
 /// command starts waits for that too, so that the claim can be released.
 const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a command waits for the connection error of an unreachable voter.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// How long an exiting process may take to release what it holds.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -55,6 +59,22 @@ pub(crate) async fn join(ticket: Ticket, common: &CommonArgs) -> Result<Network,
 
     leave(&network).await;
     Err(CliError::new(UNAVAILABLE, reason))
+}
+
+/// Waits briefly until every unreachable voter has a connection error to display.
+pub(crate) async fn wait_for_connection_errors(cluster: &Cluster) {
+    let deadline = Instant::now() + DIAGNOSIS_TIMEOUT;
+    loop {
+        let status = cluster.network.status();
+        let is_pending = status
+            .voters
+            .iter()
+            .any(|voter| !voter.linked && voter.error.is_none());
+        if !is_pending || Instant::now() >= deadline {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Leaves the cluster gracefully before this process exits.
