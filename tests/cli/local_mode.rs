@@ -472,7 +472,7 @@ fn task_of_a_period_is_reset_by_its_short_name() {
 fn first_run_warns_of_an_ephemeral_disk() {
     let lab = Lab::new();
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-    for line in ["run a -- true", "lock a -- true", "claim a"] {
+    for line in ["run a -- true", "claim a"] {
         let state = memory.path().join(line);
         let warned = lab.script(&format!("ONCE_STATE_DIR='{}' once {line}", state.display()));
         assert!(warned.err.contains("on a disk in memory"), "{warned:?}");

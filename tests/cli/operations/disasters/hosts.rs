@@ -34,6 +34,8 @@ pub struct Hosts {
     pub voters: [String; 3],
     /// The value of `--empty-disk` for the voters that start from now on.
     pub empty_disk: &'static str,
+    /// The library that is preloaded into the voters that start from now on.
+    pub preload: Option<PathBuf>,
     /// Each cell and value that a cluster has acknowledged. All values differ.
     pub acknowledged: Vec<(String, String)>,
     /// The operator's commands with their output, which are printed if the test fails.
@@ -59,6 +61,7 @@ impl Hosts {
             lab: Lab::new(),
             voters: three_voters(),
             empty_disk: "bootstrap",
+            preload: None,
             acknowledged: Vec::new(),
             transcript: Vec::new(),
         };
@@ -123,6 +126,7 @@ impl Hosts {
             .current_dir(self.path(at, ""))
             .env_remove("ONCE_TICKET_FILE")
             .env("ONCE_EMPTY_DISK", self.empty_disk)
+            .envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)))
             .stdout(Stdio::null())
             .stderr(log.unwrap());
         self.processes[at] = Some(KillOnDrop(command.spawn().unwrap()));
@@ -139,6 +143,14 @@ impl Hosts {
             self.signal(at, Signal::SIGTERM);
             until("a voter exits", || !self.is_running(at));
         }
+    }
+
+    /// Stalls the log of a voter that has `stall_fsync.c` preloaded, until the file is removed.
+    pub fn stall(&self, at: usize) -> PathBuf {
+        let pid = self.processes[at].as_ref().unwrap().id();
+        let marker = self.path(at, &format!("stall-{pid}"));
+        fs::write(&marker, "").unwrap();
+        marker
     }
 
     pub fn kill(&mut self, at: usize) {

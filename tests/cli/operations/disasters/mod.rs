@@ -10,7 +10,6 @@ mod script;
 
 use std::fs;
 
-use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -173,31 +172,34 @@ fn until_status_suspects_missing_votes(hosts: &Hosts) {
 }
 
 #[apply(test_case!)]
+#[requires(PRELOAD)]
 fn second_disk_lost_beside_a_learner() {
     let mut hosts = Hosts::running();
     hosts.lose_disk(2);
 
-    // A frozen voter stays connected for a moment, so it can be added but not promoted.
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/stall_fsync.c");
+    let compile = format!("cc -shared -fPIC -o stall.so '{source}'");
+    hosts.lab.script(&compile).expect(0);
+    hosts.preload = Some(hosts.lab.path("stall.so"));
     hosts.start(2);
-    until("c is a learner", || {
-        hosts.signal(2, Signal::SIGCONT);
-        if !hosts.lab.once("members").out.contains("is empty") {
-            return false;
-        }
-
-        hosts.signal(2, Signal::SIGSTOP);
-        let replace = KillOnDrop(hosts.lab.start_line("members replace c"));
-        until("the command has added c, or has failed", || {
-            let members = hosts.lab.once("members").out;
-            members.contains("learner") || !members.contains("is empty")
-        });
-        drop(replace);
-
-        // This changes nothing, and returns only after the leader has ended the earlier request.
-        let same_voters = format!("members set {}", hosts.voters.join(","));
-        hosts.lab.once(&same_voters).expect(0).contains("learner")
+    hosts.preload = None;
+    until("c waits", || {
+        hosts.lab.once("members").out.contains("is empty")
     });
-    hosts.signal(2, Signal::SIGCONT);
+
+    // A voter whose log is stalled responds, so it can be added but not promoted.
+    let stall = hosts.stall(2);
+    let replace = KillOnDrop(hosts.lab.start_line("members replace c"));
+    until("c is a learner", || {
+        hosts.lab.once("members").out.contains("learner")
+    });
+    drop(replace);
+
+    // This changes nothing, and returns only after the leader has ended the earlier request.
+    let same_voters = format!("members set {}", hosts.voters.join(","));
+    assert!(hosts.lab.once(&same_voters).expect(0).contains("learner"));
+
+    fs::remove_file(stall).unwrap();
     until("c has joined", || {
         let members = hosts.lab.json("members --json");
         members[3]["role"] == "learner" && members[3]["up"] == true
