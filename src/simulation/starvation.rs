@@ -59,7 +59,7 @@ async fn check_requests_beside_burst(cluster: &SimCluster, node: &Network, work:
 
     let mut served = JoinSet::new();
     let arrivals = async {
-        for key in 1.. {
+        for key in 1..=u32::MAX {
             sleep(REQUEST_INTERVAL).await;
             served.spawn(serve(requests.clone(), key));
         }

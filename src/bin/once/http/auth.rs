@@ -161,7 +161,7 @@ impl Authenticator {
         if let TicketRefused::NotAVoter = reason {
             let message = match self.network.status().waiting_for.as_str() {
                 "" => "this voter is stopping and cannot verify tickets; use another one".into(),
-                reason => format!("this voter cannot verify tickets; use another one: {reason}"),
+                cause => format!("this voter cannot verify tickets; use another one: {cause}"),
             };
             return ApiError::offline(message).into_response();
         }

@@ -101,13 +101,13 @@ async fn around_api(
     next: Next,
 ) -> Response {
     let middleware = &*middleware;
-    let shed = |request| {
-        let handling = middleware.shedder.handle(request, next);
+    let shed = |authenticated| {
+        let handling = middleware.shedder.handle(authenticated, next);
         handling.map(IntoResponse::into_response)
     };
 
     // A request is authenticated before it can take a permit.
-    let authenticate = |request| middleware.authenticator.authenticate(request, shed);
+    let authenticate = |checked| middleware.authenticator.authenticate(checked, shed);
     let mut response = middleware.count(request, authenticate).await;
 
     // A cache would serve a stale lease holder, or 404 for a cell that has since been written.
@@ -121,7 +121,7 @@ async fn around_others(
     request: Request,
     next: Next,
 ) -> Response {
-    middleware.count(request, |request| next.run(request)).await
+    middleware.count(request, |checked| next.run(checked)).await
 }
 
 async fn not_found(uri: Uri) -> ApiError {

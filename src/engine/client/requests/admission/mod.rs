@@ -297,14 +297,14 @@ impl Admission {
             }
 
             // The request has started, with a deadline that is at most this far away.
-            let deadline = Instant::now() + request.timeout + TASK_MARGIN;
-            timeout_at(deadline, output).await.ok()?.ok()
+            let last_deadline = Instant::now() + request.timeout + TASK_MARGIN;
+            timeout_at(last_deadline, output).await.ok()?.ok()
         };
 
         // The runner ends with the node, and no queue moves after that.
         let shutdown = self.context.shutdown_token();
-        let output = shutdown.run_until_cancelled(waiting).await;
-        output.flatten().ok_or_else(|| self.timeout_error())
+        let received = shutdown.run_until_cancelled(waiting).await;
+        received.flatten().ok_or_else(|| self.timeout_error())
     }
 
     /// Queues a request and returns its position, or `None` if the queue is full.
