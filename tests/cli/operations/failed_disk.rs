@@ -83,10 +83,6 @@ fn voter_whose_directory_is_deleted_is_replaced_as_advised() {
         lab.once("status").code == Some(1)
     });
 
-    let early = lab.once("members replace c");
-    assert!(early.err.contains("restart c"), "{early:?}");
-    early.expect(1);
-
     lab.once("backup saved").expect(0);
     cluster.kill(2);
     cluster.serve(2);
@@ -128,6 +124,10 @@ fn voters_whose_directories_are_all_deleted_refuse_new_data_until_they_are_repla
     lab.once("restore saved --data-dir restored").expect(0);
     let inspected = lab.once("inspect restored").expect(0);
     assert!(inspected.contains("2 cells"), "{inspected}");
+
+    let early = lab.once("members replace c");
+    assert!(early.err.contains("restart c"), "{early:?}");
+    early.expect(1);
 
     for (at, name) in NAMES.into_iter().enumerate() {
         cluster.kill(at);
