@@ -114,13 +114,8 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts a local node, and returns it with its first response. `args` begin with the hidden
+    /// Starts a node on `host`, and returns it with its first response. `args` begin with the hidden
     /// subcommand that selects the kind of node.
-    pub async fn start(name: &str, args: &[String], directory: &Path) -> Result<(Self, String)> {
-        Self::start_on(&Host::local(), name, args, directory).await
-    }
-
-    /// Starts a node on `host`, and returns it with its first response.
     pub async fn start_on(
         host: &Host,
         name: &str,
