@@ -18,8 +18,8 @@
 //! highest latency, and its comment gives the figure. Measure it with the workload `tails` of
 //! benches/peers, switching the rule off and on in turns of 8 to 45 s. Use a map of about a million
 //! entries and an eighth of the usual memtable, so that a flush touches as many pages per key as
-//! with ten million. The figures in the comments are estimates that were taken in this way on the
-//! machine of benches/peers/results.md.
+//! with ten million. The figures in the comments are estimates that were taken in this way on a
+//! VM with two cores.
 //!
 //! A rule that protects a full memtable needs a simulated test instead, because that machine's CPU
 //! cannot outrun a flush. There are two: the sweep's pause above the high-water mark, and the
