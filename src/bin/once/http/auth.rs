@@ -16,6 +16,7 @@ use raft_once::{Network, Ticket};
 use tokio::time::timeout;
 
 use super::api::permissions::Permissions;
+use super::headers::header_text;
 use super::response::ApiError;
 use super::token::Token;
 
@@ -76,7 +77,7 @@ impl Authenticator {
         };
 
         let is_read = request.method().is_safe();
-        let permissions = Permissions::new(ticket.clone());
+        let permissions = Permissions(ticket.clone());
         request.extensions_mut().insert(permissions);
 
         let handling = pin!(handle(request));
@@ -199,30 +200,27 @@ fn check_origin(headers: &HeaderMap) -> Result<(), ApiError> {
 
 /// Returns `false` if a browser has sent the request on behalf of another website.
 fn is_same_origin(headers: &HeaderMap) -> bool {
-    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-
     // Prefer this header: a page cannot forge it, and behind a proxy `Host` often differs from the
     // browser's.
-    if let Some(site) = text(SEC_FETCH_SITE) {
+    if let Some(site) = header_text(headers, SEC_FETCH_SITE) {
         return ["same-origin", "none"].contains(&site);
     }
 
     // Browsers omit `Sec-Fetch-Site` without TLS, and some did before 2023, so compare `Origin`
     // with `Host` instead.
-    let Some(origin) = headers.get(ORIGIN) else {
+    if !headers.contains_key(ORIGIN) {
         return true;
-    };
-    let origin = origin.to_str().ok();
+    }
+    let origin = header_text(headers, ORIGIN);
     let origin_uri = origin.and_then(|origin| origin.parse::<Uri>().ok());
     let authority = origin_uri.as_ref().and_then(Uri::authority);
-    let host = text(HOST).unwrap_or("");
+    let host = header_text(headers, HOST).unwrap_or("");
     authority.is_some_and(|authority| authority.as_str().eq_ignore_ascii_case(host))
 }
 
 /// Returns the credential in the header `Authorization: Bearer CREDENTIAL`.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let credential = headers.get(AUTHORIZATION)?.to_str().ok()?;
-    let (scheme, credential) = credential.split_once(' ')?;
+    let (scheme, credential) = header_text(headers, AUTHORIZATION)?.split_once(' ')?;
     let is_bearer = scheme.eq_ignore_ascii_case("Bearer");
     is_bearer.then_some(credential.trim())
 }

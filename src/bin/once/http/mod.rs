@@ -11,6 +11,7 @@
 mod aggregator;
 mod api;
 mod auth;
+mod headers;
 mod health;
 mod kube;
 mod kube_auth;

@@ -12,12 +12,14 @@ use hyper::{Method, StatusCode};
 use raft_once::admin::Permission;
 use raft_once::internal::{RawClaim, RawSlot, RawValue, RemoteReservation, RequestError};
 use raft_once::{OfflineCause, OnceError};
-use utoipa::{IntoParams, IntoResponses, ToSchema};
 
+use super::description::{
+    CellPath, KeyPath, NoValue, RefusedValue, ValueBytes, WaitParam, WriterParam,
+};
 use super::slot::SlotRequest;
 use super::{Api, ApiResult};
 use crate::cell_value::{self, BYTES_MAX};
-use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline, with_content_type};
+use crate::http::response::{ApiError, CommonErrors, Offline, with_content_type};
 use crate::http::shedding::body;
 use crate::http::shedding::classes::{Class, Routes};
 use crate::http::shedding::permits::RequestPermit;
@@ -34,10 +36,10 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
     Routes::new()
         .on(Method::GET, CELL, read_cell, Class::LocalRead)
         .on(Method::PUT, CELL, write_cell, Class::Write)
-        .with_id(Class::Renewal)
+        .renewal_with_id()
         .on(Method::GET, KEY, read_key, Class::LocalRead)
         .on(Method::PUT, KEY, write_key, Class::Write)
-        .with_id(Class::Renewal)
+        .renewal_with_id()
 }
 
 /// Responds with the value of a cell or of a permanent map's key.
@@ -152,83 +154,6 @@ pub(super) fn value_response(decided: &RawValue) -> Response {
     response
 }
 
-/// The name of a cell.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct CellPath {
-    /// The name of the cell. `Once::<String>` in Rust uses the same names.
-    #[param(min_length = 1)]
-    name: String,
-}
-
-/// A key of a map.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct KeyPath {
-    /// The name of the map. `OnceMap::<String, String>` in Rust uses the same names.
-    #[param(
-        min_length = 1,
-        max_length = 200,
-        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-    )]
-    name: String,
-    /// The key.
-    #[param(
-        min_length = 1,
-        max_length = 255,
-        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-    )]
-    key: String,
-}
-
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct WaitParam {
-    /// How long to wait for the value to be written, such as 30s.
-    #[param(pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$")]
-    wait: Option<String>,
-}
-
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct WriterParam {
-    /// An ID unique to your client. With it, a retry of the winning request wins too; without it,
-    /// only that request itself wins. The write ends this ID's reservation.
-    #[param(
-        min_length = 1,
-        max_length = 200,
-        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-    )]
-    id: Option<String>,
-}
-
-/// A non-empty sequence of raw bytes.
-#[derive(ToSchema)]
-#[schema(min_length = 1, format = Binary)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct ValueBytes(String);
-
-/// The value has not been written yet.
-#[derive(IntoResponses)]
-#[response(status = 404)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct NoValue(ErrorView);
-
-#[derive(IntoResponses)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) enum RefusedValue {
-    /// The value is too large.
-    #[response(status = 413)]
-    TooLong(ErrorView),
-    /// The voters' disks are nearly full.
-    #[response(status = 507)]
-    DiskFull(ErrorView),
-}
-
 /// Read a cell.
 #[utoipa::path(
     get,
@@ -242,7 +167,7 @@ pub(super) enum RefusedValue {
         NoValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn read_cell(request: SlotRequest) -> ApiResult {
+async fn read_cell(request: SlotRequest) -> ApiResult {
     read(request).await
 }
 
@@ -263,7 +188,7 @@ pub(super) async fn read_cell(request: SlotRequest) -> ApiResult {
         RefusedValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn write_cell(request: SlotRequest, body: Body) -> ApiResult {
+async fn write_cell(request: SlotRequest, body: Body) -> ApiResult {
     write(request, body).await
 }
 
@@ -280,7 +205,7 @@ pub(super) async fn write_cell(request: SlotRequest, body: Body) -> ApiResult {
         NoValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn read_key(request: SlotRequest) -> ApiResult {
+async fn read_key(request: SlotRequest) -> ApiResult {
     read(request).await
 }
 
@@ -301,6 +226,6 @@ pub(super) async fn read_key(request: SlotRequest) -> ApiResult {
         RefusedValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn write_key(request: SlotRequest, body: Body) -> ApiResult {
+async fn write_key(request: SlotRequest, body: Body) -> ApiResult {
     write(request, body).await
 }

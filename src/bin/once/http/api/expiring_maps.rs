@@ -9,12 +9,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use hyper::{Method, StatusCode};
 use raft_once::admin::Permission;
-use utoipa::IntoResponses;
 
-use super::cells::{self, KeyPath, RefusedValue, ValueBytes, WaitParam, WriterParam};
+use super::description::{KeyPath, NoEntry, RefusedValue, ValueBytes, WaitParam, WriterParam};
 use super::slot::SlotRequest;
-use super::{Api, ApiResult};
-use crate::http::response::{ApiError, CommonErrors, ErrorView, Offline};
+use super::{Api, ApiResult, cells};
+use crate::http::response::{ApiError, CommonErrors, Offline};
 use crate::http::shedding::classes::{Class, Routes};
 
 pub(super) fn routes() -> Routes<Arc<Api>> {
@@ -24,14 +23,8 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
     Routes::new()
         .on(Method::GET, ENTRY, read_entry, Class::Read)
         .on(Method::PUT, ENTRY, write_entry, Class::Write)
-        .with_id(Class::Renewal)
+        .renewal_with_id()
 }
-
-/// The key has not been written, or its entry has expired.
-#[derive(IntoResponses)]
-#[response(status = 404)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct NoEntry(ErrorView);
 
 /// Read a key of an expiring map.
 #[utoipa::path(
@@ -46,7 +39,7 @@ struct NoEntry(ErrorView);
         NoEntry, CommonErrors, Offline,
     )
 )]
-pub(super) async fn read_entry(request: SlotRequest) -> ApiResult {
+async fn read_entry(request: SlotRequest) -> ApiResult {
     let wait = request.authorize(Permission::Read, &["wait"])?.wait()?;
 
     let value = cells::read_or_wait(&request, wait).await?;
@@ -80,7 +73,7 @@ pub(super) async fn read_entry(request: SlotRequest) -> ApiResult {
         RefusedValue, CommonErrors, Offline,
     )
 )]
-pub(super) async fn write_entry(request: SlotRequest, body: Body) -> ApiResult {
+async fn write_entry(request: SlotRequest, body: Body) -> ApiResult {
     let params = request.authorize(Permission::Run, &["ttl", "id"])?;
     let message = "ttl is required: pass how long the value lasts, as in ?ttl=24h";
     let ttl = params.duration("ttl")?;

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Extension, FromRequestParts, Path, State};
+use axum::extract::{FromRequestParts, Path, State};
 use axum::response::IntoResponse;
-use hyper::header::{CONTENT_TYPE, HeaderMap, LOCATION};
+use hyper::header::{HeaderMap, HeaderValue, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Uri};
 use raft_once::Version;
-use raft_once::admin::Permission;
 use raft_once::internal::{ExecutionView, JobView, NewJob, UPCOMING_RUNS_SHOWN, decode_text};
 use raft_once::job::{Applied, Execution, JobId, Jobs, JobsError, Status, StopError, explain};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, IntoResponses, ToSchema};
+use utoipa::ToSchema;
 
-use super::parameters::{NamespaceParam, Parameters};
-use super::permissions::Permissions;
-use super::{Api, ApiResult, ok};
+use super::description::{Conflict, JobPath, NamespaceParam, NoJob, RefusedDocument};
+use super::parameters::Parameters;
+use super::{Api, ApiRequest, ApiResult, ok};
 use crate::files::text::DOCUMENT_BYTES_MAX;
+use crate::http::headers::media_type;
 use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
 use crate::http::shedding::body;
 use crate::http::shedding::classes::{Class, Routes};
@@ -46,56 +46,11 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
         .on(Method::POST, "/api/jobs/{id}/stop", stop, Class::Write)
 }
 
-/// Opens the jobs of a namespace under the client's identity, after checking for admin permission.
-fn open_jobs(api: &Api, permissions: &Permissions, params: &Parameters) -> Result<Jobs, ApiError> {
-    let jobs = Jobs::new(&api.network, api.namespace(params));
-    permissions.check(Permission::Admin, jobs.group_id())?;
-    Ok(jobs.identity(permissions.ticket_name().unwrap_or(&api.identity)))
-}
-
-/// The path parameter that identifies a job.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct JobPath {
-    /// The numeric ID or the name of the job.
-    #[param(example = "report")]
-    id: String,
-}
-
-/// The job does not exist.
-#[derive(IntoResponses)]
-#[response(status = 404)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct NoJob(ErrorView);
-
-/// The job has too many concurrent changes, a run has already been requested, or the leader's clock
-/// has jumped by hours.
-#[derive(IntoResponses)]
-#[response(status = 409)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct Conflict(ErrorView);
-
-/// The error responses for a rejected job document.
-#[derive(IntoResponses)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-enum RefusedDocument {
-    /// The document is too large.
-    #[response(status = 413)]
-    TooLong(ErrorView),
-    /// The Content-Type is not application/json.
-    #[response(status = 415)]
-    UnsupportedMediaType(ErrorView),
-    /// The namespace has reached its job limit, or the voters' disks are nearly full.
-    #[response(status = 507)]
-    Full(ErrorView),
-}
-
 /// A page of jobs.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Jobs)]
 #[serde(deny_unknown_fields)]
-pub(super) struct JobsView {
+struct JobsView {
     jobs: Vec<JobView>,
     /// The first ID of the next page.
     next: Option<u64>,
@@ -113,15 +68,11 @@ pub(super) struct JobsView {
     ),
     responses((status = 200, description = "A page of jobs.", body = JobsView), CommonErrors, Offline)
 )]
-pub(super) async fn list(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    uri: Uri,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace", "from", "limit"])?;
+async fn list(request: ApiRequest) -> ApiResult {
+    let params = request.parameters(&["namespace", "from", "limit"])?;
     let from = params.version_cursor("from")?.unwrap_or(Version::ZERO);
     let limit = params.limit()?;
-    let jobs = open_jobs(&api, &permissions, &params)?;
+    let jobs = request.jobs(&params)?;
 
     let (page, next) = jobs.page(JobId::from_version(from), limit).await?;
     ok(&JobsView {
@@ -152,27 +103,19 @@ pub(super) async fn list(
         Offline,
     )
 )]
-pub(super) async fn create(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace"])?;
-    let jobs = open_jobs(&api, &permissions, &params)?;
+async fn create(request: ApiRequest, headers: HeaderMap, body: Body) -> ApiResult {
+    let jobs = request.jobs(&request.parameters(&["namespace"])?)?;
     let document = read_document(&headers, body).await?;
 
-    let created = if headers.contains_key(IDEMPOTENCY_KEY) {
-        let Some(key) = header_text(&headers, IDEMPOTENCY_KEY) else {
+    let created = match headers.get(IDEMPOTENCY_KEY).map(HeaderValue::to_str) {
+        None => jobs.create(&document).await?,
+        Some(Ok(key)) => jobs.create_once(key, &document).await?,
+        Some(Err(_)) => {
             let message = "the key must be printable ASCII";
             return Err(ApiError::bad_request(IDEMPOTENCY_KEY, message));
-        };
-        jobs.create_once(key, &document).await?
-    } else {
-        jobs.create(&document).await?
+        }
     };
-    Ok(created_response(&created, &uri))
+    Ok(created_response(&created, &request.uri))
 }
 
 fn created_response(job: &Status, uri: &Uri) -> axum::response::Response {
@@ -183,19 +126,11 @@ fn created_response(job: &Status, uri: &Uri) -> axum::response::Response {
     ([(LOCATION, location)], response).into_response()
 }
 
-fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name).and_then(|value| value.to_str().ok())
-}
-
 /// Reads a job document from the request body.
 async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiError> {
     // Requiring JSON also prevents CSRF, because a cross-site page cannot send it without a
     // preflight.
-    let content_type = header_text(headers, CONTENT_TYPE.as_str())
-        .and_then(|content_type| content_type.split(';').next());
-    let is_json = content_type
-        .is_some_and(|content_type| content_type.trim().eq_ignore_ascii_case("application/json"));
-    if !is_json {
+    if !media_type(headers).eq_ignore_ascii_case("application/json") {
         let message = "send the job with the header Content-Type: application/json";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
@@ -207,7 +142,7 @@ async fn read_document(headers: &HeaderMap, body: Body) -> Result<String, ApiErr
 }
 
 /// Extractor for the job that the request path identifies.
-pub(super) struct NamedJob {
+struct NamedJob {
     name: String,
     jobs: Jobs,
 }
@@ -231,11 +166,7 @@ impl NamedJob {
         let Path(name) =
             name.map_err(|_| ApiError::bad_request("id", "the name is not valid UTF-8"))?;
 
-        let permissions = parts
-            .extensions
-            .get()
-            .expect("`authenticate` has added the permissions");
-        let jobs = open_jobs(api, permissions, params)?;
+        let jobs = ApiRequest::new(parts, api).jobs(params)?;
         Ok(Self { name, jobs })
     }
 
@@ -260,7 +191,7 @@ impl NamedJob {
     params(JobPath, NamespaceParam),
     responses((status = 200, description = "The job.", body = JobView), NoJob, CommonErrors, Offline)
 )]
-pub(super) async fn show(job: NamedJob) -> ApiResult {
+async fn show(job: NamedJob) -> ApiResult {
     ok(&explained_view(&job.get().await?))
 }
 
@@ -282,7 +213,7 @@ pub(super) async fn show(job: NamedJob) -> ApiResult {
         Offline,
     )
 )]
-pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Body) -> ApiResult {
+async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Body) -> ApiResult {
     /// Only the name is needed here. `Jobs::apply` validates the other fields.
     #[derive(Deserialize)]
     struct DocumentName {
@@ -316,7 +247,7 @@ pub(super) async fn apply(job: NamedJob, uri: Uri, headers: HeaderMap, body: Bod
     params(JobPath, NamespaceParam),
     responses((status = 204, description = "The job was deleted."), NoJob, Conflict, CommonErrors, Offline)
 )]
-pub(super) async fn delete(job: NamedJob) -> ApiResult {
+async fn delete(job: NamedJob) -> ApiResult {
     // Look the job up first to respond with 404, because `Jobs::delete` succeeds for a missing job.
     let id = job.get().await?.id();
     job.jobs.delete(id).await?;
@@ -327,7 +258,7 @@ pub(super) async fn delete(job: NamedJob) -> ApiResult {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Executions)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PastView {
+struct PastView {
     executions: Vec<ExecutionView>,
     /// The upcoming runs, as `once jobs apply` prints them. Present only on the first page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -352,7 +283,7 @@ pub(super) struct PastView {
     ),
     responses((status = 200, description = "A page of executions.", body = PastView), NoJob, CommonErrors, Offline)
 )]
-pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> ApiResult {
+async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> ApiResult {
     let params = Parameters::parse(&parts.uri, &["namespace", "before", "limit"])?;
     let (before, limit) = (params.version_cursor("before")?, params.limit()?);
     let job = NamedJob::extract(&mut parts, &api, &params).await?;
@@ -369,18 +300,14 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
     let executions = job.jobs.executions(id, before, limit).await?;
 
     // A page that is not full is the last one.
-    let next = if executions.len() == limit {
-        executions.last().map(|last| last.version.as_u64())
-    } else {
-        None
-    };
+    let last_of_full_page = executions.last().filter(|_| executions.len() == limit);
 
     let upcoming = status
         .iter()
         .flat_map(|status| status.next_runs(UPCOMING_RUNS_SHOWN));
     ok(&PastView {
         upcoming: upcoming.map(|run| format_time(run.at)).collect(),
-        next,
+        next: last_of_full_page.map(|last| last.version.as_u64()),
         explained: status.map_or_else(Vec::new, |status| explain(&status)),
         executions: executions.iter().map(Execution::view).collect(),
     })
@@ -394,7 +321,7 @@ pub(super) async fn history(State(api): State<Arc<Api>>, mut parts: Parts) -> Ap
     params(JobPath, NamespaceParam),
     responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
-pub(super) async fn pause(job: NamedJob) -> ApiResult {
+async fn pause(job: NamedJob) -> ApiResult {
     ok(&job.jobs.pause(job.id().await?).await?.view())
 }
 
@@ -406,7 +333,7 @@ pub(super) async fn pause(job: NamedJob) -> ApiResult {
     params(JobPath, NamespaceParam),
     responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
-pub(super) async fn resume(job: NamedJob) -> ApiResult {
+async fn resume(job: NamedJob) -> ApiResult {
     ok(&explained_view(&job.jobs.resume(job.id().await?).await?))
 }
 
@@ -420,7 +347,7 @@ pub(super) async fn resume(job: NamedJob) -> ApiResult {
     params(JobPath, NamespaceParam),
     responses((status = 200, description = "The job.", body = JobView), NoJob, Conflict, CommonErrors, Offline)
 )]
-pub(super) async fn run_now(job: NamedJob) -> ApiResult {
+async fn run_now(job: NamedJob) -> ApiResult {
     ok(&explained_view(&job.jobs.run_now(job.id().await?).await?))
 }
 
@@ -440,7 +367,7 @@ pub(super) async fn run_now(job: NamedJob) -> ApiResult {
         Offline,
     )
 )]
-pub(super) async fn stop(job: NamedJob) -> ApiResult {
+async fn stop(job: NamedJob) -> ApiResult {
     let stopped = match job.jobs.stop(job.id().await?).await {
         Ok(stopped) => stopped,
         Err(StopError::Jobs(error)) => return Err(error.into()),

@@ -4,23 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Extension, Path, State};
-use hyper::{Method, StatusCode, Uri};
+use hyper::{Method, StatusCode};
 use raft_once::admin::Permission;
 use raft_once::internal::{check_holder, check_lease_name};
-use raft_once::lease::{Holder, Leases, RemoteHolder, RemoteLease};
+use raft_once::lease::{Holder, Leases, RemoteHolder};
 use raft_once::{OnceError, Version};
 use serde::Serialize;
-use utoipa::{IntoParams, IntoResponses, ToSchema};
+use utoipa::ToSchema;
 
-use super::parameters::{NamespaceParam, Parameters};
-use super::permissions::Permissions;
-use super::{Api, ApiResult, ok};
-use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
+use super::description::{HolderText, LeasePath, LeasesFull, NamespaceParam};
+use super::parameters::Parameters;
+use super::{Api, ApiRequest, ApiResult, ok};
+use crate::http::response::{self, ApiError, CommonErrors, Offline};
 use crate::http::shedding::body;
 use crate::http::shedding::classes::{Class, Routes};
-use crate::http::shedding::permits::RequestPermit;
 
 /// The maximum body size, which exceeds the longest valid holder text.
 const BODY_BYTES_MAX: usize = 1024;
@@ -61,31 +60,8 @@ impl LeaseHolderView {
     }
 }
 
-/// The name of a lease.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Path)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct LeasePath {
-    /// `once lock` and programs in Rust use the same leases. At most 200 bytes of UTF-8.
-    #[param(
-        min_length = 1,
-        max_length = 200,
-        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-    )]
-    name: String,
-}
-
-/// The text that a holder publishes: UTF-8 without control characters.
-#[derive(ToSchema)]
-#[schema(min_length = 1, max_length = 128, format = Binary)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct HolderText(String);
-
-/// The namespace has reached its lease limit.
-#[derive(IntoResponses)]
-#[response(status = 507)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct Full(ErrorView);
+/// The name in the path. It is checked only after the query.
+type NameInPath = Result<Path<String>, PathRejection>;
 
 /// The lease that a request addresses, with the request's parameters.
 struct NamedLease {
@@ -96,17 +72,16 @@ struct NamedLease {
 
 impl NamedLease {
     fn new(
-        api: &Api,
-        permissions: &Permissions,
+        request: &ApiRequest,
+        path: NameInPath,
         required: Permission,
-        path: Result<Path<String>, PathRejection>,
-        params: Parameters,
+        allowed: &[&str],
     ) -> Result<Self, ApiError> {
+        let params = request.parameters(allowed)?;
         let Path(name) = path?;
         check_lease_name(&name).map_err(|message| ApiError::bad_request("name", message))?;
 
-        let leases = Leases::new(&api.network, api.namespace(&params));
-        permissions.check(required, leases.group_id())?;
+        let leases = request.leases(&params, required)?;
 
         Ok(Self {
             name,
@@ -134,11 +109,6 @@ impl NamedLease {
         let invalid = || ApiError::bad_request("token", "token must be a non-negative integer");
         Ok(Some(Version::new(token.ok_or_else(invalid)?)))
     }
-
-    fn respond(self, lease: RemoteLease) -> ApiResult {
-        let mine = Some(lease.is_mine);
-        ok(&LeaseHolderView::new(self.name, lease.holder, mine))
-    }
 }
 
 /// Get the holder of a lease, optionally waiting for it to change.
@@ -156,22 +126,20 @@ impl NamedLease {
     ),
     responses((status = 200, description = "The current holder.", body = LeaseHolderView), CommonErrors, Offline)
 )]
-pub(super) async fn show(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace", "wait", "token"])?;
-    let lease = NamedLease::new(&api, &permissions, Permission::Read, path, params)?;
+async fn show(request: ApiRequest, path: NameInPath) -> ApiResult {
+    let allowed = ["namespace", "wait", "token"];
+    let lease = NamedLease::new(&request, path, Permission::Read, &allowed)?;
 
     // Clients see a free lease as the token 0, whereas `next_holder` expects `None`.
     let current_token = lease.token()?.filter(|token| *token != Version::ZERO);
     let mut change = None;
     if let Some(wait) = lease.params.wait()? {
         let next_holder = lease.leases.next_holder(&lease.name, current_token);
-        change = permit.long_poll(wait, next_holder).await?.transpose()?;
+        change = request
+            .permit
+            .long_poll(wait, next_holder)
+            .await?
+            .transpose()?;
     }
 
     // There is no change if the client did not wait, or if its wait has timed out.
@@ -209,19 +177,12 @@ pub(super) async fn show(
     responses(
         (status = 200, description = "You hold the lease, unless `strict` is `false`.", body = LeaseHolderView),
         (status = 409, description = "The lease has another holder.", body = LeaseHolderView),
-        Full, CommonErrors, Offline,
+        LeasesFull, CommonErrors, Offline,
     )
 )]
-pub(super) async fn hold(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    Extension(permit): Extension<RequestPermit>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-    body: Body,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace", "id", "ttl", "strict"])?;
-    let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
+async fn hold(request: ApiRequest, path: NameInPath, body: Body) -> ApiResult {
+    let allowed = ["namespace", "id", "ttl", "strict"];
+    let lease = NamedLease::new(&request, path, Permission::Run, &allowed)?;
     let id = lease.id()?;
     let is_strict = lease.params.flag("strict")?.unwrap_or(true);
 
@@ -244,16 +205,18 @@ pub(super) async fn hold(
     let state = match client.renew_if_held(&lease.name).await? {
         Some(renewed) => renewed,
         None => {
-            permit.requeue(Class::Write).await?;
+            request.permit.requeue(Class::Write).await?;
             client.hold(&lease.name).await?
         }
     };
 
-    if is_strict && !state.is_mine {
-        let other = LeaseHolderView::new(lease.name, state.holder, Some(false));
-        return Ok(response::json(StatusCode::CONFLICT, &other));
-    }
-    lease.respond(state)
+    let status = if is_strict && !state.is_mine {
+        StatusCode::CONFLICT
+    } else {
+        StatusCode::OK
+    };
+    let view = LeaseHolderView::new(lease.name, state.holder, Some(state.is_mine));
+    Ok(response::json(status, &view))
 }
 
 /// Release a lease if you hold it. Others can acquire it immediately.
@@ -275,14 +238,9 @@ pub(super) async fn hold(
     ),
     responses((status = 200, description = "The current holder, if any.", body = LeaseHolderView), CommonErrors, Offline)
 )]
-pub(super) async fn release(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    path: Result<Path<String>, PathRejection>,
-    uri: Uri,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace", "id", "token"])?;
-    let lease = NamedLease::new(&api, &permissions, Permission::Run, path, params)?;
+async fn release(request: ApiRequest, path: NameInPath) -> ApiResult {
+    let allowed = ["namespace", "id", "token"];
+    let lease = NamedLease::new(&request, path, Permission::Run, &allowed)?;
 
     let holder = RemoteHolder::new(&lease.leases, lease.id()?);
     let message = "token is required, or a delayed request could free a lease that you acquire \
@@ -291,7 +249,11 @@ pub(super) async fn release(
     let token = token.ok_or_else(|| ApiError::bad_request("token", message))?;
 
     let released = holder.release_token(&lease.name, token).await?;
-    lease.respond(released)
+    ok(&LeaseHolderView::new(
+        lease.name,
+        released.holder,
+        Some(released.is_mine),
+    ))
 }
 
 impl From<OnceError> for ApiError {

@@ -2,6 +2,7 @@
 //! endpoints for node status, task listing and lease listing.
 
 mod cells;
+mod description;
 mod expiring_maps;
 mod jobs;
 mod leases;
@@ -14,11 +15,13 @@ mod slot;
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, State};
+use axum::extract::{FromRequestParts, State};
 use axum::response::Response;
+use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Uri};
 use raft_once::Network;
 use raft_once::admin::Permission;
+use raft_once::job::Jobs;
 use raft_once::lease::Leases;
 use raft_once::task::{Status, Tasks};
 use serde::Serialize;
@@ -28,9 +31,11 @@ use utoipa::ToSchema;
 use super::aggregator::Aggregator;
 use super::response::{self, ApiError, CommonErrors, Offline};
 use super::shedding::classes::{Class, Routes};
+use super::shedding::permits::RequestPermit;
 use crate::output::node_status::StatusView;
 use crate::resource::Resource;
-use parameters::{NamespaceParam, Parameters};
+use description::NamespaceParam;
+use parameters::Parameters;
 use permissions::Permissions;
 
 const LISTED_LEASES_MAX: usize = 1_000;
@@ -54,7 +59,6 @@ pub(super) fn routes() -> Routes<Arc<Api>> {
 }
 
 /// The state shared by all API handlers.
-#[derive(Clone)]
 pub(crate) struct Api {
     pub(super) network: Network,
     /// The default namespace.
@@ -65,7 +69,7 @@ pub(crate) struct Api {
     pub(super) aggregator: Option<Arc<Aggregator>>,
 }
 
-pub(super) type ApiResult = Result<Response, ApiError>;
+type ApiResult = Result<Response, ApiError>;
 
 impl Api {
     pub(crate) fn new(network: &Network, namespace: &str, identity: &str) -> Self {
@@ -80,14 +84,65 @@ impl Api {
     pub(crate) fn with_aggregator(self, aggregator: Option<Arc<Aggregator>>) -> Self {
         Self { aggregator, ..self }
     }
+}
 
-    /// Returns the namespace that a request selects.
-    fn namespace<'a>(&'a self, params: &'a Parameters) -> &'a str {
-        params.get("namespace").unwrap_or(&self.namespace)
+/// Extractor for a request that addresses a namespace, which the parameter `namespace` may select.
+struct ApiRequest {
+    api: Arc<Api>,
+    permissions: Permissions,
+    permit: RequestPermit,
+    uri: Uri,
+}
+
+impl FromRequestParts<Arc<Api>> for ApiRequest {
+    type Rejection = !;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, !> {
+        Ok(Self::new(parts, api))
     }
 }
 
-pub(super) fn ok(value: &impl Serialize) -> ApiResult {
+/// Returns what the middleware has attached to a request.
+fn extension<T: Clone + Send + Sync + 'static>(parts: &Parts) -> T {
+    let extension = parts.extensions.get().cloned();
+    extension.expect("`around_api` has added it")
+}
+
+impl ApiRequest {
+    fn new(parts: &Parts, api: &Arc<Api>) -> Self {
+        Self {
+            api: api.clone(),
+            permissions: extension(parts),
+            permit: extension(parts),
+            uri: parts.uri.clone(),
+        }
+    }
+
+    fn parameters(&self, allowed: &[&str]) -> Result<Parameters, ApiError> {
+        Parameters::parse(&self.uri, allowed)
+    }
+
+    fn namespace<'a>(&'a self, params: &'a Parameters) -> &'a str {
+        params.get("namespace").unwrap_or(&self.api.namespace)
+    }
+
+    /// Opens the leases of the namespace, after checking for the `required` permission.
+    fn leases(&self, params: &Parameters, required: Permission) -> Result<Leases, ApiError> {
+        let leases = Leases::new(&self.api.network, self.namespace(params));
+        self.permissions.check(required, leases.group_id())?;
+        Ok(leases)
+    }
+
+    /// Opens the jobs of the namespace under the client's identity, after checking for admin
+    /// permission.
+    fn jobs(&self, params: &Parameters) -> Result<Jobs, ApiError> {
+        let jobs = Jobs::new(&self.api.network, self.namespace(params));
+        self.permissions.check(Permission::Admin, jobs.group_id())?;
+        Ok(jobs.identity(self.permissions.ticket_name().unwrap_or(&self.api.identity)))
+    }
+}
+
+fn ok(value: &impl Serialize) -> ApiResult {
     Ok(response::json(StatusCode::OK, value))
 }
 
@@ -98,7 +153,7 @@ pub(super) fn ok(value: &impl Serialize) -> ApiResult {
     operation_id = "status",
     responses((status = 200, description = "The status, as printed by `once status --json`.", body = StatusView), CommonErrors)
 )]
-pub(super) async fn status(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
+async fn status(State(api): State<Arc<Api>>, uri: Uri) -> ApiResult {
     Parameters::parse(&uri, &["namespace"])?;
     let mut status = StatusView::of(&api.network.status());
     status.namespace = Some(api.namespace.clone());
@@ -115,7 +170,7 @@ pub(super) fn resource(namespace: &str, task: &Status) -> Value {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Tasks)]
 #[serde(deny_unknown_fields)]
-pub(super) struct TasksView {
+struct TasksView {
     /// The tasks, in the format of `once get --json`.
     #[schema(value_type = Vec<Object>)]
     tasks: Vec<Value>,
@@ -135,16 +190,14 @@ pub(super) struct TasksView {
     ),
     responses((status = 200, description = "A page of tasks.", body = TasksView), CommonErrors, Offline)
 )]
-pub(super) async fn tasks(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    uri: Uri,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace", "from", "limit"])?;
+async fn tasks(request: ApiRequest) -> ApiResult {
+    let params = request.parameters(&["namespace", "from", "limit"])?;
     let (from, limit) = (params.cursor("from")?, params.limit()?);
-    let namespace = api.namespace(&params);
-    let tasks = Tasks::new(&api.network, namespace);
-    permissions.check(Permission::Read, tasks.group_id())?;
+    let namespace = request.namespace(&params);
+    let tasks = Tasks::new(&request.api.network, namespace);
+    request
+        .permissions
+        .check(Permission::Read, tasks.group_id())?;
 
     let page = tasks.page(from, limit).await;
     let (page, next) = page.map_err(ApiError::offline)?;
@@ -158,7 +211,7 @@ pub(super) async fn tasks(
 #[derive(Serialize, ToSchema)]
 #[schema(as = Leases)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LeasesView {
+struct LeasesView {
     /// The first 1,000, by name.
     leases: Vec<LeaseView>,
     total: usize,
@@ -182,15 +235,9 @@ struct LeaseView {
     params(NamespaceParam),
     responses((status = 200, description = "Up to 1,000 leases, and the total number.", body = LeasesView), CommonErrors, Offline)
 )]
-pub(super) async fn leases(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    uri: Uri,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace"])?;
-    let namespace = api.namespace(&params);
-    let leases = Leases::new(&api.network, namespace);
-    permissions.check(Permission::Read, leases.group_id())?;
+async fn leases(request: ApiRequest) -> ApiResult {
+    let params = request.parameters(&["namespace"])?;
+    let leases = request.leases(&params, Permission::Read)?;
 
     let listing = leases.first_holders(LISTED_LEASES_MAX).await;
     let (holders, total) = listing.map_err(ApiError::offline)?;

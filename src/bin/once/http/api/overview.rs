@@ -3,22 +3,17 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use axum::extract::{Extension, State};
-use hyper::Uri;
-use raft_once::admin::Permission;
 use raft_once::internal::JobView;
-use raft_once::job::{self, Jobs};
+use raft_once::job;
 use raft_once::task::{self, Tasks};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::parameters::{NamespaceParam, Parameters};
-use super::permissions::Permissions;
-use super::{Api, ApiResult, ok, resource};
+use super::description::NamespaceParam;
+use super::{ApiRequest, ApiResult, ok, resource};
 use crate::http::response::{ApiError, CommonErrors, Offline};
 
 /// How many jobs are evaluated before yielding to other requests.
@@ -28,7 +23,7 @@ const JOBS_PER_YIELD: usize = 200;
 #[derive(Serialize, ToSchema)]
 #[schema(as = Overview)]
 #[serde(deny_unknown_fields)]
-pub(super) struct OverviewView {
+struct OverviewView {
     jobs: JobsOverview,
     tasks: TasksOverview,
 }
@@ -89,18 +84,12 @@ struct TasksOverview {
     ),
     responses((status = 200, description = "The summary that the dashboard displays.", body = OverviewView), CommonErrors, Offline)
 )]
-pub(super) async fn overview(
-    State(api): State<Arc<Api>>,
-    Extension(permissions): Extension<Permissions>,
-    uri: Uri,
-) -> ApiResult {
-    let params = Parameters::parse(&uri, &["namespace", "find", "limit"])?;
+pub(super) async fn overview(request: ApiRequest) -> ApiResult {
+    let params = request.parameters(&["namespace", "find", "limit"])?;
     let (find, limit) = (params.cursor("find")?, params.limit()?);
-    let namespace = api.namespace(&params);
-    let job_client = Jobs::new(&api.network, namespace);
-    permissions.check(Permission::Admin, job_client.group_id())?;
+    let namespace = request.namespace(&params);
 
-    let statuses = job_client.list().await?;
+    let statuses = request.jobs(&params)?.list().await?;
     let mut jobs = Vec::with_capacity(statuses.len());
     for job in statuses {
         jobs.push(JobSummary::new(job));
@@ -109,7 +98,7 @@ pub(super) async fn overview(
         }
     }
 
-    let tasks = Tasks::new(&api.network, namespace);
+    let tasks = Tasks::new(&request.api.network, namespace);
     let tasks = tasks.page("", usize::MAX).await;
     let (tasks, _) = tasks.map_err(ApiError::offline)?;
 

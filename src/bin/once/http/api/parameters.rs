@@ -9,7 +9,6 @@ use hyper::Uri;
 use raft_once::Version;
 use raft_once::internal::duration;
 use url::form_urlencoded;
-use utoipa::IntoParams;
 
 use crate::http::response::ApiError;
 
@@ -28,16 +27,6 @@ const LIMIT_MAX: usize = 1_000;
 
 /// The maximum length of a page cursor, in characters.
 const CURSOR_LENGTH_MAX: usize = 200;
-
-/// The `namespace` query parameter.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-pub(super) struct NamespaceParam {
-    /// Defaults to the voter's --jobs or --namespace.
-    #[param(min_length = 1)]
-    namespace: Option<String>,
-}
 
 /// The query parameters of a request.
 pub(super) struct Parameters(BTreeMap<String, String>);

@@ -11,13 +11,9 @@ use crate::http::response::ApiError;
 
 /// Request extension with an authenticated client's ticket, or `None` for the API token.
 #[derive(Clone)]
-pub(crate) struct Permissions(Option<Arc<Ticket>>);
+pub(crate) struct Permissions(pub(crate) Option<Arc<Ticket>>);
 
 impl Permissions {
-    pub(crate) fn new(accepted_ticket: Option<Arc<Ticket>>) -> Self {
-        Self(accepted_ticket)
-    }
-
     /// Returns the name for the audit trail, unless the client has the API token.
     pub(crate) fn ticket_name(&self) -> Option<&str> {
         Some(self.0.as_ref()?.scope().ticket_name())

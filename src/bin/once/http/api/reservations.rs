@@ -12,13 +12,16 @@ use raft_once::admin::Permission;
 use raft_once::internal::{RawSlot, RemoteReservation, RemoteReserve};
 use serde::Serialize;
 use tokio::time::Instant;
-use utoipa::{IntoParams, IntoResponses, ToSchema};
+use utoipa::ToSchema;
 
-use super::cells::{CellPath, KeyPath, ValueBytes, value_response};
+use super::cells::value_response;
+use super::description::{
+    CellPath, IdParam, KeyPath, NotGranted, Released, ReserveParams, ValueBytes,
+};
 use super::parameters::Parameters;
 use super::slot::SlotRequest;
 use super::{Api, ApiResult};
-use crate::http::response::{self, ApiError, CommonErrors, ErrorView, Offline};
+use crate::http::response::{self, ApiError, CommonErrors, Offline};
 use crate::http::shedding::classes::{Class, Routes};
 
 const DEFAULT_HOLD: Duration = Duration::from_secs(15);
@@ -129,50 +132,6 @@ struct ReservationView {
     token: u64,
 }
 
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct IdParam {
-    /// Names one attempt at the work. Use it for that attempt's requests and their retries, and
-    /// never again after a release.
-    #[param(
-        min_length = 1,
-        max_length = 200,
-        pattern = r"^[^\x00-\x1f\x7f-\x9f]*$"
-    )]
-    id: String,
-}
-
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct ReserveParams {
-    /// How long to wait for another holder's value, or to take over from it, such as 30s.
-    #[param(pattern = "^([1-9]|[1-4][0-9]|50|[1-9][0-9]{0,3}m)s$")]
-    wait: Option<String>,
-    /// How long the reservation lasts without a renewal: 1s to 1h, and 15s by default. Renew every
-    /// third of this time, by repeating the request with the same `id` and `hold`.
-    #[param(pattern = "^([1-9][0-9]{0,2}s|([1-9]|[1-5][0-9]|60)m|1h)$")]
-    hold: Option<String>,
-}
-
-#[derive(IntoResponses)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-enum NotGranted {
-    /// Another caller holds the key.
-    #[response(status = 409)]
-    Held(ErrorView),
-    /// The cluster has reached its limit of reservations, or the voters' disks are nearly full.
-    #[response(status = 507)]
-    Full(ErrorView),
-}
-
-/// This ID does not hold the key, or no longer does.
-#[derive(IntoResponses)]
-#[response(status = 204)]
-#[allow(dead_code, reason = "only describes the API for OpenAPI")]
-struct Released;
-
 /// Get the value of a cell, or reserve the cell so that you alone compute it.
 #[utoipa::path(
     post,
@@ -187,7 +146,7 @@ struct Released;
         NotGranted, CommonErrors, Offline,
     )
 )]
-pub(super) async fn reserve_cell(request: SlotRequest) -> ApiResult {
+async fn reserve_cell(request: SlotRequest) -> ApiResult {
     reserve(request).await
 }
 
@@ -205,7 +164,7 @@ pub(super) async fn reserve_cell(request: SlotRequest) -> ApiResult {
         NotGranted, CommonErrors, Offline,
     )
 )]
-pub(super) async fn reserve_key(request: SlotRequest) -> ApiResult {
+async fn reserve_key(request: SlotRequest) -> ApiResult {
     reserve(request).await
 }
 
@@ -223,7 +182,7 @@ pub(super) async fn reserve_key(request: SlotRequest) -> ApiResult {
         NotGranted, CommonErrors, Offline,
     )
 )]
-pub(super) async fn reserve_entry(request: SlotRequest) -> ApiResult {
+async fn reserve_entry(request: SlotRequest) -> ApiResult {
     reserve(request).await
 }
 
@@ -235,7 +194,7 @@ pub(super) async fn reserve_entry(request: SlotRequest) -> ApiResult {
     params(CellPath, IdParam),
     responses(Released, CommonErrors, Offline)
 )]
-pub(super) async fn release_cell(request: SlotRequest) -> ApiResult {
+async fn release_cell(request: SlotRequest) -> ApiResult {
     release(request).await
 }
 
@@ -247,7 +206,7 @@ pub(super) async fn release_cell(request: SlotRequest) -> ApiResult {
     params(KeyPath, IdParam),
     responses(Released, CommonErrors, Offline)
 )]
-pub(super) async fn release_key(request: SlotRequest) -> ApiResult {
+async fn release_key(request: SlotRequest) -> ApiResult {
     release(request).await
 }
 
@@ -259,6 +218,6 @@ pub(super) async fn release_key(request: SlotRequest) -> ApiResult {
     params(KeyPath, IdParam),
     responses(Released, CommonErrors, Offline)
 )]
-pub(super) async fn release_entry(request: SlotRequest) -> ApiResult {
+async fn release_entry(request: SlotRequest) -> ApiResult {
     release(request).await
 }

@@ -10,9 +10,9 @@ use raft_once::admin::Permission;
 use raft_once::internal::RawSlot;
 use serde::Deserialize;
 
-use super::Api;
 use super::parameters::{Parameters, check_key, check_name};
 use super::permissions::Permissions;
+use super::{Api, extension};
 use crate::cell_value::{CELL_TYPE, MAP_TYPE};
 use crate::http::response::ApiError;
 use crate::http::shedding::permits::RequestPermit;
@@ -67,14 +67,10 @@ impl FromRequestParts<Arc<Api>> for SlotRequest {
             }
         };
 
-        let extensions = &parts.extensions;
         Ok(Self {
             slot,
-            permit: extensions.get().cloned().expect("`shed` has added it"),
-            permissions: extensions
-                .get()
-                .cloned()
-                .expect("`authenticate` has added them"),
+            permit: extension(parts),
+            permissions: extension(parts),
             uri: parts.uri.clone(),
         })
     }

@@ -24,8 +24,8 @@ struct Declaration {
     method: Method,
     path: &'static str,
     class: Class,
-    /// Replaces `class` if the request has the parameter `id`.
-    with_id: Option<Class>,
+    /// Whether a request that has the parameter `id` is a `Renewal` instead.
+    is_renewal_with_id: bool,
 }
 
 /// The declarations of a router. Any other request is a `Read` or a `Write`, by its method.
@@ -52,9 +52,10 @@ impl Classes {
         };
 
         let mut params = request.uri.query().unwrap_or_default().split('&');
-        match route.with_id {
-            Some(class) if params.any(|param| param.starts_with("id=")) => class,
-            _ => route.class,
+        if route.is_renewal_with_id && params.any(|param| param.starts_with("id=")) {
+            Class::Renewal
+        } else {
+            route.class
         }
     }
 }
@@ -88,15 +89,15 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
             method,
             path,
             class,
-            with_id: None,
+            is_renewal_with_id: false,
         });
         self
     }
 
-    /// Gives the last route another class for requests that have the parameter `id`.
-    pub(crate) fn with_id(mut self, class: Class) -> Self {
+    /// Makes the last route's requests start as renewals if they have the parameter `id`.
+    pub(crate) fn renewal_with_id(mut self) -> Self {
         if let Some(last) = self.classes.0.last_mut() {
-            last.with_id = Some(class);
+            last.is_renewal_with_id = true;
         }
         self
     }
