@@ -46,7 +46,6 @@ const LATENCY_BUCKETS: [f64; 16] = [
 ];
 
 /// The process-wide metrics recorder.
-#[derive(Clone)]
 pub(crate) struct Exporter {
     handle: PrometheusHandle,
     dropped_lines: DroppedLines,
@@ -73,6 +72,16 @@ impl Exporter {
     }
 }
 
+/// What the endpoints report on.
+struct Health {
+    network: Network,
+    metrics: Option<Exporter>,
+    aggregator: Option<Arc<Aggregator>>,
+    watchdog: Watchdog,
+}
+
+type HealthState = State<Arc<Health>>;
+
 /// Starts a thread that serves the health checks and metrics until the process exits.
 pub(crate) async fn start_health_checks(
     port: Port,
@@ -80,7 +89,12 @@ pub(crate) async fn start_health_checks(
     metrics: Option<Exporter>,
     aggregator: Option<Arc<Aggregator>>,
 ) -> io::Result<()> {
-    let network = network.clone();
+    let health = Arc::new(Health {
+        network: network.clone(),
+        metrics,
+        aggregator,
+        watchdog: Watchdog::default(),
+    });
     let (started_tx, started) = oneshot::channel();
 
     let run = move || {
@@ -96,7 +110,7 @@ pub(crate) async fn start_health_checks(
         match setup {
             Ok((runtime, own_port)) => {
                 let _ = started_tx.send(Ok(()));
-                runtime.block_on(serve(&own_port, &network, &metrics, aggregator));
+                runtime.block_on(serve(&own_port, health));
             }
             Err(error) => {
                 let _ = started_tx.send(Err(error));
@@ -108,45 +122,23 @@ pub(crate) async fn start_health_checks(
     started.await.map_err(io::Error::other)?
 }
 
-async fn serve(
-    port: &Port,
-    network: &Network,
-    metrics: &Option<Exporter>,
-    aggregator: Option<Arc<Aggregator>>,
-) {
-    let exporter = metrics.clone();
-    let render_metrics = move || {
-        let rendered = exporter.as_ref().map(Exporter::render);
-        std::future::ready(text(StatusCode::OK, rendered.unwrap_or_default()))
-    };
-
-    let ready = move |state| {
-        let kubernetes_failure = aggregator
-            .as_ref()
-            .and_then(|aggregator| aggregator.failure());
-        readiness(state, kubernetes_failure)
-    };
-
-    let watchdog = Arc::<Watchdog>::default();
-    let watched = watchdog.clone();
-    let live = move |state| liveness(state, watched.failure());
-
+async fn serve(port: &Port, health: Arc<Health>) {
     let routes = Router::new()
-        .route("/livez", get(live.clone()))
-        .route("/healthz", get(live))
-        .route("/readyz", get(ready))
+        .route("/livez", get(liveness))
+        .route("/healthz", get(liveness))
+        .route("/readyz", get(readiness))
         .route("/status", get(status))
         .route("/metrics", get(render_metrics))
         .fallback(not_found)
         .layer(map_request(async |request| {
             auth::check_host(&request).map(|()| request)
         }))
-        .with_state(network.clone());
+        .with_state(health.clone());
 
     let upkeep = async {
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
-            if let Some(metrics) = metrics {
+            if let Some(metrics) = &health.metrics {
                 metrics.handle.run_upkeep();
             }
         }
@@ -154,25 +146,24 @@ async fn serve(
 
     tokio::select! {
         never = port.serve(TIMEOUTS, routes, HttpMetrics::disabled()) => never,
-        never = watchdog.run(network) => never,
+        never = health.watchdog.run(&health.network) => never,
         () = upkeep => {}
     }
 }
 
-/// Handles `/livez`. `stuck` is the watchdog's report, if the node's thread is stuck.
-async fn liveness(State(network): State<Network>, stuck: Option<String>) -> Response {
+async fn liveness(health: HealthState) -> Response {
     // The status is read only if the thread is not stuck, because it may hold a lock that the
     // status needs.
-    match stuck.or_else(|| network.status().failure) {
+    let stuck = health.watchdog.failure();
+    match stuck.or_else(|| health.network.status().failure) {
         None => text(StatusCode::OK, "ok"),
         Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     }
 }
 
-/// Handles `/readyz`. `kubernetes_failure` is the reason that the voter cannot serve the Kubernetes
-/// API server, if any.
-async fn readiness(State(network): State<Network>, kubernetes_failure: Option<String>) -> Response {
-    let reason = match (network.check_readiness().await, kubernetes_failure) {
+async fn readiness(health: HealthState) -> Response {
+    let kubernetes_failure = health.aggregator.as_deref().and_then(Aggregator::failure);
+    let reason = match (health.network.check_readiness().await, kubernetes_failure) {
         (Ok(()), None) => return text(StatusCode::OK, "ok"),
         (Ok(()), Some(failure)) => format!("it {failure}"),
         (Err(error), _) => error.to_string(),
@@ -181,8 +172,13 @@ async fn readiness(State(network): State<Network>, kubernetes_failure: Option<St
     text(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-async fn status(State(network): State<Network>) -> Response {
-    json(StatusCode::OK, &StatusView::of(&network.status()))
+async fn status(health: HealthState) -> Response {
+    json(StatusCode::OK, &StatusView::of(&health.network.status()))
+}
+
+async fn render_metrics(health: HealthState) -> Response {
+    let rendered = health.metrics.as_ref().map(Exporter::render);
+    text(StatusCode::OK, rendered.unwrap_or_default())
 }
 
 async fn not_found() -> Response {

@@ -143,31 +143,46 @@ async fn not_allowed() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, message)
 }
 
-const INDEX_HTML: &str = include_str!("dashboard/index.html");
-const STYLE: &str = include_str!("dashboard/page.css");
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const SVG: &str = "image/svg+xml";
 
-const ICONS: [(&str, &str); 2] = [
-    ("/well.svg", include_str!("dashboard/well.svg")),
-    ("/ill.svg", include_str!("dashboard/ill.svg")),
-];
-
-/// The dashboard's scripts. `page.js` loads the others.
+/// The dashboard's files, each with its path and content type. `page.js` loads the other scripts.
 ///
 /// The paths of all assets are released routes. During a rolling upgrade, a load balancer may send
 /// the request for one to a voter of another release.
-const SCRIPTS: [(&str, &str); 6] = [
-    ("/page.js", include_str!("dashboard/page.js")),
+const ASSETS: [(&str, &str, &str); 10] = [
+    ("/", HTML, include_str!("dashboard/index.html")),
+    ("/page.css", CSS, include_str!("dashboard/page.css")),
+    ("/page.js", SCRIPT, include_str!("dashboard/page.js")),
     (
         "/page_cluster.js",
+        SCRIPT,
         include_str!("dashboard/page_cluster.js"),
     ),
-    ("/page_dom.js", include_str!("dashboard/page_dom.js")),
-    ("/page_jobs.js", include_str!("dashboard/page_jobs.js")),
+    (
+        "/page_dom.js",
+        SCRIPT,
+        include_str!("dashboard/page_dom.js"),
+    ),
+    (
+        "/page_jobs.js",
+        SCRIPT,
+        include_str!("dashboard/page_jobs.js"),
+    ),
     (
         "/page_trouble.js",
+        SCRIPT,
         include_str!("dashboard/page_trouble.js"),
     ),
-    ("/page_words.js", include_str!("dashboard/page_words.js")),
+    (
+        "/page_words.js",
+        SCRIPT,
+        include_str!("dashboard/page_words.js"),
+    ),
+    ("/well.svg", SVG, include_str!("dashboard/well.svg")),
+    ("/ill.svg", SVG, include_str!("dashboard/ill.svg")),
 ];
 
 /// The content security policy: the dashboard may load only its own files and call only this API.
@@ -175,26 +190,13 @@ const DASHBOARD_CSP: &str = "default-src 'none'; script-src 'self'; connect-src 
     'self'; img-src 'self'; form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
 fn dashboard_routes() -> Router {
-    let router = Router::new()
-        .route(
-            "/",
-            get(|| static_file("text/html; charset=utf-8", INDEX_HTML)),
-        )
-        .route(
-            "/page.css",
-            get(|| static_file("text/css; charset=utf-8", STYLE)),
-        )
-        .route(
-            "/api/openapi.json",
-            get(|| static_file("application/json", &OPENAPI_JSON)),
-        );
+    let mut router = Router::new();
+    for (path, content_type, text) in ASSETS {
+        router = router.route(path, get(move || static_file(content_type, text)));
+    }
 
-    let scripts = SCRIPTS.map(|(path, text)| (path, "text/javascript; charset=utf-8", text));
-    let icons = ICONS.map(|(path, text)| (path, "image/svg+xml", text));
-    let assets = scripts.into_iter().chain(icons);
-    assets.fold(router, |router, (path, content_type, text)| {
-        router.route(path, get(move || static_file(content_type, text)))
-    })
+    let openapi = || static_file("application/json", &OPENAPI_JSON);
+    router.route("/api/openapi.json", get(openapi))
 }
 
 /// Responds with an embedded file. The text is not copied, because unauthenticated clients must not
