@@ -1,7 +1,7 @@
 //! Bounds the watches of a voter, and the share of them that one user can hold.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use raft_once::internal::lock;
 
@@ -12,14 +12,12 @@ const WATCHES_MAX: usize = 2_048;
 pub(super) struct WatchLimit {
     total_max: usize,
     user_max: usize,
-    /// The number of open watches of each user.
-    by_user: Mutex<BTreeMap<String, usize>>,
+    /// All watches of a user share one permit, so its strong count is their number.
+    by_user: Mutex<BTreeMap<String, Weak<()>>>,
 }
 
-pub(super) struct WatchPermit {
-    limit: Arc<WatchLimit>,
-    user: String,
-}
+/// Counts as a watch until it is dropped.
+pub(super) type WatchPermit = Arc<()>;
 
 impl WatchLimit {
     /// Creates the limits. `has_users` is set if an API server identifies users; otherwise all
@@ -34,33 +32,20 @@ impl WatchLimit {
         }
     }
 
-    pub(super) fn acquire(self: &Arc<Self>, user: &str) -> Result<WatchPermit, KubeError> {
+    pub(super) fn acquire(&self, user: &str) -> Result<WatchPermit, KubeError> {
         let mut by_user = lock(&self.by_user);
-        if by_user.values().sum::<usize>() >= self.total_max {
+        by_user.retain(|_, watches| watches.strong_count() > 0);
+        if by_user.values().map(Weak::strong_count).sum::<usize>() >= self.total_max {
             return Err(KubeError::too_many_watches(self.total_max, "in all"));
         }
 
-        let count = by_user.entry(user.into()).or_default();
-        if *count >= self.user_max {
+        let watches = by_user.entry(user.into()).or_default();
+        if watches.strong_count() >= self.user_max {
             return Err(KubeError::too_many_watches(self.user_max, "per user"));
         }
 
-        *count += 1;
-        Ok(WatchPermit {
-            limit: self.clone(),
-            user: user.into(),
-        })
-    }
-}
-
-impl Drop for WatchPermit {
-    fn drop(&mut self) {
-        let mut by_user = lock(&self.limit.by_user);
-        match by_user.get_mut(&self.user) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                by_user.remove(&self.user);
-            }
-        }
+        let permit = watches.upgrade().unwrap_or_default();
+        *watches = Arc::downgrade(&permit);
+        Ok(permit)
     }
 }
