@@ -20,6 +20,7 @@ const TOMBSTONES_MAX: usize = 1_024;
 /// The maximum number of expired tasks that one expiry check covers.
 const EXPIRIES_MAX: usize = 1_024;
 
+#[derive(Default)]
 pub(super) struct TaskCache {
     /// Whether every namespace is cached, instead of only the watched ones.
     caches_all: bool,
@@ -87,12 +88,7 @@ impl TaskCache {
     pub(super) fn new(caches_all: bool) -> Self {
         Self {
             caches_all,
-            namespaces: BTreeMap::new(),
-            version: Version::ZERO,
-            removals: VecDeque::new(),
-            expiring: BTreeSet::new(),
-            running: BTreeSet::new(),
-            is_loaded: false,
+            ..Self::default()
         }
     }
 
@@ -115,11 +111,9 @@ impl TaskCache {
 
     /// Returns whether a watched namespace has yet to be read for the first time.
     pub(super) fn has_unloaded(&self) -> bool {
-        !self.caches_all
-            && self
-                .namespaces
-                .values()
-                .any(|namespace| !namespace.is_loaded)
+        self.namespaces
+            .values()
+            .any(|namespace| !namespace.is_loaded)
     }
 
     pub(super) fn caches_all(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use axum::body::Bytes;
 use axum::extract::Path;
-use axum::response::Response;
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use hyper::HeaderMap;
 use raft_once::internal::{TaskClient, TaskSpec};
@@ -17,7 +16,8 @@ use super::options::QueryOptions;
 use super::selector::Selector;
 use super::table::ResponseFormat;
 use super::{
-    GROUP, KubeApi, RESOURCE, UserApi, WRITE_ATTEMPTS_MAX, ok, read_task, tasks, with_warnings,
+    GROUP, KubeApi, KubeResult, RESOURCE, UserApi, WRITE_ATTEMPTS_MAX, ok, read_task, tasks,
+    with_warnings,
 };
 
 /// How many tasks of a collection are deleted concurrently, which lets them share an fsync.
@@ -35,7 +35,7 @@ pub(super) async fn delete(
     Path((namespace, name)): Path<(String, String)>,
     options: QueryOptions,
     body: Bytes,
-) -> Result<Response, KubeError> {
+) -> KubeResult {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::One)?;
 
     let not_found = || KubeError::not_found(&name);
@@ -62,7 +62,7 @@ pub(super) async fn delete_collection(
     options: QueryOptions,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Response, KubeError> {
+) -> KubeResult {
     let deletion = Deletion::new(&api, &namespace, &options, &body, DeleteTarget::Collection)?;
     let format = ResponseFormat::negotiate(&headers, &options)?;
 
@@ -138,19 +138,17 @@ impl<'a> Deletion<'a> {
 
     /// Returns the warnings about the options, and about each deleted task that is still running.
     fn warnings<'s>(&self, deleted: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
-        let running = deleted
-            .into_iter()
-            .filter(|status| status.state == State::Running);
-        let running = running.map(|status| {
-            let name = &status.name;
-            let executor = status.executor.as_deref().unwrap_or("another host");
-            format!(
-                "{name} is still running on {executor}, and deleting the task does not stop it: \
-                 two commands may run concurrently"
-            )
-        });
-
-        let option_warnings = self.request.warnings.iter().cloned();
-        option_warnings.chain(running).collect()
+        let mut warnings = self.request.warnings.clone();
+        for status in deleted {
+            if status.state == State::Running {
+                let name = &status.name;
+                let executor = status.executor.as_deref().unwrap_or("another host");
+                warnings.push(format!(
+                    "{name} is still running on {executor}, and deleting the task does not stop \
+                     it: two commands may run concurrently"
+                ));
+            }
+        }
+        warnings
     }
 }

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::error::KubeError;
-use super::options::{QueryOptions, SELECTION_PARAMETERS, is_dry_run, is_true};
+use super::options::{QueryOptions, SELECTION_PARAMETERS, is_true};
 
 /// Parameters that clients add to any request, and that do not limit a deletion.
 const GENERAL_PARAMETERS: [&str; 4] = ["fieldManager", "fieldValidation", "pretty", "timeout"];
@@ -127,7 +127,12 @@ impl DeleteRequest {
             return Err(KubeError::invalid("", field, "Forbidden: not supported"));
         }
 
-        self.is_dry_run |= is_dry_run(options.dry_run.iter().flatten().map(String::as_str))?;
+        for value in options.dry_run.unwrap_or_default() {
+            if value != "All" {
+                return Err(KubeError::unsupported("dryRun", &value, &["All"]));
+            }
+            self.is_dry_run = true;
+        }
         self.preconditions.extend(options.preconditions);
 
         if options.grace_period_seconds > Some(0) {
@@ -136,12 +141,16 @@ impl DeleteRequest {
         }
 
         // `orphanDependents: true` is the older spelling of the policy `Orphan`.
-        let invalid = |message: &str| Err(KubeError::invalid("", "propagationPolicy", message));
+        let field = "propagationPolicy";
         match (
             options.propagation_policy.as_deref(),
             options.orphan_dependents,
         ) {
-            (Some(_), Some(_)) => invalid("Forbidden: orphanDependents is set, too"),
+            (Some(_), Some(_)) => Err(KubeError::invalid(
+                "",
+                field,
+                "Forbidden: orphanDependents is set, too",
+            )),
             (Some("Background"), _) | (None, None | Some(false)) => Ok(()),
             // Refusing these would break tools that delete all their objects with one policy.
             (policy @ Some("Foreground" | "Orphan"), _) | (policy @ None, Some(true)) => {
@@ -151,9 +160,10 @@ impl DeleteRequest {
                 self.warnings.push(warning.into());
                 Ok(())
             }
-            (Some(other), _) => invalid(&format!(
-                "Unsupported value: {other:?}: supported values: \"Background\", \"Foreground\", \
-                 \"Orphan\""
+            (Some(other), _) => Err(KubeError::unsupported(
+                field,
+                other,
+                &["Background", "Foreground", "Orphan"],
             )),
         }
     }

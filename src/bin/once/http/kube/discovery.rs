@@ -8,7 +8,8 @@ use hyper::StatusCode;
 use hyper::header::{ACCEPT, HeaderMap};
 use serde_json::{Value, json};
 
-use super::{GROUP, KubeApi, RESOURCE};
+use super::{GROUP, KubeApi, RESOURCE, ok};
+use crate::http::headers::header_text;
 use crate::http::response;
 use crate::resource::{API_VERSION, KIND};
 
@@ -19,21 +20,17 @@ const OPENAPI: &str = include_str!("openapi.json");
 const KUBERNETES_MINOR: &str = "32";
 
 pub(super) fn routes() -> Router<KubeApi> {
-    let dynamic_routes = Router::new()
-        .route("/apis/konductor.io/v1", get(resources))
+    let mut routes = Router::new()
         .route("/openapi/v2", get(openapi_2))
         .route("/openapi/v3/apis/konductor.io/v1", get(openapi_3));
-
-    documents()
-        .into_iter()
-        .fold(dynamic_routes, |routes, (path, document)| {
-            let handler = move || async move { response::json(StatusCode::OK, &document) };
-            routes.route(path, get(handler))
-        })
+    for (path, document) in documents() {
+        routes = routes.route(path, get(move || async move { ok(&document) }));
+    }
+    routes
 }
 
 /// Returns the static discovery documents, by path.
-fn documents() -> [(&'static str, Value); 6] {
+fn documents() -> [(&'static str, Value); 7] {
     let version = json!({
         "major": "1",
         "minor": KUBERNETES_MINOR,
@@ -66,6 +63,7 @@ fn documents() -> [(&'static str, Value); 6] {
         ("/api/v1", resource_list("v1", &events)),
         ("/apis", groups),
         ("/apis/konductor.io", group),
+        ("/apis/konductor.io/v1", resources()),
         (
             "/openapi/v3",
             json!({ "paths": { "apis/konductor.io/v1": openapi_link } }),
@@ -82,7 +80,7 @@ fn resource_list(version: &str, resource: &Value) -> Value {
     })
 }
 
-async fn resources() -> Response {
+fn resources() -> Value {
     let verbs = [
         "create",
         "delete",
@@ -103,7 +101,7 @@ async fn resources() -> Response {
         "kind": KIND,
         "verbs": verbs,
     });
-    response::json(StatusCode::OK, &resource_list(API_VERSION, &onces))
+    resource_list(API_VERSION, &onces)
 }
 
 async fn openapi_3() -> Response {
@@ -113,8 +111,7 @@ async fn openapi_3() -> Response {
 /// Serves OpenAPI 2.0 for older clients. A request for Protobuf gets an empty body, which is a
 /// valid empty schema and leaves all validation to this server.
 async fn openapi_2(headers: HeaderMap) -> Response {
-    let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-    if accepted.is_some_and(|accepted| accepted.contains("protobuf")) {
+    if header_text(&headers, ACCEPT).is_some_and(|accepted| accepted.contains("protobuf")) {
         return response::with_content_type(StatusCode::OK, "application/octet-stream", "");
     }
 
@@ -129,7 +126,7 @@ async fn openapi_2(headers: HeaderMap) -> Response {
         "paths": openapi["paths"],
         "definitions": openapi["components"]["schemas"],
     });
-    response::json(StatusCode::OK, &swagger)
+    ok(&swagger)
 }
 
 /// Rewrites the constructs of OpenAPI 3.0 that `openapi.json` uses to those of 2.0.

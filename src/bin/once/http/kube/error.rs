@@ -83,12 +83,19 @@ impl KubeError {
         Self::new(StatusCode::CONFLICT, "Conflict", message).with_name(name)
     }
 
-    pub(super) fn invalid(name: &str, field: &'static str, detail: &str) -> Self {
+    pub(super) fn invalid(name: &str, field: &str, detail: &str) -> Self {
         let message = format!("{KIND}.{GROUP} {name:?} is invalid: {field}: {detail}");
         let error = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
         error
             .with_name(name)
             .with_cause("FieldValueInvalid", field, detail)
+    }
+
+    /// Creates the error for an option whose `value` is not among those `supported`.
+    pub(super) fn unsupported(option: &str, value: &str, supported: &[&str]) -> Self {
+        let supported = supported.join("\", \"");
+        let message = format!("Unsupported value: {value:?}: supported values: \"{supported}\"");
+        Self::invalid("", option, &message)
     }
 
     /// Creates the error for a server-side apply that conflicts with other field managers.
@@ -185,31 +192,10 @@ impl KubeError {
             TaskError::Denied(_) | TaskError::Full => {
                 Self::new(StatusCode::FORBIDDEN, "Forbidden", message).with_name(name)
             }
-            _ => {
-                let code = StatusCode::SERVICE_UNAVAILABLE;
-                Self::new(code, "ServiceUnavailable", message).with_name(name)
-            }
+            _ => Self::unavailable(message).with_name(name),
         }
     }
-}
 
-impl From<ApiError> for KubeError {
-    fn from(error: ApiError) -> Self {
-        let reason = match error.status {
-            StatusCode::UNAUTHORIZED => "Unauthorized",
-            StatusCode::FORBIDDEN => "Forbidden",
-            StatusCode::TOO_MANY_REQUESTS => "TooManyRequests",
-            StatusCode::SERVICE_UNAVAILABLE => "ServiceUnavailable",
-            _ => "BadRequest",
-        };
-        Self {
-            is_retryable: error.status == StatusCode::TOO_MANY_REQUESTS,
-            ..Self::new(error.status, reason, error.message)
-        }
-    }
-}
-
-impl KubeError {
     /// Returns the object of kind `Status`.
     pub(super) fn to_status(&self) -> Value {
         // As in Kubernetes, a validation error names the kind, and other errors the resource.
@@ -234,6 +220,22 @@ impl KubeError {
             "details": details,
             "code": self.code.as_u16(),
         })
+    }
+}
+
+impl From<ApiError> for KubeError {
+    fn from(error: ApiError) -> Self {
+        let reason = match error.status {
+            StatusCode::UNAUTHORIZED => "Unauthorized",
+            StatusCode::FORBIDDEN => "Forbidden",
+            StatusCode::TOO_MANY_REQUESTS => "TooManyRequests",
+            StatusCode::SERVICE_UNAVAILABLE => "ServiceUnavailable",
+            _ => "BadRequest",
+        };
+        Self {
+            is_retryable: error.status == StatusCode::TOO_MANY_REQUESTS,
+            ..Self::new(error.status, reason, error.message)
+        }
     }
 }
 

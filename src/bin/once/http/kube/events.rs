@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use axum::extract::Path;
-use axum::response::Response;
-use hyper::StatusCode;
 use raft_once::task::Status;
 use serde_json::{Value, json};
 
@@ -13,9 +11,8 @@ use super::error::KubeError;
 use super::object::uid;
 use super::options::QueryOptions;
 use super::selector::{NAME, NAMESPACE, Selector};
-use super::{UserApi, tasks};
+use super::{KubeResult, UserApi, ok, tasks};
 use crate::error::describe_outcome;
-use crate::http::response;
 use crate::output::console;
 use crate::resource::{API_VERSION, KIND};
 
@@ -41,7 +38,7 @@ pub(super) async fn list(
     UserApi(api): UserApi,
     Path(namespace): Path<String>,
     options: QueryOptions,
-) -> Result<Response, KubeError> {
+) -> KubeResult {
     if options.is_set("watch") {
         let message = "events cannot be watched: use `kubectl get once -w`";
         return Err(KubeError::bad_request(message));
@@ -55,10 +52,7 @@ pub(super) async fn list(
     // `kubectl describe` selects one task by name, which saves listing the namespace.
     let statuses = match name {
         _ if !is_task => Ok(Vec::new()),
-        Some(name) => {
-            let status = tasks.task(name).status().await;
-            status.map(|status| status.into_iter().collect())
-        }
+        Some(name) => tasks.task(name).status().await.map(Vec::from_iter),
         None => tasks.page("", usize::MAX).await.map(|(page, _)| page),
     };
     let statuses =
@@ -69,7 +63,7 @@ pub(super) async fn list(
         .flat_map(|status| events(&namespace, status));
     let items: Vec<Value> = items.filter(|event| matches(&selector, event)).collect();
     let list = json!({ "kind": "EventList", "apiVersion": "v1", "metadata": {}, "items": items });
-    Ok(response::json(StatusCode::OK, &list))
+    Ok(ok(&list))
 }
 
 fn matches(selector: &Selector, event: &Value) -> bool {

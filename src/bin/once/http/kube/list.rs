@@ -14,8 +14,8 @@ use serde_json::json;
 use super::error::KubeError;
 use super::options::QueryOptions;
 use super::selector::{NAME, NAMESPACE, Selector};
-use super::table::{ResponseFormat, row};
-use super::{KubeApi, UserApi, ok, tasks, watch};
+use super::table::ResponseFormat;
+use super::{KubeApi, KubeResult, UserApi, tasks, watch};
 
 /// How many namespaces are read concurrently.
 const CONCURRENT_READS: usize = 16;
@@ -34,35 +34,20 @@ pub(super) struct ListPage {
     version: Version,
 }
 
-pub(super) async fn list_all(
-    UserApi(api): UserApi,
-    options: QueryOptions,
-    headers: HeaderMap,
-) -> Result<Response, KubeError> {
-    respond(&api, None, &options, &headers).await
-}
-
+/// Lists or watches the tasks of the namespace in the path, or of all if the path has none.
 pub(super) async fn list(
     UserApi(api): UserApi,
-    Path(namespace): Path<String>,
+    namespace: Option<Path<String>>,
     options: QueryOptions,
     headers: HeaderMap,
-) -> Result<Response, KubeError> {
-    respond(&api, Some(namespace), &options, &headers).await
-}
-
-async fn respond(
-    api: &KubeApi,
-    namespace: Option<String>,
-    options: &QueryOptions,
-    headers: &HeaderMap,
-) -> Result<Response, KubeError> {
-    let format = ResponseFormat::negotiate(headers, options)?;
+) -> KubeResult {
+    let namespace = namespace.map(|Path(namespace)| namespace);
+    let format = ResponseFormat::negotiate(&headers, &options)?;
     if options.is_set("watch") {
-        return watch::start(api, namespace, options, format).await;
+        return watch::start(&api, namespace, &options, format).await;
     }
 
-    let page = ListPage::read(api, namespace.as_deref(), options).await?;
+    let page = ListPage::read(&api, namespace.as_deref(), &options).await?;
     Ok(page.respond(format))
 }
 
@@ -195,8 +180,6 @@ impl ListPage {
             "continue": self.cursor.map(token).unwrap_or_default(),
         });
 
-        let rows = self.tasks.iter();
-        let rows = rows.map(|(namespace, status)| row(namespace, status));
-        ok(&format.render_list(metadata, rows.collect()))
+        format.respond_with_list(metadata, &self.tasks)
     }
 }

@@ -42,6 +42,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use raft_once::Network;
 use raft_once::task::{Status, Tasks};
+use serde::Serialize;
 use serde_json::Value;
 
 use super::aggregator::Aggregator;
@@ -53,7 +54,7 @@ use error::KubeError;
 use feed::TaskFeed;
 use namespaces::Namespaces;
 use options::QueryOptions;
-use table::{ResponseFormat, row};
+use table::ResponseFormat;
 use watch_limit::WatchLimit;
 
 const GROUP: &str = "konductor.io";
@@ -64,6 +65,8 @@ const WRITE_ATTEMPTS_MAX: u32 = 64;
 
 /// The maximum number of `Warning` headers in one response.
 const WARNINGS_MAX: usize = 16;
+
+type KubeResult = Result<Response, KubeError>;
 
 #[derive(Clone)]
 pub(super) struct KubeApi {
@@ -127,7 +130,7 @@ pub(super) fn routes(token: Token, api: &KubeApi, shedder: Arc<Shedder>) -> Rout
     let collection = get(list::list).post(write::create);
     let item = get(show).put(write::replace).patch(write::patch);
     let resource = Router::new()
-        .route("/apis/konductor.io/v1/onces", get(list::list_all))
+        .route("/apis/konductor.io/v1/onces", get(list::list))
         .route(onces, collection.delete(delete::delete_collection))
         .route(&format!("{onces}/{{name}}"), item.delete(delete::delete))
         .route_layer(from_fn(warn_about_unused_parameters));
@@ -142,11 +145,7 @@ pub(super) fn routes(token: Token, api: &KubeApi, shedder: Arc<Shedder>) -> Rout
         .with_state(api.clone())
 }
 
-async fn shed(
-    State(shedder): State<Arc<Shedder>>,
-    request: Request,
-    next: Next,
-) -> Result<Response, KubeError> {
+async fn shed(State(shedder): State<Arc<Shedder>>, request: Request, next: Next) -> KubeResult {
     Ok(shedder.handle(request, next).await?)
 }
 
@@ -188,7 +187,7 @@ async fn show(
     Path((namespace, name)): Path<(String, String)>,
     options: QueryOptions,
     headers: HeaderMap,
-) -> Result<Response, KubeError> {
+) -> KubeResult {
     let format = ResponseFormat::negotiate(&headers, &options)?;
 
     if let Some(client_version) = options.resource_version()? {
@@ -197,7 +196,7 @@ async fn show(
 
     let status = read_task(&api, &namespace, &name).await?;
     let status = status.ok_or_else(|| KubeError::not_found(&name))?;
-    Ok(ok(&format.render_one(row(&namespace, &status))))
+    Ok(ok(&format.render_task(&namespace, &status)))
 }
 
 async fn unknown_path() -> KubeError {
@@ -217,7 +216,7 @@ async fn read_task(
     status.map_err(|error| KubeError::from_task_error(error, name))
 }
 
-fn ok(value: &Value) -> Response {
+fn ok(value: &impl Serialize) -> Response {
     response::json(StatusCode::OK, value)
 }
 

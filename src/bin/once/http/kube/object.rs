@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::error::KubeError;
 use super::options::Validation;
 use super::ownership;
+use crate::http::api;
 use crate::output::console;
 use crate::resource::kube_fields::{self, FieldManager, KubeFields};
 use crate::resource::{API_VERSION, KIND, Resource};
@@ -61,8 +62,7 @@ pub(super) struct RequestObject {
 
 /// Renders a task as a Kubernetes object.
 pub(super) fn object(namespace: &str, status: &Status) -> Value {
-    let resource = Resource::of(namespace, status).with_process(status.process.clone());
-    let mut object = serde_json::to_value(resource).expect("a resource serializes to JSON");
+    let mut object = api::resource(namespace, status);
     let fields = KubeFields::of(&status.metadata);
 
     // Restore the client's spelling of each duration, unless `once apply` has changed it since.
@@ -167,13 +167,14 @@ impl RequestObject {
         let durations = noncanonical_durations(&body["spec"]);
         let has_executed_status = body["status"]["executed"] == true;
 
-        let fields = |names: &'static [&'static str]| names.iter().copied();
-        let metadata_fields = fields(&METADATA_FIELDS)
-            .chain(SERVER_METADATA)
-            .chain(DROPPED_METADATA);
-        let mut unknown = take_unknown(&mut body, "", fields(&TOP_LEVEL_FIELDS));
-        unknown.extend(take_unknown(&mut body, "/metadata", metadata_fields));
-        unknown.extend(take_unknown(&mut body, "/spec", fields(&SPEC_FIELDS)));
+        let metadata_fields = [&METADATA_FIELDS[..], &SERVER_METADATA, &DROPPED_METADATA].concat();
+        let mut unknown = take_unknown(Some(&mut body), "", &TOP_LEVEL_FIELDS);
+        unknown.extend(take_unknown(
+            body.get_mut("metadata"),
+            "metadata.",
+            &metadata_fields,
+        ));
+        unknown.extend(take_unknown(body.get_mut("spec"), "spec.", &SPEC_FIELDS));
         match validation {
             Validation::Strict if !unknown.is_empty() => {
                 return Err(KubeError::bad_request(format!(
@@ -186,8 +187,7 @@ impl RequestObject {
             Validation::Warn => warnings.extend(unknown),
         }
 
-        let metadata = body.pointer_mut("/metadata").and_then(Value::as_object_mut);
-        let Some(metadata) = metadata else {
+        let Some(Value::Object(metadata)) = body.get_mut("metadata") else {
             return Err(KubeError::bad_request(
                 "the body must be an object with metadata",
             ));
@@ -259,11 +259,12 @@ impl RequestObject {
 }
 
 fn dropped_field_warnings(metadata: &Value) -> Vec<String> {
-    let is_present = |field: &&str| !metadata[*field].is_null() && metadata[*field] != json!([]);
-    let present = DROPPED_METADATA.into_iter().filter(is_present);
-    let mut warnings: Vec<_> = present
-        .map(|field| format!("metadata.{field} is not kept"))
-        .collect();
+    let mut warnings = Vec::new();
+    for field in DROPPED_METADATA {
+        if !metadata[field].is_null() && metadata[field] != json!([]) {
+            warnings.push(format!("metadata.{field} is not kept"));
+        }
+    }
 
     if !metadata["annotations"][kube_fields::ANNOTATION].is_null() {
         let reserved = kube_fields::ANNOTATION;
@@ -296,24 +297,15 @@ fn noncanonical_durations(spec: &Value) -> BTreeMap<String, String> {
     DURATION_FIELDS.into_iter().filter_map(spelling).collect()
 }
 
-/// Removes unknown and null fields from the object at `path`, and returns a message for each
-/// unknown one.
-fn take_unknown<'a>(
-    body: &mut Value,
-    path: &str,
-    allowed: impl Iterator<Item = &'a str>,
-) -> Vec<String> {
+/// Removes unknown and null fields from `object`, and returns a message for each unknown one.
+/// `prefix` is the start of their paths.
+fn take_unknown(object: Option<&mut Value>, prefix: &str, allowed: &[&str]) -> Vec<String> {
     let mut unknown = Vec::new();
-    let allowed = allowed.collect::<Vec<_>>();
-    let prefix = path.replace('/', "");
-    let dot = if prefix.is_empty() { "" } else { "." };
-
-    let fields = body.pointer_mut(path).and_then(Value::as_object_mut);
-    if let Some(fields) = fields {
+    if let Some(Value::Object(fields)) = object {
         fields.retain(|name, value| {
             let is_allowed = allowed.contains(&name.as_str());
             if !is_allowed {
-                unknown.push(format!("unknown field \"{prefix}{dot}{name}\""));
+                unknown.push(format!("unknown field \"{prefix}{name}\""));
             }
             is_allowed && !value.is_null()
         });
@@ -339,30 +331,32 @@ fn check_api_version(resource: &Resource) -> Result<(), KubeError> {
 /// Validates labels as Kubernetes does, so that a selector can address each of them.
 fn check_labels(resource: &Resource) -> Result<(), KubeError> {
     let is_word = |text: &str| {
-        let is_edge = |c: Option<char>| c.is_none_or(|c| c.is_ascii_alphanumeric());
-        let mut chars = text.chars();
+        let punctuation = ['-', '_', '.'];
         text.len() <= LABEL_BYTES_MAX
-            && is_edge(text.chars().next())
-            && is_edge(text.chars().next_back())
-            && chars.all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+            && !text.starts_with(punctuation)
+            && !text.ends_with(punctuation)
+            && text
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || punctuation.contains(&c))
     };
 
     for (label, value) in &resource.metadata.labels {
         // The prefix of a label such as `app.kubernetes.io/name` is not checked.
         let (_prefix, unprefixed) = label.rsplit_once('/').unwrap_or(("", label));
-        for (text, is_valid) in [
-            (label, is_word(unprefixed) && !unprefixed.is_empty()),
-            (value, is_word(value)),
-        ] {
-            if !is_valid {
-                let message = format!(
-                    "Invalid value: {text:?}: must be at most 63 characters, consist of letters, \
-                     digits, '-', '_' or '.', and begin and end with a letter or digit"
-                );
-                let name = &resource.metadata.name;
-                return Err(KubeError::invalid(name, "metadata.labels", &message));
-            }
-        }
+        let text = if unprefixed.is_empty() || !is_word(unprefixed) {
+            label
+        } else if !is_word(value) {
+            value
+        } else {
+            continue;
+        };
+
+        let message = format!(
+            "Invalid value: {text:?}: must be at most 63 characters, consist of letters, digits, \
+             '-', '_' or '.', and begin and end with a letter or digit"
+        );
+        let name = &resource.metadata.name;
+        return Err(KubeError::invalid(name, "metadata.labels", &message));
     }
     Ok(())
 }

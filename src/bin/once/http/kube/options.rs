@@ -76,7 +76,7 @@ impl QueryOptions {
     }
 
     pub(super) fn is_dry_run(&self) -> Result<bool, KubeError> {
-        is_dry_run(self.get("dryRun"))
+        Ok(self.one_of("dryRun", &["All"])?.is_some())
     }
 
     /// Returns the page size, which is unbounded without a `limit`.
@@ -95,17 +95,10 @@ impl QueryOptions {
     }
 
     /// Returns the value of a parameter, which must be among those `supported`.
-    pub(super) fn one_of(
-        &self,
-        name: &'static str,
-        supported: &[&str],
-    ) -> Result<Option<&str>, KubeError> {
+    pub(super) fn one_of(&self, name: &str, supported: &[&str]) -> Result<Option<&str>, KubeError> {
         match self.get(name) {
             Some(other) if !supported.contains(&other) => {
-                let supported = supported.join("\", \"");
-                let message =
-                    format!("Unsupported value: {other:?}: supported values: \"{supported}\"");
-                Err(KubeError::invalid("", name, &message))
+                Err(KubeError::unsupported(name, other, supported))
             }
             value => Ok(value),
         }
@@ -178,19 +171,6 @@ pub(super) fn unused_parameter_warnings(method: &Method, uri: &Uri) -> Vec<Strin
     let unused = pairs.filter(|(name, _)| !is_used(name));
     let warning = |(name, _)| format!("the parameter {name:?} has no effect on this request");
     unused.map(warning).collect()
-}
-
-/// Validates the values of `dryRun`, and returns whether there are any.
-pub(super) fn is_dry_run<'a>(values: impl IntoIterator<Item = &'a str>) -> Result<bool, KubeError> {
-    let mut values = values.into_iter().peekable();
-    let is_requested = values.peek().is_some();
-    match values.find(|value| *value != "All") {
-        Some(other) => {
-            let message = format!("Unsupported value: {other:?}: supported values: \"All\"");
-            Err(KubeError::invalid("", "dryRun", &message))
-        }
-        None => Ok(is_requested),
-    }
 }
 
 impl<S: Sync> FromRequestParts<S> for QueryOptions {

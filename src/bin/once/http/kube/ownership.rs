@@ -28,11 +28,11 @@ pub(super) fn fields_of(object: &Value) -> FieldValues {
     let mut fields = FieldValues::new();
     for map in MAP_PREFIXES {
         let entries = map_keys(map).fold(object, |value, key| &value[key]);
-        let entries = entries.as_object().into_iter().flatten();
-        let is_set =
-            |(key, value): &(&String, &Value)| !value.is_null() && *key != kube_fields::ANNOTATION;
-        let entry = |(key, value): (&String, &Value)| (format!("{map}{key}"), value.clone());
-        fields.extend(entries.filter(is_set).map(entry));
+        for (key, value) in entries.as_object().into_iter().flatten() {
+            if !value.is_null() && key != kube_fields::ANNOTATION {
+                fields.insert(format!("{map}{key}"), value.clone());
+            }
+        }
     }
     fields
 }

@@ -1,12 +1,12 @@
 //! Parses the bodies of writes: objects in JSON or YAML, and the three kinds of patch.
 
 use hyper::HeaderMap;
-use hyper::header::CONTENT_TYPE;
 use json_patch::PatchOperation;
 use serde_json::Value;
 
 use super::error::KubeError;
 use crate::files::yaml;
+use crate::http::headers::media_type;
 
 const OPERATIONS_MAX: usize = 1_000;
 
@@ -93,14 +93,6 @@ pub(super) fn parse_object(headers: &HeaderMap, body: &[u8]) -> Result<Value, Ku
         "application/yaml" => parse_yaml(body),
         _ => parse_json(body),
     }
-}
-
-fn media_type(headers: &HeaderMap) -> &str {
-    let value = headers
-        .get(CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok());
-    let without_parameters = value.and_then(|value| value.split(';').next());
-    without_parameters.unwrap_or_default().trim()
 }
 
 fn parse_json(body: &[u8]) -> Result<Value, KubeError> {

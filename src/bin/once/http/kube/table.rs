@@ -2,14 +2,18 @@
 
 use std::time::SystemTime;
 
+use axum::response::Response;
 use hyper::header::{ACCEPT, HeaderMap};
 use raft_once::task::Status;
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::error::KubeError;
 use super::object::object;
+use super::ok;
 use super::options::QueryOptions;
 use crate::error::describe_outcome;
+use crate::http::headers::header_text;
 use crate::output::table::format_age;
 use crate::resource::{API_VERSION, KIND};
 
@@ -43,37 +47,48 @@ impl ResponseFormat {
             _ => RowObject::Metadata,
         };
 
-        let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-        Ok(match accepted.unwrap_or_default() {
+        Ok(match header_text(headers, ACCEPT).unwrap_or_default() {
             types if types.contains("as=Table") => Self::Table(included),
             types if types.contains("as=PartialObjectMetadata") => Self::Metadata,
             _ => Self::Objects,
         })
     }
 
-    /// Renders a single task.
-    pub(super) fn render_one(self, row: TableRow) -> Value {
-        let (cells, object) = row;
+    pub(super) fn render_task(self, namespace: &str, status: &Status) -> Value {
+        self.render(object(namespace, status), || cells(status))
+    }
+
+    /// Renders a single object. Only a table needs its `cells`.
+    pub(super) fn render(self, object: Value, cells: impl FnOnce() -> Vec<Value>) -> Value {
         match self {
             Self::Objects => object,
             Self::Metadata => partial_object_metadata(&object["metadata"]),
             Self::Table(included) => {
                 let version = &object["metadata"]["resourceVersion"];
                 let metadata = json!({ "resourceVersion": version });
-                table(metadata, vec![(cells, object)], included)
+                table(metadata, [(cells(), object)], included)
             }
         }
     }
 
-    /// Renders a list of tasks with the list's `metadata`.
-    pub(super) fn render_list(self, metadata: Value, rows: Vec<TableRow>) -> Value {
-        let (kind, version) = match self {
-            Self::Table(included) => return table(metadata, rows, included),
+    /// Responds with the list's `metadata` and its tasks, each of which comes with its namespace.
+    pub(super) fn respond_with_list(self, metadata: Value, tasks: &[(String, Status)]) -> Response {
+        let (kind, api_version) = match self {
+            Self::Table(included) => {
+                let rows = tasks
+                    .iter()
+                    .map(|(namespace, status)| (cells(status), object(namespace, status)));
+                return ok(&table(metadata, rows, included));
+            }
             Self::Metadata => ("PartialObjectMetadataList", META_VERSION),
             Self::Objects => ("OnceList", API_VERSION),
         };
-        let items: Value = rows.into_iter().map(|row| self.render_one(row)).collect();
-        json!({ "kind": kind, "apiVersion": version, "metadata": metadata, "items": items })
+        ok(&List {
+            api_version,
+            items: Items(self, tasks),
+            kind,
+            metadata,
+        })
     }
 
     /// Renders the object of a watch's bookmark, which has only `metadata`.
@@ -83,19 +98,43 @@ impl ResponseFormat {
                 json!({ "kind": KIND, "apiVersion": API_VERSION, "metadata": metadata })
             }
             Self::Metadata => partial_object_metadata(&metadata),
-            Self::Table(included) => table(metadata, Vec::new(), included),
+            Self::Table(included) => table(metadata, [], included),
         }
     }
 }
 
+/// The fields are in alphabetical order, like those of a `Value`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct List<'a> {
+    api_version: &'a str,
+    items: Items<'a>,
+    kind: &'a str,
+    metadata: Value,
+}
+
+/// Renders each task only while it is serialized, because a `Value` takes many times the memory of
+/// its text, and a list has no limit unless the client sets one.
+struct Items<'a>(ResponseFormat, &'a [(String, Status)]);
+
+impl Serialize for Items<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self(format, tasks) = self;
+        let items = tasks
+            .iter()
+            .map(|(namespace, status)| format.render_task(namespace, status));
+        serializer.collect_seq(items)
+    }
+}
+
 /// The table cells of a task, and its object.
-pub(super) type TableRow = (Vec<Value>, Value);
+type TableRow = (Vec<Value>, Value);
 
 fn partial_object_metadata(metadata: &Value) -> Value {
     json!({ "kind": "PartialObjectMetadata", "apiVersion": META_VERSION, "metadata": metadata })
 }
 
-fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
+fn table(metadata: Value, rows: impl IntoIterator<Item = TableRow>, included: RowObject) -> Value {
     let rows = rows.into_iter().map(|(cells, object)| {
         let object = match included {
             RowObject::None => Value::Null,
@@ -105,13 +144,15 @@ fn table(metadata: Value, rows: Vec<TableRow>, included: RowObject) -> Value {
         json!({ "cells": cells, "object": object })
     });
 
-    json!({
+    let mut table = json!({
         "kind": "Table",
         "apiVersion": META_VERSION,
         "metadata": metadata,
         "columnDefinitions": columns(),
-        "rows": rows.collect::<Value>(),
-    })
+    });
+    // `json!` would copy all rows.
+    table["rows"] = rows.collect();
+    table
 }
 
 fn columns() -> Value {
@@ -135,10 +176,6 @@ fn columns() -> Value {
         })
     });
     columns.into()
-}
-
-pub(super) fn row(namespace: &str, status: &Status) -> TableRow {
-    (cells(status), object(namespace, status))
 }
 
 fn cells(status: &Status) -> Vec<Value> {

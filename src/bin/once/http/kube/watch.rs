@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout_at};
 
-use super::KubeApi;
 use super::cache::{CacheChange, expiry_ms};
 use super::error::KubeError;
 use super::feed::{ChangeBatch, WatchStart};
@@ -23,8 +22,9 @@ use super::namespaces::Namespaces;
 use super::object::object;
 use super::options::QueryOptions;
 use super::selector::Selector;
-use super::table::{ResponseFormat, row};
+use super::table::ResponseFormat;
 use super::watch_limit::WatchPermit;
+use super::{KubeApi, KubeResult};
 use crate::http::server::phase::WATCH_S_MAX;
 
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ pub(super) async fn start(
     namespace: Option<String>,
     options: &QueryOptions,
     format: ResponseFormat,
-) -> Result<Response, KubeError> {
+) -> KubeResult {
     let selector = options.selector()?;
     let client_version = options.resource_version()?;
     let start = options.watch_start()?;
@@ -154,7 +154,7 @@ impl KubeWatch {
             if self.needs_initial_bookmark {
                 self.needs_initial_bookmark = false;
                 let annotations = json!({ "k8s.io/initial-events-end": "true" });
-                return Ok(Some(self.bookmark(Some(annotations))));
+                return Ok(Some(self.bookmark(json!({ "annotations": annotations }))));
             }
 
             tokio::select! {
@@ -167,7 +167,7 @@ impl KubeWatch {
                     // A skipped group may have become a namespace, which ends the watch.
                     self.resolve(self.skipped.clone()).await?;
                     if self.allows_bookmarks {
-                        return Ok(Some(self.bookmark(None)));
+                        return Ok(Some(self.bookmark(json!({}))));
                     }
                 }
             }
@@ -239,22 +239,20 @@ impl KubeWatch {
                 return Some(self.deletion_event(namespace, status, change.version));
             }
         };
-        Some(json!({ "type": kind, "object": self.format.render_one(row(namespace, selected)) }))
+        Some(json!({ "type": kind, "object": self.format.render_task(namespace, selected) }))
     }
 
     fn deletion_event(&self, namespace: &str, last: &Status, version: Version) -> Value {
         let mut object = object(namespace, last);
         object["metadata"]["resourceVersion"] = version.to_string().into();
         // A row with only the name is how `kubectl get -w` shows the deletion.
-        let cells = vec![last.name.clone().into()];
-        json!({ "type": "DELETED", "object": self.format.render_one((cells, object)) })
+        let cells = || vec![last.name.clone().into()];
+        json!({ "type": "DELETED", "object": self.format.render(object, cells) })
     }
 
-    fn bookmark(&self, annotations: Option<Value>) -> Value {
-        let mut metadata = json!({ "resourceVersion": self.version.to_string() });
-        if let Some(annotations) = annotations {
-            metadata["annotations"] = annotations;
-        }
+    /// Returns a bookmark with `metadata` and the current version.
+    fn bookmark(&self, mut metadata: Value) -> Value {
+        metadata["resourceVersion"] = self.version.to_string().into();
         json!({ "type": "BOOKMARK", "object": self.format.bookmark(metadata) })
     }
 }

@@ -19,7 +19,8 @@ use super::object::{RequestObject, object, uid};
 use super::options::{QueryOptions, Validation};
 use super::ownership::{FieldValues, Ownership, fields_of};
 use super::patch::{KubePatch, apply_operations, parse_object};
-use super::{KubeApi, UserApi, WRITE_ATTEMPTS_MAX, read_task, tasks, with_warnings};
+use super::{KubeApi, KubeResult, UserApi, WRITE_ATTEMPTS_MAX, read_task, tasks, with_warnings};
+use crate::http::headers::header_text;
 use crate::http::kube_auth::front_proxy::ForwardedFor;
 use crate::http::response;
 use crate::resource::desired::started_task_refusal;
@@ -33,8 +34,6 @@ const MANAGER_BYTES_MAX: usize = 128;
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 const PREFIX_BYTES_MAX: usize = 58;
-
-type KubeResult = Result<Response, KubeError>;
 
 /// The options that all writes share.
 pub(super) struct WriteOptions {
@@ -63,8 +62,8 @@ impl<S: Sync> FromRequestParts<S> for WriteOptions {
         }
 
         // Only the product name is used, such as `kubectl` in `kubectl/v1.32.0`.
-        let agent = parts.headers.get(USER_AGENT);
-        let agent = agent.and_then(|value| value.to_str().ok()?.split('/').next());
+        let agent = header_text(&parts.headers, USER_AGENT);
+        let agent = agent.and_then(|value| value.split('/').next());
         let agent = agent.filter(|name| !name.is_empty()).unwrap_or("unknown");
 
         Ok(Self {
@@ -86,7 +85,11 @@ pub(super) async fn create(
     body: Bytes,
 ) -> KubeResult {
     let mut body = parse_object(&headers, &body)?;
-    let write = TaskWrite::new(&api, &namespace, options);
+    let write = TaskWrite {
+        api,
+        namespace,
+        options,
+    };
 
     // `generateName` applies only to an object without a name.
     let metadata = &body["metadata"];
@@ -107,8 +110,7 @@ pub(super) async fn create(
         if let Some(prefix) = &prefix {
             body["metadata"]["name"] = generate_name(prefix).into();
         }
-        let request =
-            RequestObject::parse(body.clone(), &namespace, None, write.options.validation)?;
+        let request = write.parse_request(body.clone(), None)?;
         name.clone_from(&request.resource.metadata.name);
         if let Some(response) = write.create(request, None).await? {
             return Ok(response);
@@ -126,7 +128,11 @@ pub(super) async fn replace(
     body: Bytes,
 ) -> KubeResult {
     let body = parse_object(&headers, &body)?;
-    let write = TaskWrite::new(&api, &namespace, options);
+    let write = TaskWrite {
+        api,
+        namespace,
+        options,
+    };
     write.edit(&name, |_| Ok(body.clone())).await
 }
 
@@ -137,7 +143,11 @@ pub(super) async fn patch(
     headers: HeaderMap,
     body: Bytes,
 ) -> KubeResult {
-    let write = TaskWrite::new(&api, &namespace, options);
+    let write = TaskWrite {
+        api,
+        namespace,
+        options,
+    };
     match KubePatch::parse(&headers, &body)? {
         KubePatch::Apply(config) => write.apply(&name, &config).await,
         _ if write.options.force.is_some() => {
@@ -171,21 +181,13 @@ fn generate_name(prefix: &str) -> String {
 }
 
 /// One request's write to a task.
-struct TaskWrite<'a> {
-    api: &'a KubeApi,
-    namespace: &'a str,
+struct TaskWrite {
+    api: KubeApi,
+    namespace: String,
     options: WriteOptions,
 }
 
-impl<'a> TaskWrite<'a> {
-    fn new(api: &'a KubeApi, namespace: &'a str, options: WriteOptions) -> Self {
-        Self {
-            api,
-            namespace,
-            options,
-        }
-    }
-
+impl TaskWrite {
     /// Applies `change` to the task's current object, and retries on a conflict.
     async fn edit(
         &self,
@@ -193,10 +195,10 @@ impl<'a> TaskWrite<'a> {
         change: impl Fn(Value) -> Result<Value, KubeError>,
     ) -> KubeResult {
         for _ in 0..WRITE_ATTEMPTS_MAX {
-            let current = read_task(self.api, self.namespace, name).await?;
+            let current = self.read(name).await?;
             let current = current.ok_or_else(|| KubeError::not_found(name))?;
-            let edited = change(object(self.namespace, &current))?;
-            let request = self.parse_request(edited, name)?;
+            let edited = change(object(&self.namespace, &current))?;
+            let request = self.parse_request(edited, Some(name))?;
 
             if let Some(response) = self.update(current, request, None).await? {
                 return Ok(response);
@@ -217,14 +219,14 @@ impl<'a> TaskWrite<'a> {
 
         let force = self.options.force.unwrap_or_default();
         for _ in 0..WRITE_ATTEMPTS_MAX {
-            let current = read_task(self.api, self.namespace, name).await?;
+            let current = self.read(name).await?;
 
             // Start from the task's settable fields and their owners, or from an empty object.
             let mut ownership = Ownership(Vec::new());
             let mut merged = json!({ "metadata": {} });
             if let Some(status) = &current {
                 ownership = Ownership(KubeFields::of(&status.metadata).managers);
-                let live = object(self.namespace, status);
+                let live = object(&self.namespace, status);
                 merged["spec"] = live["spec"].clone();
                 for field in ["labels", "annotations", "generateName"] {
                     merged["metadata"][field] = live["metadata"][field].clone();
@@ -235,7 +237,7 @@ impl<'a> TaskWrite<'a> {
             // The rest of the configuration is validated like that of any other write.
             let mut desired = config.clone();
             overlay(&mut desired, merged);
-            let request = self.parse_request(desired, name)?;
+            let request = self.parse_request(desired, Some(name))?;
 
             let written = match current {
                 Some(current) => self.update(current, request, Some(ownership)).await?,
@@ -251,8 +253,12 @@ impl<'a> TaskWrite<'a> {
         Err(KubeError::conflict(name))
     }
 
-    fn parse_request(&self, body: Value, name: &str) -> Result<RequestObject, KubeError> {
-        RequestObject::parse(body, self.namespace, Some(name), self.options.validation)
+    async fn read(&self, name: &str) -> Result<Option<Status>, KubeError> {
+        read_task(&self.api, &self.namespace, name).await
+    }
+
+    fn parse_request(&self, body: Value, name: Option<&str>) -> Result<RequestObject, KubeError> {
+        RequestObject::parse(body, &self.namespace, name, self.options.validation)
     }
 
     /// Creates the task. Returns `None` if it already exists.
@@ -264,21 +270,21 @@ impl<'a> TaskWrite<'a> {
         let name = request.resource.metadata.name.clone();
         if self.options.is_forwarded {
             let namespaces = self.api.namespaces()?;
-            namespaces.check_creation(self.namespace, &name).await?;
+            namespaces.check_creation(&self.namespace, &name).await?;
         }
 
         // A new task is always pending, so one that was exported after its start would run again.
         if let Some(state) = request.resource.started_state() {
-            if read_task(self.api, self.namespace, &name).await?.is_some() {
+            if self.read(&name).await?.is_some() {
                 return Ok(None);
             }
 
-            let message = started_task_refusal(self.namespace, &name, state);
+            let message = started_task_refusal(&self.namespace, &name, state);
             return Err(KubeError::invalid(&name, "status.state", &message));
         }
 
         let task = TaskClient::new(
-            tasks(self.api, self.namespace),
+            tasks(&self.api, &self.namespace),
             name.clone(),
             request.spec()?,
         );
@@ -289,17 +295,17 @@ impl<'a> TaskWrite<'a> {
         request.add_creation_warnings();
 
         let created = if self.options.is_dry_run {
-            if read_task(self.api, self.namespace, &name).await?.is_some() {
+            if self.read(&name).await?.is_some() {
                 return Ok(None);
             }
 
             // A dry run stores nothing, so its result has no version.
-            let mut object = object(self.namespace, &desired);
+            let mut object = object(&self.namespace, &desired);
             json_patch::merge(&mut object["metadata"], &json!({ "resourceVersion": null }));
             object
         } else {
             match task.create(desired.metadata).await {
-                Ok(created) => object(self.namespace, &created),
+                Ok(created) => object(&self.namespace, &created),
                 Err(TaskError::Exists(_)) => return Ok(None),
                 Err(error) => return Err(KubeError::from_task_error(error, &name)),
             }
@@ -317,7 +323,6 @@ impl<'a> TaskWrite<'a> {
         ownership: Option<Ownership>,
     ) -> Result<Option<Response>, KubeError> {
         let name = &current.name;
-        let to_kube_error = |error| KubeError::from_task_error(error, name);
         self.check_preconditions(&current, &request)?;
 
         if request.spec()?.policy != current.policy {
@@ -326,7 +331,7 @@ impl<'a> TaskWrite<'a> {
             return Err(KubeError::invalid(name, "spec", message));
         }
 
-        let before = fields_of(&object(self.namespace, &current));
+        let before = fields_of(&object(&self.namespace, &current));
         let mut desired = self.desired_status(current.clone(), &before, &mut request, ownership)?;
 
         if desired.ttl != current.ttl {
@@ -335,16 +340,16 @@ impl<'a> TaskWrite<'a> {
         }
 
         if desired != current && !self.options.is_dry_run {
-            let tasks = tasks(self.api, self.namespace);
+            let tasks = tasks(&self.api, &self.namespace);
             let task = TaskClient::new(tasks, name.clone(), TaskSpec::default());
             match task.update(&current, &desired).await {
                 Ok(Some(updated)) => desired.version = updated.version,
                 Ok(None) | Err(TaskError::Missing) => return Ok(None),
-                Err(error) => return Err(to_kube_error(error)),
+                Err(error) => return Err(KubeError::from_task_error(error, name)),
             }
         }
 
-        let response = super::ok(&object(self.namespace, &desired));
+        let response = super::ok(&object(&self.namespace, &desired));
         Ok(Some(with_warnings(response, &request.warnings)))
     }
 
@@ -353,7 +358,7 @@ impl<'a> TaskWrite<'a> {
         current: &Status,
         request: &RequestObject,
     ) -> Result<(), KubeError> {
-        let uid = uid(self.namespace, &current.name, current.generation);
+        let uid = uid(&self.namespace, &current.name, current.generation);
         let has_expected_uid = request.uid.as_ref().is_none_or(|expected| *expected == uid);
 
         // A watch reports abandonment under a later version than the task's own, so a client may
@@ -407,7 +412,7 @@ impl<'a> TaskWrite<'a> {
                 // Store the other fields first, so that `after` spells the durations as the client
                 // did, like `before`.
                 fields.store(&mut desired.metadata);
-                let after = fields_of(&object(self.namespace, &desired));
+                let after = fields_of(&object(&self.namespace, &desired));
 
                 let mut updated = Ownership(request.managers.clone().unwrap_or(stored.managers));
                 let manager = self.options.manager.as_ref();
