@@ -1,6 +1,7 @@
 //! A minimal client for the Kubernetes API server, authenticated as this pod's service account.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -87,29 +88,11 @@ impl ApiServer {
         };
 
         let ca_path = service_account_dir.join(CA_FILE);
-        let ca_error = |reason: String| CliError::usage(format!("{}: {reason}", ca_path.display()));
-        let pem = std::fs::read(&ca_path).map_err(|error| ca_error(error.to_string()))?;
-        let mut roots = RootCertStore::empty();
-        for certificate in crate::http::pem::certificates(&pem).map_err(ca_error)? {
-            let added = roots.add(certificate);
-            added.map_err(|error| ca_error(error.to_string()))?;
-        }
-
-        let tls = ClientConfig::builder_with_provider(crypto::provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| ca_error(error.to_string()))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let client = Client::builder()
-            .tls_backend_preconfigured(tls)
-            // The token must never be sent to another server.
-            .redirect(Policy::none())
-            .no_proxy()
-            .timeout(REQUEST_TIMEOUT)
-            .build();
+        let client = client_trusting(&ca_path)
+            .map_err(|error| CliError::usage(format!("{}: {error}", ca_path.display())))?;
 
         Ok(Self {
-            client: client.map_err(|error| ca_error(error.to_string()))?,
+            client,
             url: format!("https://{host}:{port}"),
             service_account_dir: service_account_dir.into(),
         })
@@ -214,9 +197,30 @@ impl ApiServer {
     }
 }
 
+/// Builds a client that trusts only the certificate authorities in this PEM file.
+fn client_trusting(ca_path: &Path) -> Result<Client, Box<dyn Error>> {
+    let mut roots = RootCertStore::empty();
+    for certificate in crate::http::pem::certificates(&std::fs::read(ca_path)?)? {
+        roots.add(certificate)?;
+    }
+
+    let tls = ClientConfig::builder_with_provider(crypto::provider())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let client = Client::builder()
+        .tls_backend_preconfigured(tls)
+        // The token must never be sent to another server.
+        .redirect(Policy::none())
+        .no_proxy()
+        .timeout(REQUEST_TIMEOUT)
+        .build()?;
+    Ok(client)
+}
+
 /// Returns the innermost error, because the outer ones only repeat the URL.
 fn root_cause(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
+    let mut cause: &dyn Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;
     }

@@ -66,7 +66,7 @@ impl Authority {
         let params = CertificateParams::new([service.to_owned()]).ok()?;
         let certificate = params.signed_by(&self.key, &self.issuer).ok()?;
 
-        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self.key.serialize_der()));
+        let key = PrivateKeyDer::Pkcs8(self.key.serialize_der().into());
         let chain = vec![certificate.der().clone()];
         let certified = CertifiedKey::from_der(chain, key, &crypto::provider());
         certified.ok().map(Arc::new)

@@ -4,19 +4,17 @@
 //! The API server authenticates with a client certificate and names the user, whom it has already
 //! authorized, in a header. That header must therefore be ignored from any other client.
 
-use std::sync::Arc;
-
 use hyper::header::{HeaderMap, HeaderName};
 use raft_once::internal::ACTOR_BYTES_MAX;
 use rustls::pki_types::CertificateDer;
 use serde_json::Value;
 
-use super::client_certificate::{CertificateRefusals, ProxyVerifier, parse};
+use super::client_certificate::parse;
 
 /// The front proxy settings that the API server publishes to aggregated servers.
 #[derive(Debug, Clone)]
 pub(crate) struct FrontProxy {
-    authorities: Vec<CertificateDer<'static>>,
+    pub(crate) authorities: Vec<CertificateDer<'static>>,
     /// The allowed common names of the proxy's certificate.
     allowed_names: Vec<String>,
     /// The first of these headers that is not empty names the user.
@@ -69,17 +67,9 @@ impl FrontProxy {
         })
     }
 
-    pub(crate) fn verifier(
-        &self,
-        refusals: Arc<CertificateRefusals>,
-    ) -> Result<ProxyVerifier, String> {
-        ProxyVerifier::new(&self.authorities, refusals)
-    }
-
     /// Returns whether a client's verified certificate chain identifies it as the API server.
-    pub(crate) fn matches_client(&self, certificates: Option<&[CertificateDer<'_>]>) -> bool {
-        let first = certificates.and_then(<[_]>::first);
-        first.and_then(parse).is_some_and(|certificate| {
+    pub(crate) fn matches_client(&self, chain: &[CertificateDer<'_>]) -> bool {
+        chain.first().and_then(parse).is_some_and(|certificate| {
             let mut names = certificate.subject().iter_common_name();
             let is_allowed = |name: &str| self.allowed_names.iter().any(|allowed| allowed == name);
             names.any(|name| name.as_str().is_ok_and(is_allowed))
@@ -136,10 +126,10 @@ mod tests {
         let (data, certificates) =
             fixture(&["front-proxy-client", "kubelet", "front-proxy-client2"]);
         let proxy = FrontProxy::from_config_map(&data, &[]).unwrap();
-        let matches = |index: usize| proxy.matches_client(Some(&certificates[index..=index]));
+        let matches = |index: usize| proxy.matches_client(&certificates[index..=index]);
         assert_eq!([matches(0), matches(1), matches(2)], [true, false, false]);
-        assert!(!proxy.matches_client(None) && !proxy.matches_client(Some(&[])));
-        assert!(!proxy.matches_client(Some(&[CertificateDer::from(vec![1, 2, 3])])));
+        assert!(!proxy.matches_client(&[]));
+        assert!(!proxy.matches_client(&[CertificateDer::from(vec![1, 2, 3])]));
     }
 
     /// Otherwise any holder of a certificate from this CA could impersonate any user.

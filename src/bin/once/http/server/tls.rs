@@ -22,14 +22,14 @@ use super::operator_certificate::{self, OperatorCertificate, PEM_BYTES_MAX};
 use crate::error::{CliError, FAILED};
 use crate::files::secret_file;
 use crate::http::kube_auth::certificate_authority::Authority;
-use crate::http::kube_auth::client_certificate::CertificateRefusals;
+use crate::http::kube_auth::client_certificate::{CertificateRefusals, ProxyVerifier};
 use crate::http::kube_auth::front_proxy::FrontProxy;
 
 /// The name in every self-signed certificate. Clients verify it instead of the server's address.
 pub(crate) const CERTIFIED_NAME: &str = "once";
 
-/// Additional names for clients on the same machine.
-const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+/// All names in that certificate. The others are for clients on the same machine.
+const SELF_SIGNED_NAMES: [&str; 4] = [CERTIFIED_NAME, "localhost", "127.0.0.1", "::1"];
 
 /// The TLS record type of a handshake, which is the first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
@@ -63,8 +63,7 @@ impl Certificate {
     /// Loads the certificate from `path`, generating the file if it does not exist.
     pub(crate) fn load_or_generate(path: &Path) -> Result<Self, CliError> {
         if !path.exists() {
-            let names = [CERTIFIED_NAME].iter().chain(&LOCAL_NAMES);
-            let names = names.map(ToString::to_string).collect::<Vec<_>>();
+            let names = SELF_SIGNED_NAMES.map(String::from);
             let generated = rcgen::generate_simple_self_signed(names).map_err(|error| {
                 CliError::new(FAILED, format!("cannot generate a certificate: {error}"))
             })?;
@@ -148,7 +147,10 @@ impl Tls {
     /// Accepts forwarded requests from `front_proxy` instead of an earlier one. A client
     /// certificate remains optional, but one that is presented must come from the proxy's CA.
     pub(crate) fn trust(&self, front_proxy: FrontProxy) -> Result<(), String> {
-        let verifier = Arc::new(front_proxy.verifier(self.refusals.clone())?);
+        let verifier = Arc::new(ProxyVerifier::new(
+            &front_proxy.authorities,
+            self.refusals.clone(),
+        )?);
         let client_auth = ClientAuth::new(self.certificate.clone(), verifier, Some(front_proxy))?;
         *lock(&self.client_auth) = client_auth;
         Ok(())
@@ -168,7 +170,7 @@ impl Tls {
         // served like one without a certificate, and reported in case it is the API server.
         if let Some(proxy) = client_auth.front_proxy
             && let Some(certificate) = chain.first()
-            && !proxy.matches_client(Some(&chain))
+            && !proxy.matches_client(&chain)
         {
             let cause = "its common name is not allowed; if this is the API server, add the name \
                          to --front-proxy-names";
@@ -188,7 +190,7 @@ impl Tls {
             ..
         } = lock(&self.client_auth).clone();
 
-        let front_proxy = front_proxy.filter(|proxy| proxy.matches_client(Some(chain)))?;
+        let front_proxy = front_proxy.filter(|proxy| proxy.matches_client(chain))?;
         let verified = verifier.verify_client_cert(certificate, intermediates, UnixTime::now());
         verified.is_ok().then_some(front_proxy)
     }
