@@ -614,10 +614,8 @@ impl TaskStore {
     /// Returns whether an `UNAVAILABLE` error is permanent: the voters reject the ticket, or the
     /// store is local.
     pub(super) fn is_permanently_unavailable(&self) -> bool {
-        match self {
-            Self::Cluster(cluster) => cluster.network.permanent_fault().is_some(),
-            Self::Local(_) => true,
-        }
+        self.network()
+            .is_none_or(|network| network.permanent_fault().is_some())
     }
 
     pub(super) fn is_cluster(&self) -> bool {

@@ -37,7 +37,7 @@ const SAVED_OUTCOME_BYTES_MAX: u64 = 16 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct SavedOutcome {
+struct SavedOutcome {
     /// The cluster's ID, derived from its secret.
     cluster: String,
     /// The network ID, which identifies the cluster even after secret rotation.
@@ -57,7 +57,7 @@ enum SavedExit {
 }
 
 impl SavedOutcome {
-    pub(super) fn new(cluster: &Cluster, task: &str, claim: ClaimId, outcome: &Outcome) -> Self {
+    fn new(cluster: &Cluster, task: &str, claim: ClaimId, outcome: &Outcome) -> Self {
         Self {
             cluster: cluster.id.clone(),
             network: cluster.network.network_id().map(|id| id.to_string()),
@@ -65,8 +65,9 @@ impl SavedOutcome {
             task: task.into(),
             claim: claim.to_string(),
             outcome: match outcome {
-                Outcome::Succeeded { code } => SavedExit::ExitCode(*code),
-                Outcome::Failed(Failure::Exit(code)) => SavedExit::ExitCode(*code),
+                Outcome::Succeeded { code } | Outcome::Failed(Failure::Exit(code)) => {
+                    SavedExit::ExitCode(*code)
+                }
                 Outcome::Failed(Failure::Signal(signal)) => SavedExit::Signal(*signal),
                 Outcome::Failed(Failure::Error(reason)) => SavedExit::Error(reason.clone()),
             },
@@ -146,13 +147,8 @@ fn outbox_dir() -> Result<PathBuf, CliError> {
 /// Delivers the outcomes that are saved for this cluster. Those that fail stay for a later
 /// invocation.
 pub(super) async fn deliver_saved(network: &Network, cluster_id: &str) {
-    let (Ok(outbox), Ok(state_path)) = (outbox_dir(), state_dir()) else {
-        return;
-    };
-
-    // Early builds used one directory for all users.
-    let entries = [outbox, state_path.join("undelivered")].map(fs::read_dir);
-    let files = entries.into_iter().flatten().flatten().flatten();
+    let Ok(outbox) = outbox_dir() else { return };
+    let files = fs::read_dir(outbox).into_iter().flatten().flatten();
 
     let network_id = network.network_id().map(|id| id.to_string());
     let is_ours = |record: &SavedOutcome| {
