@@ -7,7 +7,7 @@
 //! `once claim` exits before the script's work is done and cannot hold a lock. Its file contains a
 //! marker instead, and counts as held as long as it exists.
 
-use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::PathBuf;
@@ -94,12 +94,9 @@ pub(super) fn is_held(dir: &StateDir, claim: ClaimId) -> bool {
     }
 }
 
+/// Returns `false` after an error too, because the command may then still be running.
 fn is_unlocked(file: &File) -> bool {
-    match file.try_lock_shared() {
-        Ok(()) => true,
-        // After an error the state is unknown, so assume that the command is still running.
-        Err(TryLockError::WouldBlock | TryLockError::Error(_)) => false,
-    }
+    file.try_lock_shared().is_ok()
 }
 
 fn is_script(mut file: &File) -> bool {

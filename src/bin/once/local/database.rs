@@ -168,11 +168,9 @@ impl Database {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
             | OpenFlags::SQLITE_OPEN_NO_MUTEX
             | OpenFlags::SQLITE_OPEN_NOFOLLOW;
-        let opened = Connection::open_with_flags(&path, flags);
-        let connection = opened.map_err(|error| sqlite_error(&path, &error))?;
-
-        let result = connection.busy_timeout(BUSY_TIMEOUT);
-        result.map_err(|error| sqlite_error(&path, &error))?;
+        let open_error = |error| sqlite_error(&path, &error);
+        let connection = Connection::open_with_flags(&path, flags).map_err(open_error)?;
+        connection.busy_timeout(BUSY_TIMEOUT).map_err(open_error)?;
 
         Ok(Self {
             connection,
@@ -246,11 +244,7 @@ impl Database {
     ) -> Result<T, CliError> {
         self.retry_while_busy(stop, || self.connection.execute_batch("BEGIN IMMEDIATE"))?;
 
-        let result = self.change(change);
-        if result.is_err() {
-            self.roll_back();
-        }
-        result
+        self.change(change).inspect_err(|_| self.roll_back())
     }
 
     /// Runs `change` in the write transaction that is open, and commits it.
@@ -268,15 +262,12 @@ impl Database {
         let mut commit_error = None;
         let committed = self.retry_while_busy(&never_canceled, || {
             let committed = self.connection.execute_batch("COMMIT");
-            if let Err(error) = &committed {
-                // A busy error means that readers still hold the lock and nothing was written. Any
-                // other error leaves the commit in doubt.
-                let is_busy = error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy);
-                commit_error = if is_busy {
-                    None
-                } else {
-                    Some(error.to_string())
-                };
+            // A busy error means that readers still hold the lock and nothing was written. Any
+            // other error leaves the commit in doubt, and is not retried.
+            if let Err(error) = &committed
+                && !is_busy(error)
+            {
+                commit_error = Some(error.to_string());
             }
             committed
         });
@@ -322,7 +313,7 @@ impl Database {
                 Err(error) => error,
             };
 
-            if error.sqlite_error_code() != Some(ErrorCode::DatabaseBusy) {
+            if !is_busy(&error) {
                 return Err(sqlite_error(&self.path, &error));
             }
             if stop.is_cancelled() {
@@ -343,6 +334,10 @@ impl Database {
             std::thread::sleep(backoff.next_delay());
         }
     }
+}
+
+fn is_busy(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
 }
 
 fn storage_error(path: &Path, error: StorageError) -> CliError {
@@ -431,13 +426,11 @@ impl Rows for Table<'_> {
             |row| Ok((row.get::<_, Vec<u8>>(0)?, row.get::<_, u32>(1)?)),
         );
 
-        match result.optional()? {
-            None => Ok(None),
-            Some((value, crc)) => {
-                verify_crc(key, &value, crc)?;
-                Ok(Some(value))
-            }
-        }
+        let Some((value, crc)) = result.optional()? else {
+            return Ok(None);
+        };
+        verify_crc(key, &value, crc)?;
+        Ok(Some(value))
     }
 
     fn scan(

@@ -14,8 +14,8 @@ use crate::output::console;
 
 /// The processes that hold a lock which they have inherited.
 pub(crate) struct Heirs {
-    /// The processes with their PIDs. It is empty if this user may not inspect them.
-    processes: Vec<(u32, ProcessEntry)>,
+    /// Empty if this user may not inspect them.
+    processes: Vec<ProcessEntry>,
     path: PathBuf,
 }
 
@@ -35,29 +35,27 @@ impl Heirs {
         let pids = dirs.filter_map(|dir| dir.file_name().to_str()?.parse().ok());
         let holders = pids.filter(|pid| holds_lock(*pid, &path) == Some(true));
         let processes = holders
-            .filter_map(|pid| Some((pid, ProcessEntry::read(Pid::from_raw(pid as i32)).ok()??)))
+            .filter_map(|pid| ProcessEntry::read(Pid::from_raw(pid as i32)).ok()?)
             .collect();
         Some(Self { processes, path })
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.processes.iter().map(|(pid, _)| *pid).collect()
+        self.processes
+            .iter()
+            .map(|entry| entry.pid().as_raw() as u32)
+            .collect()
     }
 
     pub(crate) fn describe(&self, who: &str) -> String {
-        let processes: Vec<ProcessEntry> = self
-            .processes
-            .iter()
-            .map(|(_, entry)| entry.clone())
-            .collect();
-        if processes.is_empty() {
+        if self.processes.is_empty() {
             return format!(
                 "a process that cannot be identified, because {who} has exited or is in another \
                  container (as root, run `lsof` on {})",
                 self.path.display()
             );
         }
-        format!("{}, left behind by {who}", describe(&processes))
+        format!("{}, left behind by {who}", describe(&self.processes))
     }
 }
 

@@ -60,15 +60,9 @@ pub(super) struct LocalTasks {
     holder: ClaimHolder,
     /// Cancels a wait for the database lock.
     stop: CancellationToken,
-    last_write: Arc<Mutex<LastWrite>>,
-}
-
-/// The result of the last write transaction that `TaskService` has no way to return.
-#[derive(Debug, Default)]
-struct LastWrite {
-    /// The lock of a successful claim. The claim is alive until this is dropped and the command
-    /// that inherits it has exited.
-    lock: Option<File>,
+    /// The lock of the claim that the last write has won, which `TaskService` has no way to return.
+    /// The claim is alive until this is dropped and the command that inherits it has exited.
+    claim_lock: Arc<Mutex<Option<File>>>,
 }
 
 impl LocalTasks {
@@ -90,7 +84,7 @@ impl LocalTasks {
             identity: identity.into(),
             holder: ClaimHolder::Process,
             stop: CancellationToken::new(),
-            last_write: Arc::default(),
+            claim_lock: Arc::default(),
         })
     }
 
@@ -99,14 +93,14 @@ impl LocalTasks {
         Self {
             holder,
             stop: stop.clone(),
-            last_write: Arc::default(),
+            claim_lock: Arc::default(),
             ..self.clone()
         }
     }
 
     /// Takes the lock of the most recent claim.
     pub(super) fn take_lock(&self) -> Option<File> {
-        lock(&self.last_write).lock.take()
+        lock(&self.claim_lock).take()
     }
 
     /// Describes the state directory's file system if it is ephemeral.
@@ -181,7 +175,7 @@ impl LocalTasks {
                 for claim in locks.freed {
                     claim_locks::release(&dir, claim);
                 }
-                lock(&self.last_write).lock = locks.held.map(|(_, lock)| lock);
+                *lock(&self.claim_lock) = locks.held.map(|(_, lock)| lock);
             }
             // The claim may have been committed, so keep its file.
             Err(error) if error.code == IN_DOUBT => {}

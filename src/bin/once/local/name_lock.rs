@@ -133,11 +133,10 @@ impl LockFiles {
         // Wait for the nearest live entry before this one, until there is none. A predecessor that
         // gives up may leave earlier waiters behind, so the queue is read again each time.
         let predecessor = || {
-            let queue = self.queue().map_err(lock_error)?;
-            let mut earlier = queue.into_iter().rev().filter(|(other, _)| *other < number);
-            Ok::<_, CliError>(earlier.next())
+            let mut queue = self.queue()?.into_iter();
+            Ok(queue.rfind(|(other, _)| *other < number))
         };
-        while let Some((_, path)) = predecessor()? {
+        while let Some((_, path)) = predecessor().map_err(lock_error)? {
             // The predecessor may have just left the queue.
             if let Ok(file) = File::open(path) {
                 file.lock_shared().map_err(lock_error)?;
@@ -292,10 +291,7 @@ pub(crate) fn lock_users(
     let users = files.flatten().filter_map(|entry| {
         let path = entry.path();
         let user = LockUser::read(&path).filter(|user| user.namespace == namespace)?;
-        if !is_held(&path) {
-            return None;
-        }
-        Some((user, queue_position(&path), path))
+        is_held(&path).then(|| (user, queue_position(&path), path))
     });
     let mut users: Vec<_> = users.collect();
 
@@ -303,9 +299,7 @@ pub(crate) fn lock_users(
     drop(owner);
 
     // A holder has no position, and therefore sorts before its waiters.
-    users.sort_unstable_by(|(a, a_position, _), (b, b_position, _)| {
-        (&a.name, a_position).cmp(&(&b.name, b_position))
-    });
+    users.sort_by_cached_key(|(user, position, _)| (user.name.clone(), *position));
 
     let users = users.into_iter().map(|(user, position, path)| {
         let is_waiting = position.is_some();

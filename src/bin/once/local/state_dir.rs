@@ -145,7 +145,7 @@ impl StateDir {
 
         let metadata = fs::metadata(&path);
         let metadata = metadata.map_err(|error| CliError::io("cannot access", &path, &error))?;
-        let mode = metadata.permissions().mode();
+        let mode = metadata.mode();
         if mode & WORLD_WRITABLE != 0 {
             let message = format!(
                 "{path} is world-writable, so any user can change what runs: run `chmod o-w \
@@ -183,7 +183,7 @@ impl StateDir {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
         let mode = self.file_mode();
-        self.open_with_mode(options.mode(mode), OFlag::empty(), path, mode)
+        open_with_mode(options.mode(mode), OFlag::empty(), path, mode)
     }
 
     /// Corrects the mode of a file in this directory.
@@ -193,8 +193,7 @@ impl StateDir {
     pub(super) fn repair_mode(&self, path: &Path) -> io::Result<()> {
         let mode = self.file_mode();
         if needs_chmod(&fs::symlink_metadata(path)?, mode) {
-            let mut options = OpenOptions::new();
-            self.open_with_mode(options.read(true), OFlag::empty(), path, mode)?;
+            open_with_mode(File::options().read(true), OFlag::empty(), path, mode)?;
         }
         Ok(())
     }
@@ -209,27 +208,8 @@ impl StateDir {
 
         // In a shared directory, the setgid bit gives new files the directory's group.
         let mode = if self.is_shared { 0o2770 } else { 0o700 };
-        let mut options = OpenOptions::new();
-        self.open_with_mode(options.read(true), OFlag::O_DIRECTORY, path, mode)?;
+        open_with_mode(File::options().read(true), OFlag::O_DIRECTORY, path, mode)?;
         Ok(())
-    }
-
-    /// Opens `path` and corrects its mode if this user owns it, because the umask may differ or the
-    /// directory may have been shared since. Does not follow symlinks, which another group member
-    /// may have planted.
-    fn open_with_mode(
-        &self,
-        options: &mut OpenOptions,
-        flags: OFlag,
-        path: &Path,
-        mode: u32,
-    ) -> io::Result<File> {
-        let flags = flags | OFlag::O_NOFOLLOW;
-        let file = options.custom_flags(flags.bits()).open(path)?;
-        if needs_chmod(&file.metadata()?, mode) {
-            file.set_permissions(Permissions::from_mode(mode))?;
-        }
-        Ok(file)
     }
 
     /// Makes root act as the directory's owner until the guard is dropped. This way root creates no
@@ -252,7 +232,24 @@ impl StateDir {
     }
 }
 
+/// Opens `path` and corrects its mode if this user owns it, because the umask may differ or the
+/// directory may have been shared since. Does not follow symlinks, which another group member may
+/// have planted.
+fn open_with_mode(
+    options: &mut OpenOptions,
+    flags: OFlag,
+    path: &Path,
+    mode: u32,
+) -> io::Result<File> {
+    let flags = flags | OFlag::O_NOFOLLOW;
+    let file = options.custom_flags(flags.bits()).open(path)?;
+    if needs_chmod(&file.metadata()?, mode) {
+        file.set_permissions(Permissions::from_mode(mode))?;
+    }
+    Ok(file)
+}
+
 /// Returns whether this user owns the file and its mode differs from `mode`.
 fn needs_chmod(metadata: &fs::Metadata, mode: u32) -> bool {
-    metadata.uid() == geteuid().as_raw() && metadata.permissions().mode() & 0o7777 != mode
+    metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o7777 != mode
 }

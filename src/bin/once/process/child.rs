@@ -22,8 +22,7 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::libc;
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{
-    SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, kill, raise, sigaction,
-    signal as set_handler,
+    SigHandler, SigSet, SigmaskHow, Signal, kill, raise, signal as set_handler,
 };
 use nix::unistd::{Pid, getpgid, getpgrp};
 use raft_once::internal::supervisor::{SETTLE_TIMEOUT, StopRequest, describe};
@@ -202,7 +201,7 @@ impl Signals {
                     continue;
                 };
                 if suspending.contains(&signal) {
-                    suspender.suspend_blocking(with_default_action);
+                    suspender.suspend_blocking();
                 } else {
                     let _ = tx.try_send(ReceivedSignal::new(signal, &origin, stop_signal));
                 }
@@ -297,16 +296,11 @@ pub(crate) fn nested_once_env(
     if store.is_cluster() {
         variables.push((OUTER_CLUSTER, "1".into()));
     }
-    if passes_ticket {
-        variables.extend(inherited_store_env(store, common));
+    if !passes_ticket {
+        return variables;
     }
-    variables
-}
 
-/// Returns the environment variables that give a nested `once` the same cluster and namespace as
-/// this one.
-fn inherited_store_env(store: &TaskStore, common: &CommonArgs) -> Vec<(&'static str, String)> {
-    let mut variables = Vec::new();
+    // Give it the same cluster and namespace as this one.
     if let Some(namespace) = &common.namespace {
         variables.push(("ONCE_NAMESPACE", namespace.clone()));
     }
@@ -668,15 +662,14 @@ fn wait_for_exit_blocking(command: Pid) -> io::Result<ExitStatus> {
 }
 
 fn to_outcome(exit_status: io::Result<ExitStatus>) -> Outcome {
-    match exit_status.map(|status| (status.code(), status.signal())) {
-        Ok((Some(0), _)) => Outcome::SUCCESS,
-        Ok((Some(code), _)) => Outcome::Failed(Failure::Exit(code)),
-        Ok((None, Some(signal))) => Outcome::Failed(Failure::Signal(signal)),
-        Ok((None, None)) => Outcome::Failed(Failure::Error("it ended in an unknown way".into())),
-        Err(error) => Outcome::Failed(Failure::Error(format!(
-            "it could not be waited for: {error}"
-        ))),
-    }
+    let failure = match exit_status.map(|status| (status.code(), status.signal())) {
+        Ok((Some(0), _)) => return Outcome::SUCCESS,
+        Ok((Some(code), _)) => Failure::Exit(code),
+        Ok((None, Some(signal))) => Failure::Signal(signal),
+        Ok((None, None)) => Failure::Error("it ended in an unknown way".into()),
+        Err(error) => Failure::Error(format!("it could not be waited for: {error}")),
+    };
+    Outcome::Failed(failure)
 }
 
 /// Terminates this process with the signal that terminated the command, because a shell continues
@@ -690,10 +683,8 @@ pub(crate) fn reraise(signal: Signal) {
     // A core dump of `once` would be useless.
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
 
-    let mut mask = SigSet::empty();
-    mask.add(signal);
     reset_signal_handler(signal);
-    let _ = mask.thread_unblock();
+    let _ = SigSet::from(signal).thread_unblock();
     let _ = raise(signal);
 }
 
@@ -702,16 +693,4 @@ pub(crate) fn reraise(signal: Signal) {
 pub(crate) fn reset_signal_handler(signal: Signal) {
     // SAFETY: the default handler runs no code of this process.
     let _ = unsafe { set_handler(signal, SigHandler::SigDfl) };
-}
-
-/// Runs `action` while a caught signal has its default action.
-#[allow(unsafe_code)]
-fn with_default_action(signal: Signal, action: &dyn Fn()) {
-    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    // SAFETY: the default action runs no code of this process.
-    if let Ok(caught) = unsafe { sigaction(signal, &default) } {
-        action();
-        // SAFETY: this is the action that signal-hook installed, unchanged.
-        let _ = unsafe { sigaction(signal, &caught) };
-    }
 }

@@ -48,33 +48,24 @@ impl Program {
         let path = find_executable(name, args.is_empty())?;
 
         // An unreadable file can still be executed, but it cannot be a script.
-        let Ok(file) = File::open(&path) else {
-            return Ok(Self {
-                path,
-                name: name.clone(),
-                args: args.into(),
-            });
-        };
+        if let Ok(file) = File::open(&path) {
+            let mut header = Vec::new();
+            file.take(HEADER_BYTES)
+                .read_to_end(&mut header)
+                .map_err(|error| not_executable(&path, &error.to_string()))?;
 
-        let mut header = Vec::new();
-        file.take(HEADER_BYTES)
-            .read_to_end(&mut header)
-            .map_err(|error| not_executable(&path, &error.to_string()))?;
-
-        if let Some(line) = header.strip_prefix(SHEBANG) {
-            check_script(&path, line)?;
-        } else if header.starts_with(ELF_MAGIC) {
-            check_binary(&path, &header)?;
-        } else if !header.contains(&0) {
-            // Shells run a text file without a shebang as a shell script, so do the same.
-            let args = [path.into_os_string()]
-                .into_iter()
-                .chain(args.iter().cloned());
-            return Ok(Self {
-                path: "/bin/sh".into(),
-                name: "sh".into(),
-                args: args.collect(),
-            });
+            if let Some(line) = header.strip_prefix(SHEBANG) {
+                check_script(&path, line)?;
+            } else if header.starts_with(ELF_MAGIC) {
+                check_binary(&path, &header)?;
+            } else if !header.contains(&0) {
+                // Shells run a text file without a shebang as a shell script, so do the same.
+                return Ok(Self {
+                    path: "/bin/sh".into(),
+                    name: "sh".into(),
+                    args: [&[path.into_os_string()], args].concat(),
+                });
+            }
         }
 
         Ok(Self {
@@ -141,17 +132,15 @@ fn check_binary(path: &Path, header: &[u8]) -> Result<(), CliError> {
         return Err(not_executable(path, reason));
     }
 
-    let Some(loader) = elf_interpreter(header) else {
-        return Ok(());
-    };
-    if loader.exists() {
-        Ok(())
-    } else {
+    if let Some(loader) = elf_interpreter(header)
+        && !loader.exists()
+    {
         let loader = loader.display();
         let reason =
             format!("it needs {loader}, which is missing: it was built for another system");
-        Err(not_executable(path, &reason))
+        return Err(not_executable(path, &reason));
     }
+    Ok(())
 }
 
 /// Returns whether two ELF headers have different architectures. Many 64-bit systems also run
@@ -214,52 +203,48 @@ fn elf_interpreter(elf: &[u8]) -> Option<PathBuf> {
 /// Finds a program as a shell does: a name with a slash is a path, and any other name is looked up
 /// in PATH. `has_no_args` only affects the error message.
 fn find_executable(name: &OsStr, has_no_args: bool) -> Result<PathBuf, CliError> {
-    let not_found = || {
-        let mut message = format!("{}: command not found; nothing was claimed", name.display());
-        // The user probably quoted the whole command, as in `once run x -- "ls -l"`.
-        if has_no_args && name.as_bytes().contains(&b' ') {
-            message.push_str(
-                ". It was passed as a single word: remove the quotes around it, or put `sh -c` \
-                 before it",
-            );
-        }
-        CliError::new(NOT_FOUND, message)
+    let found = if name.as_bytes().contains(&b'/') {
+        Some(PathBuf::from(name)).filter(|path| path.exists())
+    } else {
+        search_path(name)
     };
 
-    if name.as_bytes().contains(&b'/') {
-        let path = PathBuf::from(name);
-        return if is_executable(&path) {
-            Ok(path)
-        } else if path.exists() {
-            let reason = "this user has no execute permission";
-            Err(not_executable(&path, reason))
-        } else {
-            Err(not_found())
-        };
+    match found {
+        Some(path) if is_executable(&path) => Ok(path),
+        Some(path) => Err(not_executable(&path, "this user has no execute permission")),
+        None => {
+            let mut message = format!("{}: command not found; nothing was claimed", name.display());
+            // The user probably quoted the whole command, as in `once run x -- "ls -l"`.
+            if has_no_args && name.as_bytes().contains(&b' ') {
+                message.push_str(
+                    ". It was passed as a single word: remove the quotes around it, or put `sh -c` \
+                     before it",
+                );
+            }
+            Err(CliError::new(NOT_FOUND, message))
+        }
     }
+}
 
+/// Returns the first executable file with this name in PATH, or else the first file.
+fn search_path(name: &OsStr) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let mut non_executable = None;
-    for dir in std::env::split_paths(&paths) {
+    for mut dir in std::env::split_paths(&paths) {
         // An empty entry of PATH stands for the working directory.
-        let dir = if dir.as_os_str().is_empty() {
-            PathBuf::from(".")
-        } else {
-            dir
-        };
-        let path = dir.join(name);
-        if is_executable(&path) && !name.is_empty() {
-            return Ok(path);
+        if dir.as_os_str().is_empty() {
+            dir.push(".");
         }
-        if path.is_file() && non_executable.is_none() {
-            non_executable = Some(path);
-        }
-    }
 
-    match non_executable {
-        Some(path) => Err(not_executable(&path, "this user has no execute permission")),
-        None => Err(not_found()),
+        let path = dir.join(name);
+        if is_executable(&path) {
+            return Some(path);
+        }
+        if path.is_file() {
+            non_executable.get_or_insert(path);
+        }
     }
+    non_executable
 }
 
 fn is_executable(path: &Path) -> bool {

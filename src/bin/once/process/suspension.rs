@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nix::sys::signal::{SigSet, Signal, raise};
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, raise, sigaction};
 use raft_once::internal::lock;
 use raft_once::internal::supervisor::ProcessTree;
 use signal_hook::flag::register_usize;
@@ -48,9 +48,8 @@ impl Suspension {
         Ok(())
     }
 
-    /// Suspends the process tree, and then this process. `with_default_action` runs a function
-    /// while a signal is not caught.
-    pub(super) fn suspend_blocking(&self, with_default_action: impl FnOnce(Signal, &dyn Fn())) {
+    /// Suspends the process tree, and then this process.
+    pub(super) fn suspend_blocking(&self) {
         let processes = lock(&self.processes);
         let Ok(signal) = Signal::try_from(self.requested.load(Ordering::SeqCst) as i32) else {
             return;
@@ -67,14 +66,11 @@ impl Suspension {
         // The signal is raised while it is blocked, so it stays pending until its action is the
         // default. If another thread's write to the terminal stops this process first, SIGCONT then
         // discards the pending signal, which therefore does not stop the process again.
-        let mask = SigSet::from(signal);
-        let _ = mask.thread_block();
+        let _ = SigSet::from(signal).thread_block();
         if self.requested.swap(0, Ordering::SeqCst) != 0 {
             let _ = raise(signal);
         }
-        with_default_action(signal, &|| {
-            let _ = mask.thread_unblock();
-        });
+        unblock_with_default_action(signal);
 
         // The call above returns only when this process is running again.
         self.continued.notify_one();
@@ -87,5 +83,17 @@ impl Suspension {
         {
             processes.resume();
         }
+    }
+}
+
+/// Unblocks a caught signal in this thread while it has its default action.
+#[allow(unsafe_code)]
+fn unblock_with_default_action(signal: Signal) {
+    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // SAFETY: the default action runs no code of this process.
+    if let Ok(caught) = unsafe { sigaction(signal, &default) } {
+        let _ = SigSet::from(signal).thread_unblock();
+        // SAFETY: this is the action that signal-hook installed, unchanged.
+        let _ = unsafe { sigaction(signal, &caught) };
     }
 }
