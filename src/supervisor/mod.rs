@@ -44,6 +44,7 @@ use nix::unistd::Pid;
 
 use crate::sync::lock;
 pub use marks::{INSIDE_ENV, MARKER_ENV, StopRequest, exempt_this_process};
+use poll::Poll;
 pub use poll::SETTLE_TIMEOUT;
 pub use procfs::{Process, ProcessEntry, describe, has_proc, start_time};
 pub(crate) use procfs::{describe_first, unless_absent};
@@ -98,8 +99,7 @@ impl ProcessTree {
         };
         let earlier = Tree::new(all_orphans, None);
         if has_children {
-            earlier.walk(None)?;
-            earlier.search(None)?;
+            earlier.scan()?;
         }
 
         let unrelated = earlier.known().iter().map(|entry| entry.process).collect();
@@ -124,8 +124,7 @@ impl ProcessTree {
 
         // Another process reaps the command, after which its ID can be reused. It is therefore
         // forgotten as soon as a scan has recorded the identities.
-        let tree = &processes.tree;
-        if has_proc() && tree.walk(None).and_then(|()| tree.search(None)).is_ok() {
+        if has_proc() && processes.tree.scan().is_ok() {
             processes.set_command(None);
         }
         Some(processes)
@@ -210,9 +209,29 @@ impl ProcessTree {
     pub fn settle_blocking(
         &self,
         timeout: Duration,
-        is_settled: impl FnMut(&[ProcessEntry]) -> bool,
+        mut is_settled: impl FnMut(&[ProcessEntry]) -> bool,
     ) -> bool {
-        poll::settle_blocking(&self.tree, timeout, is_settled)
+        let began = Instant::now();
+        let deadline = began + timeout;
+        // A short timeout must not fail merely because the host is slow to search.
+        let search_deadline = began + timeout.max(SETTLE_TIMEOUT);
+
+        let mut poll = Poll::new(&self.tree);
+        loop {
+            let is_late = Instant::now() >= deadline;
+            let scan = self
+                .tree
+                .walk(None)
+                .and_then(|()| poll.search_if_needed(Some(search_deadline)));
+
+            let is_done = is_settled(&self.tree.known()) && scan.is_ok();
+            if is_late && !is_done {
+                return false;
+            }
+            if poll.confirm_or_pause(is_done, Some(deadline)) {
+                return true;
+            }
+        }
     }
 
     /// Sends SIGTERM, and SIGKILL at `deadline`, and blocks until no process is running. Also waits
@@ -249,7 +268,7 @@ impl ProcessTree {
         let mut seen = BTreeSet::new();
 
         for _ in 0..SUSPEND_ROUNDS_MAX {
-            let scan = self.tree.walk(None).and_then(|()| self.tree.search(None));
+            let scan = self.tree.scan();
 
             // Two kinds of process are left alone. One that is already stopped will be continued by
             // whatever stopped it. `sudo` relays a suspension between its two processes, and
@@ -281,6 +300,13 @@ impl ProcessTree {
             signal_process(process, Signal::SIGCONT);
         }
     }
+}
+
+/// Returns the time that is left until `deadline`, which is unlimited without one.
+fn time_until(deadline: Option<Instant>) -> Duration {
+    deadline.map_or(Duration::MAX, |deadline| {
+        deadline.saturating_duration_since(Instant::now())
+    })
 }
 
 /// Signals a process unless it has exited, in which case its ID may have been reused. A process

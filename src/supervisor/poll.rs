@@ -3,9 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::ScanError;
-use super::procfs::ProcessEntry;
 use super::tree::Tree;
+use super::{ScanError, time_until};
 
 /// How long the processes of an exited command get to end by themselves, as a log filter does when
 /// it has written the last lines of its input.
@@ -23,34 +22,6 @@ pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// thousand commands concurrently.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
-
-/// Implements [`ProcessTree::settle_blocking`](super::ProcessTree::settle_blocking).
-pub(super) fn settle_blocking(
-    tree: &Tree,
-    timeout: Duration,
-    mut is_settled: impl FnMut(&[ProcessEntry]) -> bool,
-) -> bool {
-    let began = Instant::now();
-    let deadline = began + timeout;
-    // A short timeout must not fail merely because the host is slow to search.
-    let search_deadline = began + timeout.max(SETTLE_TIMEOUT);
-
-    let mut poll = Poll::new(tree);
-    loop {
-        let is_late = Instant::now() >= deadline;
-        let scan = tree
-            .walk(None)
-            .and_then(|()| poll.search_if_needed(Some(search_deadline)));
-
-        let is_done = is_settled(&tree.known()) && scan.is_ok();
-        if is_late && !is_done {
-            return false;
-        }
-        if poll.confirm_or_pause(is_done, Some(deadline)) {
-            return true;
-        }
-    }
-}
 
 /// Paces the rounds of a wait, and decides which of them need a search.
 ///
@@ -111,14 +82,7 @@ impl<'a> Poll<'a> {
         self.was_done = is_done;
 
         if !is_done {
-            let pause = match deadline {
-                Some(deadline) => {
-                    let remaining = deadline.saturating_duration_since(Instant::now());
-                    self.interval.min(remaining)
-                }
-                None => self.interval,
-            };
-            sleep(pause);
+            sleep(self.interval.min(time_until(deadline)));
             self.interval = POLL_INTERVAL_MAX.min(self.interval * 2);
         }
         is_confirmed

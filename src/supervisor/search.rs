@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use nix::unistd::{Pid, getsid};
 
-use super::ScanError;
 use super::marks::read_marker;
 use super::procfs::{self, ProcessEntry};
+use super::{ScanError, time_until};
 use crate::sync::lock;
 
 /// How long one search waits for processes in the middle of an `exec`. The wait is bounded because
@@ -98,10 +98,7 @@ pub(super) fn search_blocking(
         }
     }
 
-    let timeout = match deadline {
-        Some(deadline) => deadline.saturating_duration_since(Instant::now()),
-        None => Duration::MAX,
-    };
+    let timeout = time_until(deadline);
     let waited = FINISHED.wait_timeout_while(queue, timeout, |_| result.get().is_none());
     drop(waited.unwrap_or_else(PoisonError::into_inner));
     result.get().cloned().unwrap_or(Err(ScanError::TimedOut))

@@ -182,10 +182,7 @@ impl Stop {
                 continue;
             }
 
-            let is_first_signal = self.note_ended(entry);
-            if is_first_signal {
-                signal_and_continue(entry.pid(), member.termination_signal());
-            }
+            self.ask_to_end(member);
         }
     }
 
@@ -213,13 +210,8 @@ impl Stop {
         }
 
         for member in &spared {
-            let entry = &member.entry;
-            if !entry.process.is_running().unwrap_or(false) {
-                continue;
-            }
-            let is_first_signal = self.note_ended(entry);
-            if is_first_signal {
-                signal_and_continue(entry.pid(), member.termination_signal());
+            if member.entry.process.is_running().unwrap_or(false) {
+                self.ask_to_end(member);
             }
         }
 
@@ -227,6 +219,15 @@ impl Stop {
         // forever.
         if !has_proc() {
             tree.set_command(None);
+        }
+    }
+
+    /// Sends SIGTERM, or the stop request to a nested `once`, unless the process has had a signal.
+    fn ask_to_end(&self, member: &Member) {
+        let is_first_signal = self.note_ended(&member.entry);
+        if is_first_signal {
+            let signal = member.stop_signal.unwrap_or(Signal::SIGTERM);
+            signal_and_continue(member.entry.pid(), signal);
         }
     }
 

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 
 use super::procfs::{self, Process, ProcessEntry, has_proc};
 use super::search::{Candidate, Candidates, Query, search_blocking};
-use super::{ScanError, marks};
+use super::{ScanError, marks, time_until};
 use crate::sync::lock;
 
 pub(super) struct Tree {
@@ -41,11 +41,6 @@ impl Member {
     /// Returns whether the process is a nested `once`.
     pub(super) fn is_supervisor(&self) -> bool {
         self.stop_signal.is_some()
-    }
-
-    /// Returns the signal that asks the process to end.
-    pub(super) fn termination_signal(&self) -> Signal {
-        self.stop_signal.unwrap_or(Signal::SIGTERM)
     }
 }
 
@@ -117,6 +112,12 @@ impl Tree {
 
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.known).is_empty()
+    }
+
+    /// Walks and then searches, without a deadline.
+    pub(super) fn scan(&self) -> Result<(), ScanError> {
+        self.walk(None)?;
+        self.search(None)
     }
 
     /// Forgets the processes that have exited, and adds the descendants of the others. Gives up at
@@ -297,8 +298,8 @@ fn read_children(
 }
 
 fn check_deadline(deadline: Option<Instant>) -> Result<(), ScanError> {
-    match deadline {
-        Some(deadline) if Instant::now() >= deadline => Err(ScanError::TimedOut),
-        _ => Ok(()),
+    if time_until(deadline).is_zero() {
+        return Err(ScanError::TimedOut);
     }
+    Ok(())
 }
