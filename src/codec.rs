@@ -151,7 +151,8 @@ fn size_advice(bytes_max: usize) -> &'static str {
 /// Why a committed value could not be decoded as the reader's type.
 ///
 /// It contains no part of the value and no key of a map, so it is safe to log.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the committed value ({bytes} bytes) is not a {type_name}: {reason}")]
 pub struct DecodeError {
     /// The name of the requested type.
     pub type_name: &'static str,
@@ -182,22 +183,6 @@ impl DecodeError {
         self
     }
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            type_name,
-            bytes,
-            reason,
-        } = self;
-        write!(
-            f,
-            "the committed value ({bytes} bytes) is not a {type_name}: {reason}"
-        )
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// A writer with a size limit, so that an unbounded value cannot exhaust memory.
 struct BoundedWriter {
@@ -348,16 +333,8 @@ pub fn decode_value<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
     decode_any(bytes).map_err(|failure| DecodeError::of_failure::<T>(bytes, &failure))
 }
 
-/// A function that decodes a user's value: see [`decode_fn`].
+/// A function that decodes a user's value, whichever format it has.
 pub(crate) type DecodeFn<T> = fn(&[u8]) -> Result<T, DecodeError>;
-
-/// Returns how a handle with this encoding reads values, whichever format they have.
-pub(crate) fn decode_fn<T: Serialize + DeserializeOwned>(encoding: Encoding) -> DecodeFn<T> {
-    match encoding {
-        Encoding::SelfDescribing => decode_value,
-        Encoding::Auto | Encoding::Bincode => decode_unless_renamed,
-    }
-}
 
 /// Decodes only a value that is stored with names, because one in bincode has another type.
 pub(crate) fn decode_named<T: Serialize + DeserializeOwned>(
@@ -372,7 +349,9 @@ pub(crate) fn decode_named<T: Serialize + DeserializeOwned>(
 }
 
 /// Works like [`decode_value`], but fails if the value may have lost a field to a rename.
-fn decode_unless_renamed<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub(crate) fn decode_unless_renamed<T: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<T, DecodeError> {
     let value = decode_value(bytes)?;
     let Some(body) = self_describing::body(bytes) else {
         return Ok(value);

@@ -1,10 +1,12 @@
 //! A length-bounded list for messages from peers. It is encoded as a `Vec`, but a forged length
 //! prefix cannot force a large allocation.
 
-use bincode::{Decode, Encode};
+use bincode::de::{BorrowDecoder, Decoder};
+use bincode::error::DecodeError;
+use bincode::{BorrowDecode, Decode, Encode};
 
 /// A list of at most `MAX` items. Decoding rejects a greater length before it allocates.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode)]
 pub struct AtMost<T, const MAX: usize>(Vec<T>);
 
 impl<T, const MAX: usize> AtMost<T, MAX> {
@@ -31,25 +33,13 @@ impl<T, const MAX: usize> std::ops::Deref for AtMost<T, MAX> {
     }
 }
 
-impl<T: Encode + 'static, const MAX: usize> Encode for AtMost<T, MAX> {
-    fn encode<E: bincode::enc::Encoder>(
-        &self,
-        encoder: &mut E,
-    ) -> Result<(), bincode::error::EncodeError> {
-        self.0.encode(encoder)
-    }
-}
-
 /// Uses the encoding of a `Vec`.
 impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
-    fn decode<D: bincode::de::Decoder<Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let length = u64::decode(decoder)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if length > MAX {
-            let message = "a list exceeds its maximum length";
-            return Err(bincode::error::DecodeError::Other(message));
+            return Err(DecodeError::Other("a list exceeds its maximum length"));
         }
 
         decoder.claim_container_read::<T>(length)?;
@@ -63,10 +53,10 @@ impl<C, T: Decode<C>, const MAX: usize> Decode<C> for AtMost<T, MAX> {
     }
 }
 
-impl<'de, C, T: Decode<C>, const MAX: usize> bincode::BorrowDecode<'de, C> for AtMost<T, MAX> {
-    fn borrow_decode<D: bincode::de::BorrowDecoder<'de, Context = C>>(
+impl<'de, C, T: Decode<C>, const MAX: usize> BorrowDecode<'de, C> for AtMost<T, MAX> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
         decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
+    ) -> Result<Self, DecodeError> {
         Self::decode(decoder)
     }
 }

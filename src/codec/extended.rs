@@ -1,9 +1,13 @@
 //! Backward-compatible extension of a released encoding.
 
-use bincode::{Decode, Encode};
+use bincode::de::read::Reader;
+use bincode::de::{BorrowDecoder, Decoder};
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{BorrowDecode, Decode, Encode};
 
-/// bincode's tags for a varint of 16, 32 and 64 bits, each with the length of that varint in bytes.
-const LONG_VARINTS: [(u8, usize); 3] = [(251, 3), (252, 5), (253, 9)];
+/// Every form in which bincode accepts a zero: as a varint of 8, 16, 32 and 64 bits.
+const ZEROS: [&[u8]; 4] = [b"\0", b"\xfb\0\0", b"\xfc\0\0\0\0", b"\xfd\0\0\0\0\0\0\0\0"];
 
 /// A `T` that old builds can decode, with an `extension` that only newer builds know.
 ///
@@ -37,10 +41,7 @@ impl<T, Extension> std::ops::DerefMut for Extended<T, Extension> {
 }
 
 impl<T: Encode, Extension: Encode + Default + PartialEq> Encode for Extended<T, Extension> {
-    fn encode<E: bincode::enc::Encoder>(
-        &self,
-        encoder: &mut E,
-    ) -> Result<(), bincode::error::EncodeError> {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         if self.extension != Extension::default() {
             0_u8.encode(encoder)?;
             self.extension.encode(encoder)?;
@@ -50,29 +51,22 @@ impl<T: Encode, Extension: Encode + Default + PartialEq> Encode for Extended<T, 
 }
 
 impl<C, T: Decode<C>, Extension: Decode<C> + Default> Decode<C> for Extended<T, Extension> {
-    fn decode<D: bincode::de::Decoder<Context = C>>(
-        decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
-        use bincode::de::read::Reader;
-
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         // `peek_read` is reliable here, because the input is always a slice.
-        let begins_with_zero = |input: &mut D| input.reader().peek_read(1) == Some(&[0]);
-        let extension = if begins_with_zero(decoder) {
+        let begins_with =
+            |input: &mut D, bytes: &[u8]| input.reader().peek_read(bytes.len()) == Some(bytes);
+        let extension = if begins_with(decoder, &[0]) {
             u8::decode(decoder)?;
             Extension::decode(decoder)?
         } else {
             Extension::default()
         };
 
-        // The base must not begin with a zero. bincode also accepts a zero as a 3, 5 or 9-byte
-        // varint, which would be re-encoded as one byte and then mistaken for the marker.
-        let is_long_zero = LONG_VARINTS.iter().any(|&(tag, bytes)| {
-            let next = decoder.reader().peek_read(bytes).unwrap_or_default();
-            next.first() == Some(&tag) && next[1..].iter().all(|byte| *byte == 0)
-        });
-        if is_long_zero || begins_with_zero(decoder) {
+        // The base must not begin with a zero. A long one would be re-encoded as one byte, and then
+        // mistaken for the marker.
+        if ZEROS.iter().any(|zero| begins_with(decoder, zero)) {
             let message = "unexpected leading zero in an extensible encoding";
-            return Err(bincode::error::DecodeError::Other(message));
+            return Err(DecodeError::Other(message));
         }
 
         let base = T::decode(decoder)?;
@@ -80,12 +74,12 @@ impl<C, T: Decode<C>, Extension: Decode<C> + Default> Decode<C> for Extended<T, 
     }
 }
 
-impl<'de, C, T: Decode<C>, Extension: Decode<C> + Default> bincode::BorrowDecode<'de, C>
+impl<'de, C, T: Decode<C>, Extension: Decode<C> + Default> BorrowDecode<'de, C>
     for Extended<T, Extension>
 {
-    fn borrow_decode<D: bincode::de::BorrowDecoder<'de, Context = C>>(
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
         decoder: &mut D,
-    ) -> Result<Self, bincode::error::DecodeError> {
+    ) -> Result<Self, DecodeError> {
         Self::decode(decoder)
     }
 }

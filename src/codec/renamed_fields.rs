@@ -55,7 +55,7 @@ pub(super) fn check<T: Serialize + DeserializeOwned>(
         omitted: &|| LazyCell::force(&omitted).as_ref(),
         probes: BTreeMap::new(),
     };
-    search.compare(&mut Reader(stored), &mut Reader(current))
+    search.compare_values(stored, current)
 }
 
 /// Returns whether two encodings have the same bytes. A hash container writes its entries in

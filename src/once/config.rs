@@ -174,11 +174,13 @@ impl OnceConfig {
         self
     }
 
+    /// Returns how a handle with this configuration reads values.
     pub(super) fn decode_fn<T: Serialize + DeserializeOwned>(&self) -> DecodeFn<T> {
-        if self.encoding == Encoding::Auto && self.names_other_type::<T>() {
-            return codec::decode_named;
+        match self.encoding {
+            Encoding::Auto if self.names_other_type::<T>() => codec::decode_named,
+            Encoding::Auto | Encoding::Bincode => codec::decode_unless_renamed,
+            Encoding::SelfDescribing => codec::decode_value,
         }
-        codec::decode_fn(self.encoding)
     }
 
     /// Returns whether the pinned name shows a standard value type whose bincode the standard type

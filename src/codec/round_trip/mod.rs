@@ -54,11 +54,8 @@ pub(super) fn verify<T: Serialize + DeserializeOwned>(
         Err(mismatch) if !mismatch.is_conclusive() => {
             let decoded_digest =
                 tokenize(decoded).and_then(|decoded_trace| digest::unordered(&decoded_trace));
-            if decoded_digest == Ok(digest::unordered(&trace)?) {
-                Ok(())
-            } else {
-                Err(mismatch)
-            }
+            let is_same = decoded_digest == Ok(digest::unordered(&trace)?);
+            is_same.ok_or(mismatch)
         }
         result => result,
     }

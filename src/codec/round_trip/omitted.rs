@@ -19,8 +19,6 @@ impl TokenSink for OmittedCount {
         self.0 += usize::from(matches!(token, SerdeToken::Omitted(_)));
         Ok(())
     }
-
-    fn bytes(&mut self, _: &[u8]) {}
 }
 
 #[derive(Default)]
@@ -46,9 +44,8 @@ impl OmittedFields {
 
     /// Returns the fields that were left out by a struct that has written exactly these.
     pub(in crate::codec) fn beside(&self, written: &[&str]) -> Vec<&'static str> {
-        let mut structs = self.omitted.iter();
-        let found = structs.find(|(fields, _)| **fields == written);
-        found.map_or(Vec::new(), |(_, omitted)| omitted.iter().copied().collect())
+        let omitted = self.omitted.get(written);
+        omitted.into_iter().flatten().copied().collect()
     }
 }
 
@@ -76,6 +73,4 @@ impl TokenSink for OmittedFields {
         }
         Ok(())
     }
-
-    fn bytes(&mut self, _: &[u8]) {}
 }

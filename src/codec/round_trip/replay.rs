@@ -57,11 +57,7 @@ struct TraceReplay<'de> {
 
 impl<'de> TraceReplay<'de> {
     fn expect(&mut self, token: SerdeToken) -> Result<(), Mismatch> {
-        if self.cursor.skip(token) {
-            Ok(())
-        } else {
-            Err(Mismatch::Shape)
-        }
+        self.cursor.skip(token).ok_or(Mismatch::Shape)
     }
 
     fn bytes(&mut self) -> Result<&'de [u8], Mismatch> {
@@ -263,7 +259,7 @@ impl<'de> de::EnumAccess<'de> for &mut TraceReplay<'de> {
 
         match &mut self.identify {
             IdentifyVariants::ByIndex(selected) => {
-                let identifier = seed.deserialize(de::value::U32Deserializer::new(index))?;
+                let identifier = seed.deserialize(index.into_deserializer())?;
                 selected.push(discriminant_hash(&identifier));
                 Ok((identifier, self))
             }

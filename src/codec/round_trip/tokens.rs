@@ -93,7 +93,7 @@ pub(super) trait TokenSink: Default {
     fn token(&mut self, token: SerdeToken) -> Result<(), Mismatch>;
 
     /// Receives the contents of the preceding [`SerdeToken::Bytes`].
-    fn bytes(&mut self, bytes: &[u8]);
+    fn bytes(&mut self, _contents: &[u8]) {}
 }
 
 /// All tokens of a value, and the contents of its strings in the same order.
