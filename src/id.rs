@@ -95,11 +95,7 @@ impl fmt::Display for UniqueId {
     }
 }
 
-impl fmt::Debug for UniqueId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_hex(&self.0, f)
-    }
-}
+debug_is_display!(UniqueId);
 
 fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -215,19 +211,13 @@ impl GroupId {
     }
 
     pub(crate) fn kind(&self) -> GroupKind {
-        let bytes = self.as_bytes();
-        if bytes.ends_with(&MAP_TAG) {
-            GroupKind::Map
-        } else if bytes.ends_with(&TASKS_TAG) {
-            GroupKind::Tasks
-        } else if bytes.ends_with(&JOBS_TAG) {
-            GroupKind::Jobs
-        } else if bytes.ends_with(&LEASES_TAG) {
-            GroupKind::Leases
-        } else if bytes.ends_with(&EXPIRING_MAP_TAG) {
-            GroupKind::ExpiringMap
-        } else {
-            GroupKind::Cell
+        match self.as_bytes().last_chunk() {
+            Some(&MAP_TAG) => GroupKind::Map,
+            Some(&TASKS_TAG) => GroupKind::Tasks,
+            Some(&JOBS_TAG) => GroupKind::Jobs,
+            Some(&LEASES_TAG) => GroupKind::Leases,
+            Some(&EXPIRING_MAP_TAG) => GroupKind::ExpiringMap,
+            _ => GroupKind::Cell,
         }
     }
 
@@ -325,18 +315,12 @@ impl NodeId {
     /// Returns the ID of the observer with this key.
     pub(crate) fn of_key(key: &[u8; 32]) -> Self {
         let hash = blake3::derive_key("raft-once observer id v1", key);
-        Self::from_hash(&hash)
+        Self::from_random(std::array::from_fn(|at| hash[at]))
     }
 
-    /// Returns the ID for a new data directory.
+    /// Returns the ID with these random bytes, as for a new data directory.
     pub(crate) fn from_random(bytes: [u8; 8]) -> Self {
         Self(u64::from_le_bytes(bytes).max(1))
-    }
-
-    fn from_hash(hash: &[u8; 32]) -> Self {
-        let mut prefix = [0; 8];
-        prefix.copy_from_slice(&hash[..8]);
-        Self(u64::from_le_bytes(prefix).max(1))
     }
 
     #[doc(hidden)]
@@ -362,11 +346,7 @@ impl fmt::Display for NodeId {
     }
 }
 
-impl fmt::Debug for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+debug_is_display!(NodeId);
 
 /// Serializes types as their hexadecimal `Display` form, which survives JSON's 53-bit numbers.
 macro_rules! serde_as_hex {

@@ -123,8 +123,4 @@ impl fmt::Display for StoreId {
     }
 }
 
-impl fmt::Debug for StoreId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+debug_is_display!(StoreId);

@@ -50,5 +50,4 @@ fn sixty_four_hex_digits_are_parsed_not_hashed() {
 #[test]
 fn node_id_is_never_zero() {
     assert_eq!(NodeId::from_random([0; 8]).as_u64(), 1);
-    assert_eq!(NodeId::from_hash(&[0; 32]).as_u64(), 1);
 }

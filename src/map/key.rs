@@ -56,21 +56,21 @@ pub trait MapKey: Sized {
 
 /// Encodes a key range. Unlike a key, a bound may exceed the length limit.
 pub(super) fn encode_range<K: MapKey>(range: impl RangeBounds<K>) -> Range {
-    let encode = |key: &K| {
-        let mut slot = Vec::new();
-        key.encode(&mut slot);
-        slot
-    };
     Range::from_bounds(
-        range.start_bound().map(encode),
-        range.end_bound().map(encode),
+        range.start_bound().map(to_bytes),
+        range.end_bound().map(to_bytes),
     )
+}
+
+fn to_bytes(key: &impl MapKey) -> SlotKey {
+    let mut slot = SlotKey::new();
+    key.encode(&mut slot);
+    slot
 }
 
 /// Encodes a key, and rejects an encoding that is empty or too long.
 pub(crate) fn encode_key<K: MapKey>(key: &K) -> Result<SlotKey, EncodeError> {
-    let mut slot = SlotKey::new();
-    key.encode(&mut slot);
+    let slot = to_bytes(key);
     match slot.len() {
         1..=SLOT_BYTES_MAX => Ok(slot),
         bytes => Err(EncodeError::KeyLength {
@@ -99,39 +99,22 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*chunk)
 }
 
-macro_rules! unsigned {
+/// An XOR with `MIN` flips the sign bit, if there is one, so that negative numbers sort first.
+macro_rules! integers {
     ($($number:ty),*) => {$(
         impl MapKey for $number {
             fn encode(&self, bytes: &mut Vec<u8>) {
-                bytes.extend_from_slice(&self.to_be_bytes());
+                bytes.extend_from_slice(&(self ^ Self::MIN).to_be_bytes());
             }
 
             fn decode(bytes: &mut &[u8]) -> Option<Self> {
-                take(bytes).map(Self::from_be_bytes)
+                Some(Self::from_be_bytes(take(bytes)?) ^ Self::MIN)
             }
         }
     )*};
 }
 
-unsigned!(u8, u16, u32, u64, u128);
-
-macro_rules! signed {
-    ($($number:ty as $unsigned:ty),*) => {$(
-        impl MapKey for $number {
-            /// Flips the sign bit so that negative numbers sort first.
-            fn encode(&self, bytes: &mut Vec<u8>) {
-                (self.cast_unsigned() ^ (1 << (<$unsigned>::BITS - 1))).encode(bytes);
-            }
-
-            fn decode(bytes: &mut &[u8]) -> Option<Self> {
-                let flipped = <$unsigned>::decode(bytes)?;
-                Some((flipped ^ (1 << (<$unsigned>::BITS - 1))).cast_signed())
-            }
-        }
-    )*};
-}
-
-signed!(i8 as u8, i16 as u16, i32 as u32, i64 as u64, i128 as u128);
+integers!(u8, u16, u32, u64, u128, i8, i16, i32, i64, i128);
 
 impl MapKey for bool {
     fn encode(&self, bytes: &mut Vec<u8>) {
@@ -139,11 +122,7 @@ impl MapKey for bool {
     }
 
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
-        match u8::decode(bytes)? {
-            0 => Some(false),
-            1 => Some(true),
-            _ => None,
-        }
+        u8::decode(bytes)?.try_into().ok()
     }
 }
 
