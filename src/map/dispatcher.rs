@@ -8,6 +8,7 @@
 //! page stops waiting until it has yielded that page, so a slow one delays no other and holds only
 //! that page.
 
+use std::mem;
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Notify, SetOnce};
@@ -52,19 +53,6 @@ struct Shared {
     has_work: Notify,
 }
 
-/// A feed's place among the waiters, which it leaves when this is dropped.
-struct Waiter<'a> {
-    shared: &'a Shared,
-    range: &'a Range,
-    delivery: Arc<Delivery>,
-}
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        lock(&self.shared.waiters).remove(self.range, &self.delivery);
-    }
-}
-
 impl Dispatcher {
     /// Returns this node's dispatcher of a map, and starts it if there is none.
     pub(super) fn of(subscription: &Arc<Subscription>) -> Arc<Self> {
@@ -100,17 +88,20 @@ impl Dispatcher {
         cursor: Version,
     ) -> Result<Page, RequestError> {
         let subscription = &self.shared.subscription;
-        let Some(waiter) = self.shared.add_waiter(range, cursor) else {
+        let Some(delivery) = self.shared.add_waiter(range, cursor) else {
             return read_page(subscription, range.clone(), cursor).await;
         };
+        let delivery = mem::DropGuard::new(delivery, |delivery| {
+            lock(&self.shared.waiters).remove(range, &delivery);
+        });
 
-        let delivered = subscription.unless_refused(waiter.delivery.wait()).await?;
+        let delivered = subscription.unless_refused(delivery.wait()).await?;
         delivered.clone()
     }
 }
 
 impl Shared {
-    fn add_waiter<'a>(&'a self, range: &'a Range, cursor: Version) -> Option<Waiter<'a>> {
+    fn add_waiter(&self, range: &Range, cursor: Version) -> Option<Arc<Delivery>> {
         // Read the version under the lock, so that the task sees this feed after any later change.
         let mut waiters = lock(&self.waiters);
         let seen = self.subscription.view().cached_version();
@@ -118,12 +109,7 @@ impl Shared {
         if waiters.cursor < seen {
             self.has_work.notify_one();
         }
-
-        Some(Waiter {
-            shared: self,
-            range,
-            delivery,
-        })
+        Some(delivery)
     }
 
     /// Dispatches each change of the map while any feed waits. Never returns.

@@ -4,6 +4,7 @@
 //! Invariants: a proposal has won exactly if the slot's record carries its ID, which makes retries
 //! idempotent. After a write returns, every handle on this node sees it (read-your-writes).
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -16,7 +17,6 @@ use super::error::Error;
 use super::slot::{Slot, SlotKind};
 use super::type_check::Intent;
 use crate::codec::{DecodeError, EncodeError};
-use crate::engine::client::AbandonedClaims;
 use crate::engine::node_state::RequestError;
 use crate::engine::state_machine::{Op, Proposal, Record, Reply};
 use crate::error::OnceError;
@@ -49,21 +49,6 @@ impl ProposalOutcome {
             version,
             offered: offered(),
         })
-    }
-}
-
-/// A claim that is abandoned if it is dropped without a result.
-struct RunningClaim<'a> {
-    abandoned: &'a AbandonedClaims,
-    bound: &'a BoundProposal,
-    has_result: bool,
-}
-
-impl Drop for RunningClaim<'_> {
-    fn drop(&mut self) {
-        if !self.has_result {
-            self.abandoned.insert(&self.bound.key, &self.bound.proposal);
-        }
     }
 }
 
@@ -116,16 +101,12 @@ pub(crate) async fn claim_or_continue(
         bound.proposal.id.random = nonce;
     }
 
-    let mut running = RunningClaim {
-        abandoned,
-        bound: &bound,
-        has_result: false,
-    };
+    let running = DropGuard::new((), |()| abandoned.insert(&bound.key, &bound.proposal));
     let mut outcome = submit(slot, &bound).await;
 
     // Concurrent callers can abandon several claims, and any of them may be the one that won.
     if let Ok(ProposalOutcome { record, is_won }) = &mut outcome {
-        running.has_result = true;
+        DropGuard::dismiss(running);
         let winner = record.proposal.id.random;
         *is_won = *is_won || abandoned.take(&bound.key, &bound.proposal, winner);
     }

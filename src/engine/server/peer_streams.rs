@@ -2,6 +2,7 @@
 //! limit. A new stream cancels the peer's previous one.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::{Mutex, MutexGuard};
 
 use tokio_util::sync::CancellationToken;
@@ -13,13 +14,6 @@ use crate::sync::lock;
 #[derive(Default)]
 pub(crate) struct PeerStreams(Mutex<BTreeMap<NodeId, CancellationToken>>);
 
-/// Unregisters a peer when its stream ends.
-struct StreamGuard<'a> {
-    registry: &'a PeerStreams,
-    node: NodeId,
-    replaced: CancellationToken,
-}
-
 impl PeerStreams {
     /// Locks the map. No code that can panic runs under this lock.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, CancellationToken>> {
@@ -27,7 +21,7 @@ impl PeerStreams {
     }
 
     /// Serves a peer's stream until it ends or the peer opens a newer one.
-    pub(crate) async fn serve(&self, node: NodeId, stream: impl Future<Output = ()>) {
+    pub(crate) async fn serve(&self, node: NodeId, stream: impl Future) {
         let replaced = CancellationToken::new();
         {
             let mut streams = self.lock();
@@ -36,22 +30,14 @@ impl PeerStreams {
             }
         }
 
-        let guard = StreamGuard {
-            registry: self,
-            node,
-            replaced,
-        };
-        guard.replaced.run_until_cancelled(stream).await;
-    }
-}
-
-impl Drop for StreamGuard<'_> {
-    fn drop(&mut self) {
-        let mut streams = self.registry.lock();
-        // If this stream was replaced, the entry belongs to its successor.
-        if !self.replaced.is_cancelled() {
-            streams.remove(&self.node);
-        }
+        let _unregister = DropGuard::new((), |()| {
+            let mut streams = self.lock();
+            // If this stream was replaced, the entry belongs to its successor.
+            if !replaced.is_cancelled() {
+                streams.remove(&node);
+            }
+        });
+        replaced.run_until_cancelled(stream).await;
     }
 }
 
@@ -67,13 +53,13 @@ mod tests {
     fn newer_stream_of_a_peer_cancels_the_older_one() {
         let streams = PeerStreams::default();
         let [a, b] = [1, 2].map(NodeId::from_u64);
-        let mut first = Box::pin(streams.serve(a, pending()));
-        let mut other = Box::pin(streams.serve(b, pending()));
+        let mut first = Box::pin(streams.serve(a, pending::<()>()));
+        let mut other = Box::pin(streams.serve(b, pending::<()>()));
         assert_eq!(
             (first.as_mut().now_or_never(), other.as_mut().now_or_never()),
             (None, None)
         );
-        let mut second = Box::pin(streams.serve(a, pending()));
+        let mut second = Box::pin(streams.serve(a, pending::<()>()));
         assert_eq!(second.as_mut().now_or_never(), None);
         assert_eq!(first.now_or_never(), Some(()));
         assert_eq!(
