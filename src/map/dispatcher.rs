@@ -65,7 +65,7 @@ impl Dispatcher {
         let stop = CancellationToken::new();
         let shared = Arc::new(Shared {
             subscription: subscription.clone(),
-            waiters: Mutex::new(Waiters::new()),
+            waiters: Mutex::default(),
             has_work: Notify::new(),
         });
         let dispatcher = Arc::new(Self {
@@ -194,13 +194,12 @@ pub(super) async fn read_page(
         range,
     };
 
-    match subscription.read(AsOf::AtLeast(seen), query).await? {
-        Response::Changes { slots, upto } if upto > after => Ok(Page { slots, upto }),
-        // The voter has nothing newer, although it has applied the log up to `seen`.
-        Response::Changes { slots, .. } => {
-            let upto = after.max(seen);
-            Ok(Page { slots, upto })
-        }
-        _ => Err(RequestError::NO_RESPONSE),
-    }
+    let response = subscription.read(AsOf::AtLeast(seen), query).await?;
+    let Response::Changes { slots, upto } = response else {
+        return Err(RequestError::NO_RESPONSE);
+    };
+
+    // A voter that has nothing newer has still applied the log up to `seen`.
+    let upto = if upto > after { upto } else { after.max(seen) };
+    Ok(Page { slots, upto })
 }

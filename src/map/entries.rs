@@ -1,9 +1,8 @@
 //! Paginated range scans over the decided slots of a map.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::stream::{BoxStream, StreamExt, unfold};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt, iter, try_unfold};
 
 use super::key::{MapKey, decode_key};
 use crate::engine::client::SlotsResponse;
@@ -18,27 +17,24 @@ pub struct Entries<K, V>(BoxStream<'static, Result<(K, V), OnceError>>);
 
 impl_stream!(Entries<K, V>: Result<(K, V), OnceError>);
 
-struct EntryPages {
-    map: Arc<SlotMap>,
-    page: VecDeque<Decided>,
-    /// The keys that have not been fetched, or `None` after the last page or an error.
-    remaining: Option<Range>,
-}
-
 impl<K, V> Entries<K, V>
 where
     K: MapKey + Send + 'static,
     V: Send + 'static,
 {
     pub(super) fn new(map: Arc<SlotMap>, range: Range, decoder: Decoder<V>) -> Self {
-        let pages = EntryPages {
-            map,
-            page: VecDeque::new(),
-            remaining: Some(range),
-        };
-        let slots = unfold(pages, |mut pages| async move {
-            Some((pages.next().await?, pages))
+        // The state has the keys that have not been fetched, or `None` after the last page.
+        let pages = try_unfold((map, Some(range)), |(map, remaining)| async move {
+            let Some(keys) = remaining else {
+                return Ok::<_, OnceError>(None);
+            };
+            let SlotsResponse { slots, next } = fetch_page(&map, keys).await?;
+            Ok(Some((slots, (map, next))))
         });
+
+        let slots = pages
+            .map_ok(|slots| iter(slots).map(Ok::<_, OnceError>))
+            .try_flatten();
         Self(
             slots
                 .map(move |slot| decode_entry(&slot?, &decoder))
@@ -55,31 +51,11 @@ fn decode_entry<K: MapKey, V>(
     Ok((key, decoder.decode(record)?))
 }
 
-impl EntryPages {
-    async fn next(&mut self) -> Option<Result<Decided, OnceError>> {
-        loop {
-            if let Some(slot) = self.page.pop_front() {
-                return Some(Ok(slot));
-            }
+async fn fetch_page(map: &SlotMap, range: Range) -> Result<SlotsResponse, OnceError> {
+    map.check_types(Intent::Read).await?;
 
-            let range = self.remaining.take()?;
-            match self.fetch_page(range).await {
-                Ok(SlotsResponse { slots, next }) => {
-                    self.page = slots.into();
-                    self.remaining = next;
-                }
-                Err(error) => return Some(Err(error)),
-            }
-        }
-    }
-
-    async fn fetch_page(&self, range: Range) -> Result<SlotsResponse, OnceError> {
-        self.map.check_types(Intent::Read).await?;
-
-        // Read every page linearizably, because each may be served by a different, lagging voter.
-        let subscription = &self.map.subscription;
-        let group = subscription.group();
-        let query = StateQuery::Page { group, range };
-        Ok(subscription.read(AsOf::Now, query).await?)
-    }
+    // Read every page linearizably, because each may be served by a different, lagging voter.
+    let group = map.subscription.group();
+    let query = StateQuery::Page { group, range };
+    Ok(map.subscription.read(AsOf::Now, query).await?)
 }

@@ -10,6 +10,7 @@ use crate::engine::state_machine::{Range, SlotKey};
 use crate::id::Version;
 
 /// The waiting feeds. Those of one range share a `T`, through which they are woken.
+#[derive(Default)]
 pub(super) struct Waiters<T> {
     /// Never decreases.
     pub(super) cursor: Version,
@@ -25,13 +26,6 @@ struct RangeWaiters<T> {
 }
 
 impl<T: Default> Waiters<T> {
-    pub(super) fn new() -> Self {
-        Self {
-            cursor: Version::ZERO,
-            by_prefix: BTreeMap::new(),
-        }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.by_prefix.is_empty()
     }
@@ -133,7 +127,7 @@ mod tests {
         ranges.sort();
 
         for key in keys {
-            let mut waiters = Waiters::new();
+            let mut waiters = Waiters::default();
             for range in &ranges {
                 add(&mut waiters, range, 0).unwrap();
             }
@@ -148,7 +142,7 @@ mod tests {
 
     #[test]
     fn only_a_feed_that_has_reached_the_shared_cursor_waits() {
-        let (mut waiters, all) = (Waiters::new(), Range::default());
+        let (mut waiters, all) = (Waiters::default(), Range::default());
         assert!(add(&mut waiters, &all, 99).is_some());
         assert!(add(&mut waiters, &all, 10).is_some());
         assert!(add(&mut waiters, &all, 9).is_none());
@@ -156,7 +150,7 @@ mod tests {
 
     #[test]
     fn range_is_forgotten_with_its_last_feed_and_not_by_an_earlier_one() {
-        let (mut waiters, all) = (Waiters::new(), Range::default());
+        let (mut waiters, all) = (Waiters::default(), Range::default());
         let woken = add(&mut waiters, &all, 0).unwrap();
         waiters.take_all();
         let [first, second] = [(); 2].map(|()| add(&mut waiters, &all, 0).unwrap());
