@@ -270,7 +270,7 @@ where
         Self {
             decoder,
             shared: Arc::new(SharedMap {
-                kind: SlotKind::of_map(&map),
+                kind: SlotKind::Map(map.clone()),
                 map,
                 when,
                 config,

@@ -20,7 +20,6 @@ use crate::engine::state_machine::{Op, Proposal, Record, Reply, SlotKey, WatchKe
 use crate::id::Version;
 use crate::subscription::{KeyWatcher, Subscription};
 
-#[derive(Clone)]
 pub(crate) struct ExpiringSlots {
     /// The subscription to the whole map.
     map: Arc<Subscription>,

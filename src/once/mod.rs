@@ -23,7 +23,6 @@ pub(crate) mod expiring;
 mod grant;
 mod handle;
 pub(crate) mod init;
-mod presence;
 pub(crate) mod propose;
 mod reservation;
 pub(crate) mod reserve;

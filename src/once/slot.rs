@@ -11,7 +11,7 @@ use super::config::OnceConfig;
 use super::expiring::ExpiringSlots;
 use super::slot_map::SlotMap;
 use super::type_check::{CellTypes, Intent};
-use crate::engine::client::Call;
+use crate::engine::client::{Call, View};
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
@@ -36,29 +36,18 @@ pub(crate) enum SlotKind {
     Unchecked,
     Cell(Arc<CellTypes>),
     Map(Arc<SlotMap>),
-    ExpiringMap(Arc<SlotMap>, ExpiringSlots),
 }
 
 impl SlotKind {
-    pub(crate) fn of_map(map: &Arc<SlotMap>) -> Self {
-        match &map.expiring {
-            Some(expiring) => Self::ExpiringMap(map.clone(), expiring.clone()),
-            None => Self::Map(map.clone()),
-        }
-    }
-
     pub(super) fn map(&self) -> Option<&SlotMap> {
         match self {
-            Self::Map(map) | Self::ExpiringMap(map, _) => Some(map),
+            Self::Map(map) => Some(map),
             Self::Unchecked | Self::Cell(_) => None,
         }
     }
 
     pub(super) fn expiring(&self) -> Option<&ExpiringSlots> {
-        match self {
-            Self::ExpiringMap(_, expiring) => Some(expiring),
-            Self::Unchecked | Self::Cell(_) | Self::Map(_) => None,
-        }
+        self.map()?.expiring.as_ref()
     }
 }
 
@@ -134,12 +123,12 @@ impl Slot<'_> {
     }
 
     /// Fails if this slot is empty because its store ID belongs to another type as of `as_of`.
-    pub(super) async fn check_types(&self, as_of: AsOf, intent: Intent) -> Result<(), OnceError> {
+    async fn check_types(&self, as_of: AsOf, intent: Intent) -> Result<(), OnceError> {
         let cell = self.subscription;
         match self.kind {
             SlotKind::Unchecked => Ok(()),
             SlotKind::Cell(types) => types.check(cell, as_of, cell.deadline()).boxed().await,
-            SlotKind::Map(map) | SlotKind::ExpiringMap(map, _) => map.check_types(intent).await,
+            SlotKind::Map(map) => map.check_types(intent).await,
         }
     }
 
@@ -200,22 +189,19 @@ impl Slot<'_> {
 
     /// Returns the slot's decision if this node's view already has it.
     pub(super) fn cached_record(&self) -> Option<&Arc<Record>> {
-        if self.is_subscribed_to_slot() {
-            self.subscription.view().record()
-        } else {
-            None
-        }
+        self.own_view()?.record()
     }
 
     /// Waits for the view's initial load, if the view is of this slot.
     pub(super) async fn load_view(&self) {
-        if self.is_subscribed_to_slot() {
-            self.subscription.view().load().await;
+        if let Some(view) = self.own_view() {
+            view.load().await;
         }
     }
 
-    /// Returns whether the subscription is to this slot rather than to its whole map.
-    fn is_subscribed_to_slot(&self) -> bool {
-        self.subscription.view().key.slot == self.key
+    /// Returns the subscription's view, unless that is of the whole map.
+    fn own_view(&self) -> Option<&View> {
+        let view = self.subscription.view();
+        (view.key.slot == self.key).then_some(view)
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::expiring::ExpiringSlots;
-use super::presence;
 use super::type_check::{Intent, MapTypes};
+use crate::engine::client::watch_in_outage;
 use crate::engine::node_state::RequestError;
-use crate::engine::protocol::AsOf;
+use crate::engine::protocol::{AsOf, Presence, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey, WatchKey};
 use crate::error::OnceError;
 use crate::node::Network;
@@ -67,17 +67,29 @@ impl SlotMap {
         Ok(state.record)
     }
 
-    /// Returns whether a slot is decided. A hit needs one voter, and a miss a quorum.
+    /// Returns whether a slot is decided, without transferring its value. A hit needs one voter,
+    /// and a miss a quorum.
     pub(crate) async fn contains(&self, slot: SlotKey) -> Result<bool, OnceError> {
+        let network = self.subscription.network();
         let key = WatchKey::new(self.subscription.group(), slot);
         for as_of in [self.monotonic(), AsOf::Now] {
-            let presence = presence::read(&self.subscription, &key, as_of).await?;
+            // As in `Subscription::read_key`, any voter can confirm a permanent record without a
+            // quorum.
+            let query = StateQuery::Presence(key.clone());
+            let presence = tokio::select! {
+                biased;
+                presence = self.subscription.read(as_of, query) => presence?,
+                record = watch_in_outage(network.client(), &key, None) => Presence {
+                    version: record.version,
+                    deadline_ms: Some(u64::MAX),
+                },
+            };
             self.subscription.observe_version(presence.version, None);
 
             let Some(deadline_ms) = presence.deadline_ms else {
                 continue;
             };
-            if self.subscription.network().clock().now_ms() < deadline_ms {
+            if network.clock().now_ms() < deadline_ms {
                 return Ok(true);
             }
 

@@ -293,15 +293,6 @@ pub struct Presence {
     pub(crate) deadline_ms: Option<u64>,
 }
 
-impl From<KeyState> for Presence {
-    fn from(state: KeyState) -> Self {
-        Self {
-            version: state.version,
-            deadline_ms: state.record.map(|_| u64::MAX),
-        }
-    }
-}
-
 /// A frame from the subscriber on a watch stream.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum WatchRequest {

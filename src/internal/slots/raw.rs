@@ -169,7 +169,7 @@ impl RawSlot {
         }
 
         let (subscription, kind) = match &self.kind {
-            Kind::Expiring(map) => (map.subscription.clone(), SlotKind::of_map(map)),
+            Kind::Expiring(map) => (map.subscription.clone(), SlotKind::Map(map.clone())),
             Kind::Cell(_) | Kind::Map(_) => {
                 let name = self.name().cloned();
                 let slot = Subscription::local(&self.network, self.key.clone(), name);
