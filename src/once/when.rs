@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::fmt;
-use std::future::Future;
+use std::future::ready;
 use std::sync::Arc;
 
 use tokio::task::coop::consume_budget;
@@ -108,38 +108,15 @@ impl When {
         expected: bool,
     ) -> impl Future<Output = Observed> + Send + use<> {
         let mut online = self.view.online();
-        let event = async move {
-            online
+        let shutdown = self.view.shutdown_token().clone();
+        self.wait_for_event(async move {
+            let has_occurred = online
                 .wait_for(|is_online| *is_online == expected)
                 .await
-                .is_ok()
-        };
-
-        let shutdown = self.view.shutdown_token().clone();
-        let keep_alive = self.keep_alive.clone();
-        let denied = self.wait_for_denial();
-
-        async move {
-            let _keep_alive = keep_alive;
+                .is_ok();
             // Shutdown takes priority, because a stopped node is neither online nor offline.
-            let result = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => Observed::NetworkDown,
-                occurred = event => observed(occurred),
-                () = denied => Observed::Denied,
-            };
-            cooperate(result).await
-        }
-    }
-
-    /// Resolves immediately if the ticket does not permit the subscription, and otherwise never.
-    fn wait_for_denial(&self) -> impl Future<Output = ()> + Send + use<> {
-        let is_denied = self.view.denied.is_some();
-        async move {
-            if !is_denied {
-                std::future::pending::<()>().await;
-            }
-        }
+            has_occurred && !shutdown.is_cancelled()
+        })
     }
 
     /// Waits for the next commit that this node observes after this call: the write that decides
@@ -179,45 +156,37 @@ impl When {
         })
     }
 
-    /// Races `event` against shutdown. If both have happened, the event wins.
+    /// Races `event` against shutdown. If both have happened, the event wins. It yields `false` if
+    /// its watch channel has closed, because the view is then gone, which counts as a shutdown.
     fn wait_for_event<F>(&self, event: F) -> impl Future<Output = Observed> + Send + use<F>
     where
         F: Future<Output = bool> + Send,
     {
         let shutdown = self.view.shutdown_token().clone();
         let keep_alive = self.keep_alive.clone();
-        let denied = self.wait_for_denial();
+        let is_denied = self.view.denied.is_some();
 
         async move {
             let _keep_alive = keep_alive;
-            let result = tokio::select! {
+            let failure = tokio::select! {
                 biased;
-                occurred = event => observed(occurred),
+                has_occurred = event => {
+                    if has_occurred {
+                        return Observed::Reached;
+                    }
+                    Observed::NetworkDown
+                }
                 () = shutdown.cancelled() => Observed::NetworkDown,
-                () = denied => Observed::Denied,
+                () = ready(()), if is_denied => Observed::Denied,
             };
-            cooperate(result).await
+
+            // Spend the task's cooperative budget, as the watch channel does on an event. A loop
+            // that ignores failures would otherwise never yield, and keep its runtime from shutting
+            // down.
+            consume_budget().await;
+            failure
         }
     }
-}
-
-/// Maps the result of waiting on a watch channel. A closed channel means that the view is gone,
-/// which counts as a shutdown.
-fn observed(occurred: bool) -> Observed {
-    if occurred {
-        Observed::Reached
-    } else {
-        Observed::NetworkDown
-    }
-}
-
-/// Spends the task's cooperative budget on a failure, as the watch channel does on an event. A loop
-/// that ignores failures would otherwise never yield, and keep its runtime from shutting down.
-async fn cooperate(result: Observed) -> Observed {
-    if !result.is_reached() {
-        consume_budget().await;
-    }
-    result
 }
 
 impl fmt::Debug for When {
