@@ -1,7 +1,6 @@
 //! `OnceMap`, the public handle to a map of write-once slots.
 
 use std::fmt;
-use std::future::Future;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -10,7 +9,6 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::DecodeError;
 use crate::engine::client::CountResponse;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::state_machine::{Record, SlotKey};
@@ -20,7 +18,7 @@ use crate::node::Network;
 use crate::node::drain::Activity;
 use crate::once::init::{self, InOutage};
 use crate::once::{
-    Claim, Decoder, Error, InitError, Intent, MapTypes, OnceConfig, Pending, READER, Reserve, Slot,
+    Claim, Decoder, Error, InitError, Intent, MapTypes, OnceConfig, Pending, Reserve, Slot,
     SlotKind, SlotMap, WRITER, When, propose, reserve,
 };
 use crate::subscription::Subscription;
@@ -226,7 +224,7 @@ where
 {
     /// Opens a map for reading.
     pub fn reader(network: &Network, store_id: impl Into<StoreId>) -> OnceMapReader<K, V> {
-        OnceMapReader::<K, V>::reader_with_config(network, store_id, OnceConfig::new())
+        Self::reader_with_config(network, store_id, OnceConfig::new())
     }
 
     /// Opens a map for reading with the given configuration.
@@ -235,7 +233,7 @@ where
         store_id: impl Into<StoreId>,
         config: OnceConfig,
     ) -> OnceMapReader<K, V> {
-        OnceMap::<K, V, READER>::open(network, store_id.into(), config, None)
+        OnceMapReader::open(network, store_id.into(), config, None)
     }
 
     /// Opens an [expiring](OnceMap::expiring) map for reading. It takes no TTL, because each entry
@@ -263,7 +261,7 @@ where
         let config = config.resolve_encoding::<V>();
         let decoder = Decoder::new(&store_id, &config);
         let types = MapTypes::new(store_id, config.type_name_of::<(K, V)>(), ttl.is_some());
-        let types = types.typed::<K, V>(|bytes| K::decode(bytes).is_some(), config.siblings());
+        let types = types.typed::<K, V>(|bytes| K::decode(bytes).is_some(), &config.beside);
         let map = SlotMap::open(network, types.into(), ttl);
 
         let when = When::new(map.subscription.view().clone(), map.subscription.clone());
@@ -304,8 +302,8 @@ impl<K, V, const IS_WRITER: bool> OnceMap<K, V, IS_WRITER> {
         &self.shared.map.subscription
     }
 
-    fn decode(&self, record: &Record) -> Result<V, DecodeError> {
-        self.decoder.decode(record)
+    fn decode(&self, record: &Record) -> Result<V, OnceError> {
+        Ok(self.decoder.decode(record)?)
     }
 }
 
@@ -336,7 +334,7 @@ where
             Some(record) => Some(record),
             None => map.read_confirmed(slot).await?,
         };
-        Ok(record.map(|it| self.decode(&it)).transpose()?)
+        record.map(|it| self.decode(&it)).transpose()
     }
 
     /// Works like [`get`](Self::get), but does not confirm a miss, so it also works without a
@@ -352,7 +350,7 @@ where
         let slot = encode_key(&key.to_owned())?;
         let map = &self.shared.map;
         let record = map.read(slot, map.monotonic()).await?;
-        Ok(record.map(|it| self.decode(&it)).transpose()?)
+        record.map(|it| self.decode(&it)).transpose()
     }
 
     /// Returns `true` if the slot is decided, even with a value that this node cannot decode. Like
@@ -421,7 +419,7 @@ where
 
         // Advance the map's version, so that later reads include the record.
         self.subscription().observe_version(record.version, None);
-        Ok(self.decode(&record)?)
+        self.decode(&record)
     }
 
     /// Returns a stream of all decided slots in key order, fetched page by page. It includes every
@@ -500,7 +498,7 @@ where
         let slot = self.slot(encode_key(&key)?);
         let bound = propose::bind_new(&slot, &value)?;
         let outcome = propose::claim_or_continue(&slot, bound).await?;
-        Ok(outcome.into_claim(|it| self.decode(it), || value)?)
+        outcome.into_claim(|it| self.decode(it), || value)
     }
 
     /// Works like [`claim`](Self::claim), but the caller keeps the proposal: see
@@ -517,7 +515,7 @@ where
         let slot = self.slot(encode_key(&key)?);
         let bound = propose::bind(&slot, pending)?;
         let outcome = propose::claim(&slot, &bound).await?;
-        Ok(outcome.into_claim(|it| self.decode(it), || pending.value().clone())?)
+        outcome.into_claim(|it| self.decode(it), || pending.value().clone())
     }
 
     /// Proposes a value for a slot, like [`Once::write`](crate::Once::write).
@@ -600,7 +598,7 @@ where
             && has_quorum
             && let Ok(Some(record)) = map.read(slot, map.monotonic()).await
         {
-            return Ok(self.decode(&record).map_err(OnceError::Decode)?);
+            return Ok(self.decode(&record)?);
         }
         Err(InitError::Init(cause))
     }
@@ -618,7 +616,7 @@ where
         let record = init::get_or_init(self.slot(slot), in_outage, init).await?;
 
         // The winner also returns the decoded value, because serde may skip fields.
-        Ok(self.decode(&record).map_err(OnceError::Decode)?)
+        Ok(self.decode(&record)?)
     }
 
     /// Returns the value of a slot, running `work` in a task of its own if the slot is empty and no
@@ -691,7 +689,7 @@ where
     {
         let slot = self.slot(encode_key(&key).map_err(OnceError::Encoding)?);
         let record = init::get_or_spawn(slot, work).await?;
-        Ok(self.decode(&record).map_err(OnceError::Decode)?)
+        Ok(self.decode(&record)?)
     }
 
     /// Returns the value of a slot, or a [`Reservation`](crate::Reservation) with which this caller

@@ -8,7 +8,6 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::DecodeError;
 use crate::engine::client::View;
-use crate::engine::protocol::AsOf;
 use crate::engine::state_machine::{CellName, Record, SlotKey, WatchKey};
 use crate::error::OnceError;
 use crate::id::{GroupId, StoreId};
@@ -17,7 +16,7 @@ use crate::node::Network;
 use super::config::OnceConfig;
 use super::decoder::Decoder;
 use super::slot::{Slot, SlotKind};
-use super::type_check::{CellTypes, Intent};
+use super::type_check::CellTypes;
 use super::when::When;
 use crate::subscription::Subscription;
 
@@ -30,14 +29,14 @@ pub(super) struct Cell<T> {
     value: OnceLock<T>,
     decoded: OnceLock<Result<(), DecodeError>>,
     pub(super) decoder: Decoder<T>,
-    subscription: Arc<Subscription>,
+    pub(super) subscription: Arc<Subscription>,
     pub(super) when: When,
     config: OnceConfig,
     kind: SlotKind,
 }
 
 impl<T> Cell<T> {
-    pub(super) fn open(network: &Network, store_id: &StoreId, config: OnceConfig) -> Self
+    pub(super) fn open(network: &Network, store_id: &StoreId, config: OnceConfig) -> Arc<Self>
     where
         T: Serialize + DeserializeOwned,
     {
@@ -50,13 +49,13 @@ impl<T> Cell<T> {
             WatchKey::for_group(group),
             name,
         ));
-        let kind = if config.is_unchecked() {
+        let kind = if config.is_unchecked {
             SlotKind::Unchecked
         } else {
             SlotKind::Cell(CellTypes::new::<T>(store_id, &config).into())
         };
 
-        Self {
+        Arc::new(Self {
             kind,
             value: OnceLock::new(),
             decoded: OnceLock::new(),
@@ -64,7 +63,7 @@ impl<T> Cell<T> {
             when: When::new(subscription.view().clone(), subscription.clone()),
             subscription,
             config,
-        }
+        })
     }
 
     pub(super) fn slot(&self) -> Slot<'_> {
@@ -77,16 +76,8 @@ impl<T> Cell<T> {
         }
     }
 
-    pub(super) fn network(&self) -> &Network {
-        self.subscription.network()
-    }
-
     pub(super) fn view(&self) -> &View {
         self.subscription.view()
-    }
-
-    pub(super) fn group(&self) -> GroupId {
-        self.subscription.group()
     }
 
     /// Returns the value if this node has the decision and it decodes as a `T`.
@@ -121,26 +112,24 @@ impl<T> Cell<T> {
     }
 
     /// Decodes the decided record on the first call, and returns the cached result afterwards.
-    pub(super) fn decode_once(&self, record: &Record) -> Result<&T, &DecodeError> {
+    fn decode_once(&self, record: &Record) -> Result<&T, &DecodeError> {
         let decoded = self.decoded.get_or_init(|| {
-            match self.decoder.decode(record) {
-                Ok(value) => {
-                    // Cannot fail: only this closure sets the value, and it runs once.
-                    let _ = self.value.set(value);
-                    Ok(())
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot decode the value of a cell");
-                    Err(error)
-                }
-            }
+            let value = self.decoder.decode(record).inspect_err(|error| {
+                tracing::warn!(%error, "cannot decode the value of a cell");
+            })?;
+
+            // Cannot fail: only this closure sets the value, and it runs once.
+            let _ = self.value.set(value);
+            Ok(())
         });
 
-        match (self.value.get(), decoded) {
-            (Some(value), _) => Ok(value),
-            (None, Err(error)) => Err(error),
-            (None, Ok(())) => unreachable!("a successful decode sets the value"),
-        }
+        decoded.as_ref()?;
+        Ok(self.cached().expect("a successful decode sets the value"))
+    }
+
+    /// Works like [`decode_once`](Self::decode_once) for a call that returns the error.
+    pub(super) fn decode(&self, record: &Record) -> Result<&T, OnceError> {
+        Ok(self.decode_once(record).map_err(Clone::clone)?)
     }
 
     /// Waits until this node has the decision, and decodes it.
@@ -156,12 +145,6 @@ impl<T> Cell<T> {
             record = self.subscription.wait_for_record() => record?,
             found = conflict => return Err(found.into()),
         };
-        Ok(self.decode_once(record).map_err(Clone::clone)?)
-    }
-
-    /// Waits until the view has the decision, or everything that was committed before the call.
-    pub(super) async fn catch_up(&self) -> Result<(), OnceError> {
-        let slot = self.slot();
-        slot.read_checked(AsOf::Now, Intent::Read).await.map(drop)
+        self.decode(record)
     }
 }

@@ -86,22 +86,18 @@ pub struct Pending<T> {
 /// A proposal bound to one slot. It keeps the encoded value so that all retries send identical
 /// bytes, even if `Serialize` is not deterministic.
 pub(crate) struct BoundProposal {
-    pub(super) key: WatchKey,
-    pub(super) proposal: Proposal,
+    pub(crate) key: WatchKey,
+    pub(crate) proposal: Proposal,
 }
 
 impl BoundProposal {
-    pub(crate) fn new(key: WatchKey, proposal: Proposal) -> Self {
-        Self { key, proposal }
-    }
-
     pub(crate) fn id(&self) -> ProposalId {
         self.proposal.id
     }
 
     /// Returns whether `record` is this proposal's. Only the nonce counts, because the rest of the
     /// ID changes if the value is encoded again, or if an HTTP client retries at another voter.
-    pub(crate) fn has_won(&self, record: &Record) -> bool {
+    pub(super) fn has_won(&self, record: &Record) -> bool {
         record.proposal.id.random == self.id().random
     }
 
@@ -154,9 +150,9 @@ impl<T> Pending<T> {
             proposal.id.random = previous.nonce_on(key);
         }
 
-        let bound = Arc::new(BoundProposal::new(key.clone(), proposal));
-        self.bound = Some(bound.clone());
-        Ok(bound)
+        let key = key.clone();
+        let bound = self.bound.insert(Arc::new(BoundProposal { key, proposal }));
+        Ok(bound.clone())
     }
 }
 

@@ -28,8 +28,9 @@ use crate::type_name::{has_same_layout, is_standard, split_pair};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OnceConfig {
     type_name: Option<String>,
-    beside: Vec<String>,
-    is_unchecked: bool,
+    /// The type names that [`beside`](Self::beside) has declared.
+    pub(crate) beside: Vec<String>,
+    pub(super) is_unchecked: bool,
     encoding: Encoding,
     value_bytes_max: usize,
 }
@@ -194,15 +195,6 @@ impl OnceConfig {
         let shown = split_pair(pinned).map_or(pinned, |(_, value)| value);
         let is_alike = has_same_layout(pinned, own) || has_same_layout(shown, own);
         !is_alike && is_standard(shown) && is_standard(own)
-    }
-
-    /// Returns the type names that [`beside`](Self::beside) has declared.
-    pub(crate) fn siblings(&self) -> &[String] {
-        &self.beside
-    }
-
-    pub(super) fn is_unchecked(&self) -> bool {
-        self.is_unchecked
     }
 
     /// Encodes a value and checks that it can be decoded again.

@@ -1,14 +1,12 @@
 //! `Once`, the public handle to a write-once cell.
 
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::DecodeError;
-use crate::engine::state_machine::Record;
+use crate::engine::protocol::AsOf;
 use crate::error::OnceError;
 use crate::id::{GroupId, StoreId, Version};
 use crate::node::Network;
@@ -21,8 +19,9 @@ use super::decision::Decision;
 use super::error::{Error, InitError};
 use super::init::{self, InOutage};
 use super::reservation::Reserve;
+use super::type_check::Intent;
 use super::when::When;
-use super::{OnceReader, READER, WRITER, propose, reserve};
+use super::{OnceReader, WRITER, propose, reserve};
 
 /// A write-once cell that is shared by all nodes of a cluster.
 ///
@@ -92,7 +91,7 @@ use super::{OnceReader, READER, WRITER, propose, reserve};
 /// [`type_name`](OnceConfig::type_name) or before the type changed. It is still decided, and
 /// [`is_some`](Self::is_some) is true. [`wait`](Self::wait),
 /// [`read_linearizable`](Self::read_linearizable), [`claim`](Self::claim) and
-/// [`get_or_init`](Self::get_or_init) return a [`DecodeError`].
+/// [`get_or_init`](Self::get_or_init) return a [`DecodeError`](crate::DecodeError).
 /// [`read`](Self::read), [`get`](Self::get) and [`get_ref`](Self::get_ref) return `None`, and one
 /// warning is logged.
 pub struct Once<T, const IS_WRITER: bool = WRITER> {
@@ -148,7 +147,8 @@ where
         store_id: impl Into<StoreId>,
         config: OnceConfig,
     ) -> Self {
-        Self::open(network, store_id.into(), config)
+        let cell = Cell::open(network, &store_id.into(), config);
+        Self { cell }
     }
 
     /// Opens a cell for reading and writing. Alias for [`writer`](Self::writer).
@@ -175,7 +175,7 @@ where
 {
     /// Opens a cell for reading.
     pub fn reader(network: &Network, store_id: impl Into<StoreId>) -> OnceReader<T> {
-        OnceReader::<T>::reader_with_config(network, store_id, OnceConfig::new())
+        Self::reader_with_config(network, store_id, OnceConfig::new())
     }
 
     /// Opens a cell for reading with the given configuration.
@@ -184,13 +184,8 @@ where
         store_id: impl Into<StoreId>,
         config: OnceConfig,
     ) -> OnceReader<T> {
-        Once::<T, READER>::open(network, store_id.into(), config)
-    }
-
-    fn open(network: &Network, store_id: StoreId, config: OnceConfig) -> Self {
-        Self {
-            cell: Arc::new(Cell::open(network, &store_id, config)),
-        }
+        let cell = Cell::open(network, &store_id.into(), config);
+        Once { cell }
     }
 }
 
@@ -256,14 +251,14 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
 
     /// Returns the cell's group ID, which is identical for all its handles on all nodes.
     pub fn group_id(&self) -> GroupId {
-        self.cell.group()
+        self.cell.subscription.group()
     }
 
     /// Returns which node decided the cell, when, and at which version, or `None` if this node has
     /// seen no decision.
     pub fn decision(&self) -> Option<Decision> {
         let record = self.cell.view().record()?;
-        let name = self.cell.network().name_of(record.proposer());
+        let name = self.cell.subscription.network().name_of(record.proposer());
         Some(Decision::new(record, name))
     }
 
@@ -334,7 +329,8 @@ impl<T, const IS_WRITER: bool> Once<T, IS_WRITER> {
     {
         self.cell.view().load().await;
         if self.cell.outcome().is_none() {
-            let caught_up = self.cell.catch_up().await;
+            let slot = self.cell.slot();
+            let caught_up = slot.read_checked(AsOf::Now, Intent::Read).await;
             // The value may have arrived although the request failed.
             if self.cell.outcome().is_none() {
                 caught_up?;
@@ -479,7 +475,7 @@ where
         let slot = self.cell.slot();
         let bound = propose::bind_new(&slot, &value)?;
         let outcome = propose::claim_or_continue(&slot, bound).await?;
-        Ok(outcome.into_claim(|record| self.decode_winner(record), || value)?)
+        outcome.into_claim(|it| self.cell.decode(it).cloned(), || value)
     }
 
     /// Works like [`claim`](Self::claim), but the caller keeps the proposal. Every call on this
@@ -527,18 +523,10 @@ where
         let slot = self.cell.slot();
         let bound = propose::bind(&slot, pending)?;
         let outcome = propose::claim(&slot, &bound).await?;
-        let claim = outcome.into_claim(
-            |record| self.decode_winner(record),
+        outcome.into_claim(
+            |it| self.cell.decode(it).cloned(),
             || pending.value().clone(),
-        )?;
-        Ok(claim)
-    }
-
-    fn decode_winner(&self, record: &Record) -> Result<T, DecodeError>
-    where
-        T: Clone,
-    {
-        self.cell.decode_once(record).cloned().map_err(Clone::clone)
+        )
     }
 
     /// Returns the cell's value, running `init` if the cell is empty and no other caller in the
@@ -644,8 +632,7 @@ where
         }
 
         let record = init::get_or_init(self.cell.slot(), in_outage, init).await?;
-        let value = self.cell.decode_once(&record);
-        value.map_err(|error| OnceError::Decode(error.clone()).into())
+        Ok(self.cell.decode(&record)?)
     }
 
     /// Works like [`get_or_init`](Self::get_or_init), but waits out every outage, and not only the

@@ -16,7 +16,7 @@ use super::commit::{commit_slot, or_decision};
 use super::error::Error;
 use super::slot::{Slot, SlotKind};
 use super::type_check::Intent;
-use crate::codec::{DecodeError, EncodeError};
+use crate::codec::EncodeError;
 use crate::engine::node_state::RequestError;
 use crate::engine::state_machine::{Op, Proposal, Record, Reply};
 use crate::error::OnceError;
@@ -28,7 +28,7 @@ pub(crate) struct ProposalOutcome {
     /// The record that decided the slot.
     pub(crate) record: Arc<Record>,
     /// Whether this proposal decided the slot.
-    is_won: bool,
+    pub(crate) is_won: bool,
 }
 
 impl ProposalOutcome {
@@ -36,9 +36,9 @@ impl ProposalOutcome {
     /// calls `offered`.
     pub(crate) fn into_claim<T>(
         self,
-        decode: impl FnOnce(&Record) -> Result<T, DecodeError>,
+        decode: impl FnOnce(&Record) -> Result<T, OnceError>,
         offered: impl FnOnce() -> T,
-    ) -> Result<Claim<T>, DecodeError> {
+    ) -> Result<Claim<T>, OnceError> {
         let version = self.record.version;
         if self.is_won {
             return Ok(Claim::Won(version));
@@ -184,10 +184,10 @@ pub(crate) fn bind_new<T: Serialize + DeserializeOwned>(
     slot: &Slot<'_>,
     value: &T,
 ) -> Result<BoundProposal, EncodeError> {
-    Ok(BoundProposal::new(
-        slot.watch_key(),
-        new_proposal(slot, value)?,
-    ))
+    Ok(BoundProposal {
+        key: slot.watch_key(),
+        proposal: new_proposal(slot, value)?,
+    })
 }
 
 /// Encodes `value` into a proposal with a fresh ID.

@@ -122,16 +122,6 @@ impl Slot<'_> {
         tracing::debug_span!("once", store_id = self.store_id())
     }
 
-    /// Fails if this slot is empty because its store ID belongs to another type as of `as_of`.
-    async fn check_types(&self, as_of: AsOf, intent: Intent) -> Result<(), OnceError> {
-        let cell = self.subscription;
-        match self.kind {
-            SlotKind::Unchecked => Ok(()),
-            SlotKind::Cell(types) => types.check(cell, as_of, cell.deadline()).boxed().await,
-            SlotKind::Map(map) => map.check_types(intent).await,
-        }
-    }
-
     /// Works like [`read_decision`](Self::read_decision) for a caller that acts on an empty slot,
     /// and therefore checks its types.
     pub(super) async fn read_checked(
@@ -148,7 +138,14 @@ impl Slot<'_> {
             AsOf::Now => AsOf::AtLeast(Version::ZERO),
             stale => stale,
         };
-        Call::begun(self.check_types(as_of, intent)).await?;
+        let cell = self.subscription;
+        match self.kind {
+            SlotKind::Unchecked => {}
+            SlotKind::Cell(types) => {
+                Call::begun(types.check(cell, as_of, cell.deadline()).boxed()).await?;
+            }
+            SlotKind::Map(map) => Call::begun(map.check_types(intent)).await?,
+        }
         Ok(self.cached_record().cloned())
     }
 

@@ -188,11 +188,11 @@ impl RawSlot {
             config: &OnceConfig::new(),
             kind: &kind,
         };
-        let bound = BoundProposal::new(self.key.clone(), proposal);
-        let record = propose::claim(&slot, &bound).await?.record;
+        let key = self.key.clone();
+        let outcome = propose::claim(&slot, &BoundProposal { key, proposal }).await?;
         Ok(RawClaim {
-            is_won: bound.has_won(&record),
-            winner: RawValue(record),
+            is_won: outcome.is_won,
+            winner: RawValue(outcome.record),
         })
     }
 

@@ -56,25 +56,16 @@ impl CellTypes {
             store_id: store_id.clone(),
             type_name: config.type_name_of::<T>().into(),
             value_type: std::any::type_name::<T>(),
-            siblings: config.siblings().to_vec(),
+            siblings: config.beside.clone(),
             watching: Mutex::default(),
             conflict: OnceLock::new(),
         }
     }
 
-    /// Fails if the cell is empty and its store ID has a conflicting cell as of `as_of`. The cell's
-    /// view may receive its value meanwhile.
+    /// Fails if the cell is empty and its store ID has a conflicting cell as of `as_of`. Otherwise
+    /// returns the types of the store ID's other cells. The cell's view may receive its value
+    /// meanwhile.
     pub(crate) async fn check(
-        &self,
-        cell: &Subscription,
-        as_of: AsOf,
-        deadline: Instant,
-    ) -> Result<(), OnceError> {
-        self.other_types(cell, as_of, deadline).await.map(drop)
-    }
-
-    /// Works like [`check`](Self::check), and returns the types of the store ID's other cells.
-    async fn other_types(
         &self,
         cell: &Subscription,
         as_of: AsOf,
@@ -144,7 +135,7 @@ impl CellTypes {
 
             // `apply` has found another type. Each repetition declares at least one more.
             let as_of = AsOf::AtLeast(reply.version);
-            let others = self.other_types(cell, as_of, deadline).boxed().await?;
+            let others = self.check(cell, as_of, deadline).boxed().await?;
             let mut found: Vec<_> = others.iter().map(group_of).collect();
             found.retain(|group| !siblings.contains(group));
             if found.is_empty() {
@@ -175,9 +166,9 @@ impl CellTypes {
             let stale = AsOf::AtLeast(Version::ZERO);
             match self.check(cell, stale, cell.deadline()).await {
                 Err(OnceError::TypeConflict(conflict)) => drop(self.conflict.set(conflict)),
-                Ok(()) if looks_once => pending().await,
+                Ok(_) if looks_once => pending().await,
                 // The wait for the value reports any other failure that lasts.
-                Ok(()) | Err(_) => sleep(backoff.next_delay()).await,
+                _ => sleep(backoff.next_delay()).await,
             }
         }
     }
