@@ -1,14 +1,16 @@
 //! A voter's own copy of the tasks of all namespaces, from which the Kubernetes API serves watches.
+//!
+//! Requests and subscriptions address one namespace each, so they cannot order changes across
+//! namespaces. One snapshot of the local state can.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::engine::protocol::{ObservedTask, RequestBody, Response, TasksQuery, TasksResponse};
-use crate::engine::server::{Server, local_tasks};
+use crate::engine::server::Server;
 use crate::engine::state_machine::task::listing::{self, Removals};
 use crate::engine::state_machine::{RecentChanges, Rows};
 use crate::id::{GroupId, Version};
@@ -46,13 +48,13 @@ impl VoterTasks {
 
     /// Subscribes to a notification that is sent after every change of a task in the copy.
     pub fn subscribe(&self) -> watch::Receiver<()> {
-        local_tasks::subscribe_changes(&self.server)
+        self.server.task_changes.subscribe()
     }
 
     /// Waits until the copy has everything that was committed before the call, and returns the
     /// latest version. Returns `None` if no leader confirms one.
     pub async fn catch_up(&self) -> Option<Version> {
-        local_tasks::catch_up(&self.server).await
+        self.server.read_barrier().await.map(Version::new)
     }
 
     /// Returns whether the copy is up to date, or becomes so within `grace`.
@@ -62,7 +64,7 @@ impl VoterTasks {
 
     /// Returns the namespaces that have ever had a task, with their versions.
     pub async fn namespaces(&self) -> Option<Vec<(GroupId, Version)>> {
-        local_tasks::read_snapshot(&self.server, listing::namespaces).await
+        self.server.disk_reads.run(listing::namespaces).await
     }
 
     /// Reads from one snapshot what has changed after the `known` version of each namespace. With
@@ -73,16 +75,16 @@ impl VoterTasks {
         reads_all: bool,
     ) -> Option<Vec<TasksDelta>> {
         let recent = self.server.state.recent.clone();
-        local_tasks::read_snapshot(&self.server, move |rows| {
-            read_deltas(rows, &recent, known, reads_all)
-        })
-        .await
+        self.server
+            .disk_reads
+            .run(move |rows| read_deltas(rows, &recent, known, reads_all))
+            .await
     }
 
     /// Reads a task at the leader, which removes it if it has expired.
     pub async fn status(&self, group: GroupId, name: String) -> Result<Option<Status>, TaskError> {
         let query = TasksQuery::Get { task: name.clone() };
-        let deadline = Instant::now() + self.network.write_timeout();
+        let deadline = self.network.deadline();
         let request = RequestBody::Tasks { group, query };
 
         match self.network.client().request(request, deadline).await? {

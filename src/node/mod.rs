@@ -252,8 +252,7 @@ impl Network {
     ///
     /// Dropping the future stops the node.
     pub async fn join(ticket: impl Borrow<Ticket>) -> Result<Self, NetworkError> {
-        let ticket = ticket.borrow().clone();
-        let mut builder = NetworkBuilder::from_ticket(&ticket);
+        let mut builder = NetworkBuilder::from_ticket(ticket.borrow());
         builder.relay = NetworkBuilder::relay_from_env()?.map(Ok);
         builder.start().await
     }
@@ -741,13 +740,7 @@ impl Network {
 
     /// Generates the ID of a new proposal of `value`.
     pub(crate) fn proposal_id(&self, value: &[u8]) -> ProposalId {
-        let links = &self.node.links;
-        ProposalId::new(
-            links.context.random(),
-            links.local.id(),
-            self.node.boot_id,
-            value,
-        )
+        ProposalId::new(self.random_id(), self.node_id(), self.boot_id(), value)
     }
 
     pub(crate) fn random_id(&self) -> [u8; 16] {
@@ -757,6 +750,11 @@ impl Network {
     #[doc(hidden)]
     pub fn write_timeout(&self) -> Duration {
         self.node.write_timeout
+    }
+
+    /// Returns when the write timeout of a call that starts now ends.
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + self.write_timeout()
     }
 
     #[doc(hidden)]
@@ -777,8 +775,7 @@ impl Network {
 
     /// Sends an administrative request, which ends at the write timeout or at shutdown.
     async fn admin_request<R: FromResponse>(&self, body: RequestBody) -> Result<R, AdminError> {
-        let deadline = Instant::now() + self.write_timeout();
-        let request = self.client().request(body, deadline);
+        let request = self.client().request(body, self.deadline());
         self.unless_shutdown(request).await
     }
 

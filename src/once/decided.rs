@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::time::SystemTime;
 
 use futures::stream::{BoxStream, StreamExt, unfold};
-use tokio::time::Instant;
 
 use crate::clock::system_time;
 use crate::engine::client::{CellsResponse, FromResponse, read_key};
@@ -83,23 +82,19 @@ impl DecidedCells {
 
         let cells = unfold(Some(pages), |pages| async move {
             let mut pages = pages?;
-            match pages.next_cell().await {
-                Ok(Some(cell)) => Some((Ok(cell), Some(pages))),
-                Ok(None) => None,
-                Err(error) if error.is_retryable() => Some((Err(error), Some(pages))),
-                Err(error) => Some((Err(error), None)),
-            }
+            let next = pages.next_cell().await.transpose()?;
+            let may_resume = next.as_ref().err().is_none_or(OnceError::is_retryable);
+            Some((next, may_resume.then_some(pages)))
         });
         Self(cells.boxed())
     }
 }
 
-/// Runs the read that `start` returns for a deadline, unless the node stops first.
-async fn read<R, F>(network: &Network, start: impl FnOnce(Instant) -> F) -> Result<R, OnceError>
-where
-    F: Future<Output = Result<R, RequestError>>,
-{
-    let request = start(Instant::now() + network.write_timeout());
+/// Runs a read, unless the node stops first.
+async fn read<R>(
+    network: &Network,
+    request: impl Future<Output = Result<R, RequestError>>,
+) -> Result<R, OnceError> {
     match network.stop_token().run_until_cancelled(request).await {
         Some(response) => Ok(response?),
         None => fail_cooperatively(OnceError::NetworkDown).await,
@@ -120,11 +115,10 @@ impl CellPages {
             let Some(from) = self.cursor.clone() else {
                 return Ok(None);
             };
-            let (client, query) = (self.network.client(), StateQuery::Cells { from });
-            let page = read(&self.network, |deadline| {
-                client.read(AsOf::Now, query, deadline)
-            });
-            let CellsResponse { cells, next } = CellsResponse::from_response(page.await?)?;
+            let (network, query) = (&self.network, StateQuery::Cells { from });
+            let page = network.client().read(AsOf::Now, query, network.deadline());
+            let CellsResponse { cells, next } =
+                CellsResponse::from_response(read(network, page).await?)?;
             self.page = cells.into();
             self.cursor = next;
         }
@@ -148,13 +142,11 @@ impl DecidedCell {
     /// This method is cancel safe because it only reads.
     pub async fn encoded_value(&self, network: &Network) -> Result<Vec<u8>, OnceError> {
         let key = WatchKey::for_group(self.group);
-        let client = network.client();
-        let state = read(network, |deadline| {
-            read_key(client, &key, None, AsOf::Now, deadline)
-        });
+        let request = read_key(network.client(), &key, None, AsOf::Now, network.deadline());
+        let state = read(network, request).await?;
 
         // Decisions are permanent, so a linearizable read must find the record.
-        let record = state.await?.record.ok_or(RequestError::NO_RESPONSE)?;
+        let record = state.record.ok_or(RequestError::NO_RESPONSE)?;
         Ok(record.proposal.value.to_vec())
     }
 }

@@ -19,8 +19,7 @@ use crate::engine::storage::{RowsInMemory, StateReader, StorageError, VoterState
 /// pool.
 const THREADS_MAX: usize = 4;
 
-#[derive(Clone)]
-pub(super) struct DiskReads {
+pub(crate) struct DiskReads {
     state: VoterState,
     blocking: BlockingPool,
     thread_permits: Arc<Semaphore>,
@@ -130,7 +129,7 @@ impl DiskReads {
     }
 
     /// Runs `read` on a blocking thread. Returns `None` if the storage has failed or is closed.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         read: impl FnOnce(&StateReader) -> Result<T, StorageError> + Send + 'static,
     ) -> Option<T> {

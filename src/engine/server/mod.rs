@@ -19,8 +19,6 @@ mod health;
 mod incoming;
 pub(crate) mod leader;
 mod leader_contact;
-#[cfg(feature = "cli")]
-pub(crate) mod local_tasks;
 mod peer_streams;
 mod permissions;
 mod read_index;
@@ -106,7 +104,7 @@ pub struct Server {
     pub(crate) state: VoterState,
     /// Runs work that may block on the disk.
     pub(crate) blocking: BlockingPool,
-    disk_reads: DiskReads,
+    pub(crate) disk_reads: DiskReads,
 
     /// The round-trip time to the nearest quorum, as last measured.
     pub(crate) round_trip: Mutex<Option<Duration>>,
@@ -121,7 +119,7 @@ pub struct Server {
 
     leader_contact: Arc<tokio::sync::watch::Sender<LeaderContact>>,
     /// Signals that a task of any namespace may have changed.
-    task_changes: tokio::sync::watch::Sender<()>,
+    pub(crate) task_changes: tokio::sync::watch::Sender<()>,
     sweep: SweepSignals,
     /// Limits how many first uses of tickets are being recorded concurrently.
     ticket_record_permits: Arc<Semaphore>,
@@ -367,7 +365,7 @@ impl Server {
     ) -> Response {
         let catching_up = async {
             match as_of {
-                AsOf::Now => self.read_barrier().await,
+                AsOf::Now => self.read_barrier().await.map(drop),
                 AsOf::AtLeast(version) => voter.raft.wait_until_applied(version.as_u64()).await,
             }
         };
@@ -397,9 +395,12 @@ impl Server {
         backup::start_backup(self).await
     }
 
-    /// Waits until everything committed before the call is applied here (a read barrier).
-    async fn read_barrier(&self) -> Option<()> {
-        self.wait_until_applied(self.read_index().await?).await
+    /// Waits until everything committed before the call is applied here (a read barrier), and
+    /// returns the read index.
+    pub(crate) async fn read_barrier(&self) -> Option<u64> {
+        let index = self.read_index().await?;
+        self.wait_until_applied(index).await?;
+        Some(index)
     }
 
     /// Returns an index that covers everything committed before the call, or `None` if no leader
@@ -442,7 +443,7 @@ impl Server {
         loop {
             // This cannot fail, because the server owns the sender.
             let _ = contact.wait_for(|contact| contact.leader.is_some()).await;
-            if let Ok(Some(())) = timeout(QUORUM_TIMEOUT, self.read_barrier()).await {
+            if let Ok(Some(_)) = timeout(QUORUM_TIMEOUT, self.read_barrier()).await {
                 return;
             }
             sleep(STEP_TIMEOUT).await;

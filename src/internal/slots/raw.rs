@@ -7,8 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::engine::client::read_key;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::AsOf;
@@ -132,7 +130,13 @@ impl RawSlot {
             Some(expiring) => expiring.read(self.key.slot.clone(), as_of).await?,
             None => {
                 let client = self.network.client();
-                let read = read_key(client, &self.key, self.name(), as_of, self.deadline());
+                let read = read_key(
+                    client,
+                    &self.key,
+                    self.name(),
+                    as_of,
+                    self.network.deadline(),
+                );
                 read.await?.record
             }
         };
@@ -165,7 +169,7 @@ impl RawSlot {
             Kind::Expiring(map) => Some(&map.types),
         };
         if let Some(types) = types {
-            drop(types.start(&self.network, Intent::Write, self.deadline()));
+            drop(types.start(&self.network, Intent::Write, self.network.deadline()));
         }
 
         let (subscription, kind) = match &self.kind {
@@ -208,9 +212,5 @@ impl RawSlot {
             Kind::Cell(_) | Kind::Map(_) => None,
             Kind::Expiring(map) => map.expiring.as_ref(),
         }
-    }
-
-    fn deadline(&self) -> Instant {
-        Instant::now() + self.network.write_timeout()
     }
 }

@@ -26,6 +26,8 @@ const IDENTITY: &str = "an HTTP client";
 pub struct RemoteReservation<'a> {
     slot: &'a RawSlot,
     leases: Leases,
+    /// The name of the slot's lease.
+    name: String,
     id: &'a str,
 }
 
@@ -44,15 +46,18 @@ impl<'a> RemoteReservation<'a> {
 
     pub fn new(slot: &'a RawSlot, id: &'a str) -> Self {
         let leases = Leases::new(&slot.network, RESERVATION_NAMESPACE).identity(IDENTITY);
-        Self { slot, leases, id }
+        Self {
+            slot,
+            leases,
+            name: reservation_name(&slot.key),
+            id,
+        }
     }
 
     /// Returns whether this client holds the slot according to this voter's copy, which may be
     /// stale.
     pub async fn seems_held(&self) -> bool {
-        let holder = self.holder();
-        let name = reservation_name(&self.slot.key);
-        let session = holder.session_as_of(&name, Version::ZERO).await;
+        let session = self.holder().session_as_of(&self.name, Version::ZERO).await;
         matches!(session, Ok(Some(_)))
     }
 
@@ -64,7 +69,7 @@ impl<'a> RemoteReservation<'a> {
         let nesting_depth = 0;
         holder.hint = ClaimHint::of_reservation(self.slot.key.group, nesting_depth);
 
-        let lease = match holder.hold(&reservation_name(&self.slot.key)).await {
+        let lease = match holder.hold(&self.name).await {
             // A decided slot needs no lease, but this voter may not have its value yet.
             Err(OnceError::DiskFull) => {
                 let value = self.slot.read().await?;
@@ -94,19 +99,17 @@ impl<'a> RemoteReservation<'a> {
     /// Cancel safe.
     pub async fn wait(&self, token: Version) -> Option<RawValue> {
         let holder = self.holder();
-        let name = reservation_name(&self.slot.key);
         tokio::select! {
             biased;
             value = self.slot.wait() => value.ok(),
-            () = holder.wait_for_change(&name, token) => None,
+            () = holder.wait_for_change(&self.name, token) => None,
         }
     }
 
     /// Gives up this client's reservation, if it has one.
     pub async fn release(&self) -> Result<(), OnceError> {
         // An ID serves one attempt, so every reservation that it holds is meant.
-        let name = reservation_name(&self.slot.key);
-        self.holder().release_if(&name, |_| true).await?;
+        self.holder().release_if(&self.name, |_| true).await?;
         Ok(())
     }
 
@@ -114,7 +117,7 @@ impl<'a> RemoteReservation<'a> {
     /// for that, so it is tried once in the background; if it fails, the reservation expires.
     pub fn finish(&self, version: Version) {
         let holder = self.holder();
-        let name = reservation_name(&self.slot.key);
+        let name = self.name.clone();
         let ending = async move {
             if let Ok(Some(session)) = holder.session_as_of(&name, version).await {
                 let _ = holder.end_session(session).await;
