@@ -47,7 +47,7 @@ use crate::engine::node_state::{RequestError, StateCell};
 use crate::engine::peer::{Denied, FrameStream, Links, Permission};
 use crate::engine::protocol::{AsOf, KeyState, MembersRequest, RequestBody, Response, StateQuery};
 use crate::engine::raft::StreamKind;
-use crate::engine::server::{BackupPages, STEP_TIMEOUT, Server, authorize_key};
+use crate::engine::server::{BackupPages, STEP_TIMEOUT, Server, authorize_key, start_backup};
 use crate::engine::state_machine::{CellName, Command, Op, WatchKey};
 use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
@@ -394,7 +394,7 @@ impl Client {
 
     /// Starts a backup of the local state, if this node is a voter.
     pub(crate) async fn local_backup(&self) -> Option<Result<BackupPages, StorageError>> {
-        self.server.as_ref()?.backup().await
+        start_backup(self.server.as_ref()?).await
     }
 
     /// Opens a backup stream to a random voter, preferring one that is not in `tried`. Returns

@@ -67,8 +67,8 @@ impl Levels {
     /// Returns the highest level that all members support, or `None` if one of them is not
     /// connected.
     pub(crate) fn common(&self) -> Option<u32> {
-        let levels: Option<Vec<u32>> = self.members.iter().map(|(_, level)| *level).collect();
-        levels?.into_iter().min()
+        // `None` sorts before every level.
+        self.members.iter().map(|(_, level)| *level).min()?
     }
 }
 

@@ -8,11 +8,9 @@ const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Returns whether this voter is the leader and must reject writes until the disks catch up.
 pub(super) fn is_overloaded(raft: &Raft, limits: &Limits) -> bool {
-    (raft.log_exceeds(LOG_BYTES_MAX) || has_full_queue(raft, limits)) && raft.is_leader()
-}
-
-fn has_full_queue(raft: &Raft, limits: &Limits) -> bool {
-    raft.queued_bytes() > limits.disk_queue_bytes_max
+    let is_full =
+        raft.log_exceeds(LOG_BYTES_MAX) || raft.queued_bytes() > limits.disk_queue_bytes_max;
+    is_full && raft.is_leader()
 }
 
 #[cfg(test)]

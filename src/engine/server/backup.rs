@@ -1,10 +1,8 @@
 //! Streams a consistent backup of the whole state, page by page. A backup contains everything that
 //! was committed before it was requested.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::Server;
@@ -16,7 +14,7 @@ use crate::id::NetworkId;
 const VERSION: u8 = 1;
 
 /// The maximum number of concurrent backups. Each may use as much disk space as the state.
-const BACKUPS_MAX: usize = 2;
+pub(super) const BACKUPS_MAX: usize = 2;
 
 /// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -55,11 +53,11 @@ versioned!(VERSION: BackupPiece);
 /// Yields the pieces of a backup from a consistent view of the state.
 pub(crate) struct BackupPages {
     reader: StateReader,
-    /// `None` until the head has been returned.
+    /// `None` once it has been returned.
+    head: Option<BackupHead>,
+    /// `None` after the end.
     page_request: Option<PageRequest>,
     pages: u64,
-    has_ended: bool,
-    head: BackupHead,
 }
 
 impl BackupPages {
@@ -72,55 +70,35 @@ impl BackupPages {
         let at = reader.applied().at;
         Ok(at.map(|at| Self {
             reader,
-            page_request: None,
-            pages: 0,
-            has_ended: false,
-            head: BackupHead {
+            head: Some(BackupHead {
                 network_name: identity.network_name.clone(),
                 network: identity.network,
                 at,
                 created_at_ms,
-            },
+            }),
+            page_request: Some(PageRequest::default()),
+            pages: 0,
         }))
     }
 
     /// Returns the next piece, or `None` after `End`.
     pub(crate) fn next(&mut self) -> Result<Option<BackupPiece>, StorageError> {
-        if self.has_ended {
-            return Ok(None);
+        if let Some(head) = self.head.take() {
+            return Ok(Some(BackupPiece::Head(head)));
         }
-
-        let Some(page_request) = self.page_request.take() else {
-            self.page_request = Some(PageRequest::default());
-            return Ok(Some(BackupPiece::Head(self.head.clone())));
+        let Some(page_request) = &self.page_request else {
+            return Ok(None);
         };
 
-        match self.reader.next_page(&page_request, PAGE_BYTES)? {
+        let page = self.reader.next_page(page_request, PAGE_BYTES)?;
+        self.page_request = page.as_ref().map(StatePage::next_request);
+        Ok(Some(match page {
             Some(page) => {
                 self.pages += 1;
-                self.page_request = Some(page.next_request());
-                Ok(Some(BackupPiece::Page(page)))
+                BackupPiece::Page(page)
             }
-            None => {
-                self.has_ended = true;
-                Ok(Some(BackupPiece::End { pages: self.pages }))
-            }
-        }
-    }
-}
-
-/// Limits the number of concurrent backups.
-pub(super) struct BackupPermits(Arc<Semaphore>);
-
-impl Default for BackupPermits {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BACKUPS_MAX)))
-    }
-}
-
-impl BackupPermits {
-    pub(super) fn any_in_use(&self) -> bool {
-        self.0.available_permits() < BACKUPS_MAX
+            None => BackupPiece::End { pages: self.pages },
+        }))
     }
 }
 
@@ -133,7 +111,7 @@ pub(super) async fn serve(server: &Server, stream: FrameStream) {
 
 /// Starts a backup that includes everything committed before the call. Returns `None` if this voter
 /// has no state or no quorum responds.
-pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, StorageError>> {
+pub(crate) async fn start_backup(server: &Server) -> Option<Result<BackupPages, StorageError>> {
     timeout(PIECE_TIMEOUT, server.read_barrier()).await.ok()??;
 
     // Reading a corrupt page would stop this voter before it could send the receiver the error.
@@ -149,7 +127,7 @@ pub(super) async fn start_backup(server: &Server) -> Option<Result<BackupPages, 
 /// Sends all pieces of a backup, or as many as can be read and then the reason for the failure.
 /// Returns `None` if the stream was left unfinished.
 async fn send(server: &Server, mut stream: FrameStream) -> Option<()> {
-    let _permit = server.backups.0.clone().try_acquire_owned().ok()?;
+    let _permit = server.backup_permits.try_acquire().ok()?;
 
     let mut spooled = match start_backup(server).await? {
         Ok(mut backup) => {

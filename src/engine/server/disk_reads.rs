@@ -9,10 +9,10 @@ use tokio::sync::Semaphore;
 
 use super::reads;
 use super::watch::session::UPDATE_BYTES;
-use crate::engine::protocol::{JobsQuery, KeyState, RequestBody, Response, StateQuery, TasksQuery};
+use crate::engine::protocol::{JobsQuery, RequestBody, Response, StateQuery, TasksQuery};
 use crate::engine::raft::BlockingPool;
 use crate::engine::state_machine::expiring::{self, DuePage, TimeBounds};
-use crate::engine::state_machine::{WatchKey, job, task};
+use crate::engine::state_machine::{Rows, WatchKey, job, task};
 use crate::engine::storage::{RowsInMemory, StateReader, StorageError, VoterState};
 
 /// The maximum number of threads that these reads occupy, because applying entries needs the same
@@ -55,15 +55,9 @@ impl DiskReads {
 
     /// Prefetches as many of these keys as fit into one frame of a watch stream.
     pub(super) async fn prefetch_keys(&self, keys: Vec<WatchKey>) {
-        let is_in_memory = self.state.read().is_ok_and(|rows| {
-            let rows = RowsInMemory(&rows);
-            read_one_update(&keys, |key| reads::key_state(&rows, key)).is_ok()
-        });
-
-        if !is_in_memory {
-            let read =
-                move |rows: &StateReader| read_one_update(&keys, |key| reads::key_state(rows, key));
-            self.run(read).await;
+        let is_in_memory = |rows| read_one_update(&RowsInMemory(&rows), &keys).is_ok();
+        if !self.state.read().is_ok_and(is_in_memory) {
+            self.run(move |rows| read_one_update(rows, &keys)).await;
         }
     }
 
@@ -146,13 +140,10 @@ impl DiskReads {
 }
 
 /// Reads keys until their values would fill one watch update, and discards the results.
-fn read_one_update<E>(
-    keys: &[WatchKey],
-    read: impl Fn(&WatchKey) -> Result<KeyState, E>,
-) -> Result<(), E> {
+fn read_one_update<R: Rows>(rows: &R, keys: &[WatchKey]) -> Result<(), R::Error> {
     let mut bytes = 0;
     for key in keys {
-        let record = read(key)?.record;
+        let record = reads::key_state(rows, key)?.record;
         bytes += record.map_or(0, |record| record.proposal.value.len());
         if bytes >= UPDATE_BYTES {
             break;

@@ -100,7 +100,7 @@ impl Handler for Server {
     fn prepare_rebind(self: Arc<Self>) -> BoxFuture<'static, bool> {
         async move {
             // A running backup would have to start over.
-            if self.backups.any_in_use() {
+            if self.backup_permits.available_permits() < backup::BACKUPS_MAX {
                 return false;
             }
 
@@ -128,31 +128,21 @@ fn may_backup(observer: &Peer) -> bool {
     scope.is_none_or(|scope| scope.allows_everywhere(Permission::Admin).is_ok())
 }
 
-/// Returns those of `keys` that the peer's ticket allows it to watch.
-fn authorized_keys(from: &Peer, keys: Vec<WatchKey>) -> Vec<WatchKey> {
-    match &from.scope {
-        None => keys,
-        Some(scope) => {
-            let keys = keys.into_iter();
-            keys.filter(|key| authorize_key(key, scope).is_ok())
-                .collect()
-        }
-    }
-}
-
 /// Sends a peer the updates for the keys that it watches, until the stream ends.
-async fn serve_watch(server: &Server, from: &Peer, mut session: WatchSession, stream: FrameStream) {
+async fn serve_watch(
+    server: &Server,
+    from: &Peer,
+    mut session: WatchSession,
+    stream: FrameStream,
+) -> Option<!> {
     let (mut tx, mut rx) = stream.split();
     loop {
         let update = tokio::select! {
-            frame = rx.recv() => match handle_watch_request(server, from, &mut session, frame) {
-                Some(()) => continue,
-                None => return,
-            },
-            update = session.next() => match update {
-                Some(update) => update,
-                None => return,
-            },
+            frame = rx.recv() => {
+                handle_watch_request(server, from, &mut session, frame)?;
+                continue;
+            }
+            update = session.next() => update?,
         };
 
         let mut send = pin!(timeout(SEND_TIMEOUT, tx.send(update.encode())));
@@ -160,15 +150,8 @@ async fn serve_watch(server: &Server, from: &Peer, mut session: WatchSession, st
         // it reads, and both sides would deadlock on flow control.
         loop {
             tokio::select! {
-                result = &mut send => match result {
-                    Ok(Ok(())) => break,
-                    _ => return,
-                },
-                frame = rx.recv() => {
-                    if handle_watch_request(server, from, &mut session, frame).is_none() {
-                        return;
-                    }
-                }
+                sent = &mut send => break sent.ok()?.ok()?,
+                frame = rx.recv() => handle_watch_request(server, from, &mut session, frame)?,
             }
         }
 
@@ -185,7 +168,11 @@ fn handle_watch_request(
 ) -> Option<()> {
     match WatchRequest::decode(&frame.ok()??) {
         Ok(WatchRequest::Add(keys)) if keys.iter().all(is_valid_key) => {
-            session.add(authorized_keys(from, keys.into_vec()));
+            let mut keys = keys.into_vec();
+            if let Some(scope) = &from.scope {
+                keys.retain(|key| authorize_key(key, scope).is_ok());
+            }
+            session.add(keys);
         }
         Ok(WatchRequest::Remove(keys)) => session.remove(keys.into_vec()),
         _ => {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::engine::peer::Links;
+use crate::engine::raft::Raft;
 use crate::engine::raft::progress::has_unsaved_term;
-use crate::engine::raft::{Raft, RaftStatus};
 use crate::id::NodeId;
 use crate::metrics::NodeMetrics;
 
@@ -24,16 +24,6 @@ pub(crate) struct LeaderContact {
 }
 
 impl LeaderContact {
-    fn new(status: &RaftStatus, local_id: NodeId, links: &Links, is_stalled: bool) -> Self {
-        let is_reachable = |node: &NodeId| *node == local_id || links.is_linked(*node);
-        Self {
-            leader: status.leader.filter(is_reachable),
-            reaches_quorum: status.members.is_quorum(is_reachable),
-            members_at: status.members.at.map_or(0, |at| at.index + 1),
-            is_stalled,
-        }
-    }
-
     /// Returns whether a read barrier can start.
     pub(super) fn has_quorum(&self) -> bool {
         self.leader.is_some() && self.reaches_quorum
@@ -46,7 +36,7 @@ pub(super) async fn run_contact_monitor(
     local_id: NodeId,
     links: Arc<Links>,
     mut is_stalled: watch::Receiver<bool>,
-    contact_tx: Arc<watch::Sender<LeaderContact>>,
+    contact_tx: watch::Sender<LeaderContact>,
     metrics: Arc<NodeMetrics>,
 ) {
     let mut status = raft.status();
@@ -74,8 +64,13 @@ pub(super) async fn run_contact_monitor(
             last_leader = current.leader;
         }
 
-        let mut contact =
-            LeaderContact::new(&current, local_id, &links, *is_stalled.borrow_and_update());
+        let is_reachable = |node: &NodeId| *node == local_id || links.is_linked(*node);
+        let mut contact = LeaderContact {
+            leader: current.leader.filter(is_reachable),
+            reaches_quorum: current.members.is_quorum(is_reachable),
+            members_at: current.members.at.map_or(0, |at| at.index + 1),
+            is_stalled: *is_stalled.borrow_and_update(),
+        };
         // A core that waits for its disk cannot report a new leader. Without one, requests go to
         // the other voters.
         if has_unsaved_term(&raft) {

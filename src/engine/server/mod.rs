@@ -43,7 +43,7 @@ use futures::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-pub(crate) use backup::{BackupHead, BackupPages, BackupPiece};
+pub(crate) use backup::{BackupHead, BackupPages, BackupPiece, start_backup};
 pub(crate) use health::{
     DiskHealthReport, DiskHealthRequest, HealthRequest, PROBE_TIMEOUT, disk_health_report,
 };
@@ -53,7 +53,6 @@ pub(crate) use permissions::{authorize_key, authorize_request};
 pub(crate) use request_queue::RequestQueue;
 pub(crate) use watch::session::WatchSession;
 
-use backup::BackupPermits;
 use disk_reads::DiskReads;
 use leader::Leader;
 use leader::cluster_clock::ClusterClock;
@@ -99,7 +98,7 @@ const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub struct Server {
     local_id: NodeId,
     links: Arc<Links>,
-    requests: Arc<RequestQueue>,
+    pub(crate) requests: Arc<RequestQueue>,
 
     pub(crate) state: VoterState,
     /// Runs work that may block on the disk.
@@ -114,10 +113,10 @@ pub struct Server {
     watches: Watches,
     watch_streams: PeerStreams,
     request_streams: PeerStreams,
-    backups: BackupPermits,
+    backup_permits: Semaphore,
     room: RoomGate,
 
-    leader_contact: Arc<tokio::sync::watch::Sender<LeaderContact>>,
+    leader_contact: tokio::sync::watch::Sender<LeaderContact>,
     /// Signals that a task of any namespace may have changed.
     pub(crate) task_changes: tokio::sync::watch::Sender<()>,
     sweep: SweepSignals,
@@ -166,10 +165,10 @@ impl Server {
             ),
             watch_streams: PeerStreams::default(),
             request_streams: PeerStreams::default(),
-            backups: BackupPermits::default(),
+            backup_permits: Semaphore::new(backup::BACKUPS_MAX),
             room: RoomGate::default(),
-            leader_contact: Arc::default(),
-            task_changes: tokio::sync::watch::Sender::new(()),
+            leader_contact: Default::default(),
+            task_changes: Default::default(),
             sweep: SweepSignals::default(),
             ticket_record_permits: Arc::new(Semaphore::new(tickets::CONCURRENT_RECORDINGS_MAX)),
             limits,
@@ -225,27 +224,22 @@ impl Server {
         );
 
         let context = &self.links.context;
-        context.spawn(read_task);
-        context.spawn(leader::cluster_clock::run_clock_sync(Arc::downgrade(self)));
-        context.spawn(leader::liveness_monitor::run_liveness_monitor(
-            Arc::downgrade(self),
-        ));
+        let server = || Arc::downgrade(self);
         let (stall_tx, is_stalled) = tokio::sync::watch::channel(false);
-        context.spawn(stall::run_stall_monitor(Arc::downgrade(self), stall_tx));
-        context.spawn(expiry::run_sweep(Arc::downgrade(self)));
-        context.spawn(room::run_room_monitor(Arc::downgrade(self)));
-
-        let links = self.links.clone();
-        let contact = self.leader_contact.clone();
-        let contact_task = leader_contact::run_contact_monitor(
+        context.spawn(read_task);
+        context.spawn(leader::cluster_clock::run_clock_sync(server()));
+        context.spawn(leader::liveness_monitor::run_liveness_monitor(server()));
+        context.spawn(stall::run_stall_monitor(server(), stall_tx));
+        context.spawn(expiry::run_sweep(server()));
+        context.spawn(room::run_room_monitor(server()));
+        context.spawn(leader_contact::run_contact_monitor(
             raft,
             self.local_id,
-            links,
+            self.links.clone(),
             is_stalled,
-            contact,
+            self.leader_contact.clone(),
             self.metrics.clone(),
-        );
-        context.spawn(contact_task);
+        ));
     }
 
     /// Starts raising the cluster's feature level to the floor, unless it is there.
@@ -265,10 +259,6 @@ impl Server {
         };
         let members = raft.status().borrow().members.clone();
         members.target_voters().cloned().collect()
-    }
-
-    pub(crate) fn requests(&self) -> &Arc<RequestQueue> {
-        &self.requests
     }
 
     pub(crate) fn leader_contact(&self) -> tokio::sync::watch::Receiver<LeaderContact> {
@@ -389,12 +379,6 @@ impl Server {
         response.unwrap_or(Response::Redirect { leader: None })
     }
 
-    /// Starts a backup of this voter's state. Returns `None` if it has no state or no quorum
-    /// responds.
-    pub(crate) async fn backup(&self) -> Option<Result<BackupPages, StorageError>> {
-        backup::start_backup(self).await
-    }
-
     /// Waits until everything committed before the call is applied here (a read barrier), and
     /// returns the read index.
     pub(crate) async fn read_barrier(&self) -> Option<u64> {
@@ -460,11 +444,10 @@ impl Server {
         &self,
         key: &WatchKey,
     ) -> Result<Option<KeyState>, StorageError> {
-        match reads::key_state(&RowsInMemory(&self.state.read()?), key) {
-            Ok(state) => Ok(Some(state)),
-            // The disk path reports a malformed row properly.
-            Err(NotInMemory::NeedsDisk | NotInMemory::Malformed) => Ok(None),
-        }
+        let rows = self.state.read()?;
+        let state: Result<_, NotInMemory> = reads::key_state(&RowsInMemory(&rows), key);
+        // The disk path reports a malformed row properly.
+        Ok(state.ok())
     }
 
     /// Sends a ReadIndex request to the leader.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::DropGuard;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use tokio_util::sync::CancellationToken;
 
@@ -15,23 +15,18 @@ use crate::sync::lock;
 pub(crate) struct PeerStreams(Mutex<BTreeMap<NodeId, CancellationToken>>);
 
 impl PeerStreams {
-    /// Locks the map. No code that can panic runs under this lock.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, CancellationToken>> {
-        lock(&self.0)
-    }
-
     /// Serves a peer's stream until it ends or the peer opens a newer one.
     pub(crate) async fn serve(&self, node: NodeId, stream: impl Future) {
         let replaced = CancellationToken::new();
         {
-            let mut streams = self.lock();
+            let mut streams = lock(&self.0);
             if let Some(old) = streams.insert(node, replaced.clone()) {
                 old.cancel();
             }
         }
 
         let _unregister = DropGuard::new((), |()| {
-            let mut streams = self.lock();
+            let mut streams = lock(&self.0);
             // If this stream was replaced, the entry belongs to its successor.
             if !replaced.is_cancelled() {
                 streams.remove(&node);
@@ -66,9 +61,9 @@ mod tests {
             (second.as_mut().now_or_never(), other.now_or_never()),
             (None, None)
         );
-        assert_eq!(streams.lock().keys().collect::<Vec<_>>(), [&a]);
+        assert_eq!(lock(&streams.0).keys().collect::<Vec<_>>(), [&a]);
         drop(second);
         assert_eq!(streams.serve(a, ready(())).now_or_never(), Some(()));
-        assert!(streams.lock().is_empty());
+        assert!(lock(&streams.0).is_empty());
     }
 }

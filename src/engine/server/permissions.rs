@@ -79,11 +79,7 @@ pub(super) fn enforce_scope(
 
     let name = scope.ticket_name();
     let check_session = |session: &SessionId| {
-        if session.node == node {
-            Ok(())
-        } else {
-            Err("these leases belong to another node".to_string())
-        }
+        (session.node == node).ok_or_else(|| "these leases belong to another node".to_string())
     };
 
     match &request.body {

@@ -184,9 +184,7 @@ impl RequestStream {
 /// outcome and retry.
 impl Drop for RequestStream {
     fn drop(&mut self) {
-        let mut voters = lock(&self.requests.voters);
-        voters.remove(&self.to);
-        drop(voters);
+        lock(&self.requests.voters).remove(&self.to);
         let unfinished = std::mem::take(&mut *lock(&self.queue.requests));
         drop(unfinished);
     }
@@ -195,22 +193,16 @@ impl Drop for RequestStream {
 impl VoterQueue {
     async fn send_batches(&self, mut tx: FrameSender) {
         loop {
-            let requests = self.next_batch().await;
+            let requests = lock(&self.requests).take_batch();
+            if requests.is_empty() {
+                self.changed.notified().await;
+                continue;
+            }
+
             let frame = NumberedFrames(AtMost::new(requests)).encode();
             if tx.send(frame).await.is_err() {
                 return;
             }
-        }
-    }
-
-    /// Waits for queued requests and returns the next batch.
-    async fn next_batch(&self) -> Vec<(u64, Vec<u8>)> {
-        loop {
-            let requests = lock(&self.requests).take_batch();
-            if !requests.is_empty() {
-                return requests;
-            }
-            self.changed.notified().await;
         }
     }
 

@@ -51,10 +51,7 @@ pub(super) async fn serve(server: &Server, from: &Peer, stream: FrameStream) {
 
                 // Release a voter's memory charge immediately. Its commands must not block its Raft
                 // messages, which are needed to commit them.
-                let mut charge = rx.take_charge();
-                if from.is_voter() {
-                    charge = None;
-                }
+                let charge = rx.take_charge().filter(|_| !from.is_voter());
 
                 in_flight += requests.len();
                 let route = Route::new(server, voter);

@@ -18,7 +18,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Server;
 use super::health::{DiskHealthReport, DiskHealthRequest, HealthRequest};
-use crate::engine::peer::Purpose;
 use crate::engine::raft::{Members, Raft};
 use crate::engine::storage::DiskSpace;
 use crate::id::NodeId;
@@ -187,15 +186,8 @@ async fn request_room(server: &Server, voter: NodeId) -> Option<Room> {
         measure: true,
     };
 
-    let call = async {
-        let link = server
-            .links
-            .voter_link(voter, Purpose::Requests)
-            .await
-            .ok()?;
-        link.call(request.encode()).await.ok()
-    };
-    let response = timeout(REPORT_TIMEOUT, call).await.ok()??;
+    let call = server.links.call(voter, request.encode());
+    let response = timeout(REPORT_TIMEOUT, call).await.ok()?.ok()?;
 
     let report = DiskHealthReport::decode(&response).ok()?;
     let room = Room::of(report.space, report.is_data_dir_missing);

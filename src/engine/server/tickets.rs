@@ -91,8 +91,7 @@ pub(super) fn record_first_use(server: &Arc<Server>, scope: &TicketScope) {
                 break;
             }
 
-            let is_committed = commit_use(&this, &scope).await;
-            if is_committed {
+            if commit_use(&this, &scope).await {
                 break;
             }
             sleep(RETRY_BACKOFF).await;

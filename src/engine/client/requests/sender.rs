@@ -79,7 +79,7 @@ impl Sender {
         server: Option<Arc<Server>>,
         admission: Arc<Admission>,
     ) -> Self {
-        let queue = server.as_ref().map(|server| server.requests().clone());
+        let queue = server.as_ref().map(|server| server.requests.clone());
         Self {
             queue: queue.unwrap_or_else(|| RequestQueue::new(links.clone())),
             hedging: Hedging::new(links.clone()),
