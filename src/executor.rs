@@ -46,10 +46,7 @@ fn wait_for_fallback() {
          lasts, raise the process's limits"
     );
 
-    while FALLBACK.get().is_none() {
-        if start_fallback().is_ok() {
-            return;
-        }
+    while FALLBACK.get().is_none() && start_fallback().is_err() {
         thread::sleep(START_INTERVAL);
     }
 }

@@ -53,6 +53,7 @@ use crate::engine::storage::StorageError;
 use crate::executor::{boxed_in_runtime, in_runtime};
 use crate::id::{GroupId, NodeId};
 use crate::metrics::NodeMetrics;
+use crate::sync::lock;
 
 /// The client of one node, which all of its handles share.
 pub struct Client {
@@ -372,7 +373,7 @@ impl Client {
 
     /// Returns why a voter last refused a request of this node.
     pub(crate) fn last_refusal(&self) -> Option<String> {
-        self.sender.last_refusal()
+        lock(&self.sender.last_refusal).clone()
     }
 
     /// Waits until the node's thread has run a task, or has ended.
@@ -440,6 +441,6 @@ impl Client {
         if self.is_voter() {
             return None;
         }
-        self.sender.leader()
+        *lock(&self.sender.leader)
     }
 }

@@ -64,12 +64,12 @@ pub(crate) struct Sender {
     hedging: Hedging,
 
     /// The last known leader.
-    leader: Mutex<Option<NodeId>>,
+    pub(crate) leader: Mutex<Option<NodeId>>,
     /// The voter that last served a decided value. Without a leader, it is the likeliest to have
     /// the next one too.
     last_provider: Mutex<Option<NodeId>>,
     /// Why a voter last refused a request of this node.
-    last_refusal: Mutex<Option<String>>,
+    pub(crate) last_refusal: Mutex<Option<String>>,
 }
 
 impl Sender {
@@ -91,10 +91,6 @@ impl Sender {
             last_provider: Mutex::default(),
             last_refusal: Mutex::default(),
         }
-    }
-
-    pub(crate) fn leader(&self) -> Option<NodeId> {
-        *lock(&self.leader)
     }
 
     pub(crate) fn set_leader(&self, leader: Option<NodeId>) {
@@ -254,7 +250,7 @@ impl Sender {
             };
 
             match response {
-                Response::Redirect { leader } => *lock(&self.leader) = leader,
+                Response::Redirect { leader } => self.set_leader(leader),
                 Response::Indeterminate => {
                     backoff = ROUND_BACKOFF;
                     // The leader may have changed. End this round, whose next voter may be the dead
@@ -280,7 +276,7 @@ impl Sender {
     /// Records that `voter` has served a request.
     pub(super) fn record_response(&self, voter: NodeId, body: &RequestBody, response: &Response) {
         if let Response::Committed { leader, .. } = response {
-            *lock(&self.leader) = Some(*leader);
+            self.set_leader(Some(*leader));
         }
         if response.has_record() {
             *lock(&self.last_provider) = Some(voter);
@@ -302,11 +298,6 @@ impl Sender {
             tracing::warn!(reason, "a voter refused a request; retrying will not help");
         }
         RequestError::Refused(reason.into())
-    }
-
-    /// Returns why a voter last refused a request of this node.
-    pub(crate) fn last_refusal(&self) -> Option<String> {
-        lock(&self.last_refusal).clone()
     }
 
     /// Returns whether this node is a voter that can take `body` to the leader itself. That
