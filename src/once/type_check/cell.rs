@@ -12,11 +12,10 @@
 //! decided cell always opens.
 
 use std::future::pending;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::sync::Mutex;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::WATCH_BACKOFF;
@@ -44,10 +43,8 @@ pub(crate) struct CellTypes {
     /// The compiler's name of the value type, which differs if the handle has pinned another.
     value_type: &'static str,
     siblings: Vec<String>,
-    /// Held by the one waiting call that looks for other types, which leaves its finding in
-    /// `conflict`.
-    watching: Mutex<()>,
-    conflict: OnceLock<TypeConflict>,
+    /// One waiting call at a time looks for a conflict, and the others share its finding.
+    conflict: OnceCell<TypeConflict>,
 }
 
 impl CellTypes {
@@ -57,8 +54,7 @@ impl CellTypes {
             type_name: config.type_name_of::<T>().into(),
             value_type: std::any::type_name::<T>(),
             siblings: config.beside.clone(),
-            watching: Mutex::default(),
-            conflict: OnceLock::new(),
+            conflict: OnceCell::new(),
         }
     }
 
@@ -151,25 +147,23 @@ impl CellTypes {
         let mut online = cell.view().online();
         let _ = online.wait_for(|is_online| *is_online).await;
 
-        let _watching = self.watching.lock().await;
-        let looks_once = is_standard(&self.type_name);
-        if looks_once && self.conflict.get().is_none() {
-            sleep(STANDARD_WATCH_DELAY).await;
-        }
-
-        let mut backoff = WATCH_BACKOFF;
-        loop {
-            if let Some(conflict) = self.conflict.get() {
-                return conflict.clone();
+        let find = || async {
+            let looks_once = is_standard(&self.type_name);
+            if looks_once {
+                sleep(STANDARD_WATCH_DELAY).await;
             }
 
-            let stale = AsOf::AtLeast(Version::ZERO);
-            match self.check(cell, stale, cell.deadline()).await {
-                Err(OnceError::TypeConflict(conflict)) => drop(self.conflict.set(conflict)),
-                Ok(_) if looks_once => pending().await,
-                // The wait for the value reports any other failure that lasts.
-                _ => sleep(backoff.next_delay()).await,
+            let mut backoff = WATCH_BACKOFF;
+            loop {
+                let stale = AsOf::AtLeast(Version::ZERO);
+                match self.check(cell, stale, cell.deadline()).await {
+                    Err(OnceError::TypeConflict(conflict)) => return conflict,
+                    Ok(_) if looks_once => pending().await,
+                    // The wait for the value reports any other failure that lasts.
+                    _ => sleep(backoff.next_delay()).await,
+                }
             }
-        }
+        };
+        self.conflict.get_or_init(find).await.clone()
     }
 }
