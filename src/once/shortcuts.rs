@@ -65,13 +65,20 @@ impl<'a> SlotWatch<'a> {
         view.mark_awaited();
     }
 
-    /// Waits until this node learns of the slot's decision.
+    /// Waits until this node learns of the slot's decision, which never ends if the node is down.
     pub(super) async fn wait_for_decision(&self) -> Arc<Record> {
         let view = self.slot.subscription.view();
         let decision = async {
             view.wait_for_any_version().await;
             self.subscribe();
-            self.slot.as_slot().wait_for_decision().await
+
+            let Some(expiring) = self.slot.kind.expiring() else {
+                return view.wait_for_record().await.clone();
+            };
+            match expiring.wait(&self.slot.subscription).await {
+                Ok(record) => record,
+                Err(_) => std::future::pending().await,
+            }
         };
 
         tokio::select! {

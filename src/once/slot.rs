@@ -172,18 +172,6 @@ impl Slot<'_> {
         or_decision(view, record)
     }
 
-    /// Waits until the slot is decided, which never ends if the node is down. The subscription must
-    /// be to the slot itself.
-    pub(super) async fn wait_for_decision(&self) -> Arc<Record> {
-        match self.kind.expiring() {
-            None => self.subscription.view().wait_for_record().await.clone(),
-            Some(expiring) => match expiring.wait(self.subscription).await {
-                Ok(record) => record,
-                Err(_) => std::future::pending().await,
-            },
-        }
-    }
-
     /// Returns the slot's decision if this node's view already has it.
     pub(super) fn cached_record(&self) -> Option<&Arc<Record>> {
         self.own_view()?.record()

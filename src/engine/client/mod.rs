@@ -19,7 +19,6 @@ mod without_quorum;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
@@ -258,55 +257,50 @@ impl Client {
         body: RequestBody,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Response, RequestError>> {
-        self.admit_and_send(body, deadline).boxed()
-    }
-
-    async fn admit_and_send(
-        self: &Arc<Self>,
-        body: RequestBody,
-        deadline: Instant,
-    ) -> Result<Response, RequestError> {
-        // The command is decoded only to authorize it against a ticket. The voters report
-        // validation errors.
-        let has_ticket = self.links.access().scope().is_some();
-        let command = if has_ticket {
-            body.validate().ok().flatten()
-        } else {
-            None
-        };
-        self.sender.authorize(&body, command.as_ref())?;
-
-        if let Some(server) = &self.server
-            && let Some(response) = server.read_in_memory(&body)
-        {
-            return Ok(response);
-        }
-
-        let client = self.clone();
-        let Some(lane) = self.lane_of(&body) else {
-            let send = async move {
-                client
-                    .sender
-                    .send_until(&body, None, deadline, || false)
-                    .await
+        Box::pin(async move {
+            // The command is decoded only to authorize it against a ticket. The voters report
+            // validation errors.
+            let has_ticket = self.links.access().scope().is_some();
+            let command = if has_ticket {
+                body.validate().ok().flatten()
+            } else {
+                None
             };
-            return boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
-        };
+            self.sender.authorize(&body, command.as_ref())?;
 
-        let demand = Demand::of_query(&body);
-        let send = move |permit: Permit| async move {
-            let response = client.sender.send(&body, None, &permit).await;
-            permit.record(&response);
+            if let Some(server) = &self.server
+                && let Some(response) = server.read_in_memory(&body)
+            {
+                return Ok(response);
+            }
+
+            let client = self.clone();
+            let Some(lane) = self.lane_of(&body) else {
+                let send = async move {
+                    client
+                        .sender
+                        .send_until(&body, None, deadline, || false)
+                        .await
+                };
+                return boxed_in_runtime(self.admission.run_exempt(deadline, send)).await?;
+            };
+
+            let demand = Demand::of_query(&body);
+            let send = move |permit: Permit| async move {
+                let response = client.sender.send(&body, None, &permit).await;
+                permit.record(&response);
+                response
+            };
+
+            let admitted = self.admission.run(lane, demand, deadline, send);
+            let response = in_runtime(pin!(admitted)).await.flatten();
+
+            // After a response, the call's next requests count as begun work. After a failure, they
+            // wait as new work again, unless the call runs under `Call::begun` or in a user's
+            // closure.
+            Call::set_begun(response.is_ok());
             response
-        };
-
-        let admitted = self.admission.run(lane, demand, deadline, send);
-        let response = in_runtime(pin!(admitted)).await.flatten();
-
-        // After a response, the call's next requests count as begun work. After a failure, they
-        // wait as new work again, unless the call runs under `Call::begun` or in a user's closure.
-        Call::set_begun(response.is_ok());
-        response
+        })
     }
 
     /// Returns the lane in which a request needs admission, or `None` if it is exempt.

@@ -3,8 +3,6 @@
 //! idempotent.
 
 use std::collections::BTreeSet;
-use std::future::ready;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -153,10 +151,9 @@ impl Sender {
     /// Returns whether `response` counts only once a read barrier has passed. Its voter may have
     /// served it without a quorum, and without knowing of the other cluster that this node has met.
     fn needs_barrier(&self, body: &RequestBody, response: &Response) -> bool {
-        let RequestBody::Read { as_of, .. } = body else {
-            return false;
-        };
-        *as_of == AsOf::Now && response.has_record() && knows_other_cluster(&self.links)
+        let is_linearizable =
+            matches!(body, RequestBody::Read { as_of, .. } if *as_of == AsOf::Now);
+        is_linearizable && response.has_record() && knows_other_cluster(&self.links)
     }
 
     /// Waits for `backoff`, or until a change in the connections makes a retry worthwhile.
@@ -362,11 +359,15 @@ pub(super) fn first_attempt_timeout(body: &RequestBody) -> Duration {
 
 /// Waits for the other attempts of a command that a full cluster has refused, because a hedged one
 /// may have been admitted.
-async fn first_admitted(responses: impl Stream<Item = Response>) -> Result<Response, RequestError> {
-    let is_admitted =
-        |it: &Response| matches!(it, Response::Committed { .. } | Response::Leases(_));
-    let mut admitted = pin!(responses.filter(|it| ready(is_admitted(it))));
-    admitted.next().await.ok_or(RequestError::DiskFull)
+async fn first_admitted(
+    mut responses: impl Stream<Item = Response> + Unpin,
+) -> Result<Response, RequestError> {
+    while let Some(response) = responses.next().await {
+        if let Response::Committed { .. } | Response::Leases(_) = response {
+            return Ok(response);
+        }
+    }
+    Err(RequestError::DiskFull)
 }
 
 /// Returns whether a refusal is for a feature level that may be about to rise. `since` keeps the
