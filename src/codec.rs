@@ -57,9 +57,9 @@ pub(crate) const SMALL_VALUE_DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const INITIAL_CAPACITY: usize = 384;
 
 const VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<VALUE_DECODE_BYTES_MAX>> =
-    bincode::config::standard().with_limit::<VALUE_DECODE_BYTES_MAX>();
+    bincode::config::standard().with_limit();
 const SMALL_VALUE_CONFIG: Configuration<LittleEndian, Varint, Limit<SMALL_VALUE_DECODE_BYTES_MAX>> =
-    bincode::config::standard().with_limit::<SMALL_VALUE_DECODE_BYTES_MAX>();
+    bincode::config::standard().with_limit();
 
 /// How a value is stored: see [`OnceConfig::encoding`](crate::OnceConfig::encoding).
 ///

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{io, thread};
 
-use futures::future::BoxFuture;
+use futures::FutureExt;
 use tokio::runtime::{Builder, EnterGuard, Handle};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, Sleep, Timeout};
@@ -86,8 +86,7 @@ pub(crate) fn in_runtime<F: Future + Unpin>(mut future: F) -> impl Future<Output
 pub(crate) fn boxed_in_runtime<'a, T: 'a>(
     future: impl Future<Output = T> + Send + 'a,
 ) -> impl Future<Output = T> + Send + 'a {
-    let erased: BoxFuture<'a, T> = Box::pin(future);
-    in_runtime(erased)
+    in_runtime(future.boxed())
 }
 
 pub(crate) fn sleep(duration: Duration) -> Sleep {
