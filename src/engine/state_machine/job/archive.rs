@@ -19,26 +19,9 @@ pub(crate) struct OutputRow {
     pub(crate) text: String,
 }
 
-/// Appends executions that were evicted from the job's row.
-pub(super) fn append_executions<R: RowsMut>(
-    rows: &mut R,
-    group: GroupId,
-    job: JobId,
-    executions: &[ExecutionRow],
-) -> Result<(), R::Error> {
-    append(rows, JOB_ARCHIVE, group, job, executions)
-}
-
-pub(super) fn append_output<R: RowsMut>(
-    rows: &mut R,
-    group: GroupId,
-    job: JobId,
-    output: OutputRow,
-) -> Result<(), R::Error> {
-    append(rows, JOB_OUTPUT, group, job, &[output])
-}
-
-fn append<R: RowsMut, T: Encode>(
+/// Appends to a job's ring in `table`: `JOB_ARCHIVE` for the executions that were evicted from its
+/// row, or `JOB_OUTPUT` for an [`OutputRow`].
+pub(super) fn append<R: RowsMut, T: Encode>(
     rows: &mut R,
     table: u8,
     group: GroupId,
@@ -50,11 +33,11 @@ fn append<R: RowsMut, T: Encode>(
     }
 
     // The counter holds the number of items ever appended.
-    let count_key = key(table, group, job, &[]);
+    let count_key = job.key(table, group);
     let mut count: u64 = rows::find(rows, &count_key)?.unwrap_or_default();
     for item in items {
         let index = (count % RING_CAPACITY) as u8;
-        rows.put(key(table, group, job, &[index]), rows::pack(item));
+        rows.put(item_key(table, group, job, index), rows::pack(item));
         count += 1;
     }
     rows.put(count_key, rows::pack(&count));
@@ -91,10 +74,10 @@ fn read_ring<T: Decode<()>, R: Rows>(
 ) -> Result<Vec<T>, R::Error> {
     let mut items = Vec::new();
     for index in 0..RING_CAPACITY as u8 {
-        match rows::find(rows, &key(table, group, job, &[index]))? {
-            Some(item) => items.push(item),
-            None => break,
-        }
+        let Some(item) = rows::find(rows, &item_key(table, group, job, index))? else {
+            break;
+        };
+        items.push(item);
     }
     Ok(items)
 }
@@ -106,10 +89,10 @@ pub(super) fn remove_all<R: RowsMut>(
     job: JobId,
 ) -> Result<(), R::Error> {
     for table in [JOB_ARCHIVE, JOB_OUTPUT] {
-        let count_key = key(table, group, job, &[]);
+        let count_key = job.key(table, group);
         let count: u64 = rows::find(rows, &count_key)?.unwrap_or_default();
         for index in 0..count.min(RING_CAPACITY) as u8 {
-            rows.delete(key(table, group, job, &[index]));
+            rows.delete(item_key(table, group, job, index));
         }
         if count > 0 {
             rows.delete(count_key);
@@ -118,7 +101,6 @@ pub(super) fn remove_all<R: RowsMut>(
     Ok(())
 }
 
-fn key(table: u8, group: GroupId, job: JobId, suffix: &[u8]) -> Vec<u8> {
-    let id = job.as_u64().to_be_bytes();
-    rows::key(table, group, &[&id[..], suffix].concat())
+fn item_key(table: u8, group: GroupId, job: JobId, index: u8) -> Vec<u8> {
+    [&job.key(table, group)[..], &[index]].concat()
 }

@@ -22,7 +22,7 @@ mod tick;
 use std::fmt;
 use std::sync::Arc;
 
-use super::rows::RowsMut;
+use super::rows::{JOB_ARCHIVE, JOB_OUTPUT, RowsMut};
 use super::task::{ClaimId, Failure, HistoryAction, Outcome, check_actor};
 use crate::codec::{Decode, Encode, Unused};
 use crate::id::{GroupId, Version};
@@ -35,7 +35,7 @@ pub(crate) use notifications::{
 pub(crate) use on_failure::{ALL_JOBS, check_report, on_failure};
 pub(crate) use record::{
     ERROR_BYTES_MAX, ExecutionEnd, ExecutionPhase, ExecutionResult, ExecutionRow, JobOrigin,
-    JobRow, OPERATIONS_MAX, RequestedRun, Retry, SkipReason, check_error,
+    JobRow, OPERATIONS_MAX, RequestedRun, Retry, SkipReason,
 };
 pub use record::{JobId, Slot};
 pub(crate) use spec::{Action, JobSpec, SPEC_BYTES_MAX};
@@ -240,8 +240,16 @@ impl JobCommand {
                 Err("a job's stored output must be at most 256 bytes")
             }
             JobStep::Notify(notify) => notify.check(),
-            JobStep::Finish { outcome, .. } => check_error(outcome),
-            JobStep::Fail { failure, .. } => check_error(&Outcome::Failed(failure.clone())),
+            JobStep::Finish {
+                outcome: Outcome::Failed(failure),
+                ..
+            }
+            | JobStep::Fail { failure, .. }
+                if let Failure::Error(reason) = failure
+                    && reason.len() > ERROR_BYTES_MAX =>
+            {
+                Err("a job's failure reason must be at most 256 bytes")
+            }
             JobStep::Skip(SkippedTicks { first, last, .. })
                 if !first.is_valid() || !last.is_valid() || first > last =>
             {
@@ -261,35 +269,34 @@ impl fmt::Display for JobCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The text is the step, the job, and the sender, such as `pause job 7 by "ana"`.
         match &self.step {
-            JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str("create")?,
-            JobStep::Pause if Marker::Delete.is_on(self.id) => f.write_str("stop and delete")?,
-            JobStep::Pause => f.write_str("pause")?,
-            JobStep::Change(_) if Marker::Stop.is_on(self.id) => f.write_str("stop")?,
-            JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change")?,
-            JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of")?,
-            JobStep::ClaimFailureReport { slot } => {
-                write!(f, "claim the failure report {slot} of")?;
-            }
-            JobStep::Notify(_) => f.write_str("notify of a failure of")?,
-            JobStep::Succeed { slot, .. } => write!(f, "finish {slot}, succeeded, of")?,
-            JobStep::ResumeFrom { .. } => f.write_str("resume")?,
-            JobStep::Delete => f.write_str("delete")?,
-            JobStep::RunNow => f.write_str("run now")?,
-            JobStep::Claim { slot, attempt } => write!(f, "claim {slot}, attempt {attempt}, of")?,
-            JobStep::Finish { slot, outcome } if outcome.is_success() => {
-                write!(f, "finish {slot}, succeeded, of")?;
-            }
+            JobStep::Create(_) | JobStep::CreateWith(..) => f.write_str("create"),
+            JobStep::Pause if Marker::Delete.is_on(self.id) => f.write_str("stop and delete"),
+            JobStep::Pause => f.write_str("pause"),
+            JobStep::Change(_) if Marker::Stop.is_on(self.id) => f.write_str("stop"),
+            JobStep::Change(_) | JobStep::ChangeWith(..) => f.write_str("change"),
+            JobStep::SetOnFailure(_) => f.write_str("set what is done after failures of"),
+            JobStep::ClaimFailureReport { slot } => write!(f, "claim the failure report {slot} of"),
+            JobStep::Notify(_) => f.write_str("notify of a failure of"),
+            JobStep::ResumeFrom { .. } => f.write_str("resume"),
+            JobStep::Delete => f.write_str("delete"),
+            JobStep::RunNow => f.write_str("run now"),
+            JobStep::Claim { slot, attempt } => write!(f, "claim {slot}, attempt {attempt}, of"),
+            JobStep::Succeed { slot, .. }
+            | JobStep::Finish {
+                slot,
+                outcome: Outcome::Succeeded { .. },
+            } => write!(f, "finish {slot}, succeeded, of"),
             JobStep::Finish { slot, .. } | JobStep::Fail { slot, .. } => {
-                write!(f, "finish {slot}, failed, of")?;
+                write!(f, "finish {slot}, failed, of")
             }
-            JobStep::Expire { slot } => write!(f, "expire {slot} of")?,
-            JobStep::Abandon { slot } => write!(f, "abandon {slot} of")?,
+            JobStep::Expire { slot } => write!(f, "expire {slot} of"),
+            JobStep::Abandon { slot } => write!(f, "abandon {slot} of"),
             JobStep::Skip(SkippedTicks { last, ticks, .. }) => {
-                write!(f, "skip {ticks} ticks up to {last} of")?;
+                write!(f, "skip {ticks} ticks up to {last} of")
             }
-            JobStep::FinalizeFailures => f.write_str("finalize the failures of")?,
+            JobStep::FinalizeFailures => f.write_str("finalize the failures of"),
             JobStep::Unused2(never) | JobStep::Unused8(never) => match *never {},
-        }
+        }?;
 
         match self.step {
             // The job has no ID yet.
@@ -358,7 +365,7 @@ pub(crate) fn apply<R: RowsMut>(
         _ => table::get(rows, group, command.job)?,
     };
 
-    // The first three arms return early, because their steps never change the job's own row.
+    // The steps of the first three arms never change the job's own row.
     let result = match (&existing, &command.step) {
         (_, JobStep::SetOnFailure(action)) => {
             let result = on_failure::set_default(rows, group, version, command, action.as_deref())?;
@@ -373,16 +380,11 @@ pub(crate) fn apply<R: RowsMut>(
         (job, JobStep::ClaimFailureReport { slot }) => {
             let refusal =
                 notifications::claim_directly(rows, group, job.as_deref(), command, *slot)?;
-            return Ok(JobReply {
-                refusal,
-                job: existing,
-            });
+            refusal.map_or(Ok(None), Err)
         }
         (_, JobStep::Notify(notify)) => {
-            return Ok(JobReply {
-                refusal: notifications::apply(rows, group, command, notify)?,
-                job: existing,
-            });
+            let refusal = notifications::apply(rows, group, command, notify)?;
+            refusal.map_or(Ok(None), Err)
         }
         // The job has already been created or deleted.
         (Some(_), JobStep::Create(_) | JobStep::CreateWith(..)) | (None, JobStep::Delete) => {
@@ -403,15 +405,20 @@ pub(crate) fn apply<R: RowsMut>(
                 job: None,
             });
         }
-        (Some(job), JobStep::Change(spec) | JobStep::ChangeWith(spec, _)) => {
-            match table::check_change(rows, group, job, spec)? {
-                // A duplicate of a change that was already applied succeeds, even if its name is
-                // taken by now.
-                Some(refusal) if !job.operations.contains(&command.id) => Err(refusal),
-                _ => JobTransition::new(version, command, job).apply(),
-            }
+        // A duplicate of a change that was already applied succeeds, even if its name is taken by
+        // now.
+        (Some(job), JobStep::Change(spec) | JobStep::ChangeWith(spec, _))
+            if let Some(refusal) = table::check_change(rows, group, job, spec)?
+                && !job.operations.contains(&command.id) =>
+        {
+            Err(refusal)
         }
-        (Some(job), _) => JobTransition::new(version, command, job).apply(),
+        (Some(job), _) => JobTransition {
+            version,
+            command,
+            job,
+        }
+        .apply(),
     };
 
     // `Ok(Some(_))` is the updated job, and `Ok(None)` means that the command changes nothing.
@@ -426,7 +433,7 @@ pub(crate) fn apply<R: RowsMut>(
 
             let evicted = updated.trim();
             table::put(rows, group, existing.as_deref(), &updated)?;
-            archive::append_executions(rows, group, updated.id, &evicted)?;
+            archive::append(rows, JOB_ARCHIVE, group, updated.id, &evicted)?;
             put_side_rows(rows, group, version, command, &updated)?;
             audit::record(rows, group, version, command, Some(&updated))?;
             (None, Some(updated.into()))
@@ -449,14 +456,12 @@ fn put_side_rows<R: RowsMut>(
         step @ (JobStep::CreateWith(..) | JobStep::ChangeWith(..)) => {
             on_failure::put(rows, group, version, job.id, command.id, step.on_failure());
         }
-        JobStep::Succeed { slot, output, .. } => {
-            if let Some(execution) = job.execution(*slot) {
-                let output = OutputRow {
-                    version: execution.version,
-                    text: output.clone(),
-                };
-                archive::append_output(rows, group, job.id, output)?;
-            }
+        JobStep::Succeed { slot, output, .. } if let Some(execution) = job.execution(*slot) => {
+            let output = OutputRow {
+                version: execution.version,
+                text: output.clone(),
+            };
+            archive::append(rows, JOB_OUTPUT, group, job.id, &[output])?;
         }
         _ => {}
     }

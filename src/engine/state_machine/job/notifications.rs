@@ -142,7 +142,7 @@ pub(crate) fn failure_of(job: &JobRow, execution: &ExecutionRow) -> Option<(Fail
     }
 
     let missed = |ticks| (FailureKind::Missed, format!("ticks missed: {ticks}"));
-    Some(match &execution.end.as_ref()?.result {
+    Some(match execution.result()? {
         ExecutionResult::Ended(Outcome::Succeeded { .. }) => return None,
         ExecutionResult::Ended(Outcome::Failed(failure))
         | ExecutionResult::Failed { failure, .. } => (FailureKind::Failed, failure.to_string()),
@@ -362,12 +362,13 @@ pub(super) fn claim_directly<R: RowsMut>(
     command: &JobCommand,
     slot: Slot,
 ) -> Result<Option<JobRefusal>, R::Error> {
-    // If the report would be allowed, check it against the queue, so that one failure is not sent
-    // both ways.
-    let failure = job.and_then(|job| failure_of(job, job.execution(slot)?));
-    if let Ok(Some(_)) = on_failure::check_report(rows, group, job, command, slot)?
-        && let Some((kind, _)) = failure
-    {
+    let end_version = match on_failure::check_report(rows, group, job, command, slot)? {
+        Ok(Some(end_version)) => end_version,
+        repeated_or_refused => return Ok(repeated_or_refused.err()),
+    };
+
+    // Check the report against the queue, so that one failure is not sent both ways.
+    if let Some((kind, _)) = job.and_then(|job| failure_of(job, job.execution(slot)?)) {
         match get(rows, group, command.job, kind)? {
             // The sender takes over a queued notification that has had no attempt.
             Some(row) if row.attempts == 0 => start_quiet_period(rows, group, &row, command.at_ms),
@@ -380,7 +381,8 @@ pub(super) fn claim_directly<R: RowsMut>(
         }
     }
 
-    on_failure::claim_report(rows, group, job, command, slot)
+    on_failure::record_report(rows, group, command, end_version);
+    Ok(None)
 }
 
 /// Removes the rows of a job that is deleted.
@@ -390,7 +392,7 @@ pub(super) fn remove_all<R: RowsMut>(
     job: JobId,
 ) -> Result<(), R::Error> {
     for table in [JOB_NOTIFICATION, JOB_QUIET] {
-        let prefix = rows::key(table, group, &job.as_u64().to_be_bytes());
+        let prefix = job.key(table, group);
         let (entries, _) = rows::page(rows, &(prefix.clone()..rows::prefix_end(prefix)))?;
         for (key, _) in entries {
             rows.delete(key);
@@ -430,14 +432,12 @@ fn destination<R: Rows>(rows: &R, group: GroupId, job: JobId) -> Result<Destinat
         None => on_failure(rows, group, ALL_JOBS)?,
         job_action => job_action,
     };
-    let Some(action) = action else {
-        return Ok(None);
-    };
 
     // The leading format byte keeps a URL and a command from having the same encoding.
     let encoded = match &action {
-        Action::Call(call) => codec::encode(0, &call.url),
-        Action::Command(argv) => codec::encode(1, argv),
+        None => return Ok(None),
+        Some(Action::Call(call)) => codec::encode(0, &call.url),
+        Some(Action::Command(argv)) => codec::encode(1, argv),
     };
     let hash = blake3::hash(&encoded);
     let prefix = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
@@ -491,8 +491,7 @@ fn delay(start_ms: u64, duration_ms: u64) -> Delay {
 }
 
 fn key(table: u8, group: GroupId, job: JobId, kind: FailureKind) -> Vec<u8> {
-    let suffix = [&job.as_u64().to_be_bytes()[..], &[kind as u8]].concat();
-    rows::key(table, group, &suffix)
+    [&job.key(table, group)[..], &[kind as u8]].concat()
 }
 
 fn destinations_key(group: GroupId) -> Vec<u8> {

@@ -28,7 +28,7 @@ struct OnFailureRow {
 }
 
 /// A job's last reported failure.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Encode, Decode)]
 struct LastReportRow {
     /// The version at which the execution ended.
     end_version: Version,
@@ -43,7 +43,7 @@ pub(crate) fn on_failure<R: Rows>(
     group: GroupId,
     job: JobId,
 ) -> Result<Option<Action>, R::Error> {
-    let row: Option<OnFailureRow> = rows::find(rows, &key(JOB_ON_FAILURE, group, job))?;
+    let row: Option<OnFailureRow> = rows::find(rows, &job.key(JOB_ON_FAILURE, group))?;
     Ok(row.and_then(|row| row.action))
 }
 
@@ -56,7 +56,7 @@ pub(super) fn put<R: RowsMut>(
     command_id: ClaimId,
     action: Option<&Action>,
 ) {
-    let key = key(JOB_ON_FAILURE, group, job);
+    let key = job.key(JOB_ON_FAILURE, group);
     let row = OnFailureRow {
         version,
         command_id,
@@ -80,7 +80,7 @@ pub(super) fn set_default<R: RowsMut>(
     command: &JobCommand,
     action: Option<&Action>,
 ) -> Result<Result<bool, JobRefusal>, R::Error> {
-    let current: Option<OnFailureRow> = rows::find(rows, &key(JOB_ON_FAILURE, group, ALL_JOBS))?;
+    let current: Option<OnFailureRow> = rows::find(rows, &ALL_JOBS.key(JOB_ON_FAILURE, group))?;
     let current = current.unwrap_or_default();
 
     if current.command_id == command.id {
@@ -103,22 +103,15 @@ pub(crate) fn check_report<R: Rows>(
     command: &JobCommand,
     slot: Slot,
 ) -> Result<Result<Option<Version>, JobRefusal>, R::Error> {
-    let Some(job) = job else {
-        return Ok(Err(JobRefusal::Missing));
-    };
-    let Some(execution) = job.execution(slot) else {
+    let Some((job, execution)) = job.and_then(|job| Some((job, job.execution(slot)?))) else {
         return Ok(Err(JobRefusal::Missing));
     };
     let Some(end) = &execution.end else {
         return Ok(Err(JobRefusal::Missing));
     };
 
-    let last_report: Option<LastReportRow> =
-        rows::find(rows, &key(JOB_LAST_REPORT, group, job.id))?;
-    if last_report
-        .as_ref()
-        .is_some_and(|last_report| last_report.command_id == command.id)
-    {
+    let last_report: Option<LastReportRow> = rows::find(rows, &job.id.key(JOB_LAST_REPORT, group))?;
+    if last_report.is_some_and(|last_report| last_report.command_id == command.id) {
         return Ok(Ok(None));
     }
 
@@ -144,30 +137,22 @@ pub(crate) fn check_report<R: Rows>(
     }
 }
 
-/// Claims the report of a failure for this command. Returns the refusal, if any.
-pub(super) fn claim_report<R: RowsMut>(
+/// Records that `command` has claimed the report of the execution that ended at `end_version`.
+pub(super) fn record_report<R: RowsMut>(
     rows: &mut R,
     group: GroupId,
-    job: Option<&JobRow>,
     command: &JobCommand,
-    slot: Slot,
-) -> Result<Option<JobRefusal>, R::Error> {
-    Ok(match check_report(rows, group, job, command, slot)? {
-        Ok(Some(end_version)) => {
-            let last_report = LastReportRow {
-                end_version,
-                command_id: command.id,
-                at_ms: command.at_ms,
-            };
-            rows.put(
-                key(JOB_LAST_REPORT, group, command.job),
-                rows::pack(&last_report),
-            );
-            None
-        }
-        Ok(None) => None,
-        Err(refusal) => Some(refusal),
-    })
+    end_version: Version,
+) {
+    let last_report = LastReportRow {
+        end_version,
+        command_id: command.id,
+        at_ms: command.at_ms,
+    };
+    rows.put(
+        command.job.key(JOB_LAST_REPORT, group),
+        rows::pack(&last_report),
+    );
 }
 
 pub(super) fn remove_all<R: RowsMut>(
@@ -176,7 +161,7 @@ pub(super) fn remove_all<R: RowsMut>(
     job: JobId,
 ) -> Result<(), R::Error> {
     for table in [JOB_ON_FAILURE, JOB_LAST_REPORT] {
-        let key = key(table, group, job);
+        let key = job.key(table, group);
         if rows.get(&key)?.is_some() {
             rows.delete(key);
         }
@@ -191,10 +176,6 @@ pub(super) fn check(action: &Action) -> Result<(), &'static str> {
         return Err("the on-failure action must be at most 8 KiB");
     }
     Ok(())
-}
-
-fn key(table: u8, group: GroupId, job: JobId) -> Vec<u8> {
-    rows::key(table, group, &job.as_u64().to_be_bytes())
 }
 
 #[cfg(test)]

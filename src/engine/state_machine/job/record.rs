@@ -8,8 +8,9 @@ use std::sync::Arc;
 use super::marker::{Marker, payload};
 use super::{JobSpec, Tick};
 use crate::codec::{self, Decode, Encode};
-use crate::engine::state_machine::task::{ClaimId, Failure, Outcome};
-use crate::id::Version;
+use crate::engine::state_machine::rows;
+use crate::engine::state_machine::task::{ClaimId, Failure, Outcome, Policy};
+use crate::id::{GroupId, Version};
 
 /// The most executions kept in a job's row.
 pub(crate) const HISTORY_MAX: usize = 16;
@@ -45,6 +46,12 @@ impl JobId {
     #[doc(hidden)]
     pub fn from_version(version: Version) -> Self {
         Self(version.as_u64())
+    }
+
+    /// Returns the key of the job's row in `table`, which is the prefix of its keys if it has
+    /// several.
+    pub(super) fn key(self, table: u8, group: GroupId) -> Vec<u8> {
+        rows::key(table, group, &self.0.to_be_bytes())
     }
 
     /// Returns the ID as a number.
@@ -91,11 +98,7 @@ impl fmt::Display for Slot {
     }
 }
 
-impl fmt::Debug for Slot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+debug_is_display!(Slot);
 
 /// An execution, as of its latest attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -135,6 +138,16 @@ pub(crate) enum ExecutionResult {
     Skipped { ticks: u32, reason: SkipReason },
 }
 
+impl ExecutionResult {
+    /// Returns the failure that the worker reported.
+    pub(crate) fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Ended(Outcome::Failed(failure)) | Self::Failed { failure, .. } => Some(failure),
+            _ => None,
+        }
+    }
+}
+
 /// When a failed attempt may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Retry {
@@ -167,24 +180,18 @@ pub(crate) enum ExecutionPhase {
 }
 
 impl ExecutionRow {
-    /// Returns the phase, given how many retries the job's policy allows.
-    pub(crate) fn phase(&self, retries: u32) -> ExecutionPhase {
-        match self.end.as_ref().map(|end| &end.result) {
-            None => ExecutionPhase::Running,
-            Some(ExecutionResult::Missed | ExecutionResult::Skipped { .. }) => {
-                ExecutionPhase::Missed
-            }
-            Some(ExecutionResult::Abandoned) => ExecutionPhase::Abandoned,
-            Some(ExecutionResult::Ended(outcome)) if outcome.is_success() => {
-                ExecutionPhase::Succeeded
-            }
-            Some(ExecutionResult::Failed {
-                retry: Retry::Never,
-                ..
-            }) => ExecutionPhase::Failed,
-            Some(_) if self.attempt <= retries => ExecutionPhase::Waiting,
-            Some(_) => ExecutionPhase::Failed,
-        }
+    /// Returns how the latest attempt has ended, or `None` if it is running.
+    pub(crate) fn result(&self) -> Option<&ExecutionResult> {
+        Some(&self.end.as_ref()?.result)
+    }
+
+    /// Returns whether the latest attempt has ended because its worker missed its heartbeats.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn has_expired(&self) -> bool {
+        matches!(
+            self.result(),
+            Some(ExecutionResult::Expired | ExecutionResult::Abandoned)
+        )
     }
 
     /// Returns the version of the execution's last change.
@@ -235,24 +242,46 @@ pub(crate) struct JobRow {
 }
 
 impl JobRow {
+    /// Returns the job's name, or its ID if it has none.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn name_or_id(&self) -> String {
+        self.spec
+            .name()
+            .map_or_else(|| self.id.to_string(), String::from)
+    }
+
     pub(crate) fn retries(&self) -> u32 {
         self.spec.policy.retries()
     }
 
     /// Returns whether an attempt may be retried.
     pub(crate) fn is_at_least_once(&self) -> bool {
-        self.spec.policy != crate::engine::state_machine::task::Policy::AtMostOnce
+        self.spec.policy != Policy::AtMostOnce
     }
 
     pub(crate) fn execution(&self, slot: Slot) -> Option<&ExecutionRow> {
         self.executions
             .iter()
-            .rev()
-            .find(|execution| execution.slot == slot)
+            .rfind(|execution| execution.slot == slot)
     }
 
     pub(crate) fn phase(&self, execution: &ExecutionRow) -> ExecutionPhase {
-        execution.phase(self.retries())
+        match execution.result() {
+            None => ExecutionPhase::Running,
+            Some(ExecutionResult::Missed | ExecutionResult::Skipped { .. }) => {
+                ExecutionPhase::Missed
+            }
+            Some(ExecutionResult::Abandoned) => ExecutionPhase::Abandoned,
+            Some(ExecutionResult::Ended(outcome)) if outcome.is_success() => {
+                ExecutionPhase::Succeeded
+            }
+            Some(ExecutionResult::Failed {
+                retry: Retry::Never,
+                ..
+            }) => ExecutionPhase::Failed,
+            Some(_) if execution.attempt <= self.retries() => ExecutionPhase::Waiting,
+            Some(_) => ExecutionPhase::Failed,
+        }
     }
 
     /// Returns the version of a manual run that no worker has claimed yet.
@@ -265,8 +294,7 @@ impl JobRow {
     pub(crate) fn last_run(&self) -> Option<&ExecutionRow> {
         self.executions
             .iter()
-            .rev()
-            .find(|execution| self.phase(execution) != ExecutionPhase::Missed)
+            .rfind(|execution| self.phase(execution) != ExecutionPhase::Missed)
     }
 
     /// Returns when the job becomes evictable, in milliseconds since the Unix epoch. Only one-time
@@ -302,9 +330,19 @@ impl JobRow {
         })
     }
 
+    /// Returns whether an execution is running or awaiting a retry.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn is_active(&self) -> bool {
+        self.active_executions().next().is_some()
+    }
+
+    /// Returns whether the job's pause keeps `slot` from being claimed. Manual runs ignore it.
+    pub(crate) fn is_paused_for(&self, slot: Slot) -> bool {
+        self.is_paused && matches!(slot, Slot::Tick(_))
+    }
+
     /// Returns the active execution of a job that forbids overlap. No other execution can start
     /// until it ends.
-    #[cfg(feature = "jobs")]
     pub(crate) fn exclusive_run(&self) -> Option<&ExecutionRow> {
         if self.spec.is_exclusive() {
             self.active_executions().next()
@@ -313,11 +351,16 @@ impl JobRow {
         }
     }
 
-    /// Returns whether an attempt is running.
-    pub(crate) fn is_running(&self) -> bool {
+    /// Returns the executions whose latest attempt has not ended.
+    pub(crate) fn running_executions(&self) -> impl Iterator<Item = &ExecutionRow> {
         self.executions
             .iter()
-            .any(|execution| execution.end.is_none())
+            .filter(|execution| execution.end.is_none())
+    }
+
+    /// Returns whether an attempt is running.
+    pub(crate) fn is_running(&self) -> bool {
+        self.running_executions().next().is_some()
     }
 
     /// Returns the ID of the command that requests a stop of this execution. The row remembers
@@ -368,15 +411,13 @@ impl JobRow {
     /// ended ones. The newest always stays, which for a job without overlap is the only one that
     /// can be active.
     pub(crate) fn trim(&mut self) -> Vec<ExecutionRow> {
-        let mut evicted = Vec::new();
-
         // A tick beyond the high-water mark ran while a clock was ahead, and the mark has since
         // been moved back. Evict such ticks so that they can be claimed again.
         let is_rewound = |execution: &mut ExecutionRow| {
             let is_later = matches!(execution.slot, Slot::Tick(tick) if tick > self.last_tick);
             is_later && execution.end.is_some()
         };
-        evicted.extend(self.executions.extract_if(.., is_rewound));
+        let mut evicted: Vec<_> = self.executions.extract_if(.., is_rewound).collect();
 
         while self.executions.len() > 1 && !fits_in_row(&self.executions) {
             let newest = self.executions.len() - 1;
@@ -407,13 +448,4 @@ impl JobRow {
 
 fn fits_in_row(executions: &[ExecutionRow]) -> bool {
     executions.len() <= HISTORY_MAX && codec::encode(0, &executions).len() <= HISTORY_BYTES_MAX
-}
-
-pub(crate) fn check_error(outcome: &Outcome) -> Result<(), &'static str> {
-    match outcome {
-        Outcome::Failed(Failure::Error(reason)) if reason.len() > ERROR_BYTES_MAX => {
-            Err("a job's failure reason must be at most 256 bytes")
-        }
-        _ => Ok(()),
-    }
 }

@@ -2,7 +2,7 @@
 
 use super::Tick;
 use crate::codec::{self, Decode, Encode, Extended};
-use crate::engine::state_machine::task::Policy;
+use crate::engine::state_machine::task::{Policy, TaskSpec};
 
 /// The longest schedule or time zone name, in bytes.
 const SCHEDULE_BYTES_MAX: usize = 128;
@@ -162,14 +162,11 @@ impl JobSpec {
         }
 
         // A retry policy has the same limits as a task's.
-        match self.policy {
-            Policy::AtMostOnce => Ok(()),
-            Policy::AtLeastOnce { .. } => crate::engine::state_machine::task::TaskSpec {
-                policy: self.policy,
-                ttl_ms: None,
-            }
-            .check(),
-        }
+        let task = TaskSpec {
+            policy: self.policy,
+            ttl_ms: None,
+        };
+        task.check()
     }
 }
 
@@ -180,16 +177,12 @@ pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
     let starts_alphanumeric = name.starts_with(|first: char| first.is_ascii_alphanumeric());
 
-    if name.len() <= NAME_BYTES_MAX
+    let is_valid = name.len() <= NAME_BYTES_MAX
         && starts_alphanumeric
         && !is_number
-        && name.bytes().all(is_allowed)
-    {
-        Ok(())
-    } else {
-        Err(
-            "a name must be 1 to 63 letters, digits, dots, hyphens or underscores, must start \
-             with a letter or digit, and must not be a number",
-        )
-    }
+        && name.bytes().all(is_allowed);
+    is_valid.ok_or(
+        "a name must be 1 to 63 letters, digits, dots, hyphens or underscores, must start \
+         with a letter or digit, and must not be a number",
+    )
 }

@@ -13,20 +13,12 @@ type JobStepResult = Result<Option<JobRow>, JobRefusal>;
 
 /// A command, its log index, and the job that it applies to.
 pub(super) struct JobTransition<'a> {
-    version: Version,
-    command: &'a JobCommand,
-    job: &'a JobRow,
+    pub(super) version: Version,
+    pub(super) command: &'a JobCommand,
+    pub(super) job: &'a JobRow,
 }
 
-impl<'a> JobTransition<'a> {
-    pub(super) fn new(version: Version, command: &'a JobCommand, job: &'a JobRow) -> Self {
-        Self {
-            version,
-            command,
-            job,
-        }
-    }
-
+impl JobTransition<'_> {
     pub(super) fn apply(&self) -> JobStepResult {
         match &self.command.step {
             JobStep::Pause
@@ -76,11 +68,9 @@ impl<'a> JobTransition<'a> {
             if self.job.phase(execution) == ExecutionPhase::Failed
                 && let Some(end) = &mut execution.end
             {
-                let failure = match &end.result {
-                    ExecutionResult::Ended(Outcome::Failed(failure))
-                    | ExecutionResult::Failed { failure, .. } => failure.clone(),
-                    _ => Failure::Error("the worker has stopped reporting".into()),
-                };
+                let reported = end.result.failure().cloned();
+                let failure =
+                    reported.unwrap_or(Failure::Error("the worker has stopped reporting".into()));
                 end.result = ExecutionResult::Failed {
                     failure,
                     retry: Retry::Never,
@@ -94,7 +84,7 @@ impl<'a> JobTransition<'a> {
     /// Records the result that the worker reports.
     fn finish(&self, slot: Slot, result: ExecutionResult) -> JobStepResult {
         let execution = self.claimed_execution(slot)?;
-        match execution.end.as_ref().map(|end| &end.result) {
+        match execution.result() {
             Some(ExecutionResult::Ended(_) | ExecutionResult::Failed { .. }) => Ok(None),
             // An abandoned attempt's late outcome counts: its worker was alive after all.
             None | Some(ExecutionResult::Abandoned) => {
@@ -217,9 +207,7 @@ impl<'a> JobTransition<'a> {
                 ExecutionPhase::Waiting if latest.claim == self.command.id => {
                     Err(JobRefusal::Superseded)
                 }
-                ExecutionPhase::Waiting if job.is_paused && matches!(slot, Slot::Tick(_)) => {
-                    Err(JobRefusal::Paused)
-                }
+                ExecutionPhase::Waiting if job.is_paused_for(slot) => Err(JobRefusal::Paused),
                 ExecutionPhase::Waiting if attempt == latest.attempt + 1 => {
                     Ok(Some(self.with_execution(next)))
                 }
@@ -262,15 +250,12 @@ impl<'a> JobTransition<'a> {
     }
 
     fn check_no_overlap(&self) -> Result<(), JobRefusal> {
-        if self.job.spec.is_exclusive() && self.job.active_executions().next().is_some() {
-            Err(JobRefusal::Running)
-        } else {
-            Ok(())
-        }
+        let is_idle = self.job.exclusive_run().is_none();
+        is_idle.ok_or(JobRefusal::Running)
     }
 
     /// Returns the slot's execution if this command holds its claim.
-    fn claimed_execution(&self, slot: Slot) -> Result<&'a ExecutionRow, JobRefusal> {
+    fn claimed_execution(&self, slot: Slot) -> Result<&ExecutionRow, JobRefusal> {
         let execution = self.job.execution(slot).ok_or(JobRefusal::Missing)?;
         if execution.claim == self.command.id {
             Ok(execution)

@@ -46,7 +46,7 @@ pub(crate) fn get<R: Rows>(
     group: GroupId,
     id: JobId,
 ) -> Result<Option<Arc<JobRow>>, R::Error> {
-    rows::find(rows, &job_key(group, id))
+    rows::find(rows, &id.key(JOB, group))
 }
 
 /// Returns a page of up to `limit` jobs starting at `from`, and the first ID of the next page.
@@ -203,7 +203,7 @@ pub(super) fn put<R: RowsMut>(
         rows.put(expiry_key(group, at_ms, job.id), Vec::new());
     }
 
-    rows.put(job_key(group, job.id), rows::pack(job));
+    rows.put(job.id.key(JOB, group), rows::pack(job));
     Ok(())
 }
 
@@ -216,7 +216,7 @@ pub(super) fn remove<R: RowsMut>(
 ) -> Result<(), R::Error> {
     remove_indexes(rows, group, job);
     rows.delete(rows::key(JOB_CREATION, group, &job.origin.id.0));
-    rows.delete(job_key(group, job.id));
+    rows.delete(job.id.key(JOB, group));
 
     archive::remove_all(rows, group, job.id)?;
     on_failure::remove_all(rows, group, job.id)?;
@@ -252,10 +252,6 @@ fn name_key(group: GroupId, name: &str) -> Vec<u8> {
 fn expiry_key(group: GroupId, at_ms: u64, id: JobId) -> Vec<u8> {
     let suffix = [at_ms, id.as_u64()].map(u64::to_be_bytes);
     rows::key(JOB_EXPIRY, group, suffix.as_flattened())
-}
-
-fn job_key(group: GroupId, id: JobId) -> Vec<u8> {
-    rows::key(JOB, group, &id.as_u64().to_be_bytes())
 }
 
 fn decode_id(bytes: &[u8]) -> Result<JobId, MalformedError> {

@@ -82,8 +82,7 @@ impl Tick {
 
         // Subtract whole months from the days since the epoch until less than a month is left.
         let mut days = seconds / (24 * 60 * 60);
-        let mut year = YEAR_MIN;
-        while year <= YEAR_MAX {
+        for year in YEAR_MIN..=YEAR_MAX {
             for month in 1..=12 {
                 let month_days = u64::from(days_in_month(year, month));
                 if days < month_days {
@@ -91,7 +90,6 @@ impl Tick {
                 }
                 days -= month_days;
             }
-            year += 1;
         }
         None
     }
@@ -148,11 +146,7 @@ impl fmt::Display for Tick {
     }
 }
 
-impl fmt::Debug for Tick {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+debug_is_display!(Tick);
 
 /// Why a string cannot be parsed as a [`Tick`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -187,12 +181,11 @@ impl FromStr for Tick {
         }
 
         let field = |from: usize, to: usize| {
-            let digits = text.get(from..to).ok_or(TickError::Malformed)?;
-            if digits.bytes().all(|byte| byte.is_ascii_digit()) {
-                digits.parse::<u16>().map_err(|_| TickError::Malformed)
-            } else {
-                Err(TickError::Malformed)
-            }
+            // `parse` alone would accept a leading `+`.
+            let digits = text.get(from..to).filter(|digits| !digits.starts_with('+'));
+            digits
+                .and_then(|digits| digits.parse::<u16>().ok())
+                .ok_or(TickError::Malformed)
         };
 
         let year = field(0, 4)?;

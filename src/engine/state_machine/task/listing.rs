@@ -63,13 +63,12 @@ pub(crate) fn delta<R: Rows>(
     }
 
     let removed = totals(rows, group)?.removed;
-    let removals = if removed > after {
-        Some(match removals(rows, recent, group, after)? {
-            Some(names) => Removals::Named(names),
-            None => Removals::AllExcept(names(rows, group)?),
-        })
-    } else {
+    let removals = if removed <= after {
         None
+    } else if let Some(names) = removals(rows, recent, group, after)? {
+        Some(Removals::Named(names))
+    } else {
+        Some(Removals::AllExcept(names(rows, group)?))
     };
     Ok(Some(NamespaceDelta {
         version,

@@ -233,7 +233,17 @@ pub(crate) fn apply<R: RowsMut>(
         }
 
         if let (Some(before), Some(kind)) = (&existing, history_action(&command.step)) {
-            table::append_history(rows, group, &history_entry(version, command, before, kind))?;
+            let entry = HistoryRow {
+                version,
+                at_ms: command.at_ms,
+                by: command.by.clone(),
+                task: name.clone(),
+                generation: before.generation,
+                kind,
+                id: command.id,
+                origin_id: before.origin.id,
+            };
+            table::append_history(rows, group, &entry)?;
         }
     }
 
@@ -306,24 +316,6 @@ fn history_action(step: &TaskStep) -> Option<HistoryAction> {
     }
 }
 
-fn history_entry(
-    version: Version,
-    command: &TaskCommand,
-    before: &TaskRow,
-    kind: HistoryAction,
-) -> HistoryRow {
-    HistoryRow {
-        version,
-        at_ms: command.at_ms,
-        by: command.by.clone(),
-        task: command.task.clone(),
-        generation: before.generation,
-        kind,
-        id: command.id,
-        origin_id: before.origin.id,
-    }
-}
-
 /// Creates a task that does not exist, and starts its first attempt if the step is a claim.
 fn create<R: RowsMut>(
     rows: &mut R,
@@ -334,12 +326,13 @@ fn create<R: RowsMut>(
 ) -> Result<TaskStepResult, R::Error> {
     // Removed tasks leave no tombstones, so after any removal this could be a late duplicate that
     // would resurrect one.
-    if table::totals(rows, group)?.removed > command.read_version {
+    let totals = table::totals(rows, group)?;
+    if totals.removed > command.read_version {
         return Ok(Err(TaskRefusal::Changed));
     }
 
     // Expired tasks count toward the limit until they are removed.
-    if table::totals(rows, group)?.tasks >= TASKS_MAX {
+    if totals.tasks >= TASKS_MAX {
         table::remove_expired(rows, group, command.at_ms, version)?;
         if table::totals(rows, group)?.tasks >= TASKS_MAX {
             return Ok(Err(TaskRefusal::Full));

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
+
 use crate::codec::{Decode, Encode, Extended};
 use crate::id::Version;
 
@@ -152,11 +154,7 @@ impl fmt::Display for ClaimId {
     }
 }
 
-impl fmt::Debug for ClaimId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+debug_is_display!(ClaimId);
 
 /// The error returned when a string is not a valid [`ClaimId`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -169,14 +167,10 @@ impl FromStr for ClaimId {
     type Err = ClaimIdError;
 
     fn from_str(text: &str) -> Result<Self, ClaimIdError> {
-        // `from_str_radix` alone would also accept a sign or fewer digits.
-        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_hex {
-            return Err(ClaimIdError);
-        }
-
-        let number = u128::from_str_radix(text, 16).map_err(|_| ClaimIdError)?;
-        Ok(Self(number.to_be_bytes()))
+        let bytes = HEXLOWER_PERMISSIVE
+            .decode(text.as_bytes())
+            .map_err(|_| ClaimIdError)?;
+        bytes.try_into().map(Self).map_err(|_| ClaimIdError)
     }
 }
 
@@ -285,11 +279,8 @@ impl TaskMetadata {
     pub fn check(&self) -> Result<(), &'static str> {
         let entries = self.labels.iter().chain(&self.annotations);
         let bytes: usize = entries.map(|(name, value)| name.len() + value.len()).sum();
-        if bytes <= METADATA_BYTES_MAX {
-            Ok(())
-        } else {
-            Err("a task's labels and annotations must total at most 8,192 bytes")
-        }
+        let fits = bytes <= METADATA_BYTES_MAX;
+        fits.ok_or("a task's labels and annotations must total at most 8,192 bytes")
     }
 }
 
@@ -313,7 +304,7 @@ impl TaskRow {
             return TaskPhase::Pending;
         };
 
-        match attempt.end.as_ref().map(|end| &end.result) {
+        match self.last_result() {
             None => TaskPhase::Running,
             Some(AttemptResult::Ended(outcome) | AttemptResult::Resolved { outcome, .. })
                 if outcome.is_success() =>
@@ -401,7 +392,7 @@ pub enum HistoryAction {
 }
 
 pub fn check_name(name: &str) -> Result<(), &'static str> {
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         return Err("a task name must be 1 to 200 bytes, without control characters");
     }
     Ok(())
@@ -409,11 +400,9 @@ pub fn check_name(name: &str) -> Result<(), &'static str> {
 
 pub(crate) fn check_actor(name: &str) -> Result<(), &'static str> {
     // The name is shown in other users' terminals, so it must not contain escape sequences.
-    if name.len() <= ACTOR_BYTES_MAX && !name.chars().any(char::is_control) {
-        Ok(())
-    } else {
-        Err("an executor or operator name must be at most 128 bytes, without control characters")
-    }
+    let is_valid = name.len() <= ACTOR_BYTES_MAX && !name.contains(char::is_control);
+    is_valid
+        .ok_or("an executor or operator name must be at most 128 bytes, without control characters")
 }
 
 pub(crate) fn check_outcome(outcome: &Outcome) -> Result<(), &'static str> {

@@ -146,20 +146,17 @@ impl TaskTransition<'_> {
 
     fn finish(self, outcome: &Outcome) -> TaskStepResult {
         match self.task.last_result() {
-            None => self.end_attempt(AttemptResult::Ended(outcome.clone())),
             Some(AttemptResult::Ended(_)) => self.keep_version(),
-            // The attempt has expired, but its late outcome still counts because no retry has
+            Some(_) if self.task.has_ended() => Err(TaskRefusal::Ended),
+            // Even if the attempt has expired, its late outcome counts, because no retry has
             // started and no final result was published.
-            Some(_) if self.task.phase() == TaskPhase::Waiting => {
-                self.end_attempt(AttemptResult::Ended(outcome.clone()))
-            }
-            Some(_) => Err(TaskRefusal::Ended),
+            _ => self.end_attempt(AttemptResult::Ended(outcome.clone())),
         }
     }
 
     /// Undoes a claim whose action never started, so that it does not use up an attempt.
     fn release(mut self) -> TaskStepResult {
-        if !self.owns_last_attempt() || self.task.phase() != TaskPhase::Running {
+        if self.task.running_claim() != Some(self.command.id) {
             // The claim has already ended or been superseded.
             return self.keep_version();
         }
