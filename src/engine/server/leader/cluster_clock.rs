@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::time_bounds::{ClockReading, QuorumReadings};
 use crate::clock::Clock;
 use crate::engine::protocol::{Request, RequestBody, Response};
-use crate::engine::server::request_queue::RequestQueue;
 use crate::engine::server::{STEP_TIMEOUT, Server};
 use crate::engine::state_machine::expiring::TimeBounds;
 use crate::id::NodeId;
@@ -151,7 +150,7 @@ impl ClockSample {
 
 /// Returns how many milliseconds `remote` is ahead of `local`.
 fn offset(remote: u64, local: u64) -> i64 {
-    i64::try_from(i128::from(remote) - i128::from(local)).unwrap_or(i64::MAX)
+    remote.checked_signed_diff(local).unwrap_or(i64::MAX)
 }
 
 /// Returns the median offset and its uncertainty.
@@ -188,24 +187,22 @@ pub(crate) async fn run_clock_sync(server: Weak<Server>) {
         contact.mark_unchanged();
         let measured_ms = sync_clock(&this).await;
 
-        let jumped = match this.voter.get() {
-            Some(voter) => voter.leader.clock.jumped.clone(),
-            None => Arc::default(),
-        };
+        let jumped = this
+            .voter
+            .get()
+            .map_or_default(|voter| voter.leader.clock.jumped.clone());
         if let Some(ahead_ms) = measured_ms {
             let seconds = ahead_ms.unsigned_abs() / 1_000;
             this.metrics.clock_skew_seconds.set(seconds);
+
+            if ahead_ms.abs_diff(reported_ms) > SKEW_TOLERANCE_MS {
+                reported_ms = ahead_ms;
+                log_skew(ahead_ms);
+            }
         }
 
         // Do not keep the server alive during the wait.
         drop(this);
-
-        if let Some(ahead_ms) = measured_ms
-            && ahead_ms.abs_diff(reported_ms) > SKEW_TOLERANCE_MS
-        {
-            reported_ms = ahead_ms;
-            log_skew(ahead_ms);
-        }
 
         let delay = if measured_ms.is_some() {
             SYNC_INTERVAL
@@ -269,21 +266,17 @@ async fn sync_clock(server: &Server) -> Option<i64> {
         *lock(&cluster_clock.last_readings) = Some((readings, voters));
     }
 
-    if !is_quorum {
-        return None;
-    }
-    Some(cluster_clock.record_offsets(offsets_ms))
+    is_quorum.then(|| cluster_clock.record_offsets(offsets_ms))
 }
 
 /// Measures how far another voter's clock is ahead, assuming symmetric latency (Cristian's
 /// algorithm). Also returns the reading itself.
 async fn measure_offset(server: &Server, voter: NodeId) -> Option<(i64, ClockReading)> {
-    let requests: &Arc<RequestQueue> = &server.requests;
     let request = Request::new(RequestBody::Clock, 0, Instant::now() + STEP_TIMEOUT);
 
     let sent_ms = server.clock.now_ms();
     let sent_at = Instant::now();
-    let response = timeout(STEP_TIMEOUT, requests.send(voter, &request, None)).await;
+    let response = timeout(STEP_TIMEOUT, server.requests.send(voter, &request, None)).await;
     let received_at = Instant::now();
     let round_trip = received_at - sent_at;
 

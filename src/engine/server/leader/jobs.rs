@@ -14,15 +14,19 @@ use crate::engine::protocol::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, Response,
 };
 use crate::engine::state_machine::job::{
-    self, ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRefusal, JobReply, JobRow,
-    JobStep, NotifyStep, Retry, Slot,
+    self, ExecutionPhase, ExecutionResult, ExecutionRow, JobCommand, JobId, JobRefusal, JobReply,
+    JobRow, JobStep, NotifyCommand, NotifyStep, Retry, Slot, Tick,
 };
-use crate::engine::state_machine::task::{self, ClaimId, Outcome};
+use crate::engine::state_machine::task::{self, ClaimId, Failure};
 use crate::engine::state_machine::{self, Command, Op, Reply};
+use crate::engine::storage::StateReader;
 use crate::id::{GroupId, Version};
 
 /// The backoff for a claim while too many executions of the job are running.
 const CONCURRENCY_BACKOFF: Duration = Duration::from_millis(1_000);
+
+/// The response to a command that is not logged, or `None` if the command passes the check.
+type Rejection = Result<Option<Response>, LeaderError>;
 
 /// Handles job commands and queries on the leader.
 pub(crate) struct JobLeader<'a>(pub(crate) &'a Leader);
@@ -32,33 +36,40 @@ impl JobLeader<'_> {
     pub(crate) async fn commit(
         &self,
         group: GroupId,
-        command: job::JobCommand,
+        command: JobCommand,
     ) -> Result<Response, LeaderError> {
-        if let Some(reply) = self.reject_failure_report(group, &command).await? {
-            return Ok(self.0.committed(reply));
-        }
-        if let Some(response) = self.reject_notification_claim(group, &command)? {
+        if let Some(response) = self.reject_forbidden_program(group, &command).await? {
             return Ok(response);
         }
-        if let Some(reply) = self.reject_forbidden_program(group, &command).await? {
-            return Ok(self.0.committed(reply));
-        }
 
-        if let Some(reply) = self.reject_taken_tick(group, &command)? {
-            return Ok(self.0.committed(reply));
-        }
-        if let Some(reply) = self.reject_outdated(group, &command).await? {
-            return Ok(self.0.committed(reply));
-        }
-
-        if let JobStep::Claim { slot, .. } = command.step {
-            let check = || self.check_claim(group, &command, slot);
-            if let Some(wait_ms) = claims::decide(check, || self.0.confirm_leadership()).await? {
-                return Ok(Response::Jobs(JobsResponse::RetryAfter { wait_ms }));
+        let rejection = match command.step {
+            JobStep::Claim {
+                slot: Slot::Tick(tick),
+                attempt: 1,
+            } if let Some(response) = self.reject_taken_tick(group, &command, tick)? => {
+                Some(response)
             }
-        }
+            JobStep::Claim { slot, .. } => {
+                let check = || self.check_claim(group, &command, slot);
+                let wait_ms = claims::decide(check, || self.0.confirm_leadership()).await?;
+                wait_ms.map(|wait_ms| Response::Jobs(JobsResponse::RetryAfter { wait_ms }))
+            }
+            JobStep::ClaimFailureReport { slot } => {
+                self.reject_failure_report(group, &command, slot).await?
+            }
+            JobStep::Notify(ref notify) if let NotifyStep::Claim { attempt } = notify.step => {
+                self.reject_notification_claim(group, &command, notify, attempt)?
+            }
+            JobStep::ResumeFrom { .. } | JobStep::Change(_) | JobStep::ChangeWith(..) => {
+                self.reject_outdated(group, &command).await?
+            }
+            _ => None,
+        };
 
-        self.write(group, command).await
+        match rejection {
+            Some(response) => Ok(response),
+            None => self.write(group, command).await,
+        }
     }
 
     /// Ends the job's overdue attempts and completes a pending stop, then returns whether the claim
@@ -66,7 +77,7 @@ impl JobLeader<'_> {
     async fn check_claim(
         &self,
         group: GroupId,
-        claim: &job::JobCommand,
+        claim: &JobCommand,
         slot: Slot,
     ) -> Result<ClaimCheck, LeaderError> {
         self.expire_overdue(group, claim.job, claim.id).await?;
@@ -82,32 +93,24 @@ impl JobLeader<'_> {
     async fn reject_failure_report(
         &self,
         group: GroupId,
-        command: &job::JobCommand,
-    ) -> Result<Option<Reply>, LeaderError> {
-        let JobStep::ClaimFailureReport { slot } = command.step else {
-            return Ok(None);
-        };
-
+        command: &JobCommand,
+        slot: Slot,
+    ) -> Rejection {
         self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
-        let at = state_machine::version(&rows, group)?;
 
         let mut command = command.clone();
         command.at_ms = self.0.now_ms()?;
         let existing = job::get(&rows, group, command.job)?;
-        let permission = job::check_report(&rows, group, existing.as_deref(), &command, slot)?;
-        Ok(permission
-            .err()
-            .map(|refusal| refusal_reply(at, refusal, None)))
+        match job::check_report(&rows, group, existing.as_deref(), &command, slot)? {
+            Ok(_) => Ok(None),
+            Err(refusal) => self.refuse(&rows, group, refusal, None),
+        }
     }
 
     /// Rejects a command that names a program which this leader's job rules do not allow, unless
     /// the command has already been applied.
-    async fn reject_forbidden_program(
-        &self,
-        group: GroupId,
-        command: &job::JobCommand,
-    ) -> Result<Option<Reply>, LeaderError> {
+    async fn reject_forbidden_program(&self, group: GroupId, command: &JobCommand) -> Rejection {
         let rules = &self.0.job_rules;
         let is_allowed = command.step.programs().all(|program| rules.allows(program));
         if is_allowed {
@@ -129,12 +132,7 @@ impl JobLeader<'_> {
             return Ok(None);
         }
 
-        let at = state_machine::version(&rows, group)?;
-        Ok(Some(refusal_reply(
-            at,
-            JobRefusal::CommandsNotAllowed,
-            None,
-        )))
+        self.refuse(&rows, group, JobRefusal::CommandsNotAllowed, None)
     }
 
     /// Responds to a claim of a notification that would be refused, without logging it. All workers
@@ -142,27 +140,34 @@ impl JobLeader<'_> {
     fn reject_notification_claim(
         &self,
         group: GroupId,
-        command: &job::JobCommand,
-    ) -> Result<Option<Response>, LeaderError> {
-        let JobStep::Notify(notify) = &command.step else {
-            return Ok(None);
-        };
-        let NotifyStep::Claim { attempt } = notify.step else {
-            return Ok(None);
-        };
-
+        command: &JobCommand,
+        notify: &NotifyCommand,
+        attempt: u32,
+    ) -> Rejection {
         let rows = self.0.rows()?;
         let mut stamped = command.clone();
         stamped.at_ms = self.0.now_ms()?;
-        let wait = job::claim_wait_ms(&rows, group, &stamped, notify, attempt)?;
-        Ok(match wait {
-            Ok(0) => None,
-            Ok(wait_ms) => Some(Response::Jobs(JobsResponse::RetryAfter { wait_ms })),
-            Err(refusal) => {
-                let at = state_machine::version(&rows, group)?;
-                Some(self.0.committed(refusal_reply(at, refusal, None)))
-            }
-        })
+        match job::claim_wait_ms(&rows, group, &stamped, notify, attempt)? {
+            Ok(0) => Ok(None),
+            Ok(wait_ms) => Ok(Some(Response::Jobs(JobsResponse::RetryAfter { wait_ms }))),
+            Err(refusal) => self.refuse(&rows, group, refusal, None),
+        }
+    }
+
+    /// Responds to a refused command without logging it.
+    fn refuse(
+        &self,
+        rows: &StateReader,
+        group: GroupId,
+        refusal: JobRefusal,
+        job: Option<Arc<JobRow>>,
+    ) -> Rejection {
+        let refusal = Some(refusal);
+        let reply = Reply {
+            job: Some(Box::new(JobReply { refusal, job })),
+            ..Reply::empty(state_machine::version(rows, group)?)
+        };
+        Ok(Some(self.0.committed(reply)))
     }
 
     /// Stamps a command with the cluster time and commits it. A step that changes an execution also
@@ -170,7 +175,7 @@ impl JobLeader<'_> {
     async fn write(
         &self,
         group: GroupId,
-        mut command: job::JobCommand,
+        mut command: JobCommand,
     ) -> Result<Response, LeaderError> {
         command.at_ms = self.0.now_ms()?;
 
@@ -207,48 +212,24 @@ impl JobLeader<'_> {
     /// Rejects the first claim of a tick that another worker has already taken, without logging it.
     /// This needs no leadership check, because a taken tick stays taken, and it covers most claims
     /// that lose the race.
-    fn reject_taken_tick(
-        &self,
-        group: GroupId,
-        command: &job::JobCommand,
-    ) -> Result<Option<Reply>, LeaderError> {
-        let JobStep::Claim {
-            slot: slot @ Slot::Tick(tick),
-            attempt: 1,
-        } = command.step
-        else {
-            return Ok(None);
-        };
-
+    fn reject_taken_tick(&self, group: GroupId, command: &JobCommand, tick: Tick) -> Rejection {
         let rows = self.0.rows()?;
         let job = job::get(&rows, group, command.job)?.filter(|job| tick <= job.last_tick);
         let Some(job) = job else { return Ok(None) };
 
         // The winner's repeated claim goes through the log, which confirms it.
-        let existing = job.execution(slot);
+        let existing = job.execution(Slot::Tick(tick));
         if existing.is_some_and(|existing| existing.claim == command.id) {
             return Ok(None);
         }
 
-        let at = state_machine::version(&rows, group)?;
-        Ok(Some(refusal_reply(at, JobRefusal::Ended, Some(job))))
+        self.refuse(&rows, group, JobRefusal::Ended, Some(job))
     }
 
     /// Rejects a change that resets a job's schedule position if the operator has not seen the
     /// job's latest version, because the last tick could run again. The operator rereads the job
     /// and retries.
-    async fn reject_outdated(
-        &self,
-        group: GroupId,
-        command: &job::JobCommand,
-    ) -> Result<Option<Reply>, LeaderError> {
-        if !matches!(
-            command.step,
-            JobStep::ResumeFrom { .. } | JobStep::Change(_) | JobStep::ChangeWith(..)
-        ) {
-            return Ok(None);
-        }
-
+    async fn reject_outdated(&self, group: GroupId, command: &JobCommand) -> Rejection {
         self.0.confirm_leadership().await?;
         let rows = self.0.rows()?;
 
@@ -256,9 +237,10 @@ impl JobLeader<'_> {
         let is_outdated = |job: &Arc<JobRow>| {
             job.changed > command.read_version && !job.operations.contains(&command.id)
         };
-        let job = job::get(&rows, group, command.job)?.filter(is_outdated);
-        let at = state_machine::version(&rows, group)?;
-        Ok(job.map(|job| refusal_reply(at, JobRefusal::Changed, Some(job))))
+        match job::get(&rows, group, command.job)?.filter(is_outdated) {
+            None => Ok(None),
+            job => self.refuse(&rows, group, JobRefusal::Changed, job),
+        }
     }
 
     /// Returns how long a claim must still wait. It waits after a failed attempt, and while another
@@ -266,24 +248,17 @@ impl JobLeader<'_> {
     fn backoff(
         &self,
         group: GroupId,
-        claim: &job::JobCommand,
+        claim: &JobCommand,
         slot: Slot,
     ) -> Result<Option<Duration>, LeaderError> {
         let Some(job) = job::get(&self.0.rows()?, group, claim.job)? else {
             return Ok(None);
         };
 
-        if job.execution(slot).is_none() && !job.has_room_for(&claim.by) {
-            return Ok(Some(CONCURRENCY_BACKOFF));
-        }
-
         let Some(failed) = job.execution(slot) else {
-            return Ok(None);
+            return Ok((!job.has_room_for(&claim.by)).then_some(CONCURRENCY_BACKOFF));
         };
-        if job.phase(failed) != ExecutionPhase::Waiting {
-            return Ok(None);
-        }
-        let Some(end) = &failed.end else {
+        let (ExecutionPhase::Waiting, Some(end)) = (job.phase(failed), &failed.end) else {
             return Ok(None);
         };
 
@@ -304,7 +279,8 @@ impl JobLeader<'_> {
         // immediate one would start on the worker that a rollout stops next, and use up an attempt.
         // That can still happen, so the last retry keeps its delay, which may outlast the rollout.
         let is_last_retry = failed.attempt >= job.retries();
-        if is_shutdown(&end.result) && !is_last_retry {
+        let is_shutdown = |failure: &Failure| failure.to_string().starts_with(job::SHUTDOWN_REASON);
+        if end.result.failure().is_some_and(is_shutdown) && !is_last_retry {
             backoff = backoff.min(LIVENESS_TIMEOUT);
         }
 
@@ -338,17 +314,15 @@ impl JobLeader<'_> {
             return Ok(());
         };
 
-        let is_candidate =
-            |execution: &&ExecutionRow| execution.end.is_none() && execution.claim != requester;
-        let running = job.active_executions().filter(is_candidate);
-        let overdue =
-            running.filter(|running| self.heartbeat_age(group, &job, running) >= LIVENESS_TIMEOUT);
+        let is_overdue = |running: &&ExecutionRow| {
+            running.claim != requester
+                && self.heartbeat_age(group, &job, running) >= LIVENESS_TIMEOUT
+        };
 
-        for ExecutionRow { slot, claim, .. } in overdue {
-            let slot = *slot;
-            let command = job::JobCommand {
+        for &ExecutionRow { slot, claim, .. } in job.running_executions().filter(is_overdue) {
+            let command = JobCommand {
                 job: id,
-                id: *claim,
+                id: claim,
                 by: String::new(),
                 read_version: Version::ZERO,
                 at_ms: 0,
@@ -374,28 +348,25 @@ impl JobLeader<'_> {
             JobsQuery::Get { job } => self.get(group, job).await?,
             JobsQuery::GetByName { name } => {
                 let job = job::get_by_name(&self.0.rows()?, group, &name)?;
-                let id = job.map_or(JobId::default(), |job| job.id);
-                self.get(group, id).await?
+                self.get(group, job.map_or_default(|job| job.id)).await?
             }
             JobsQuery::Page { from } => self.page(group, from, usize::MAX)?,
             JobsQuery::ShortPage { from, limit } => self.page(group, from, limit.into())?,
             JobsQuery::Renew { job, slot, claim } => {
-                let existing = job::get(&self.0.rows()?, group, job)?;
-                let running = existing.as_ref().and_then(|row| {
-                    let execution = row.execution(slot)?;
-                    let is_running = execution.end.is_none() && execution.claim == claim;
-                    is_running.then_some((row, execution))
-                });
-
-                if let Some((row, execution)) = running {
-                    self.record_heartbeat(group, row, execution);
+                if let Some(job) = job::get(&self.0.rows()?, group, job)?
+                    && let Some(execution) = job.execution(slot)
+                    && execution.end.is_none()
+                    && execution.claim == claim
+                {
+                    self.record_heartbeat(group, &job, execution);
+                    JobsResponse::Renewed(true)
+                } else {
+                    JobsResponse::Renewed(false)
                 }
-                JobsResponse::Renewed(running.is_some())
             }
             JobsQuery::GetByCreation { by } => {
                 let job = job::get_by_creation_id(&self.0.rows()?, group, by)?;
-                let id = job.map_or(JobId::default(), |job| job.id);
-                self.get(group, id).await?
+                self.get(group, job.map_or_default(|job| job.id)).await?
             }
             JobsQuery::History => {
                 let rows = self.0.rows()?;
@@ -403,11 +374,10 @@ impl JobLeader<'_> {
 
                 for entry in &mut history {
                     // The history names each job by its ID. Show its name instead if it has one.
-                    let job = match entry.task.parse() {
-                        Ok(id) => job::get(&rows, group, id)?,
-                        Err(_) => None,
-                    };
-                    if let Some(name) = job.as_ref().and_then(|job| job.spec.name()) {
+                    if let Ok(id) = entry.task.parse()
+                        && let Some(job) = job::get(&rows, group, id)?
+                        && let Some(name) = job.spec.name()
+                    {
                         entry.task = name.into();
                     }
                 }
@@ -429,7 +399,15 @@ impl JobLeader<'_> {
                     outputs: job::outputs(&rows, group, job)?,
                 }))
             }
-            JobsQuery::Notifications { from, to } => self.notifications(group, from, to)?,
+            JobsQuery::Notifications { from, to } => {
+                let (queued, next) = job::notifications(&self.0.rows()?, group, from, to)?;
+                let now_ms = self.0.now_ms()?;
+                JobsResponse::Notifications(Some(NotificationPage {
+                    queued,
+                    next,
+                    now_ms,
+                }))
+            }
         })
     }
 
@@ -445,23 +423,6 @@ impl JobLeader<'_> {
             workers: self.workers(group)?,
             next,
         })
-    }
-
-    /// Returns a page of the queued notifications.
-    fn notifications(
-        &self,
-        group: GroupId,
-        from: JobId,
-        to: JobId,
-    ) -> Result<JobsResponse, LeaderError> {
-        let rows = self.0.rows()?;
-        let (queued, next) = job::notifications(&rows, group, from, to)?;
-        let now_ms = self.0.now_ms()?;
-        Ok(JobsResponse::Notifications(Some(NotificationPage {
-            queued,
-            next,
-            now_ms,
-        })))
     }
 
     /// Returns a job after ending its overdue attempts and completing a pending stop.
@@ -485,11 +446,7 @@ impl JobLeader<'_> {
 
     /// Adds the heartbeat age of each running execution to a job's row.
     fn with_liveness(&self, group: GroupId, job: Arc<JobRow>) -> ObservedJob {
-        let running = job
-            .executions
-            .iter()
-            .filter(|execution| execution.end.is_none());
-        let ages_ms = running.map(|running| {
+        let ages_ms = job.running_executions().map(|running| {
             let age_ms = self.heartbeat_age(group, &job, running).as_millis();
             (running.slot, age_ms.try_into().unwrap_or(u64::MAX))
         });
@@ -497,26 +454,6 @@ impl JobLeader<'_> {
             heartbeat_ages_ms: ages_ms.collect(),
             job,
         }
-    }
-}
-
-/// Builds the reply for a refused command that is not logged. `at` is the namespace's version.
-fn refusal_reply(at: Version, refusal: JobRefusal, job: Option<Arc<JobRow>>) -> Reply {
-    let refusal = Some(refusal);
-    Reply {
-        job: Some(Box::new(JobReply { refusal, job })),
-        ..Reply::empty(at)
-    }
-}
-
-/// Returns whether the shutdown of its worker has ended an attempt.
-fn is_shutdown(result: &ExecutionResult) -> bool {
-    match result {
-        ExecutionResult::Ended(Outcome::Failed(failure))
-        | ExecutionResult::Failed { failure, .. } => {
-            failure.to_string().starts_with(job::SHUTDOWN_REASON)
-        }
-        _ => false,
     }
 }
 

@@ -10,9 +10,11 @@ use super::{Leader, LeaderError};
 use crate::engine::protocol::{ClaimHint, LeasesQuery, LeasesResponse, Response};
 use crate::engine::raft::Payload;
 use crate::engine::server::QUORUM_TIMEOUT;
-use crate::engine::state_machine::lease::{self, Acquire, LeaseState, LeaseStep, SessionId};
+use crate::engine::state_machine::lease::{
+    self, Acquire, LeaseCommand, LeaseState, LeaseStep, SessionId,
+};
 use crate::engine::state_machine::{self, Command, Op};
-use crate::id::GroupId;
+use crate::id::{GroupId, Version};
 
 /// Handles lease commands and renewals on the leader.
 pub(crate) struct LeaseLeader<'a>(pub(crate) &'a Leader);
@@ -22,12 +24,10 @@ impl LeaseLeader<'_> {
     pub(crate) async fn commit(
         &self,
         group: GroupId,
-        command: lease::LeaseCommand,
+        command: LeaseCommand,
     ) -> Result<Response, LeaderError> {
-        let session = command.session;
         if let LeaseStep::Acquire(request) = &command.step {
-            let request = request.clone();
-            let response = self.acquire(group, session, request, command).await;
+            let response = self.acquire(group, command.session, request).await;
             return response.map(Response::Leases);
         }
 
@@ -42,8 +42,7 @@ impl LeaseLeader<'_> {
         &self,
         group: GroupId,
         session: SessionId,
-        request: Acquire,
-        command: lease::LeaseCommand,
+        request: &Acquire,
     ) -> Result<LeasesResponse, LeaderError> {
         // Renew before the write, because the holder counts its TTL from before it sent the
         // request.
@@ -59,42 +58,45 @@ impl LeaseLeader<'_> {
 
         let turns = &self.0.lease_turns;
         let key = (group, request.name.clone());
-        let mut response = self.evaluate(group, session, &request)?;
+        let evaluate = || self.evaluate(group, session, request);
+        let (mut version, mut state) = evaluate()?;
 
         // Leave a free lease to the nodes that have waited longer. One of them may take it
         // meanwhile, so evaluate the request again after the wait.
         let mut turn = None;
-        if has_state(&response, LeaseState::Free) {
+        if state == LeaseState::Free {
             turn = turns.wait_for_turn(&key, session.node).await;
         }
         if turn.is_some() {
-            response = self.evaluate(group, session, &request)?;
+            (version, state) = evaluate()?;
         }
 
         // A response that the lease is held or acquired is final, and so needs a current state.
         // `Free` is decided by the log below, and after `Changed` the client retries with the
         // version in the response.
-        if !has_state(&response, LeaseState::Free) && !has_state(&response, LeaseState::Changed) {
+        if matches!(state, LeaseState::Held | LeaseState::Acquired(_)) {
             // This voter may have been deposed, or may not have applied everything that its
             // predecessor acknowledged.
             self.0.confirm_leadership().await?;
-            response = self.evaluate(group, session, &request)?;
+            (version, state) = evaluate()?;
         }
 
-        if has_state(&response, LeaseState::Free) {
-            self.propose_acquisition(group, &request, command).await?;
-            response = self.evaluate(group, session, &request)?;
+        if state == LeaseState::Free {
+            self.propose_acquisition(group, session, request).await?;
+            (version, state) = evaluate()?;
         }
+
+        let has_acquired = matches!(state, LeaseState::Acquired(_));
 
         // End the turn here, which lets the other nodes' requests continue.
         if let Some(mut ended) = turn {
-            ended.has_acquired = is_acquired(&response);
+            ended.has_acquired = has_acquired;
         }
 
-        if !is_acquired(&response) && ClaimHint::of(request.claim) == ClaimHint::Waits {
+        if !has_acquired && ClaimHint::of(request.claim) == ClaimHint::Waits {
             turns.record_waiter(key.clone(), session.node, request.claim);
         }
-        Ok(response)
+        Ok(LeasesResponse::Acquire { version, state })
     }
 
     /// Logs an acquisition unless it is a reservation for which there is no room. The lease then
@@ -102,8 +104,8 @@ impl LeaseLeader<'_> {
     async fn propose_acquisition(
         &self,
         group: GroupId,
+        session: SessionId,
         request: &Acquire,
-        command: lease::LeaseCommand,
     ) -> Result<(), LeaderError> {
         // The charge is held until the write has ended, after which the lease counts as held.
         let _charge = match ClaimHint::of(request.claim) {
@@ -118,24 +120,23 @@ impl LeaseLeader<'_> {
             ClaimHint::None | ClaimHint::Waits => None,
         };
 
-        let op = Op::Lease(command);
+        let step = LeaseStep::Acquire(request.clone());
+        let op = Op::Lease(LeaseCommand { session, step });
         self.0.write(Command { group, op }).await?;
         Ok(())
     }
 
-    /// Returns the state of the lease for `request`, according to this voter's applied state.
+    /// Returns the namespace's version and the state of the lease for `request`, according to this
+    /// voter's applied state.
     fn evaluate(
         &self,
         group: GroupId,
         session: SessionId,
         request: &Acquire,
-    ) -> Result<LeasesResponse, LeaderError> {
+    ) -> Result<(Version, LeaseState), LeaderError> {
         let rows = self.0.rows()?;
-        let lease = lease::get(&rows, group, &request.name)?;
-        Ok(LeasesResponse::Acquire {
-            version: state_machine::version(&rows, group)?,
-            state: lease.state_for(&session, request),
-        })
+        let state = lease::get(&rows, group, &request.name)?.state_for(&session, request);
+        Ok((state_machine::version(&rows, group)?, state))
     }
 
     /// Renews a session, and responds with whether it still holds its leases.
@@ -172,7 +173,7 @@ impl LeaseLeader<'_> {
 
         for (group, session) in expired {
             let step = LeaseStep::End;
-            let op = Op::Lease(lease::LeaseCommand { session, step });
+            let op = Op::Lease(LeaseCommand { session, step });
             tracing::info!(?group, node = %session.node, "session expired; releasing its leases");
             let command = Payload(Command { group, op }.encode());
 
@@ -201,20 +202,6 @@ impl LeaseLeader<'_> {
         self.0.liveness.forget_unchecked_sessions(term);
         Ok(expired)
     }
-}
-
-fn is_acquired(response: &LeasesResponse) -> bool {
-    matches!(
-        response,
-        LeasesResponse::Acquire {
-            state: LeaseState::Acquired(_),
-            ..
-        }
-    )
-}
-
-fn has_state(response: &LeasesResponse, expected: LeaseState) -> bool {
-    matches!(response, LeasesResponse::Acquire { state, .. } if *state == expected)
 }
 
 #[cfg(test)]

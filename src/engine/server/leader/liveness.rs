@@ -173,15 +173,13 @@ impl LivenessTracker {
         attempt: AttemptRef,
     ) -> (Duration, Option<Process>) {
         let now = Instant::now();
-        let Some(mut state) = self.in_term(term) else {
-            return (Duration::ZERO, None);
-        };
-        let Some(executor) = state.executor(attempt, now) else {
-            return (Duration::ZERO, None);
-        };
-
-        let age = now.saturating_duration_since(executor.last_heartbeat);
-        (age, executor.process.clone())
+        if let Some(mut state) = self.in_term(term)
+            && let Some(executor) = state.executor(attempt, now)
+        {
+            (now - executor.last_heartbeat, executor.process.clone())
+        } else {
+            (Duration::ZERO, None)
+        }
     }
 
     /// Returns the time since the executor's last heartbeat, capped at how long this leader has had
@@ -253,10 +251,8 @@ impl LivenessTracker {
     /// Summarizes the live workers of a job namespace.
     pub(crate) fn workers(&self, term: u64, group: GroupId, now_ms: u64) -> JobWorkers {
         let mut summary = JobWorkers {
-            is_complete: false,
-            count: 0,
-            programs: Vec::new(),
             now_ms,
+            ..JobWorkers::default()
         };
         let Some(state) = self.in_term(term) else {
             return summary;
@@ -373,17 +369,17 @@ impl LivenessTracker {
 impl TermLiveness {
     /// Extends the current period with a quorum to `at`, or starts a new one after an outage.
     fn record_quorum_ack(&mut self, at: Instant) {
-        let period = match self.quorum_period {
-            Some(period) if at - period.last_ack < OUTAGE_MIN => QuorumPeriod {
-                started_at: period.started_at,
-                last_ack: period.last_ack.max(at),
-            },
-            _ => QuorumPeriod {
-                started_at: at,
-                last_ack: at,
-            },
-        };
-        self.quorum_period = Some(period);
+        match &mut self.quorum_period {
+            Some(period) if at - period.last_ack < OUTAGE_MIN => {
+                period.last_ack = period.last_ack.max(at);
+            }
+            period => {
+                *period = Some(QuorumPeriod {
+                    started_at: at,
+                    last_ack: at,
+                });
+            }
+        }
     }
 
     /// Returns how long this leader has had a quorum without an outage or a stall. No heartbeat
@@ -409,9 +405,8 @@ impl TermLiveness {
 
         let eviction_len = EXECUTORS_BEFORE_EVICTION.max(2 * self.executors_after_eviction);
         if self.executors.len() >= eviction_len && !self.executors.contains_key(&key) {
-            let is_fresh = |last: Instant| now.saturating_duration_since(last) < EXECUTOR_TTL;
             self.executors
-                .retain(|_, executor| is_fresh(executor.last_heartbeat));
+                .retain(|_, executor| now - executor.last_heartbeat < EXECUTOR_TTL);
             self.executors_after_eviction = self.executors.len();
         }
 

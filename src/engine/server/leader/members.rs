@@ -44,22 +44,23 @@ pub(crate) async fn handle_request(
         MembersRequest::RaiseLevel => return raise_level(leader).await.map(Response::Levels),
     };
 
-    let result = match result {
+    let refusal = match result {
+        Ok(()) => None,
+        Err(ChangeError::Refused(refused)) => Some(refused),
         // On slow links and disks, the two commits of a change outlast one request. That is
         // progress as long as a quorum responds, and the client's next request continues from
         // there.
         Err(ChangeError::Write(WriteError::Indeterminate)) if Instant::now() >= deadline => {
-            Err(MembersRefused::NotCaughtUp.into())
+            Some(MembersRefused::NotCaughtUp)
         }
         Err(ChangeError::Write(error)) => return Err(error.into()),
-        result => result,
     };
 
     // Confirm leadership, because only the current leader's verdict on a change is valid.
     leader.confirm_leadership().await?;
-    Ok(match result {
-        Err(ChangeError::Refused(refused)) => Response::MembersRefused(refused),
-        _ => Response::Members(list_members(leader).await),
+    Ok(match refusal {
+        Some(refused) => Response::MembersRefused(refused),
+        None => Response::Members(list_members(leader).await),
     })
 }
 
@@ -133,10 +134,9 @@ fn lag_error(lag: Option<&Option<u64>>) -> Option<String> {
 
 /// Describes a voter under whose name an empty disk runs.
 fn describe_empty_voter(leader: &Leader, name: &str) -> String {
-    let rejoining = match leader.raft.rejoin_obstacle(name) {
-        Some(obstacle) => format!(", and it waits to rejoin because {obstacle}"),
-        None => String::new(),
-    };
+    let obstacle = leader.raft.rejoin_obstacle(name);
+    let rejoining =
+        obstacle.map_or_default(|obstacle| format!(", and it waits to rejoin because {obstacle}"));
     let advice = unjoined_advice(name);
     format!("its data directory is empty{rejoining}; {advice}")
 }
@@ -206,9 +206,6 @@ async fn list_members(leader: &Leader) -> Vec<MemberStatus> {
     }));
 
     let is_waiting = |role| matches!(role, MemberRole::Learner | MemberRole::Guest);
-    statuses.sort_by(|a, b| {
-        let key = |member: &MemberStatus| (is_waiting(member.role), member.name.clone());
-        key(a).cmp(&key(b))
-    });
+    statuses.sort_by_key(|member| (is_waiting(member.role), member.name.clone()));
     statuses
 }

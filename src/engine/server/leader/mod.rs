@@ -160,12 +160,6 @@ impl Leader {
         self.clock.now_ms().ok_or(LeaderError::NotLeader)
     }
 
-    /// Returns the upper bound of the cluster time, which exceeds `now_ms` while two clocks
-    /// disagree.
-    pub(super) fn latest_ms(&self) -> Result<u64, LeaderError> {
-        self.clock.latest_ms().ok_or(LeaderError::NotLeader)
-    }
-
     /// Returns what remains of the backoff after an attempt that ended at `ended_ms`, or `None` if
     /// it has passed.
     ///

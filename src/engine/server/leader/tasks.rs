@@ -10,7 +10,7 @@ use super::liveness::{AttemptRef, LIVENESS_TIMEOUT};
 use super::{Leader, LeaderError};
 use crate::engine::protocol::{ObservedTask, Process, Response, TasksQuery, TasksResponse};
 use crate::engine::state_machine::task::{
-    self, AttemptResult, ClaimId, Policy, TaskName, TaskPhase, TaskRow, TaskStep,
+    self, AttemptResult, ClaimId, Policy, TaskCommand, TaskName, TaskPhase, TaskRow, TaskStep,
 };
 use crate::engine::state_machine::{self, Command, Op, Reply, Rows};
 use crate::engine::storage::StorageError;
@@ -79,7 +79,7 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
     pub async fn commit(
         &self,
         group: GroupId,
-        command: task::TaskCommand,
+        command: TaskCommand,
     ) -> Result<Response, LeaderError> {
         if matches!(command.step, TaskStep::Claim(_)) {
             let check = || self.check_claim(group, &command);
@@ -96,21 +96,22 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
     async fn check_claim(
         &self,
         group: GroupId,
-        claim: &task::TaskCommand,
+        claim: &TaskCommand,
     ) -> Result<ClaimCheck, LeaderError> {
         self.expire_overdue(group, &claim.task).await?;
-        let wait = self.backoff(group, &claim.task)?;
+        let wait = match task::get(&self.0.rows()?, group, &claim.task)? {
+            Some(task) if task.phase() == TaskPhase::Waiting => {
+                self.0.backoff(group, &claim.task, &task)?
+            }
+            _ => None,
+        };
         let is_behind = state_machine::version(&self.0.rows()?, group)? < claim.read_version;
         Ok(ClaimCheck { wait, is_behind })
     }
 
     /// Stamps a command with the time and commits it. A step that changes the task also counts as a
     /// heartbeat of its executor.
-    async fn write(
-        &self,
-        group: GroupId,
-        mut command: task::TaskCommand,
-    ) -> Result<Reply, LeaderError> {
+    async fn write(&self, group: GroupId, mut command: TaskCommand) -> Result<Reply, LeaderError> {
         let ending_task = match &command.step {
             TaskStep::Finish(_)
             | TaskStep::Release(_)
@@ -143,14 +144,6 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
         Ok(reply)
     }
 
-    fn backoff(&self, group: GroupId, name: &TaskName) -> Result<Option<Duration>, LeaderError> {
-        let task = task::get(&self.0.rows()?, group, name)?;
-        match task.filter(|task| task.phase() == TaskPhase::Waiting) {
-            Some(task) => self.0.backoff(group, name, &task),
-            None => Ok(None),
-        }
-    }
-
     /// Removes a task whose TTL has passed, or expires an at-least-once attempt whose executor is
     /// unresponsive.
     async fn expire_overdue(&self, group: GroupId, name: &TaskName) -> Result<(), LeaderError> {
@@ -164,11 +157,13 @@ impl<B: TaskBackend> TaskLeader<'_, B> {
             {
                 (claim, TaskStep::Expire)
             }
-            _ if task.is_expired(self.0.now_ms()?) => (ClaimId([0; 16]), TaskStep::RemoveIfExpired),
+            _ if task.is_expired(self.0.now_ms()?) => {
+                (ClaimId::default(), TaskStep::RemoveIfExpired)
+            }
             _ => return Ok(()),
         };
 
-        let command = task::TaskCommand {
+        let command = TaskCommand {
             task: name.clone(),
             id,
             by: String::new(),
@@ -284,7 +279,7 @@ impl TaskBackend for Leader {
     }
 
     async fn read_barrier(&self) -> Result<Version, LeaderError> {
-        Leader::confirm_leadership(self).await
+        self.confirm_leadership().await
     }
 
     async fn heartbeat_barrier(&self) -> Result<(), LeaderError> {
@@ -300,7 +295,7 @@ impl TaskBackend for Leader {
     }
 
     fn latest_ms(&self) -> Result<u64, LeaderError> {
-        Leader::latest_ms(self)
+        self.clock.latest_ms().ok_or(LeaderError::NotLeader)
     }
 
     fn heartbeat_age(
@@ -321,20 +316,17 @@ impl TaskBackend for Leader {
         name: &str,
         task: &TaskRow,
     ) -> Result<Option<Duration>, LeaderError> {
-        let Some(last) = &task.attempt else {
-            return Ok(None);
-        };
-        let Some(end) = &last.end else {
-            return Ok(None);
-        };
-        if !matches!(end.result, AttemptResult::Ended(_)) {
-            return Ok(None);
+        if let Some(last) = &task.attempt
+            && let Some(end) = &last.end
+            && let AttemptResult::Ended(_) = end.result
+        {
+            let backoff = Duration::from_millis(task.spec.policy.backoff_ms(last.number));
+            let attempt = attempt_ref(group, name, task);
+            let (elapsed, _) = self.liveness.raw_heartbeat_age(self.term(), attempt);
+            self.remaining_backoff(backoff, elapsed, end.at_ms)
+        } else {
+            Ok(None)
         }
-
-        let backoff = Duration::from_millis(task.spec.policy.backoff_ms(last.number));
-        let attempt = attempt_ref(group, name, task);
-        let (elapsed, _) = self.liveness.raw_heartbeat_age(self.term(), attempt);
-        self.remaining_backoff(backoff, elapsed, end.at_ms)
     }
 
     fn record_heartbeat(

@@ -4,9 +4,7 @@
 //! Every step is idempotent and follows from the row alone, so a new leader can continue.
 
 use super::{JobLeader, LeaderError};
-use crate::engine::state_machine::job::{
-    self, ExecutionPhase, JobCommand, JobId, JobStep, Retry, Slot,
-};
+use crate::engine::state_machine::job::{self, JobCommand, JobId, JobStep, Retry};
 use crate::engine::state_machine::task::{self, ClaimId};
 use crate::id::GroupId;
 
@@ -51,8 +49,7 @@ pub(super) async fn complete(
         if execution.claim != request {
             // A running execution is ended by its worker, and a paused job would refuse the claim
             // of a tick.
-            let is_paused = job.is_paused && matches!(slot, Slot::Tick(_));
-            if job.phase(execution) == ExecutionPhase::Running || is_paused {
+            if execution.end.is_none() || job.is_paused_for(slot) {
                 continue;
             }
 

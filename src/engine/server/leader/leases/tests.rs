@@ -153,7 +153,10 @@ async fn free_lease_is_granted_in_one_round_trip() {
         voters.commit(leader, acquire(1)),
     )
     .await;
-    assert!(matches!(response, Ok(Response::Leases(it)) if is_acquired(&it)));
+    let Ok(Response::Leases(LeasesResponse::Acquire { state, .. })) = response else {
+        panic!("the acquisition has no state");
+    };
+    assert!(matches!(state, LeaseState::Acquired(_)));
 }
 
 #[tokio::test(start_paused = true)]
