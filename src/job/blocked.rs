@@ -16,9 +16,8 @@ pub(super) fn blocked_at_ms(job: &JobRow, schedule: &Schedule, first: Tick) -> O
     let first_ms = schedule.due_ms(first)?;
 
     // Find when `TICKS_MAX` ticks are due. `first` is one of them, and `nth` counts from 0.
-    let mut later = schedule.upcoming(first);
     let last = if job.spec.is_recurring {
-        later.nth(TICKS_MAX - 2)
+        schedule.upcoming(first).nth(TICKS_MAX - 2)
     } else {
         None
     };
@@ -61,20 +60,18 @@ fn hung_run<'a>(job: &'a JobRow, schedule: &Schedule) -> Option<(&'a ExecutionRo
         return None;
     }
 
-    let run = running(job).next()?;
+    let run = job.running_executions().next()?;
     let first = first_after(schedule, run)?;
     Some((run, blocked_at_ms(job, schedule, first)?))
-}
-
-fn running(job: &JobRow) -> impl Iterator<Item = &ExecutionRow> {
-    job.executions.iter().filter(|run| run.end.is_none())
 }
 
 /// Describes why `run` blocks the job, as a clause of a longer message.
 pub(super) fn describe_run(job: &JobRow, run: &ExecutionRow) -> String {
     match run.end {
         None if !job.spec.is_exclusive() => {
-            let runs = running(job).map(|open| format!("{} on worker {}", open.slot, open.worker));
+            let runs = job
+                .running_executions()
+                .map(|open| format!("{} on worker {}", open.slot, open.worker));
             format!(
                 "runs have not ended ({})",
                 runs.collect::<Vec<_>>().join(", ")

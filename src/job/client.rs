@@ -18,7 +18,6 @@ use super::schedule::timestamp;
 use super::{JobId, JobsError, Status};
 use crate::backoff::Backoff;
 use crate::engine::client::JobStepResponse;
-use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{
     JobDetails, JobWorkers, JobsQuery, JobsResponse, NotificationPage, ObservedJob, RequestBody,
 };
@@ -26,6 +25,7 @@ use crate::engine::state_machine::Op;
 use crate::engine::state_machine::job::{JobCommand, JobRefusal, JobReply, JobStep, Marker};
 use crate::engine::state_machine::task::{ClaimId, HistoryRow};
 use crate::id::{GroupId, Version};
+use crate::node::Network;
 use crate::subscription::Subscription;
 
 /// Maximum attempts at a change that conflicts with concurrent ones.
@@ -50,14 +50,18 @@ pub(super) enum StepResponse {
     NotYet { wait_ms: u64 },
 }
 
-/// The result of looking up one job. `observed` is `None` if the job does not exist.
-pub(super) struct JobLookup {
-    pub(super) version: Version,
-    pub(super) observed: Option<Box<ObservedJob>>,
-    pub(super) workers: JobWorkers,
+/// The result of looking up one job. `status` is `None` if the job does not exist.
+struct JobLookup {
+    version: Version,
+    status: Option<Status>,
+    workers: JobWorkers,
 }
 
 impl JobsClient {
+    pub(super) fn network(&self) -> &Network {
+        self.subscription.network()
+    }
+
     pub(super) fn group(&self) -> GroupId {
         self.subscription.group()
     }
@@ -81,7 +85,7 @@ impl JobsClient {
 
     /// Returns a random claim ID.
     pub(super) fn new_claim_id(&self) -> ClaimId {
-        ClaimId(self.subscription.network().random_id())
+        ClaimId(self.network().random_id())
     }
 
     /// Returns a random claim ID with this marker.
@@ -96,16 +100,15 @@ impl JobsClient {
         // The ID becomes part of each call's idempotency key, so it must differ across clusters and
         // namespaces.
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.subscription.network().network_id()?.0);
-        hasher.update(self.subscription.group().as_bytes());
+        hasher.update(&self.network().network_id()?.0);
+        hasher.update(self.group().as_bytes());
         hasher.update(key.as_bytes());
 
-        let mut id = ClaimId([0; 16]);
-        id.0.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-        Some(id)
+        let hash = hasher.finalize();
+        hash.as_bytes().first_chunk().copied().map(ClaimId)
     }
 
-    pub(super) async fn lookup(&self, query: JobsQuery) -> Result<JobLookup, RequestError> {
+    async fn lookup(&self, query: JobsQuery) -> Result<JobLookup, JobsError> {
         match self.query(query).await? {
             JobsResponse::Job {
                 version,
@@ -113,24 +116,28 @@ impl JobsClient {
                 workers,
             } => Ok(JobLookup {
                 version,
-                observed,
+                status: observed.map(|observed| self.to_status(*observed, &workers)),
                 workers,
             }),
-            _ => Err(RequestError::NO_RESPONSE),
+            _ => Err(JobsError::NO_RESPONSE),
         }
+    }
+
+    /// Returns the status of a job without its details and notifications.
+    pub(super) async fn status(&self, query: JobsQuery) -> Result<Option<Status>, JobsError> {
+        Ok(self.lookup(query).await?.status)
     }
 
     /// Returns whether the leader confirms that the job no longer exists.
     pub(super) async fn is_deleted(&self, job: JobId) -> bool {
-        let lookup = self.lookup(JobsQuery::Get { job }).await;
-        lookup.is_ok_and(|lookup| lookup.observed.is_none())
+        self.status(JobsQuery::Get { job }).await == Ok(None)
     }
 
     /// Returns the data stored beside a job's row.
-    pub(super) async fn details(&self, job: JobId) -> Result<JobDetails, RequestError> {
+    pub(super) async fn details(&self, job: JobId) -> Result<JobDetails, JobsError> {
         match self.query(JobsQuery::Details { job }).await? {
             JobsResponse::Details(details) => Ok(*details),
-            _ => Err(RequestError::NO_RESPONSE),
+            _ => Err(JobsError::NO_RESPONSE),
         }
     }
 
@@ -138,14 +145,14 @@ impl JobsClient {
     pub(super) async fn notifications(
         &self,
         jobs: RangeInclusive<JobId>,
-    ) -> Result<NotificationPage, RequestError> {
+    ) -> Result<NotificationPage, JobsError> {
         let (mut from, to) = jobs.into_inner();
         let mut queued = Vec::new();
 
         loop {
             let query = JobsQuery::Notifications { from, to };
             let JobsResponse::Notifications(Some(page)) = self.query(query).await? else {
-                return Err(RequestError::NO_RESPONSE);
+                return Err(JobsError::NO_RESPONSE);
             };
 
             queued.extend(page.queued);
@@ -157,7 +164,7 @@ impl JobsClient {
     }
 
     /// Adds the errors of undelivered notifications to jobs that are sorted by ID.
-    pub(super) async fn add_notifications(&self, jobs: &mut [Status]) -> Result<(), RequestError> {
+    pub(super) async fn add_notifications(&self, jobs: &mut [Status]) -> Result<(), JobsError> {
         let Some((first, last)) = jobs.first().zip(jobs.last()) else {
             return Ok(());
         };
@@ -172,14 +179,14 @@ impl JobsClient {
     }
 
     /// Returns the namespace's audit history.
-    pub(super) async fn history(&self) -> Result<Vec<HistoryRow>, RequestError> {
+    pub(super) async fn history(&self) -> Result<Vec<HistoryRow>, JobsError> {
         match self.query(JobsQuery::History).await? {
             JobsResponse::History(history) => Ok(history),
-            _ => Err(RequestError::NO_RESPONSE),
+            _ => Err(JobsError::NO_RESPONSE),
         }
     }
 
-    pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsResponse, RequestError> {
+    pub(super) async fn query(&self, query: JobsQuery) -> Result<JobsResponse, JobsError> {
         let group = self.group();
         let response = self
             .subscription
@@ -194,42 +201,35 @@ impl JobsClient {
     }
 
     /// Commits a step to which the leader never responds with `NotYet`.
-    pub(super) async fn commit(&self, command: JobCommand) -> Result<JobReply, RequestError> {
+    pub(super) async fn commit(&self, command: JobCommand) -> Result<JobReply, JobsError> {
         match self.propose(command).await? {
             StepResponse::Committed(reply) => Ok(*reply),
-            StepResponse::NotYet { .. } => Err(RequestError::NO_RESPONSE),
+            StepResponse::NotYet { .. } => Err(JobsError::NO_RESPONSE),
         }
     }
 
     /// Proposes a step, resending it until the leader responds or the write timeout expires.
-    pub(super) async fn propose(&self, command: JobCommand) -> Result<StepResponse, RequestError> {
+    pub(super) async fn propose(&self, command: JobCommand) -> Result<StepResponse, JobsError> {
         match self.subscription.commit(Op::JobStep(command)).await? {
             JobStepResponse::Committed(reply) => {
                 self.subscription.observe_version(reply.version, None);
-                reply
-                    .job
-                    .map(StepResponse::Committed)
-                    .ok_or(RequestError::NO_RESPONSE)
+                Ok(StepResponse::Committed(
+                    reply.job.ok_or(JobsError::NO_RESPONSE)?,
+                ))
             }
             JobStepResponse::RetryAfter { wait_ms } => Ok(StepResponse::NotYet { wait_ms }),
         }
     }
 
     pub(super) async fn find(&self, query: JobsQuery) -> Result<Option<Status>, JobsError> {
-        let lookup = self.lookup(query).await?;
-        let Some(status) = self.status(lookup) else {
+        let Some(mut status) = self.status(query).await? else {
             return Ok(None);
         };
 
-        let details = self.details(status.id()).await?;
-        let mut status = status.with_details(details);
+        status.details = self.details(status.id()).await?;
         self.add_notifications(std::slice::from_mut(&mut status))
             .await?;
         Ok(Some(status))
-    }
-
-    pub(super) fn status(&self, lookup: JobLookup) -> Option<Status> {
-        Some(self.to_status(*lookup.observed?, &lookup.workers))
     }
 
     pub(super) fn to_status(&self, observed: ObservedJob, workers: &JobWorkers) -> Status {
@@ -317,10 +317,11 @@ impl JobsClient {
         step: impl Fn(Option<&Status>, Timestamp) -> Result<JobStep, JobsError>,
     ) -> Result<(JobReply, JobWorkers), JobsError> {
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let lookup = self.lookup(JobsQuery::Get { job }).await?;
-            let version = lookup.version;
-            let workers = lookup.workers.clone();
-            let status = self.status(lookup);
+            let JobLookup {
+                version,
+                status,
+                workers,
+            } = self.lookup(JobsQuery::Get { job }).await?;
 
             let step = step(status.as_ref(), timestamp(workers.now_ms))?;
             let programs = step.programs().collect::<Vec<_>>().join(",");
@@ -339,7 +340,7 @@ impl JobsClient {
 
     /// Returns this node's wall-clock time.
     pub(super) fn now(&self) -> Timestamp {
-        timestamp(self.subscription.network().clock().now_ms())
+        timestamp(self.network().clock().now_ms())
     }
 }
 

@@ -5,14 +5,15 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use reqwest::header::HeaderName;
 use serde_json::Value;
 
 use super::export::{CurrentJob, Export};
 use super::new_job::{
     self, HeaderValue, JobError, JobType, NewJob, OnFailure, OverlapType, Result, invalid,
 };
-use super::schedule::Schedule;
-use super::{duration, webhook};
+use super::schedule::{self, Schedule};
+use super::{duration, headers, webhook};
 use crate::engine::state_machine::job::{
     ARGUMENTS_MAX, Action, BaseSpec, HttpCall, JobOptions, JobSpec, NO_TIMEOUT_MS, Overlap,
     TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, check_name,
@@ -81,19 +82,14 @@ impl JobDocument {
         }
         job.name = job.name.or_else(|| name.map(String::from));
 
-        let on_failure = job.on_failure.take().map(|on_failure| {
-            let prefix_field = |error: JobError| {
-                let field = match error.field.as_str() {
-                    "" => "onFailure".into(),
-                    field => format!("onFailure.{field}"),
-                };
-                JobError { field, ..error }
-            };
-            build_failure_action(on_failure).map_err(prefix_field)
-        });
+        let prefix_field = |error: JobError| {
+            let field = format!("onFailure.{}", error.field);
+            JobError { field, ..error }
+        };
+        let on_failure = job.on_failure.take().map(build_failure_action);
 
         Ok(Self {
-            on_failure: on_failure.transpose()?,
+            on_failure: on_failure.transpose().map_err(prefix_field)?,
             states_recurrence: job.is_recurring.is_some(),
             states_name,
             export,
@@ -148,7 +144,7 @@ impl JobDocument {
 
 /// Parses a standalone `onFailure` document.
 pub(super) fn parse_on_failure(text: &str) -> Result<Action> {
-    build_failure_action(OnFailure::parse(text)?)
+    build_failure_action(new_job::read_fields(new_job::parse_object(text)?)?)
 }
 
 fn build_failure_action(on_failure: OnFailure) -> Result<Action> {
@@ -158,7 +154,7 @@ fn build_failure_action(on_failure: OnFailure) -> Result<Action> {
         return invalid("method", message);
     }
 
-    let api = on_failure.api.map(|url| webhook::to_stored(url, check_url));
+    let api = on_failure.api.map(webhook::to_stored);
     build_action(ActionFields {
         api: api.transpose().or_else(|message| invalid("api", message))?,
         method: on_failure.method,
@@ -173,7 +169,7 @@ fn build_failure_action(on_failure: OnFailure) -> Result<Action> {
 /// Fails if its only tick has passed or if other cron tools interpret its schedule differently.
 /// These checks are separate from parsing, because the document of an existing job must stay valid.
 pub(super) fn spec_created_at(spec: &JobSpec, now: Timestamp) -> Result<JobSpec> {
-    if let Some(message) = Schedule::refusal(&spec.schedule) {
+    if let Some(message) = schedule::refusal(&spec.schedule) {
         return invalid("schedule", message);
     }
 
@@ -212,14 +208,14 @@ pub fn check(text: &str, name: Option<&str>) -> Result<String> {
 
 fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     let zone_name = job.timezone.take().unwrap_or_else(|| "UTC".into());
-    let Ok(zone) = super::schedule::find_zone(&zone_name) else {
+    let Ok(zone) = schedule::find_zone(&zone_name) else {
         let message = format!(
             "unknown time zone {zone_name:?}: use an IANA name such as UTC or Europe/Berlin"
         );
         return invalid("timezone", message);
     };
 
-    job.schedule = Schedule::normalize(&job.schedule);
+    job.schedule = schedule::without_fraction(&job.schedule);
     let schedule =
         Schedule::parse(&job.schedule, zone).or_else(|message| invalid("schedule", message))?;
     let is_recurring = job.is_recurring.unwrap_or(false);
@@ -241,16 +237,15 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
         return invalid("description", "the description exceeds 1,024 bytes");
     }
 
-    let name = job.name.take();
-    if let Some(message) = name.as_deref().and_then(|name| check_name(name).err()) {
-        return invalid("name", message);
+    if let Some(name) = &job.name {
+        check_name(name).or_else(|message| invalid("name", message))?;
     }
 
     let timeout_range = TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX;
     let timeout_ms = duration_ms("timeout", job.timeout.take(), timeout_range)?;
     let start_within_range = 1_000..=START_WITHIN_MS_MAX;
     let extension = JobOptions {
-        name: name.unwrap_or_default(),
+        name: job.name.take().unwrap_or_default(),
         overlap: build_overlap(&job)?,
         start_within_ms: duration_ms("startWithin", job.start_within.take(), start_within_range)?,
     };
@@ -258,7 +253,7 @@ fn build_spec(mut job: NewJob, now: Timestamp) -> Result<JobSpec> {
     let policy = build_policy(&mut job)?;
 
     if let Some(url) = &job.api {
-        check_url(url).or_else(|message| invalid("api", message))?;
+        webhook::check_url(url).or_else(|message| invalid("api", message))?;
     }
     let action = build_action(ActionFields {
         api: job.api,
@@ -369,25 +364,6 @@ fn build_action(mut fields: ActionFields) -> Result<Action> {
     }
 }
 
-fn check_url(url: &str) -> std::result::Result<(), String> {
-    // This parser silently drops these characters, but another might interpret them.
-    if url.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err("the URL must not contain spaces or line breaks".into());
-    }
-
-    let parsed = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
-    if !matches!(parsed.scheme(), "http" | "https") {
-        let scheme = parsed.scheme();
-        return Err(format!("cannot call {scheme:?}: use http or https"));
-    }
-    if !parsed.username().is_empty() || parsed.password().is_some() {
-        return Err(
-            "the URL must not contain a user or password: use the Authorization header".into(),
-        );
-    }
-    Ok(())
-}
-
 fn build_call(fields: ActionFields, url: String) -> Result<HttpCall> {
     let method = fields.method.unwrap_or_else(|| "POST".into());
     if !METHODS.contains(&method.as_str()) {
@@ -402,15 +378,12 @@ fn build_call(fields: ActionFields, url: String) -> Result<HttpCall> {
         Some(json) => json.to_string(),
     };
 
-    if !body.is_empty() && !super::headers::has_content_type(&headers) {
-        headers.push(super::headers::default_content_type(&body));
-    }
-
-    if !body.is_empty() && matches!(method.as_str(), "GET" | "HEAD") {
-        return invalid(
-            "body",
-            format!("a {method} request has no body: omit this field"),
-        );
+    if !body.is_empty() {
+        if matches!(method.as_str(), "GET" | "HEAD") {
+            let message = format!("a {method} request has no body: omit this field");
+            return invalid("body", message);
+        }
+        headers::add_default_content_type(&mut headers, &body);
     }
 
     Ok(HttpCall {
@@ -427,15 +400,14 @@ fn build_headers(entries: BTreeMap<String, HeaderValue>) -> Result<Vec<(String, 
         return invalid("headers", "at most 63 headers are allowed");
     }
 
-    let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     let header = |(name, value): (String, HeaderValue)| {
         let is_reserved = |reserved: &&str| name.eq_ignore_ascii_case(reserved);
-        let parsed = if name.is_empty() || !name.bytes().all(is_token) {
+        let parsed = if HeaderName::from_bytes(name.as_bytes()).is_err() {
             Err("invalid header name")
         } else if RESERVED_HEADERS.iter().any(is_reserved) {
             Err("this header is set by the call itself")
         } else {
-            super::headers::to_stored(&name, value)
+            headers::to_stored(&name, value)
         };
         parsed.or_else(|message| invalid(&format!("headers.{name}"), message))
     };

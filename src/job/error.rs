@@ -64,12 +64,8 @@ impl_from_request_error!(
 );
 
 impl JobsError {
-    pub(super) fn unreadable_schedule() -> Self {
-        Self::Invalid(JobError {
-            field: "schedule".into(),
-            message: "this build cannot read the job's schedule or time zone: use a later release"
-                .into(),
-        })
+    pub(super) fn invalid(field: &str, message: impl Into<String>) -> Self {
+        Self::Invalid(JobError::new(field, message))
     }
 
     /// Converts the refusal of an operator's command. `programs` lists the job's programs for the
@@ -87,14 +83,12 @@ impl JobsError {
                 } else {
                     ". Write the full path in both places, as in /usr/bin/env"
                 };
-                Self::Invalid(JobError {
-                    field: "command".into(),
-                    message: format!(
-                        "the voters do not allow jobs to run {programs}: add it to the list of \
-                         each voter, as in `once serve --allow-commands={programs},..`, or use an \
-                         api{path_advice}"
-                    ),
-                })
+                let message = format!(
+                    "the voters do not allow jobs to run {programs}: add it to the list of each \
+                     voter, as in `once serve --allow-commands={programs},..`, or use an \
+                     api{path_advice}"
+                );
+                Self::invalid("command", message)
             }
             JobRefusal::NotFinalized => Self::Refused(LEVEL_TOO_LOW.into()),
             JobRefusal::Missing

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use super::view::format_time;
-use super::{NextRun, Slot, Status};
+use super::{NextRun, Status};
 use crate::engine::state_machine::job::ExecutionPhase;
 
 /// How many upcoming runs of a job are listed.
@@ -11,10 +11,7 @@ pub const UPCOMING_RUNS_SHOWN: usize = 5;
 
 /// Returns how messages refer to a job.
 pub fn display_name(job: &Status) -> String {
-    match job.name() {
-        Some(name) => format!("job {name}"),
-        None => format!("job {}", job.id()),
-    }
+    format!("job {}", job.row().name_or_id())
 }
 
 /// Returns sentences for a dashboard or log that describe when a job runs and point out likely
@@ -42,7 +39,7 @@ pub fn explain(job: &Status) -> Vec<String> {
 
         let later: Vec<String> = others.iter().map(format_run).collect();
         if !later.is_empty() {
-            text.push_str(&format!(", then on {}", later.join(", ")));
+            text += &format!(", then on {}", later.join(", "));
         }
 
         sentences.push(text);
@@ -70,8 +67,8 @@ pub fn explain_waiting_run(job: &Status) -> Option<String> {
     }
 
     // While the job is paused, the retry of a tick can neither start nor be dropped.
-    let name = job.name().map_or_else(|| row.id.to_string(), String::from);
-    let advice = if row.is_paused && matches!(earlier.slot, Slot::Tick(_)) {
+    let name = row.name_or_id();
+    let advice = if row.is_paused_for(earlier.slot) {
         format!("which waits for `once jobs resume {name}`")
     } else {
         format!("which `once jobs stop {name}` drops")

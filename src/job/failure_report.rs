@@ -54,17 +54,8 @@ impl FailureReport {
         Self::with_status(status, namespace, job, *slot, &reason, worker)
     }
 
-    pub(super) fn blocked(
-        namespace: &str,
-        job: &JobRow,
-        slot: Slot,
-        reason: &str,
-        worker: &str,
-    ) -> Self {
-        Self::with_status("blocked", namespace, job, slot, reason, worker)
-    }
-
-    fn with_status(
+    /// Creates a report whose `status` is a word such as "failed" or "blocked".
+    pub(super) fn with_status(
         status: &str,
         namespace: &str,
         job: &JobRow,
@@ -72,8 +63,7 @@ impl FailureReport {
         reason: &str,
         worker: &str,
     ) -> Self {
-        let id = job.id.to_string();
-        let name = job.spec.name().unwrap_or(&id);
+        let name = job.name_or_id();
         let when = match slot {
             Slot::Tick(tick) => format!("{tick} {}", job.spec.zone),
             Slot::Now(_) => slot.to_string(),

@@ -12,8 +12,7 @@ use super::client::{CONFLICT_RETRIES_MAX, JobsClient};
 use super::tick;
 use super::view::to_json;
 use super::{
-    Execution, JobError, JobId, JobsError, Status, StopError, document, running::worker, stop,
-    webhook,
+    Execution, JobId, JobsError, Status, StopError, document, running::worker, stop, webhook,
 };
 use crate::engine::protocol::{JobsQuery, JobsResponse};
 use crate::engine::state_machine::WatchKey;
@@ -119,36 +118,24 @@ impl Jobs {
     /// As for [`create`](Self::create). Fails for the field `idempotency-key` if the key is not 1
     /// to 255 bytes long or has already created a different job.
     pub async fn create_once(&self, key: &str, json: &str) -> Result<Status, JobsError> {
-        let refused = |message: String| {
-            JobsError::Invalid(JobError {
-                field: "idempotency-key".into(),
-                message,
-            })
-        };
-
+        let refused = |message: &str| JobsError::invalid("idempotency-key", message);
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
-            return Err(refused("the key must be 1 to 255 bytes long".into()));
+            return Err(refused("the key must be 1 to 255 bytes long"));
         }
-        let document = self.client().parse_document(json, None)?;
+
+        let client = self.client();
+        let document = client.parse_document(json, None)?;
 
         // The claim ID depends on the network ID, which a node learns from its first response.
         let job = JobId::default();
-        self.client().lookup(JobsQuery::Get { job }).await?;
-        let id = self
-            .client()
-            .claim_id_for_key(key)
-            .ok_or(JobsError::NO_RESPONSE)?;
+        client.status(JobsQuery::Get { job }).await?;
+        let id = client.claim_id_for_key(key).ok_or(JobsError::NO_RESPONSE)?;
 
-        let status = match self.client().create_with_id(id, &document).await {
+        let status = match client.create_with_id(id, &document).await {
             // The job's only tick has passed, but an earlier call may have created it in time.
             Err(JobsError::Invalid(error)) => {
-                let lookup = self
-                    .client()
-                    .lookup(JobsQuery::GetByCreation { by: id })
-                    .await?;
-                self.client()
-                    .status(lookup)
-                    .ok_or(JobsError::Invalid(error))?
+                let earlier = client.status(JobsQuery::GetByCreation { by: id }).await?;
+                earlier.ok_or(JobsError::Invalid(error))?
             }
             created => created?,
         };
@@ -158,7 +145,7 @@ impl Jobs {
                 "this key has already created a different job, {}",
                 status.id()
             );
-            return Err(refused(message));
+            return Err(refused(&message));
         }
 
         Ok(status)
@@ -200,27 +187,27 @@ impl Jobs {
         json: &str,
         may_change: bool,
     ) -> Result<(Status, Applied), JobsError> {
-        let document = self.client().parse_document(json, Some(name))?;
-        let id = self.client().new_claim_id();
+        let client = self.client();
+        let document = client.parse_document(json, Some(name))?;
+        let id = client.new_claim_id();
 
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let result = match self.find(&document.spec.extension.name).await? {
-                None => match self.client().create_with_id(id, &document).await {
+            match self.find(&document.spec.extension.name).await? {
+                None => match client.create_with_id(id, &document).await {
                     // A concurrent call created it first.
-                    Err(JobsError::NameTaken) => continue,
-                    created => (created?, Applied::Created),
+                    Err(JobsError::NameTaken) => {}
+                    created => return Ok((created?, Applied::Created)),
                 },
                 Some(existing) if existing.matches_document(&document) => {
-                    (existing, Applied::Unchanged)
+                    return Ok((existing, Applied::Unchanged));
                 }
                 Some(_) if !may_change => return Err(JobsError::NameTaken),
-                Some(existing) => match self.client().change(id, &existing, &document).await {
+                Some(existing) => match client.change(id, &existing, &document).await {
                     // It was deleted concurrently.
-                    Err(JobsError::Missing) => continue,
-                    changed => (changed?, Applied::Changed),
+                    Err(JobsError::Missing) => {}
+                    changed => return Ok((changed?, Applied::Changed)),
                 },
-            };
-            return Ok(result);
+            }
         }
 
         Err(JobsError::Busy)
@@ -274,30 +261,27 @@ impl Jobs {
         while let Some(id) = from
             && page.len() < limit
         {
+            // A normal page has far fewer than `u16::MAX` jobs, so neither kind exceeds the limit.
             let query = match u16::try_from(limit - page.len()) {
                 Ok(limit) => JobsQuery::ShortPage { from: id, limit },
                 Err(_) => JobsQuery::Page { from: id },
             };
 
-            match self.client().query(query).await? {
-                JobsResponse::Page {
-                    jobs,
-                    next,
-                    workers,
-                    ..
-                } => {
-                    let jobs = jobs.into_iter();
-                    page.extend(jobs.map(|observed| self.client().to_status(observed, &workers)));
-                    from = next;
-                }
-                _ => return Err(JobsError::NO_RESPONSE),
-            }
-        }
+            let response = self.client().query(query).await?;
+            let JobsResponse::Page {
+                jobs,
+                next,
+                workers,
+                ..
+            } = response
+            else {
+                return Err(JobsError::NO_RESPONSE);
+            };
 
-        // A page that is not short may have exceeded the limit.
-        if let Some(first_excluded) = page.get(limit) {
-            from = Some(first_excluded.id());
-            page.truncate(limit);
+            for observed in jobs {
+                page.push(self.client().to_status(observed, &workers));
+            }
+            from = next;
         }
 
         self.client().add_notifications(&mut page).await?;
@@ -360,15 +344,15 @@ impl Jobs {
     /// As for [`pause`](Self::pause), and [`JobsError::ClockJumped`].
     pub async fn resume(&self, id: JobId) -> Result<Status, JobsError> {
         let claim_id = self.client().new_claim_id();
-        self.client()
-            .update(claim_id, id, |job, _| {
-                let after = job
-                    .ok_or(JobsError::Missing)?
-                    .resumes_after()
-                    .ok_or_else(JobsError::unreadable_schedule)?;
-                Ok(JobStep::ResumeFrom { after })
-            })
-            .await
+        let resume = |job: Option<&Status>, _| {
+            let unreadable = "this build cannot read the job's schedule or time zone: use a later \
+                              release";
+            match job.ok_or(JobsError::Missing)?.resumes_after() {
+                Some(after) => Ok(JobStep::ResumeFrom { after }),
+                None => Err(JobsError::invalid("schedule", unreadable)),
+            }
+        };
+        self.client().update(claim_id, id, resume).await
     }
 
     /// Requests one immediate run, even if the job is paused or over. An `AT_LEAST_ONCE` job first
@@ -468,7 +452,7 @@ impl Jobs {
         // ticks that come due meanwhile must not count as missed.
         let started_at = Instant::now();
 
-        let runner = ActionRunner::new(self.client().subscription.network().job_rules());
+        let runner = ActionRunner::new(self.client().network().job_rules());
         in_runtime(Box::pin(worker::run_worker(
             self.client(),
             runner,
@@ -480,7 +464,10 @@ impl Jobs {
 
     #[cfg(test)]
     pub(crate) fn job(&self, id: JobId) -> tick::WorkerJob {
-        tick::WorkerJob::new(self.client().clone(), id)
+        tick::WorkerJob {
+            client: self.client().clone(),
+            id,
+        }
     }
 
     /// Returns futures that wait for events of the namespace, such as coming online.

@@ -1,6 +1,7 @@
 //! Job headers, whose values may be secrets. A value can be read from a file on the worker, which
 //! keeps it out of the replicated state, backups and API responses.
 
+use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
@@ -37,16 +38,18 @@ pub(super) fn to_stored(name: &str, value: HeaderValue) -> Result<(String, Strin
     }
 }
 
-/// Returns whether one of the stored `headers` is `Content-Type`, with a value or a file.
-pub(super) fn has_content_type(headers: &[(String, String)]) -> bool {
-    headers.iter().any(|(name, _)| {
-        let name = name.strip_suffix(FILE_SUFFIX).unwrap_or(name);
-        name.eq_ignore_ascii_case("content-type")
-    })
+/// Appends the default `Content-Type` for `body`, unless the stored `headers` have one, with a
+/// value or a file.
+pub(super) fn add_default_content_type(headers: &mut Vec<(String, String)>, body: &str) {
+    let mut names = headers
+        .iter()
+        .map(|(name, _)| name.trim_suffix(FILE_SUFFIX));
+    if !names.any(|name| name.eq_ignore_ascii_case("content-type")) {
+        headers.push(default_content_type(body));
+    }
 }
 
-/// Returns the header that is appended to a call that has `body` and no `Content-Type`.
-pub(super) fn default_content_type(body: &str) -> (String, String) {
+fn default_content_type(body: &str) -> (String, String) {
     let content_type = match serde_json::from_str(body) {
         Ok(Value::Object(_) | Value::Array(_)) => "application/json",
         _ => "text/plain; charset=utf-8",
@@ -104,10 +107,9 @@ pub(super) fn read_secret(label: &str, file: &str, dir: Option<&Path>) -> Result
 
     // Read one byte more than the limit, to detect a file that exceeds it.
     let mut bytes = Vec::new();
-    let opened = std::fs::File::open(dir.join(file));
-    let read = opened.and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let length =
-        read.map_err(|error| error_message(&format!("the worker cannot read it: {error}")))?;
+    let length = File::open(dir.join(file))
+        .and_then(|handle| handle.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| error_message(&format!("the worker cannot read it: {error}")))?;
 
     let text = text::decode(&bytes).ok_or_else(|| error_message("it is not valid UTF-8"))?;
     let text = text.trim_end_matches(['\r', '\n']);
@@ -127,7 +129,7 @@ pub(super) fn is_valid_file_name(name: &str) -> bool {
 fn is_valid_value(value: &str) -> bool {
     value
         .bytes()
-        .all(|byte| byte == b'\t' || (b' '..=b'~').contains(&byte))
+        .all(|byte| matches!(byte, b'\t' | b' '..=b'~'))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Value};
 
 /// A JSON value in which no object has a duplicate key.
 pub(super) struct UniqueKeys(pub(super) Value);
@@ -51,7 +51,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Value, E> {
-        let number = Number::from_f64(number).ok_or_else(|| E::custom("invalid number"))?;
+        // The conversion is lossless, because the parser refuses a number that is not finite.
         Ok(number.into())
     }
 

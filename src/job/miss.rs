@@ -11,7 +11,7 @@ pub(super) struct Miss {
 
 impl Miss {
     pub(super) fn of(execution: &ExecutionRow) -> Option<Self> {
-        let (ticks, reason) = match execution.end.as_ref()?.result {
+        let (ticks, reason) = match *execution.result()? {
             ExecutionResult::Skipped { ticks, reason } => (ticks, reason),
             ExecutionResult::Missed => (1, SkipReason::Late),
             _ => return None,

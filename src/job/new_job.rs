@@ -23,6 +23,15 @@ pub struct JobError {
 
 debug_is_display!(JobError);
 
+impl JobError {
+    pub(super) fn new(field: &str, message: impl Into<String>) -> Self {
+        Self {
+            field: field.into(),
+            message: message.into(),
+        }
+    }
+}
+
 impl fmt::Display for JobError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.field.as_str() {
@@ -37,10 +46,7 @@ impl std::error::Error for JobError {}
 pub type Result<T> = std::result::Result<T, JobError>;
 
 pub(super) fn invalid<T>(field: &str, message: impl Into<String>) -> Result<T> {
-    Err(JobError {
-        field: field.into(),
-        message: message.into(),
-    })
+    Err(JobError::new(field, message))
 }
 
 /// A job definition. It has either an `api` or a `command`.
@@ -186,17 +192,10 @@ impl NewJob {
     }
 }
 
-impl OnFailure {
-    pub(super) fn parse(text: &str) -> Result<Self> {
-        read_fields(parse_object(text)?)
-    }
-}
-
 /// Parses a JSON object, and rejects duplicate keys.
 pub(super) fn parse_object(text: &str) -> Result<Map<String, Value>> {
     let mut json = serde_json::Deserializer::from_str(text);
-    let UniqueKeys(document) =
-        serde_path_to_error::deserialize(&mut json).map_err(|error| field_error(&error))?;
+    let UniqueKeys(document) = serde_path_to_error::deserialize(&mut json).map_err(field_error)?;
     json.end().map_err(|error| syntax_error(&error))?;
 
     match document {
@@ -213,19 +212,17 @@ pub(super) fn parse_object(text: &str) -> Result<Map<String, Value>> {
     }
 }
 
-fn read_fields<T: DeserializeOwned>(document: Map<String, Value>) -> Result<T> {
-    serde_path_to_error::deserialize(Value::Object(document)).map_err(|error| field_error(&error))
+/// Deserializes the fields of an object without validating their values.
+pub(super) fn read_fields<T: DeserializeOwned>(document: Map<String, Value>) -> Result<T> {
+    serde_path_to_error::deserialize(Value::Object(document)).map_err(field_error)
 }
 
 fn syntax_error(error: &serde_json::Error) -> JobError {
-    JobError {
-        field: String::new(),
-        message: format!("invalid JSON: {error}"),
-    }
+    JobError::new("", format!("invalid JSON: {error}"))
 }
 
 /// Converts a deserialization error, naming the field by its dotted path without array indexes.
-fn field_error(error: &serde_path_to_error::Error<serde_json::Error>) -> JobError {
+fn field_error(error: serde_path_to_error::Error<serde_json::Error>) -> JobError {
     if !error.inner().is_data() {
         return syntax_error(error.inner());
     }
@@ -241,19 +238,13 @@ fn field_error(error: &serde_path_to_error::Error<serde_json::Error>) -> JobErro
     let (kind, name) = text.split_once(" field `").unwrap_or_default();
     let (name, expected_fields) = name.split_once('`').unwrap_or_default();
     match kind {
-        "missing" => JobError {
-            field: name.into(),
-            message: "a job needs this field".into(),
-        },
-        "unknown" => JobError {
-            field,
-            message: format!(
-                "a job has no such field{}",
-                expected_fields
-                    .replace('`', "")
-                    .replace(", expected one of", "; it has")
-            ),
-        },
+        "missing" => JobError::new(name, "a job needs this field"),
+        "unknown" => {
+            let known = expected_fields
+                .replace('`', "")
+                .replace(", expected one of", "; it has");
+            JobError::new(&field, format!("a job has no such field{known}"))
+        }
         _ => JobError {
             field,
             // Drop the line number, which refers to the whole value.

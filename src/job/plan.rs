@@ -47,9 +47,8 @@ pub(super) enum Plan {
 /// requested manual run, then the schedule.
 pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     if let Some(active) = job.exclusive_run() {
-        let is_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
         return match job.phase(active) {
-            ExecutionPhase::Waiting if is_paused => Plan::Idle,
+            ExecutionPhase::Waiting if job.is_paused_for(active.slot) => Plan::Idle,
             ExecutionPhase::Waiting => Plan::Claim(active.slot, active.attempt + 1),
             _ => Plan::CheckLiveness,
         };
@@ -62,7 +61,7 @@ pub(super) fn plan(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Pla
     let is_scheduled = !job.is_paused && !job.is_exhausted;
     if is_scheduled {
         plan_ticks(job, schedule, clock)
-    } else if job.active_executions().next().is_some() {
+    } else if job.is_active() {
         Plan::CheckLiveness
     } else {
         Plan::Idle
@@ -85,7 +84,8 @@ fn plan_ticks(job: &JobRow, schedule: &Schedule, clock: LeaderClock) -> Plan {
     }
 
     // With `overlap: skip`, drop the ticks that were due before the last execution ended.
-    if let Some(until_ms) = ticks.busy_until_ms()
+    if job.spec.extension.overlap == Overlap::Skip
+        && let Some(until_ms) = last_end_ms(job)
         && first.due_ms < until_ms
     {
         let last = ticks.last_due(until_ms - 1).unwrap_or(first);
@@ -176,15 +176,6 @@ impl Ticks<'_> {
             self.job.is_at_least_once() || self.job.spec.extension.start_within_ms.is_some();
         let was_running = due.due_ms + STARTUP_GRACE_MS >= self.clock.started_ms;
         self.clock.now_ms <= start_by_ms(self.job, due.due_ms) && (may_wait || was_running)
-    }
-
-    /// With `overlap: skip`, returns when the last execution ended. Ticks that were due before then
-    /// are skipped.
-    fn busy_until_ms(&self) -> Option<u64> {
-        if self.job.spec.extension.overlap != Overlap::Skip {
-            return None;
-        }
-        last_end_ms(self.job)
     }
 
     /// Returns the reason that a tick had not started by `by_ms`.

@@ -12,17 +12,17 @@ use super::export::CurrentJob;
 use super::miss::Miss;
 use super::new_job::JobError;
 use super::outcome::one_line;
-use super::schedule::{Schedule, timestamp};
+use super::schedule::{self, Schedule, timestamp};
 use super::view::{JobView, RunView, format_time, to_json};
 use super::{blocked, duration, headers, webhook};
 use crate::clock::system_time;
 use crate::engine::protocol::{JobDetails, JobWorkers, ObservedJob};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
 use crate::engine::state_machine::job::{
-    self, Action, ExecutionEnd, ExecutionPhase, ExecutionResult, JobId, JobRow, JobSpec, Marker,
-    NO_TIMEOUT_MS, NotificationRow, Overlap, Slot, Tick,
+    Action, ExecutionEnd, ExecutionPhase, ExecutionResult, ExecutionRow, JobId, JobRow, JobSpec,
+    Marker, NO_TIMEOUT_MS, NotificationRow, Overlap, Slot, Tick,
 };
-use crate::engine::state_machine::task::{Outcome, Policy};
+use crate::engine::state_machine::task::Policy;
 use crate::id::Version;
 
 /// The number of executions that count as recent.
@@ -47,7 +47,7 @@ pub struct NextRun {
 pub struct Status {
     observed: ObservedJob,
     /// The data stored beside the job's row. Empty in listings.
-    details: JobDetails,
+    pub(super) details: JobDetails,
     notification_error: Option<String>,
     /// The explanation if no worker can run the job.
     no_worker_note: Option<String>,
@@ -78,10 +78,6 @@ impl Status {
             no_worker_note,
             now: timestamp(workers.now_ms),
         }
-    }
-
-    pub(super) fn with_details(self, details: JobDetails) -> Self {
-        Self { details, ..self }
     }
 
     /// Records the error of a queued notification. The first error is kept, and the queue lists the
@@ -192,7 +188,7 @@ impl Status {
     pub(super) fn zone(&self) -> TimeZone {
         // The fallback only affects display: this build does not schedule a job whose zone it does
         // not know.
-        super::schedule::find_zone(&self.observed.job.spec.zone).unwrap_or(TimeZone::UTC)
+        schedule::find_zone(&self.observed.job.spec.zone).unwrap_or(TimeZone::UTC)
     }
 
     /// Returns the parsed schedule, or `None` if this build cannot parse it.
@@ -262,8 +258,7 @@ impl Status {
             ));
         }
 
-        let is_idle =
-            job.pending_manual_run().is_none() && job.active_executions().next().is_none();
+        let is_idle = job.pending_manual_run().is_none() && !job.is_active();
         if is_idle && schedule.next(job.last_tick).is_none() {
             let id = job.id;
             return Some(format!(
@@ -292,7 +287,7 @@ impl Status {
     fn blocked_note(&self, schedule: &Schedule) -> Option<String> {
         let job = self.row();
         let now_ms = self.now_ms();
-        let name = self.name().map_or_else(|| job.id.to_string(), String::from);
+        let name = job.name_or_id();
 
         if let Some((run, at_ms)) = blocked::blocking_run(job, schedule, now_ms) {
             if at_ms > now_ms {
@@ -350,19 +345,15 @@ impl Status {
         // idempotency key.
         let job = self.row();
         let has_retries = job.is_at_least_once();
-        let blocks_zone_change = |active: &job::ExecutionRow| match active.slot {
+        let blocks_zone_change = |active: &ExecutionRow| match active.slot {
             Slot::Tick(tick) => has_retries || tick > changed.after,
             Slot::Now(_) => false,
         };
         let changes_zone = spec.zone != job.spec.zone;
         if changes_zone && job.active_executions().any(blocks_zone_change) {
-            return Err(JobError {
-                field: "timezone".into(),
-                message:
-                    "the job is running or waiting for a retry: pause it and try again when the \
-                     run has ended; if it is waiting for a retry, resume it"
-                        .into(),
-            });
+            let message = "the job is running or waiting for a retry: pause it and try again when \
+                           the run has ended; if it is waiting for a retry, resume it";
+            return Err(JobError::new("timezone", message));
         }
 
         Ok(changed)
@@ -388,7 +379,8 @@ impl Status {
 
     /// Explains how the schedule is interpreted, if that may be surprising.
     pub fn hint(&self) -> Option<String> {
-        Schedule::hint(&self.observed.job.spec.schedule)
+        let hints = schedule::hints(&self.row().spec.schedule);
+        (!hints.is_empty()).then(|| hints.join("; "))
     }
 
     /// Returns the version of the job's last change.
@@ -432,7 +424,7 @@ impl Status {
 
     /// Converts an archived execution. It is never retried, even if the job now allows more
     /// retries.
-    pub(super) fn archived_execution(&self, execution: &job::ExecutionRow) -> Execution {
+    pub(super) fn archived_execution(&self, execution: &ExecutionRow) -> Execution {
         let mut archived = self.execution(execution);
         if archived.state == State::Retrying {
             archived.state = State::Failed;
@@ -440,7 +432,7 @@ impl Status {
         archived
     }
 
-    fn execution(&self, execution: &job::ExecutionRow) -> Execution {
+    fn execution(&self, execution: &ExecutionRow) -> Execution {
         let job = &self.observed.job;
         let is_unresponsive = self.heartbeat_age_ms(execution.slot) >= LIVENESS_TIMEOUT_MS;
         let state = match job.phase(execution) {
@@ -455,23 +447,13 @@ impl Status {
             ExecutionPhase::Abandoned => State::Abandoned,
         };
 
-        const UNRESPONSIVE: &str = "the worker has stopped reporting";
-        let (error, missed) = match execution.end.as_ref().map(|end| &end.result) {
-            Some(
-                ExecutionResult::Ended(Outcome::Failed(failure))
-                | ExecutionResult::Failed { failure, .. },
-            ) => (Some(failure.to_string()), 0),
-            Some(ExecutionResult::Expired | ExecutionResult::Abandoned) => {
-                (Some(UNRESPONSIVE.into()), 0)
-            }
-            Some(ExecutionResult::Skipped { .. } | ExecutionResult::Missed) => {
-                match Miss::of(execution) {
-                    Some(miss) => (Some(miss.describe()), miss.ticks),
-                    None => (None, 0),
-                }
-            }
-            None if state == State::Abandoned => (Some(UNRESPONSIVE.into()), 0),
-            Some(ExecutionResult::Ended(Outcome::Succeeded { .. })) | None => (None, 0),
+        let miss = Miss::of(execution);
+        let error = if execution.has_expired() || state == State::Abandoned {
+            Some("the worker has stopped reporting".into())
+        } else if let Some(failure) = execution.result().and_then(ExecutionResult::failure) {
+            Some(failure.to_string())
+        } else {
+            miss.map(Miss::describe)
         };
 
         let (error, error_lines) = match error {
@@ -502,7 +484,7 @@ impl Status {
             error,
             error_lines,
             output: self.output(execution.version),
-            missed,
+            missed: miss.map_or(0, |miss| miss.ticks),
             version: execution.version,
         }
     }
@@ -522,7 +504,7 @@ impl Status {
     #[doc(hidden)]
     pub fn view(&self) -> JobView {
         let job = &self.observed.job;
-        let spec = &self.observed.job.spec;
+        let spec = &job.spec;
         let format_ms = |ms: u64| duration::format(Duration::from_millis(ms));
 
         let (call, command) = match &spec.action {

@@ -5,7 +5,6 @@
 //! earlier.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -15,7 +14,7 @@ use super::{JobId, JobsError, Slot, Status};
 use crate::engine::client::MembersResponse;
 use crate::engine::protocol::{JobsQuery, MembersRequest, RequestBody};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
-use crate::engine::state_machine::job::{ExecutionResult, ExecutionRow, JobRow, JobStep, Marker};
+use crate::engine::state_machine::job::{ExecutionRow, JobRow, JobStep, Marker};
 use crate::engine::state_machine::task::{HistoryAction, HistoryRow};
 use crate::id::Version;
 
@@ -114,7 +113,7 @@ pub(super) async fn stop(client: &JobsClient, id: JobId) -> Result<Vec<Slot>, St
         }
 
         // A tick's retry is not claimed while the job is paused, so waiting for it is pointless.
-        let is_retry_paused = job.is_paused && matches!(active.slot, Slot::Tick(_));
+        let is_retry_paused = job.is_paused_for(active.slot);
         if job.stop_request(active).is_none() && !is_late {
             // A retry was claimed after the version that the request covers, so send another.
             request_stop(client, job).await?;
@@ -135,9 +134,9 @@ impl UnreachedWorkers {
     fn update(&mut self, status: &Status, slots: &[Slot]) {
         let job = status.row();
         for attempt in slots.iter().filter_map(|slot| job.execution(*slot)) {
-            let is_unreached = match attempt.end.as_ref().map(|end| &end.result) {
+            let is_unreached = match attempt.end {
                 None => status.heartbeat_age_ms(attempt.slot) > LIVENESS_TIMEOUT_MS / 2,
-                Some(end) => is_expiry(end),
+                Some(_) => attempt.has_expired(),
             };
 
             // Only a command can outlive its worker. An HTTP call ends with it.
@@ -159,36 +158,24 @@ async fn find_dead_worker(
 ) -> Result<Option<String>, JobsError> {
     let stopped = stopped.iter().filter_map(|slot| job.execution(*slot));
     let executions: Vec<&ExecutionRow> = stopped.chain(job.last_run()).collect();
-    let has_expired =
-        |run: &ExecutionRow| run.end.as_ref().is_some_and(|end| is_expiry(&end.result));
     let has_suspect = executions
         .iter()
-        .any(|run| run.attempt > 1 || has_expired(run));
+        .any(|run| run.attempt > 1 || run.has_expired());
     if !has_suspect || job.spec.program().is_none() {
         return Ok(None);
     }
 
     let request = RequestBody::Members(MembersRequest::List);
     let MembersResponse(members) = client.subscription.request(request).await?;
-    let mut down = members
-        .unwrap_or_default()
-        .into_iter()
-        .filter(|member| member.error.is_some());
+    let members = members.unwrap_or_default().into_iter();
+    let down = members.filter(|member| member.error.is_some());
 
-    let may_have_run = |name: &str| {
+    let may_have_run = |name: &String| {
         executions
             .iter()
-            .any(|run| run.attempt > 1 || run.worker == name)
+            .any(|run| run.attempt > 1 || run.worker == *name)
     };
-    let suspect = down.find(|member| may_have_run(&member.name));
-    Ok(suspect.map(|member| member.name))
-}
-
-fn is_expiry(result: &ExecutionResult) -> bool {
-    matches!(
-        result,
-        ExecutionResult::Expired | ExecutionResult::Abandoned
-    )
+    Ok(down.map(|member| member.name).find(may_have_run))
 }
 
 /// Requests a stop of all executions that were claimed up to this version of the job. The request
@@ -197,7 +184,7 @@ async fn request_stop(client: &JobsClient, job: &JobRow) -> Result<(), JobsError
     let request = Marker::Stop.id(job.changed.as_u64());
     let keep_spec = |current: Option<&Status>, _| {
         let spec = &current.ok_or(JobsError::Missing)?.row().spec;
-        Ok(JobStep::Change(Arc::clone(spec)))
+        Ok(JobStep::Change(spec.clone()))
     };
     client.update(request, job.id, keep_spec).await?;
     Ok(())
@@ -208,8 +195,7 @@ async fn request_stop(client: &JobsClient, job: &JobRow) -> Result<(), JobsError
 /// deletes itself.
 pub(super) async fn prepare_deletion(client: &JobsClient, id: JobId) -> Result<(), JobsError> {
     let status = lookup(client, id).await?;
-    let is_active = status.row().active_executions().next().is_some();
-    if !is_active && !status.may_start_within(IMMINENT_MS) {
+    if !status.row().is_active() && !status.may_start_within(IMMINENT_MS) {
         return Ok(());
     }
 
@@ -251,6 +237,6 @@ pub(super) fn without_preparations(history: Vec<HistoryRow>) -> Vec<HistoryRow> 
 }
 
 async fn lookup(client: &JobsClient, job: JobId) -> Result<Status, JobsError> {
-    let lookup = client.lookup(JobsQuery::Get { job }).await?;
-    client.status(lookup).ok_or(JobsError::Missing)
+    let status = client.status(JobsQuery::Get { job }).await?;
+    status.ok_or(JobsError::Missing)
 }

@@ -7,37 +7,30 @@ use std::time::Duration;
 use super::client::{JobsClient, StepResponse};
 use super::outcome::ActionResult;
 use super::{JobId, JobsError, Slot};
-use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{JobsQuery, JobsResponse};
-use crate::engine::state_machine::job::{
-    self as machine, ExecutionRow, JobReply, JobRow, JobStep, SkippedTicks,
-};
+use crate::engine::state_machine::job::{ExecutionRow, JobReply, JobRow, JobStep, SkippedTicks};
 use crate::engine::state_machine::task::{ClaimId, Outcome};
 use crate::id::Version;
 
 /// A worker's handle to one job.
 #[derive(Clone)]
 pub(crate) struct WorkerJob {
-    client: JobsClient,
-    id: JobId,
+    pub(super) client: JobsClient,
+    pub(super) id: JobId,
 }
 
 /// The result of a claim.
 #[derive(Debug)]
 pub(crate) enum ClaimResult {
     /// The caller owns the attempt, and must run it once and record its outcome.
-    Won(ExecutionRow, Arc<machine::JobRow>),
+    Won(ExecutionRow, Arc<JobRow>),
     /// The caller must not run it: the slot is owned or finished, or the job was paused or deleted.
-    Lost(Option<Arc<machine::JobRow>>),
+    Lost(Option<Arc<JobRow>>),
     /// The last attempt failed, and the next one may be claimed after this delay.
     RetryAfter(Duration),
 }
 
 impl WorkerJob {
-    pub(super) fn new(client: JobsClient, id: JobId) -> Self {
-        Self { client, id }
-    }
-
     /// Claims an attempt at a slot. Attempts count from 1. If the response is lost, retry only with
     /// the same `claim` ID.
     pub(crate) async fn claim(
@@ -55,15 +48,14 @@ impl WorkerJob {
             StepResponse::Committed(reply) => reply,
         };
 
-        let job = reply.job;
-        if reply.refusal.is_some() {
-            return Ok(ClaimResult::Lost(job));
-        }
-
-        let execution = job.as_ref().and_then(|row| row.execution(slot).cloned());
-        Ok(match (execution, job) {
-            (Some(execution), Some(job)) => ClaimResult::Won(execution, job),
-            (_, job) => ClaimResult::Lost(job),
+        Ok(match reply.job {
+            Some(job)
+                if reply.refusal.is_none()
+                    && let Some(execution) = job.execution(slot).cloned() =>
+            {
+                ClaimResult::Won(execution, job)
+            }
+            job => ClaimResult::Lost(job),
         })
     }
 
@@ -112,12 +104,12 @@ impl WorkerJob {
         &self,
         id: ClaimId,
         skipped: SkippedTicks,
-    ) -> Result<(Option<Arc<machine::JobRow>>, bool), JobsError> {
+    ) -> Result<(Option<Arc<JobRow>>, bool), JobsError> {
         let reply = self.step(id, JobStep::Skip(skipped)).await?;
         Ok((reply.job, reply.refusal.is_none()))
     }
 
-    async fn step(&self, id: ClaimId, step: JobStep) -> Result<JobReply, RequestError> {
+    async fn step(&self, id: ClaimId, step: JobStep) -> Result<JobReply, JobsError> {
         let command = self.client.command(self.id, id, Version::ZERO, step);
         self.client.commit(command).await
     }

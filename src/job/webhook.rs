@@ -9,11 +9,28 @@ use super::headers::{self, MASK};
 use super::new_job::{OnFailure, WebhookUrl};
 use crate::engine::state_machine::job::{Action, URL_FROM_FILE};
 
-/// Returns the URL in its stored form. `check` validates a literal URL.
-pub(super) fn to_stored(
-    webhook: WebhookUrl,
-    check: impl FnOnce(&str) -> Result<(), String>,
-) -> Result<String, String> {
+/// Validates the URL of a call or of a webhook.
+pub(super) fn check_url(url: &str) -> Result<(), String> {
+    // This parser silently drops these characters, but another might interpret them.
+    if url.chars().any(|c| c.is_control() || c.is_whitespace()) {
+        return Err("the URL must not contain spaces or line breaks".into());
+    }
+
+    let parsed = Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
+    let scheme = parsed.scheme();
+    if !matches!(scheme, "http" | "https") {
+        return Err(format!("cannot call {scheme:?}: use http or https"));
+    }
+    if !parsed.username().is_empty() || parsed.password().is_some() {
+        return Err(
+            "the URL must not contain a user or password: use the Authorization header".into(),
+        );
+    }
+    Ok(())
+}
+
+/// Validates the URL and returns it in its stored form.
+pub(super) fn to_stored(webhook: WebhookUrl) -> Result<String, String> {
     match webhook {
         WebhookUrl::File { file } if headers::is_valid_file_name(&file) => {
             Ok(format!("{URL_FROM_FILE}{file}"))
@@ -22,7 +39,7 @@ pub(super) fn to_stored(
         WebhookUrl::Text(url) if url == mask(&url) => {
             Err("this URL is masked: write the full URL".into())
         }
-        WebhookUrl::Text(url) => check(&url).map(|()| url),
+        WebhookUrl::Text(url) => check_url(&url).map(|()| url),
     }
 }
 

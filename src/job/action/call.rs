@@ -23,13 +23,14 @@ use super::command::{TERMINATION_TIMEOUT, command};
 use super::credentials::Credentials;
 use super::output_log::OutputLog;
 use super::targets::TargetFilter;
+use super::{crypto, response};
 use crate::engine::state_machine::job::{Action, HttpCall, JobSpec};
 #[cfg(test)]
 use crate::engine::state_machine::task::Outcome;
 use crate::job::delivery::DeliveryError;
 use crate::job::failure_report::FailureReport;
 use crate::job::outcome::ActionResult;
-use crate::job::{action::crypto, action::response, duration, headers, webhook};
+use crate::job::{duration, headers, webhook};
 use crate::limits::JobRules;
 use error::describe_error;
 
@@ -110,14 +111,12 @@ impl ActionRunner {
     /// calls fail.
     pub(crate) fn new(rules: &JobRules) -> Self {
         let platform_config = tls_builder().and_then(|builder| builder.with_platform_verifier());
-        let (config, trust_store_error) = match platform_config {
-            Ok(config) => (Ok(config.with_no_client_auth()), None),
-            Err(error) => (tls_config_with_roots(RootCertStore::empty()), Some(error)),
-        };
-
-        Self {
-            trust_store_error: trust_store_error.map(|error| error.to_string()),
-            ..Self::with_tls_config(rules, config)
+        match platform_config {
+            Ok(config) => Self::with_tls_config(rules, Ok(config.with_no_client_auth())),
+            Err(error) => Self {
+                trust_store_error: Some(error.to_string()),
+                ..Self::with_tls_config(rules, tls_config_with_roots(RootCertStore::empty()))
+            },
         }
     }
 
@@ -270,8 +269,7 @@ impl ActionRunner {
                 return Ok(response);
             }
 
-            let location = response.headers().get(LOCATION);
-            let location = location.and_then(|location| location.to_str().ok());
+            let location = response::header(&response, LOCATION);
             match redirect::target(&call.method, &url, response.status(), location) {
                 Ok(_) if redirects == REDIRECTS_MAX => {
                     let reason = format!("more than {REDIRECTS_MAX} redirects");
@@ -326,11 +324,7 @@ impl ActionRunner {
         call.url = url.map_err(DeliveryError::new)?;
 
         call.body.clone_from(&report.json);
-
-        if !headers::has_content_type(&call.headers) {
-            let json = ("Content-Type".into(), "application/json".into());
-            call.headers.push(json);
-        }
+        headers::add_default_content_type(&mut call.headers, &call.body);
 
         let call = self.prepare(&call).map_err(DeliveryError::new)?;
         let request = self.call(Purpose::Notification, &call, &report.key);
@@ -365,11 +359,8 @@ impl ActionRunner {
         // A process that cannot be killed must not hold up the destination's other notifications.
         let result = first_of(running, time_out(NOTIFY_TIMEOUT + TERMINATION_TIMEOUT)).await;
 
-        if result.outcome.is_success() {
-            Ok(())
-        } else {
-            Err(DeliveryError::new(result.reason()))
-        }
+        let is_delivered = result.outcome.is_success();
+        is_delivered.ok_or_else(|| DeliveryError::new(result.reason()))
     }
 
     fn prepare<'a>(&self, call: &'a HttpCall) -> Result<PreparedCall<'a>, String> {

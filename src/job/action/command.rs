@@ -119,11 +119,11 @@ pub(crate) async fn command(
     // Reading continues during termination, or a command that logs its cleanup could block.
     let reading = async {
         read_all(&output, &mut capture).await;
-        std::future::pending::<()>().await;
+        std::future::pending().await
     };
     let end = tokio::select! {
         end = running.wait_or_terminate(interrupt) => end,
-        () = reading => unreachable!("the reader never completes"),
+        never = reading => never,
     };
 
     // A log filter may still be writing. After a failure, the wait for the process tree has covered
@@ -317,10 +317,9 @@ async fn read_all(output: &Receiver, mut capture: impl FnMut(&[u8])) {
     let mut chunk = [0; CHUNK_BYTES];
     while output.readable().await.is_ok() {
         match output.try_read(&mut chunk) {
-            Ok(0) => return,
-            Ok(count) => capture(&chunk[..count]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(_) => return,
+            Ok(0) | Err(_) => return,
+            Ok(count) => capture(&chunk[..count]),
         }
 
         // Yield, so that a command that never stops writing cannot starve its own timeout.

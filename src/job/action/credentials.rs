@@ -4,8 +4,6 @@
 //! Nothing marks a part of a URL as a credential, so each query value and each long path segment
 //! counts as one, and so does each long word in a header's value.
 
-use std::cmp::Reverse;
-
 use url::{Url, form_urlencoded};
 
 use crate::job::headers::MASK;
@@ -48,7 +46,7 @@ impl Credentials {
         spellings.extend(Vec::from_iter(runs.map(String::from)));
 
         spellings.retain(|spelling| !spelling.trim().is_empty());
-        spellings.sort_by(|a, b| (Reverse(a.len()), a).cmp(&(Reverse(b.len()), b)));
+        spellings.sort_by(|a, b| b.len().cmp(&a.len()).then(a.cmp(b)));
         spellings.dedup();
         Self { spellings }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{io, iter};
 
 use jiff::Timestamp;
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER, TRANSFER_ENCODING};
+use reqwest::header::{CONTENT_TYPE, HeaderName, RETRY_AFTER, TRANSFER_ENCODING};
 use reqwest::{Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
@@ -36,15 +36,10 @@ pub(super) async fn read_failure(
     credentials: &Credentials,
 ) -> ActionResult {
     let status = response.status();
-    let header = |name| {
-        let value = response.headers().get(name);
-        value
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or("")
-            .to_owned()
-    };
-    let retry_after = header(RETRY_AFTER);
-    let content_type = header(CONTENT_TYPE);
+    let retry_after = header(&response, RETRY_AFTER).unwrap_or("").to_owned();
+    let is_html = header(&response, CONTENT_TYPE)
+        .unwrap_or("")
+        .contains("html");
 
     // The body of a redirect quotes its target, whose query may be a credential.
     let body = if status.is_redirection() {
@@ -55,7 +50,7 @@ pub(super) async fn read_failure(
     let mut text = credentials.mask(&body);
 
     // A page states its error at the top, and ends with its footer.
-    if content_type.contains("html") {
+    if is_html {
         text = one_line(&visible_text(&text));
         text.truncate(text.floor_char_boundary(PAGE_TEXT_BYTES_MAX));
     }
@@ -76,10 +71,7 @@ pub(super) async fn read_success(
     headers: &[(String, String)],
 ) -> ActionResult {
     let status = response.status();
-    let content_type = response.headers().get(CONTENT_TYPE);
-    let content_type = content_type
-        .and_then(|content_type| content_type.to_str().ok())
-        .unwrap_or("text");
+    let content_type = header(&response, CONTENT_TYPE).unwrap_or("text");
     let is_text = ["text", "json", "xml"]
         .iter()
         .any(|text| content_type.contains(text));
@@ -166,10 +158,13 @@ fn retry_decision(
 
 /// Returns the delay that a response requests in `Retry-After`, or zero.
 pub(crate) fn retry_after(response: &Response) -> Duration {
-    let header = response.headers().get(RETRY_AFTER);
-    let delay_ms =
-        header.and_then(|value| parse_retry_after_ms(value.to_str().ok()?, Timestamp::now()));
-    Duration::from_millis(delay_ms.unwrap_or(0))
+    let retry_after = header(response, RETRY_AFTER).unwrap_or("");
+    parse_retry_after_ms(retry_after, Timestamp::now()).map_or_default(Duration::from_millis)
+}
+
+/// Returns the value of a header, unless it is absent or not ASCII.
+pub(super) fn header(response: &Response, name: HeaderName) -> Option<&str> {
+    response.headers().get(name)?.to_str().ok()
 }
 
 fn parse_retry_after_ms(retry_after: &str, now: Timestamp) -> Option<u64> {

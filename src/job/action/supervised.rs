@@ -71,12 +71,8 @@ impl CommandRecord {
         };
 
         // Without this worker's identity in its name, no other worker would recognize the file.
-        let file = if this.is_some() {
-            File::create_new(&path).inspect_err(warn).ok()
-        } else {
-            None
-        };
-        let path = if file.is_some() { Some(path) } else { None };
+        let file = this.and_then(|_| File::create_new(&path).inspect_err(warn).ok());
+        let path = file.is_some().then_some(path);
 
         Self { marker, path, file }
     }

@@ -41,11 +41,8 @@ impl TargetFilter {
             Some(Host::Ipv6(addr)) => IpAddr::V6(addr),
             Some(Host::Domain(_)) | None => return Ok(()),
         };
-        if self.allows(addr) {
-            Ok(())
-        } else {
-            Err(format!("cannot call {addr}: {REFUSED}"))
-        }
+        self.allows(addr)
+            .ok_or_else(|| format!("cannot call {addr}: {REFUSED}"))
     }
 }
 

@@ -11,11 +11,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::notifier::{Notifier, incidents};
+use super::notifier::Notifier;
 use crate::engine::protocol::{JobsQuery, NotificationPage};
 use crate::engine::state_machine::job::{
     Action, DeliveryResult, DestinationId, ERROR_BYTES_MAX, JobRow, JobStep, NotificationRow,
-    NotifyCommand, NotifyStep, QueuedNotification,
+    NotifyCommand, NotifyStep, QueuedNotification, failure_of,
 };
 use crate::engine::state_machine::task::ClaimId;
 use crate::id::Version;
@@ -50,7 +50,7 @@ const NO_DESTINATION_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// Sends notifications until `stop` is canceled, and then one more to each idle destination.
 pub(crate) async fn run_dispatcher(notifier: Arc<Notifier>, stop: CancellationToken) {
-    let network = notifier.client.subscription.network().clone();
+    let network = notifier.client.network().clone();
     let state = network.state_cell();
     let mut dispatcher = Dispatcher {
         notifier,
@@ -181,7 +181,7 @@ impl DestinationSender {
             };
             let (delay, is_busy) = match claim {
                 Ok(NotificationClaim::Won(id, action, job)) => {
-                    let drain = self.notifier.client.subscription.network().drain();
+                    let drain = self.notifier.client.network().drain();
                     let _sending = drain.track_until_grace_ends(Activity::Execution);
                     (self.attempt(&due, id, &action, &job).await, false)
                 }
@@ -248,6 +248,7 @@ impl DestinationSender {
         job: &JobRow,
     ) -> Duration {
         let row = &due.row;
+        let attempts = row.attempts.saturating_add(1);
         let incident = Incident {
             kind: row.kind,
             slot: row.slot,
@@ -261,7 +262,7 @@ impl DestinationSender {
             Err(error) => {
                 let is_retried = Instant::now() < due.retry_until;
                 self.notifier.log_failure(job, &error, is_retried);
-                let result = failure_result(&error, is_retried, row.attempts.saturating_add(1));
+                let result = failure_result(&error, is_retried, attempts);
                 (result, error.retry_after.max(SEND_INTERVAL))
             }
         };
@@ -271,7 +272,6 @@ impl DestinationSender {
         // discard it first.
         let is_delivered_stop = result == DeliveryResult::Delivered && incident.is_stop();
         if is_delivered_stop {
-            let attempts = row.attempts.saturating_add(1);
             let discard_id = self.notifier.client.new_claim_id();
             let _ = self
                 .commit(row, discard_id, NotifyStep::Discard { attempts })
@@ -297,16 +297,26 @@ impl DestinationSender {
     /// cluster did not queue it, because a job has at most one notification of each kind.
     async fn report_suppressed_failure(&self, stop: &NotificationRow) {
         let client = &self.notifier.client;
-        let lookup = || async { Ok(client.lookup(JobsQuery::Get { job: stop.job }).await?) };
-        let observed = retry_while_offline(lookup).await.ok();
-        let Some(observed) = observed.and_then(|found| found.observed) else {
+        let lookup = || client.status(JobsQuery::Get { job: stop.job });
+        let Ok(Some(status)) = retry_while_offline(lookup).await else {
             return;
         };
 
-        let later = incidents(&observed.job, stop.kind, stop.queued_version);
-        if let Some(failure) = later.iter().find(|incident| !incident.is_stop()) {
+        let job = status.row();
+        let failure = job.executions.iter().find_map(|execution| {
+            let (kind, reason) = failure_of(job, execution)?;
+            let incident = Incident {
+                kind,
+                slot: execution.slot,
+                reason,
+                worker: execution.worker.clone(),
+            };
+            let is_suppressed = kind == stop.kind && execution.changed() > stop.queued_version;
+            (is_suppressed && !incident.is_stop()).then_some(incident)
+        });
+        if let Some(failure) = failure {
             sleep(SEND_INTERVAL).await;
-            self.notifier.notify_directly(&observed.job, failure).await;
+            self.notifier.notify_directly(job, &failure).await;
         }
     }
 
@@ -324,7 +334,7 @@ impl DestinationSender {
         });
 
         let command = client.command(row.job, id, Version::ZERO, step);
-        retry_while_offline(|| async { Ok(client.propose(command.clone()).await?) }).await
+        retry_while_offline(|| client.propose(command.clone())).await
     }
 }
 

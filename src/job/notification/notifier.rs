@@ -2,14 +2,14 @@
 //!
 //! The state machine queues them, and `dispatcher.rs` drains the queue.
 
+use std::future::ready;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::engine::node_state::RequestError;
 use crate::engine::protocol::NotificationPage;
-use crate::engine::state_machine::job::{Action, FailureKind, JobRow, JobStep, failure_of};
+use crate::engine::state_machine::job::{Action, FailureKind, JobRow, JobStep};
 use crate::id::Version;
 use crate::job::action::call::ActionRunner;
 use crate::job::client::{JobsClient, retry_while_offline};
@@ -44,13 +44,13 @@ impl Notifier {
     }
 
     /// Lists the queue.
-    pub(crate) async fn queue(&self) -> Result<NotificationPage, RequestError> {
+    pub(crate) async fn queue(&self) -> Result<NotificationPage, JobsError> {
         self.client.notifications(JobId::ALL).await
     }
 
     /// Returns the current destination for a job's notifications.
     pub(crate) async fn destination(&self, job: JobId) -> Result<Option<Action>, JobsError> {
-        let details = retry_while_offline(|| async { Ok(self.client.details(job).await?) }).await?;
+        let details = retry_while_offline(|| self.client.details(job)).await?;
         let configured = details.on_failure.or(details.default_on_failure);
         Ok(configured.or_else(|| self.runner.fallback()))
     }
@@ -80,7 +80,7 @@ impl Notifier {
     }
 
     pub(crate) fn metrics(&self) -> &NodeMetrics {
-        &self.client.subscription.network().client().metrics
+        &self.client.network().client().metrics
     }
 
     /// Notifies of a failure that the cluster has not queued, and retries only in memory.
@@ -94,8 +94,24 @@ impl Notifier {
 
         let report = FailureReport::new(&self.client.namespace, job, incident);
         let deadline = Instant::now() + DIRECT_RETRY_TIMEOUT;
+        self.send_until(deadline, job, &report, || ready(Some(action.clone())))
+            .await;
+    }
+
+    /// Sends a report that the cluster has not queued, and retries until `deadline`. Each attempt
+    /// goes to what `destination` returns, and `None` ends the attempts.
+    pub(crate) async fn send_until<F: Future<Output = Option<Action>>>(
+        &self,
+        deadline: Instant,
+        job: &JobRow,
+        report: &FailureReport,
+        destination: impl Fn() -> F,
+    ) {
         for attempt in 1.. {
-            let Err(error) = self.send(&action, &report).await else {
+            let Some(action) = destination().await else {
+                return;
+            };
+            let Err(error) = self.send(&action, report).await else {
                 return;
             };
 
@@ -112,8 +128,7 @@ impl Notifier {
 
     /// Returns whether the cluster's queue already covers this kind of failure of the job.
     async fn is_queued(&self, job: JobId, kind: FailureKind) -> bool {
-        let queue =
-            retry_while_offline(|| async { Ok(self.client.notifications(job..=job).await?) }).await;
+        let queue = retry_while_offline(|| self.client.notifications(job..=job)).await;
         queue.is_ok_and(|page| page.queued.iter().any(|entry| entry.row.kind == kind))
     }
 
@@ -125,28 +140,7 @@ impl Notifier {
         let step = JobStep::ClaimFailureReport { slot };
         let command = self.client.command(job, id, Version::ZERO, step);
 
-        let commit = || async { Ok(self.client.commit(command.clone()).await?) };
-        let reply = retry_while_offline(commit).await;
+        let reply = retry_while_offline(|| self.client.commit(command.clone())).await;
         reply.is_ok_and(|reply| reply.refusal.is_none())
     }
-}
-
-/// Returns the failures of this kind that were recorded after version `after`.
-pub(crate) fn incidents(job: &JobRow, wanted: FailureKind, after: Version) -> Vec<Incident> {
-    let incidents = job.executions.iter().filter_map(|execution| {
-        let end = execution.end.as_ref()?;
-        let (kind, reason) = failure_of(job, execution)?;
-
-        if kind != wanted || end.version <= after {
-            return None;
-        }
-
-        Some(Incident {
-            kind,
-            slot: execution.slot,
-            reason,
-            worker: execution.worker.clone(),
-        })
-    });
-    incidents.collect()
 }

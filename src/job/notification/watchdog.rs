@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::notifier::Notifier;
 use crate::engine::state_machine::job::{ExecutionResult, JobRow, REPORT_INTERVAL_MS};
 use crate::job::blocked::{self, WORKERS_FULL};
-use crate::job::delivery::{self, SEND_INTERVAL};
+use crate::job::delivery::SEND_INTERVAL;
 use crate::job::failure_report::FailureReport;
 use crate::job::schedule::Schedule;
 use crate::job::{Slot, Tick};
@@ -60,23 +60,17 @@ impl Blockage {
     /// Returns the alert for `slot`, unless it has been handled or an alert for another slot is
     /// still within its quiet period.
     fn open_alert(&mut self, slot: Slot, now_ms: u64) -> Option<&mut Alert> {
-        let is_outdated = self.latest.as_ref().is_some_and(|alert| {
+        let is_outdated = |alert: &mut Alert| {
             alert.slot != slot && now_ms.abs_diff(alert.at_ms) >= REPORT_INTERVAL_MS
-        });
-        if is_outdated {
-            self.latest = None;
-        }
+        };
+        self.latest.take_if(is_outdated);
 
         let alert = self.latest.get_or_insert(Alert {
             slot,
             at_ms: now_ms,
             is_handled: false,
         });
-        if alert.slot == slot && !alert.is_handled {
-            Some(alert)
-        } else {
-            None
-        }
+        (alert.slot == slot && !alert.is_handled).then_some(alert)
     }
 }
 
@@ -167,7 +161,14 @@ impl Watchdog {
         tracing::warn!(job = job.spec.name(), "Job {} is blocked: {reason}", job.id);
 
         let client = &self.notifier.client;
-        let report = FailureReport::blocked(&client.namespace, job, slot, reason, &client.identity);
+        let report = FailureReport::with_status(
+            "blocked",
+            &client.namespace,
+            job,
+            slot,
+            reason,
+            &client.identity,
+        );
 
         let send_at = self.next_send.max(Instant::now());
         self.next_send = send_at + SEND_INTERVAL;
@@ -188,24 +189,13 @@ async fn deliver(notifier: Arc<Notifier>, job: Arc<JobRow>, report: FailureRepor
     let deadline = Instant::now() + RETRY_TIMEOUT;
     sleep_until(at).await;
 
-    for attempt in 1.. {
+    let destination = || async {
         if notifier.client.is_deleted(job.id).await {
-            return;
+            return None;
         }
-        let Ok(Some(action)) = notifier.destination(job.id).await else {
-            return;
-        };
-        let Err(error) = notifier.send(&action, &report).await else {
-            return;
-        };
-
-        let delay = delivery::backoff(attempt).max(error.retry_after);
-        let is_retried = Instant::now() + delay < deadline;
-        notifier.log_failure(&job, &error, is_retried);
-        if !is_retried {
-            return;
-        }
-
-        sleep(delay).await;
-    }
+        notifier.destination(job.id).await.ok()?
+    };
+    notifier
+        .send_until(deadline, &job, &report, destination)
+        .await;
 }

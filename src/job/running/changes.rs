@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use crate::backoff::Backoff;
 use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{JobsResponse, Response, StateQuery};
-use crate::engine::state_machine::job::{self, JobRow};
+use crate::engine::state_machine::job::{ChangedJobs, JobRow};
 use crate::id::Version;
 use crate::job::client::JobsClient;
 use crate::subscription::KeyWatcher;
@@ -31,7 +31,7 @@ pub(crate) fn wait_for_changes(
             let query = StateQuery::JobChanges { group, after };
             let response = subscription.read_monotonic(query).await;
             let read = response.map(|response| match response {
-                Response::Jobs(JobsResponse::Changes(job::ChangedJobs { jobs, upto }))
+                Response::Jobs(JobsResponse::Changes(ChangedJobs { jobs, upto }))
                     if upto > after =>
                 {
                     ControlFlow::Break((upto, jobs))

@@ -23,7 +23,7 @@ use crate::job::action::output_log::OutputLog;
 use crate::job::client::{JobsClient, retry_while_offline};
 use crate::job::document::{AT_LEAST_ONCE, AT_MOST_ONCE};
 use crate::job::outcome::ActionResult;
-use crate::job::tick::{self, ClaimResult, idempotency_key};
+use crate::job::tick::{ClaimResult, WorkerJob, idempotency_key};
 use crate::metrics::{Counter, NodeMetrics};
 use crate::node::drain::Activity;
 
@@ -93,8 +93,11 @@ impl Executor {
         }
     }
 
-    fn job_handle(&self) -> tick::WorkerJob {
-        tick::WorkerJob::new(self.client.clone(), self.job.id)
+    fn job_handle(&self) -> WorkerJob {
+        WorkerJob {
+            client: self.client.clone(),
+            id: self.job.id,
+        }
     }
 
     async fn skip(&self, id: ClaimId, skipped: SkippedTicks) -> StepOutcome {
@@ -120,8 +123,7 @@ impl Executor {
 
     async fn claim(&self, claim: ExecutionClaim) -> StepOutcome {
         let job = self.job_handle();
-        let id = claim.id;
-        let slot = claim.slot;
+        let ExecutionClaim { id, slot, .. } = claim;
 
         // If a response is lost, retry with the same claim ID. The next response shows who owns the
         // slot.
@@ -129,7 +131,7 @@ impl Executor {
             Ok(ClaimResult::Won(execution, job)) => {
                 // If the machine was suspended while the claim was pending, the extrapolated time
                 // would hide how late the claim is.
-                let clock = self.client.subscription.network().clock();
+                let clock = self.client.network().clock();
                 let time = if self.time.is_valid(clock) {
                     self.time
                 } else {
@@ -200,7 +202,7 @@ impl Executor {
         let job = self.job_handle();
 
         // A shutdown waits for the outcome, and for the action even while nothing commits.
-        let network = self.client.subscription.network();
+        let network = self.client.network();
         let _recording = network.drain().track(Activity::Cleanup);
         let result = {
             let _running = network.drain().track(Activity::Execution);
@@ -219,10 +221,7 @@ impl Executor {
                 }
             };
 
-            let name = spec
-                .name()
-                .map_or_else(|| self.job.id.to_string(), String::from);
-            let log = Some(OutputLog::new(name, slot));
+            let log = Some(OutputLog::new(self.job.name_or_id(), slot));
             let running = self
                 .runner
                 .run(spec, &key, execution.attempt, log, interrupt);
@@ -243,9 +242,9 @@ impl Executor {
 
             tokio::select! {
                 result = running => {
-                    result.unwrap_or_else(|_| Outcome::failed("the worker panicked").into())
+                    result.unwrap_or_else(|_| ActionResult::failed("the worker panicked"))
                 }
-                () = heartbeats => unreachable!("the heartbeat loop never completes"),
+                never = heartbeats => never,
             }
         };
 
@@ -279,46 +278,37 @@ impl Executor {
         Some(ActionResult::from(Outcome::Failed(failure)).without_retry())
     }
 
-    /// Returns whether no retry follows this attempt.
-    fn is_last_attempt(&self, execution: &ExecutionRow, result: &ActionResult) -> bool {
-        execution.attempt > self.job.retries() || result.retry == Some(Retry::Never)
-    }
-
     pub(crate) fn log_result(&self, execution: &ExecutionRow, result: &ActionResult) {
         let id = self.job.id;
         let kind = job_type(&self.job);
         let name = self.job.spec.name();
 
-        let outcome_word = match &result.outcome {
-            Outcome::Succeeded { .. } => {
-                self.count(|metrics| &metrics.job_executions_succeeded, "succeeded", 1);
-                tracing::info!(job = name, "Job {id} ({kind}) succeeded");
-                "executed"
+        let outcome_word = if result.outcome.is_success() {
+            self.count(|metrics| &metrics.job_executions_succeeded, "succeeded", 1);
+            tracing::info!(job = name, "Job {id} ({kind}) succeeded");
+            "executed"
+        } else {
+            self.count(|metrics| &metrics.job_executions_failed, "failed", 1);
+            let attempt = execution.attempt;
+            let reason = result.reason();
+            if !self.job.is_at_least_once() {
+                tracing::error!(
+                    error = %reason,
+                    job = name,
+                    "Job {id} ({kind}) failed, no retry attempted"
+                );
+            } else if attempt > self.job.retries() || result.retry == Some(Retry::Never) {
+                tracing::error!(
+                    job = name,
+                    "Job {id} ({kind}) failed, attempt {attempt}, given up: {reason}"
+                );
+            } else {
+                tracing::warn!(
+                    job = name,
+                    "Job {id} ({kind}) failed, attempt {attempt}, to be retried: {reason}"
+                );
             }
-            Outcome::Failed(_) => {
-                self.count(|metrics| &metrics.job_executions_failed, "failed", 1);
-                let attempt = execution.attempt;
-                let reason = result.reason();
-                let is_last = self.is_last_attempt(execution, result);
-                match (self.job.is_at_least_once(), is_last) {
-                    (true, false) => tracing::warn!(
-                        job = name,
-                        "Job {id} ({kind}) failed, attempt {attempt}, to be retried: {reason}"
-                    ),
-                    (true, true) => tracing::error!(
-                        job = name,
-                        "Job {id} ({kind}) failed, attempt {attempt}, given up: {reason}"
-                    ),
-                    (false, _) => {
-                        tracing::error!(
-                            error = %reason,
-                            job = name,
-                            "Job {id} ({kind}) failed, no retry attempted"
-                        );
-                    }
-                }
-                "failed"
-            }
+            "failed"
         };
 
         if !self.job.spec.is_recurring && matches!(execution.slot, Slot::Tick(_)) {
@@ -328,7 +318,7 @@ impl Executor {
 
     /// Adds `amount` to the node's counter that `total` selects, and to the job's own counter.
     fn count(&self, total: impl Fn(&NodeMetrics) -> &Counter, outcome: &'static str, amount: u32) {
-        let metrics = &self.client.subscription.network().client().metrics;
+        let metrics = &self.client.network().client().metrics;
         total(metrics).add(amount.into());
 
         let group = self.client.group();

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
-use crate::engine::node_state::RequestError;
 use crate::engine::peer::Denied;
 use crate::engine::protocol::{JobWorkers, JobsQuery, JobsResponse};
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
+use crate::job::JobsError;
 use crate::job::client::JobsClient;
 use crate::job::plan::DEFAULT_START_WITHIN_MS;
 
@@ -48,7 +48,7 @@ impl LeaderTime {
     /// Sends a heartbeat, retrying until the leader responds with its time. Fails if this node's
     /// ticket may not run jobs.
     pub(crate) async fn fetch(client: &JobsClient) -> Result<Self, Denied> {
-        let rules = client.subscription.network().job_rules();
+        let rules = client.network().job_rules();
         let programs = JobWorkers::advertised_programs(rules.programs_allowed());
 
         loop {
@@ -58,15 +58,13 @@ impl LeaderTime {
             };
             match client.query(heartbeat).await {
                 Ok(JobsResponse::Time(leader_ms)) => {
-                    let received_at = Instant::now();
-                    let local_ms = client.subscription.network().clock().now_ms();
                     return Ok(Self {
-                        received_at,
+                        received_at: Instant::now(),
                         leader_ms,
-                        local_ms,
+                        local_ms: client.network().clock().now_ms(),
                     });
                 }
-                Err(RequestError::Denied(denied)) => return Err(denied),
+                Err(JobsError::Denied(denied)) => return Err(denied),
                 _ => sleep(RETRY_INTERVAL).await,
             }
         }

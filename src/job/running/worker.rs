@@ -35,7 +35,6 @@ use crate::job::notification::watchdog::{Blockage, Watchdog};
 use crate::job::plan::{DEFAULT_START_WITHIN_MS, LeaderClock, Plan, plan, start_by_ms};
 use crate::job::schedule::Schedule;
 use crate::job::{JobId, JobsError, Slot};
-use crate::node::Network;
 use crate::node::drain::Activity;
 
 /// The longest time that the loop sleeps, because the leader's clock may be adjusted at any time.
@@ -205,7 +204,7 @@ impl Worker {
         &mut self,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), RequestError> {
-        let network = self.network().clone();
+        let network = self.client.network().clone();
 
         let mut is_asked_to_stop = false;
         let stopping = async {
@@ -246,7 +245,7 @@ impl Worker {
         let client = self.client.clone();
         let mut heartbeat = Box::pin(LeaderTime::next_heartbeat(&client));
 
-        let network = client.subscription.network();
+        let network = client.network();
         while !self.is_stopping || !self.is_idle() {
             let sleep_for = Duration::from_millis(self.sleep_ms());
             tokio::select! {
@@ -318,13 +317,13 @@ impl Worker {
         };
 
         if !matches!(self.work_guard, Some((tracked, _)) if tracked == activity) {
-            let guard = self.network().drain().track_until_grace_ends(activity);
+            let guard = self
+                .client
+                .network()
+                .drain()
+                .track_until_grace_ends(activity);
             self.work_guard = Some((activity, guard));
         }
-    }
-
-    fn network(&self) -> &Network {
-        self.client.subscription.network()
     }
 
     fn sleep_ms(&self) -> u64 {
@@ -339,7 +338,7 @@ impl Worker {
     }
 
     fn running_max(&self) -> usize {
-        let rules = self.client.subscription.network().job_rules();
+        let rules = self.client.network().job_rules();
         rules.concurrency_max.unwrap_or(usize::MAX).min(RUNNING_MAX)
     }
 
@@ -352,7 +351,7 @@ impl Worker {
         };
         let has_capacity = self.steps.len() < steps_max;
 
-        let clock = self.client.subscription.network().clock();
+        let clock = self.client.network().clock();
         has_capacity && self.time.is_valid(clock)
     }
 
@@ -413,39 +412,32 @@ impl Worker {
             }
         };
 
-        let mut tracked = match self.tracked.remove(&id) {
-            Some(mut old) => {
-                // If a run has started, the job no longer waits for capacity.
-                let last_start = |row: &JobRow| row.last_run().map(|run| run.version);
-                if last_start(&job) > last_start(&old.job) {
-                    old.blockage.full_since = None;
-                }
-                TrackedJob {
-                    job,
-                    schedule,
-                    ..old
-                }
-            }
-            None => TrackedJob {
-                job,
-                schedule,
-                due_ms: None,
-                is_busy: false,
-                claim: None,
-                blockage: Blockage::default(),
-            },
-        };
+        let tracked = self.tracked.entry(id).or_insert_with(|| TrackedJob {
+            job: job.clone(),
+            schedule: schedule.clone(),
+            due_ms: None,
+            is_busy: false,
+            claim: None,
+            blockage: Blockage::default(),
+        });
+
+        // If a run has started, the job no longer waits for capacity.
+        let last_start = |row: &JobRow| row.last_run().map(|run| run.version);
+        if last_start(&job) > last_start(&tracked.job) {
+            tracked.blockage.full_since = None;
+        }
+        tracked.job = job;
+        tracked.schedule = schedule;
 
         // Check for a blockage now, because a retry may replace this row before the next periodic
         // check.
         tracked.check_blocked(&mut self.watchdog, self.time.now_ms());
-        self.tracked.insert(id, tracked);
         self.set_due(id, Some(JUST_CHANGED));
     }
 
     /// Returns whether this worker may run the job, and logs a warning the first time it may not.
     fn allows(&mut self, job: &JobRow) -> bool {
-        let rules = self.client.subscription.network().job_rules();
+        let rules = self.client.network().job_rules();
         let is_allowed = job
             .spec
             .program()
@@ -483,11 +475,8 @@ impl Worker {
 
     /// Untracks all jobs that have no step in progress.
     fn untrack_idle(&mut self) {
-        let idle = self.tracked.iter().filter(|(_, tracked)| !tracked.is_busy);
-        let idle: Vec<JobId> = idle.map(|(id, _)| *id).collect();
-        for id in idle {
-            self.untrack(id);
-        }
+        self.tracked.retain(|_, tracked| tracked.is_busy);
+        self.due.retain(|(_, id)| self.tracked.contains_key(id));
     }
 
     /// Evaluates every job that is due, as far as capacity allows.
@@ -547,7 +536,7 @@ impl Worker {
         let step = match plan {
             Plan::Idle => return self.untrack(id),
             // An execution is active, and its worker may die before the next tick.
-            Plan::WaitUntil(at_ms) if tracked.job.active_executions().next().is_some() => {
+            Plan::WaitUntil(at_ms) if tracked.job.is_active() => {
                 if due_ms == JUST_CHANGED {
                     return self.set_due(id, Some(at_ms.min(now_ms + LIVENESS_TIMEOUT_MS)));
                 }
@@ -594,7 +583,14 @@ impl Worker {
         let base_version = tracked.job.changed;
         let job = tracked.job.clone();
         let executor = self.executor(job);
-        self.spawn_step(id, base_version, async move { executor.run(step).await });
+        self.steps.spawn(async move {
+            let outcome = catch_step_panic(id, executor.run(step)).await;
+            CompletedStep {
+                id,
+                base_version,
+                outcome,
+            }
+        });
     }
 
     fn executor(&self, job: Arc<JobRow>) -> Executor {
@@ -605,22 +601,6 @@ impl Worker {
             time: self.time,
             exiting: self.exiting.clone(),
         }
-    }
-
-    fn spawn_step(
-        &mut self,
-        id: JobId,
-        base_version: Version,
-        work: impl Future<Output = StepOutcome> + Send + 'static,
-    ) {
-        self.steps.spawn(async move {
-            let outcome = catch_step_panic(id, work).await;
-            CompletedStep {
-                id,
-                base_version,
-                outcome,
-            }
-        });
     }
 
     fn spawn_execution(&mut self, claim: ClaimId, execution: ExecutionRow, job: &Arc<JobRow>) {
@@ -653,43 +633,32 @@ impl Worker {
 
         // Handle the outcome even if the job is no longer tracked, because its claim may have just
         // succeeded.
-        let mut changed_during_step = false;
         if let Some(tracked) = self.tracked.get_mut(&completed.id) {
             tracked.is_busy = false;
-            changed_during_step = tracked.job.changed > completed.base_version;
         }
 
-        match completed.outcome {
+        let delay_ms = match completed.outcome {
             StepOutcome::Job(Some(job)) => {
                 self.track(job);
-
-                let tracked = self.tracked.get(&completed.id);
-                let has_changed =
-                    tracked.is_some_and(|tracked| tracked.job.changed > completed.base_version);
                 // If the job is unchanged, the leader would refuse the same step again.
-                let due_ms = if has_changed {
-                    JUST_CHANGED
-                } else {
-                    now_ms + REFUSED_BACKOFF_MS
-                };
-                self.set_due(completed.id, Some(due_ms));
+                REFUSED_BACKOFF_MS
             }
-            StepOutcome::Job(None) => self.untrack(completed.id),
+            StepOutcome::Job(None) => return self.untrack(completed.id),
             StepOutcome::Claimed { id, execution, job } => {
                 self.spawn_execution(id, execution, &job);
                 self.track(job);
-                self.set_due(completed.id, Some(JUST_CHANGED));
+                return self.set_due(completed.id, Some(JUST_CHANGED));
             }
-            // The delay was computed for an outdated version of the job.
-            StepOutcome::RetryAfter(_) if changed_during_step => {
-                self.set_due(completed.id, Some(JUST_CHANGED));
-            }
-            StepOutcome::RetryAfter(delay) => {
-                let delay_ms: u64 = delay.as_millis().try_into().unwrap_or(u64::MAX);
-                self.set_due(completed.id, Some(now_ms.saturating_add(delay_ms)));
-            }
-            StepOutcome::Down => {}
-        }
+            StepOutcome::RetryAfter(delay) => delay.as_millis().try_into().unwrap_or(u64::MAX),
+            StepOutcome::Down => return,
+        };
+
+        // The delay applies only to the version of the job from which the step was planned.
+        let due_ms = match self.tracked.get(&completed.id) {
+            Some(tracked) if tracked.job.changed > completed.base_version => JUST_CHANGED,
+            _ => now_ms.saturating_add(delay_ms),
+        };
+        self.set_due(completed.id, Some(due_ms));
     }
 }
 
@@ -705,13 +674,12 @@ impl TrackedJob {
             return u64::MAX;
         }
 
-        let due_ms = match slot {
-            Slot::Tick(tick) => self.schedule.due_ms(tick),
-            Slot::Now(_) => None,
-        };
-        match due_ms {
-            Some(due_ms) => start_by_ms(&self.job, due_ms),
-            None => now_ms.saturating_add(DEFAULT_START_WITHIN_MS),
+        if let Slot::Tick(tick) = slot
+            && let Some(due_ms) = self.schedule.due_ms(tick)
+        {
+            start_by_ms(&self.job, due_ms)
+        } else {
+            now_ms.saturating_add(DEFAULT_START_WITHIN_MS)
         }
     }
 }
@@ -728,8 +696,8 @@ async fn catch_step_panic(id: JobId, work: impl Future<Output = StepOutcome>) ->
 /// Returns the scope by which a worker recognizes the commands of a killed worker. It is the same
 /// for every worker of this cluster and namespace, in every release.
 fn command_scope(client: &JobsClient) -> u64 {
-    let cluster = client.subscription.network().network_id();
-    let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
+    let cluster = client.network().network_id();
+    let cluster = cluster.map_or_default(|id| id.to_string());
     let hash = blake3::hash(format!("{cluster}/{}", client.namespace).as_bytes());
     u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }

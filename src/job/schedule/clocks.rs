@@ -9,11 +9,11 @@ use jiff::{SignedDuration, Timestamp};
 use super::civil;
 use crate::engine::state_machine::job::Tick;
 
-const SECOND: SignedDuration = SignedDuration::from_secs(1);
+pub(super) const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub(super) struct ZoneClock {
-    zone: TimeZone,
+    pub(super) zone: TimeZone,
 }
 
 /// The civil times that a transition skips: `from..until`.
@@ -25,10 +25,6 @@ pub(super) struct Gap {
 }
 
 impl ZoneClock {
-    pub(super) fn new(zone: TimeZone) -> Self {
-        Self { zone }
-    }
-
     /// Returns the latest tick that is not in the future at `now`.
     ///
     /// Ticks are ordered by hour first, so the second pass of a fold has its own ticks only if the

@@ -2,7 +2,7 @@
 //!
 //! Only new schedules are rejected, so stored jobs keep their meaning.
 
-use super::syntax::EVERY_S_MAX;
+use super::syntax::{DAY_OF_MONTH, DAY_OF_WEEK, EVERY_S_MAX};
 
 /// For each field: the number of values, and the matching `@every` unit with its length in seconds.
 const FIELDS: [(usize, &str, u64); 6] = [
@@ -13,10 +13,6 @@ const FIELDS: [(usize, &str, u64); 6] = [
     (12, "", 0),
     (7, "", 0),
 ];
-
-/// Indexes into the six fields.
-const DAY_OF_MONTH: usize = 3;
-const DAY_OF_WEEK: usize = 5;
 
 /// Splits a schedule into six fields, seconds first. Returns `None` for a shorthand or a single
 /// time.
@@ -37,7 +33,7 @@ fn both_days<'a>(fields: &[&'a str]) -> Option<[&'a str; 2]> {
 }
 
 /// Returns the reason to reject this schedule for a new job, if any.
-pub(super) fn refusal(text: &str) -> Option<String> {
+pub(crate) fn refusal(text: &str) -> Option<String> {
     let fields = fields(text)?;
 
     // If either field starts with a star, crontab requires both to match, but Kubernetes does not.
@@ -72,7 +68,7 @@ pub(super) fn refusal(text: &str) -> Option<String> {
 }
 
 /// Returns notes on behavior that may surprise users of other cron tools.
-pub(super) fn hints(text: &str) -> Vec<String> {
+pub(crate) fn hints(text: &str) -> Vec<String> {
     let mut hints = Vec::new();
     if text.split_ascii_whitespace().count() == FIELDS.len() - 1 {
         hints.push(

@@ -24,15 +24,16 @@ mod syntax;
 use std::iter;
 
 use croner::{Cron, Direction};
+use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
-use jiff::{SignedDuration, Timestamp};
 
-use self::clocks::ZoneClock;
+use self::clocks::{SECOND, ZoneClock};
 use self::syntax::Times;
 use crate::engine::state_machine::job::{JobSpec, Tick};
 
-const SECOND: SignedDuration = SignedDuration::from_secs(1);
+pub(super) use dialects::{hints, refusal};
+pub(super) use syntax::without_fraction;
 
 /// Bounds the candidates examined in one search. There is at most one per second, and no transition
 /// repeats more than a day.
@@ -69,7 +70,7 @@ impl Schedule {
 
     /// Parses a schedule. The error is a message for the user.
     pub(crate) fn parse(text: &str, zone: TimeZone) -> Result<Self, String> {
-        let clock = ZoneClock::new(zone);
+        let clock = ZoneClock { zone };
         Ok(Self {
             times: syntax::parse(text, &clock)?,
             clock,
@@ -79,23 +80,6 @@ impl Schedule {
     /// Returns whether the schedule is a single date and time.
     pub(crate) fn is_single(&self) -> bool {
         matches!(self.times, Times::Single(_))
-    }
-
-    /// Normalizes a new job's schedule before it is parsed.
-    pub(crate) fn normalize(text: &str) -> String {
-        syntax::without_fraction(text)
-    }
-
-    /// Returns the reason to reject a valid schedule for a new job: other cron tools interpret it
-    /// differently.
-    pub(crate) fn refusal(text: &str) -> Option<String> {
-        dialects::refusal(text)
-    }
-
-    /// Returns a note on behavior of this schedule that may surprise the user.
-    pub(crate) fn hint(text: &str) -> Option<String> {
-        let hints = dialects::hints(text);
-        (!hints.is_empty()).then(|| hints.join("; "))
     }
 
     /// Returns the first tick after `after`.

@@ -51,9 +51,11 @@ const FIELDS: [Field; 6] = [
         names: &["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"],
     },
 ];
+
+/// Indexes into the six fields.
 const HOUR: usize = 2;
-const DAY_OF_MONTH: usize = 3;
-const DAY_OF_WEEK: usize = 5;
+pub(super) const DAY_OF_MONTH: usize = 3;
+pub(super) const DAY_OF_WEEK: usize = 5;
 
 const FIELD_NAMES: &str = "second, minute, hour, day of month, month, day of week";
 
@@ -167,7 +169,7 @@ fn parse_single(text: &str, clock: &ZoneClock) -> Result<Tick, String> {
 }
 
 /// Removes fractional seconds from a single time. JavaScript always writes them: `09:00:00.000Z`.
-pub(super) fn without_fraction(text: &str) -> String {
+pub(crate) fn without_fraction(text: &str) -> String {
     let is_digit = |c: char| c.is_ascii_digit();
     match text.split_once('.') {
         Some((prefix, fraction))
@@ -287,12 +289,11 @@ impl Field {
         };
 
         let parts = list.split(',').map(|part| {
-            let numbers = self.wraparound_values(part).into_iter().flatten();
+            let Some(numbers) = self.wraparound_values(part) else {
+                return part.to_string();
+            };
             let numbers: Vec<String> = numbers.map(|number| number.to_string()).collect();
-            match numbers[..] {
-                [] => part.to_string(),
-                _ => numbers.join(","),
-            }
+            numbers.join(",")
         });
         prefix.to_string() + &parts.collect::<Vec<_>>().join(",")
     }

@@ -279,6 +279,6 @@ fn fractional_seconds_are_not_stored() {
         ("2027-01-01T09:00:00.Z", "2027-01-01T09:00:00.Z"),
         ("@every 1.5m", "@every 1.5m"),
     ] {
-        assert_eq!(Schedule::normalize(text), stored);
+        assert_eq!(super::without_fraction(text), stored);
     }
 }

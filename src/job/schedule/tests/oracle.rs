@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
