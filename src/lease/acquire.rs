@@ -109,14 +109,14 @@ use tokio::time::Instant;
 
 use super::contention::{Contention, LineFor, PendingRelease};
 use super::held::ClaimState;
-use super::{Lease, LeaseKind, LeaseOptions, Leases, RECHECK_INTERVAL};
+use super::{Lease, LeaseKind, Leases, RECHECK_INTERVAL};
 use crate::backoff::Backoff;
 use crate::engine::client::{AcquireResponse, Call, FromResponse, Permit};
 use crate::engine::node_state::{MaybeOffline, RequestError, State};
 use crate::engine::protocol::ClaimHint;
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
-    Acquire, INTERNAL_PREFIX, LeaseCommand, LeaseState, LeaseStep, check_holder, check_ttl,
+    Acquire, INTERNAL_PREFIX, LeaseCommand, LeaseState, LeaseStep,
 };
 use crate::engine::state_machine::task::ClaimId;
 use crate::error::OnceError;
@@ -129,18 +129,14 @@ use crate::sync::lock;
 const CAPACITY_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 
-/// Acquires the lease if it is free. Otherwise returns `Continue` with a namespace version at which
-/// it was held.
-pub(super) async fn try_acquire(
-    leases: &Leases,
-    name: &str,
-) -> Result<ControlFlow<Lease, Version>, OnceError> {
+/// Acquires the lease if it is free.
+pub(super) async fn try_acquire(leases: &Leases, name: &str) -> Result<Option<Lease>, OnceError> {
     let acquisition = Acquisition::of_lock(leases, name, ClaimHint::None)?;
-    acquisition.try_acquire().await
+    Ok(acquisition.try_acquire().await?.break_value())
 }
 
-/// Works like [`try_acquire`] for a caller that retries when the lease is released. The caller
-/// keeps `rejected_claim` from one attempt to the next: see [`Attempts::rejected_claim`].
+/// Works like [`Acquisition::try_acquire`] for a caller that retries when the lease is released.
+/// The caller keeps `rejected_claim` between attempts: see [`Attempts::rejected_claim`].
 pub(super) async fn try_acquire_as_waiter(
     leases: &Leases,
     name: &str,
@@ -176,7 +172,7 @@ pub(super) async fn unless_stopping<T>(
     leases: &Leases,
     join: impl Future<Output = Result<T, OnceError>>,
 ) -> Result<T, OnceError> {
-    let state = leases.subscription().network().state_cell();
+    let state = leases.network().state_cell();
     tokio::select! {
         biased;
         _ = state.wait_until(State::is_stopping) => Err(OnceError::NetworkDown),
@@ -195,7 +191,6 @@ struct Attempts {
     label: Option<Arc<str>>,
     hint: ClaimHint,
     origin: Origin,
-    ttl_ms: u64,
 
     /// A claim of which a delayed copy could still take the lease. The next attempt sends it again,
     /// because releasing it would add load. Dropping it releases it.
@@ -214,7 +209,7 @@ struct Requests {
     /// the call then times out by itself and tries again.
     open: usize,
     /// Set if the caller has left while a request was open.
-    abandoned: Option<PendingRelease>,
+    abandoned: Option<Arc<PendingRelease>>,
 }
 
 /// A request that may still acquire the lease, or whose outcome may still hold it.
@@ -245,10 +240,7 @@ impl Acquisition {
         label: Option<Arc<str>>,
         hint: ClaimHint,
     ) -> Result<Self, OnceError> {
-        let LeaseOptions { identity, ttl, .. } = &leases.shared.options;
-        let ttl_ms = ttl.as_millis().try_into().unwrap_or(u64::MAX);
-        check_ttl(ttl_ms).map_err(OnceError::invalid)?;
-        check_holder(identity).map_err(OnceError::invalid)?;
+        leases.shared.options.check()?;
 
         Ok(Self(Arc::new(Attempts {
             leases: leases.clone(),
@@ -256,7 +248,6 @@ impl Acquisition {
             label,
             hint,
             origin: Origin::current(),
-            ttl_ms,
             unconfirmed: Mutex::default(),
             rejected_claim: Mutex::default(),
             requests: Mutex::default(),
@@ -445,9 +436,8 @@ impl Attempts {
     }
 
     fn next_claim(&self) -> ClaimId {
-        let network = self.leases.subscription().network();
         let rejected_claim = lock(&self.rejected_claim).take();
-        rejected_claim.unwrap_or_else(|| self.hint.claim_id(network.random_id()))
+        rejected_claim.unwrap_or_else(|| self.hint.claim_id(self.leases.network().random_id()))
     }
 
     /// Sends one command. This continues if the caller is canceled, and dropping the output then
@@ -472,13 +462,14 @@ impl Attempts {
             protected: Once::new(),
             in_use: None,
         });
+        let options = &self.leases.shared.options;
         let command = LeaseCommand {
             session: lease.session.state.id,
             step: LeaseStep::Acquire(Acquire {
                 name: self.name.clone(),
                 claim: lease.claim,
-                holder: self.leases.shared.options.identity.clone(),
-                ttl_ms: self.ttl_ms,
+                holder: options.identity.clone(),
+                ttl_ms: options.ttl_ms(),
                 read_version: subscription.view().cached_version(),
             }),
         };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use super::weak_map::WeakMap;
 use crate::engine::protocol::Reserver;
@@ -30,7 +30,7 @@ const CAPACITY_CONTENDERS_MAX: usize = 64;
 pub(crate) struct Contention {
     lease_lines: Mutex<WeakMap<CallerLine>>,
     capacity_lines: Mutex<BTreeMap<Reserver, Weak<CallerLine>>>,
-    releases: Mutex<WeakMap<DoneGuard>>,
+    releases: Mutex<WeakMap<PendingRelease>>,
 }
 
 /// What the callers of a line wait for.
@@ -185,15 +185,17 @@ impl Drop for Place {
     }
 }
 
-/// A claim that no caller owns any longer, and that may still hold its lease.
+/// Shared by the claims of one lease that no caller owns any longer, and that may still hold it.
+#[derive(Default)]
 pub(super) struct PendingRelease {
-    _shared: Arc<DoneGuard>,
+    /// Canceled when the last of these claims is gone.
+    done: CancellationToken,
 }
 
-/// Cancels `done` when the last [`PendingRelease`] of a lease is dropped.
-struct DoneGuard {
-    done: CancellationToken,
-    _cancel_on_drop: DropGuard,
+impl Drop for PendingRelease {
+    fn drop(&mut self) {
+        self.done.cancel();
+    }
 }
 
 impl Contention {
@@ -260,18 +262,8 @@ impl Contention {
     }
 
     /// Records an abandoned claim of the lease `name`, until the result is dropped.
-    pub(super) fn begin_release(&self, name: &str) -> PendingRelease {
-        let new_guard = || {
-            let done = CancellationToken::new();
-            let _cancel_on_drop = done.clone().drop_guard();
-            Arc::new(DoneGuard {
-                done,
-                _cancel_on_drop,
-            })
-        };
-
-        let _shared = lock(&self.releases).get_or_insert(name, new_guard);
-        PendingRelease { _shared }
+    pub(super) fn begin_release(&self, name: &str) -> Arc<PendingRelease> {
+        lock(&self.releases).get_or_insert(name, Arc::default)
     }
 
     /// Returns a token that is canceled once all abandoned claims of the lease `name` are gone, or

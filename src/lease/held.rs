@@ -8,8 +8,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::contention::Contention;
 use super::session::Session;
-use crate::engine::node_state::RequestError;
-use crate::engine::node_state::State;
+use crate::engine::node_state::{RequestError, State};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{LeaseCommand, LeaseStep};
 use crate::engine::state_machine::task::ClaimId;
@@ -153,7 +152,7 @@ impl Lease {
             step: self.release_step(),
         };
 
-        let subscription = self.session.state.subscription.clone();
+        let subscription = &self.session.state.subscription;
         let reply = subscription.propose(Op::Lease(command)).await?;
         subscription.observe_version(reply.version, None);
         self.state = ClaimState::Released;

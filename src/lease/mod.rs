@@ -124,6 +124,7 @@ mod watch;
 mod weak_map;
 
 use std::fmt;
+use std::mem::DropGuard;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -133,7 +134,9 @@ use crate::engine::node_state::RequestError;
 use crate::engine::protocol::{AsOf, StateQuery};
 use crate::engine::server::leader::lease_turns::WAITER_TTL;
 use crate::engine::state_machine::WatchKey;
-use crate::engine::state_machine::lease::{self, check_lease_name};
+use crate::engine::state_machine::lease::{
+    INTERNAL_PREFIX, LeaseRow, check_holder, check_lease_name, check_ttl,
+};
 use crate::error::OnceError;
 use crate::id::{GroupId, Version};
 use crate::node::Network;
@@ -192,6 +195,18 @@ struct LeaseOptions {
     session_acquisitions_max: usize,
 }
 
+impl LeaseOptions {
+    fn ttl_ms(&self) -> u64 {
+        self.ttl.as_millis().try_into().unwrap_or(u64::MAX)
+    }
+
+    /// Validates the TTL and the identity.
+    fn check(&self) -> Result<(), OnceError> {
+        check_ttl(self.ttl_ms()).map_err(OnceError::invalid)?;
+        check_holder(&self.identity).map_err(OnceError::invalid)
+    }
+}
+
 /// What a handle's leases are for, which decides how they are released, counted and logged.
 #[derive(Clone)]
 enum LeaseKind {
@@ -199,16 +214,6 @@ enum LeaseKind {
     Lock { namespace: Arc<str> },
     /// The leases of the [`pool`], which may stay held for `release_delay` after their use.
     Reservation { release_delay: Duration },
-}
-
-/// The lease of [`Leases::lead_once`]. The call ends its work itself, so a shutdown may free the
-/// lease. A clone that outlasts the call belongs to a thread or task that may still be running.
-struct Term(Arc<Lease>);
-
-impl Drop for Term {
-    fn drop(&mut self) {
-        self.0.protect();
-    }
 }
 
 impl Leases {
@@ -311,7 +316,9 @@ impl Leases {
         check_lease_name(&name).map_err(OnceError::invalid)?;
         if self.shared.options.is_fifo {
             let identity = || self.shared.options.identity.clone();
-            return LeaseQueue::new(self, &name).acquire(identity).await;
+            let queue = LeaseQueue::new(self, &name);
+            let entry = queue.enqueue().await?;
+            return queue.acquire_queued(entry, identity).await;
         }
         acquire::acquire(self, &name).await
     }
@@ -367,7 +374,7 @@ impl Leases {
         let lease = if self.shared.options.is_fifo {
             LeaseQueue::new(self, &name).try_acquire().await?
         } else {
-            acquire::try_acquire(self, &name).await?.break_value()
+            acquire::try_acquire(self, &name).await?
         };
         Ok(lease.map(Lease::into_guard))
     }
@@ -483,8 +490,10 @@ impl Leases {
             Origin::TopLevel => acquire::unless_stopping(self, acquiring).await?,
         };
 
-        // Keep a reference here too, because `work` may drop its clone.
-        let Term(lease) = &Term(Arc::new(lease.mark_in_use()));
+        // Keep a reference here too, because `work` may drop its clone. This call ends its work
+        // itself, so a shutdown may free the lease. A clone that outlasts the call is protected,
+        // because it belongs to a thread or task that may still be running.
+        let lease = DropGuard::new(Arc::new(lease.mark_in_use()), |lease| lease.protect());
         tokio::select! {
             biased;
             () = lease.lost() => Ok(None),
@@ -533,9 +542,8 @@ impl Leases {
     #[doc(hidden)]
     pub async fn first_holders(&self, limit: usize) -> Result<(Vec<Holder>, usize), OnceError> {
         // Internal names sort before all others.
-        let internal = |rows: &LeaseRows| {
-            rows.partition_point(|(name, _)| name.starts_with(lease::INTERNAL_PREFIX))
-        };
+        let internal =
+            |rows: &LeaseRows| rows.partition_point(|(name, _)| name.starts_with(INTERNAL_PREFIX));
         let is_short = |rows: &LeaseRows| rows.len() - internal(rows) <= limit;
         let listing = self.read_pages(AsOf::Now, "", |_, rows| is_short(rows));
         let (version, mut rows) = listing.await?;
@@ -584,7 +592,10 @@ impl Leases {
         name: &str,
         last_token: Option<Version>,
     ) -> Result<Option<Holder>, OnceError> {
-        watch::next_holder(self, name, last_token).await
+        // Read linearizably, because `last_token` may come from a node that is ahead of this one.
+        let mut changes = watch::HolderChanges::new(self.clone(), name.into())?;
+        let next = changes.next(|_| AsOf::Now, |token| token != last_token);
+        Ok(next.await?)
     }
 
     /// Returns every lease that is held or has [FIFO](Self::in_order) waiters, ordered by lease
@@ -598,7 +609,8 @@ impl Leases {
     ///
     /// This method is cancel safe because it only reads.
     pub async fn queues(&self) -> Result<Vec<Queue>, OnceError> {
-        queue::queues(self).await
+        let (_, rows) = self.read(AsOf::Now, None).await?;
+        Ok(queue::queues(self, rows))
     }
 
     /// Returns a stream that yields the holders of all leases now and after each change. See
@@ -622,6 +634,10 @@ impl Leases {
         &self.shared.subscription
     }
 
+    fn network(&self) -> &Network {
+        self.subscription().network()
+    }
+
     /// Returns the session for one acquisition. Starts a new session if the current one has ended
     /// or accepts no more acquisitions.
     fn session(&self) -> Arc<Session> {
@@ -641,7 +657,7 @@ impl Leases {
         &self,
         as_of: AsOf,
         only: Option<&str>,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
+    ) -> Result<(Version, Vec<(String, LeaseRow)>), RequestError> {
         // A single lease is the first row of the page that starts at its name, if it is held.
         let from = only.unwrap_or_default();
         let (version, mut rows) = self.read_pages(as_of, from, |_, _| only.is_none()).await?;
@@ -656,35 +672,31 @@ impl Leases {
         as_of: AsOf,
         from: &str,
         should_continue: impl Fn(&str, &LeaseRows) -> bool,
-    ) -> Result<(Version, Vec<(String, lease::LeaseRow)>), RequestError> {
-        let mut rows = Vec::new();
-        let mut first_version = None;
-        let mut from = Some(from.to_owned());
+    ) -> Result<(Version, Vec<(String, LeaseRow)>), RequestError> {
+        let group = self.group_id();
+        let query = |start| StateQuery::Leases { group, from: start };
+        let first_page = self.subscription().read(as_of, query(from.into())).await?;
+        let LeasePageResponse {
+            version,
+            leases: mut rows,
+            mut next,
+        } = first_page;
 
-        while let Some(name) = from {
-            let group = self.group_id();
-            let query = StateQuery::Leases { group, from: name };
-
-            // Later pages need only be as recent as the first, which saves a quorum round trip
-            // each.
-            let as_of = first_version.map_or(as_of, AsOf::AtLeast);
-            let page = self.subscription().read(as_of, query).await?;
-            let LeasePageResponse {
-                version,
-                leases,
-                next,
-            } = page;
-
-            first_version.get_or_insert(version);
-            rows.extend(leases);
-            from = next.filter(|next| should_continue(next, &rows));
+        // Later pages need only be as recent as the first, which saves a quorum round trip each.
+        while let Some(name) = next.filter(|name| should_continue(name, &rows)) {
+            let page: LeasePageResponse = self
+                .subscription()
+                .read(AsOf::AtLeast(version), query(name))
+                .await?;
+            rows.extend(page.leases);
+            next = page.next;
         }
 
-        Ok((first_version.unwrap_or_default(), rows))
+        Ok((version, rows))
     }
 }
 
-type LeaseRows = [(String, lease::LeaseRow)];
+type LeaseRows = [(String, LeaseRow)];
 
 impl fmt::Debug for Leases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

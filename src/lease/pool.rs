@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::acquire::Acquisition;
 use super::contention::Contention;
 use super::held::ClaimState;
-use super::session::{FinishedLeases, Session};
+use super::session::Session;
 use super::{Lease, LeaseKind, Leases, SharedLeases};
 use crate::engine::client::Call;
 use crate::engine::node_state::State;
@@ -109,19 +109,19 @@ impl LeasePool {
 
     /// Releases a lease within [`RELEASE_DELAY`].
     pub(crate) fn finish(self, mut lease: Lease) {
-        let mut finished = lock(&lease.session.state.finished);
-        let FinishedLeases::Batched(releases) = &mut *finished else {
+        let mut batched = lock(&lease.session.state.batched_releases);
+        let Some(releases) = &mut *batched else {
             // Dropping the lease releases it.
             return;
         };
         releases.push(lease.release_step());
         let is_first = releases.len() == 1;
-        drop(finished);
+        drop(batched);
 
         lease.state = ClaimState::Finished;
 
         if is_first {
-            let network = self.0.subscription().network().clone();
+            let network = self.0.network().clone();
             network.spawn_cleanup(self.end_session(lease.session.clone()));
         }
     }
@@ -141,7 +141,7 @@ impl LeasePool {
     /// This takes the pool by value, because the node has only a weak reference to it, and later
     /// calls must find the same session meanwhile.
     async fn wait_for_releases(self, session: Arc<Session>) -> Vec<LeaseStep> {
-        let network = self.0.subscription().network();
+        let network = self.0.network();
 
         // Let more acquisitions join the session, unless it is full or the node is stopping.
         let stopping = network.state_cell().wait_until(State::is_stopping);
@@ -169,6 +169,6 @@ impl LeasePool {
 
         // A lease is still in use, so `End` would free too much. Release the finished leases
         // singly, as `finish` then does with the remaining ones.
-        lock(&state.finished).stop_batching()
+        lock(&state.batched_releases).take().unwrap_or_default()
     }
 }

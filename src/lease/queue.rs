@@ -32,7 +32,7 @@ use crate::engine::client::Call;
 use crate::engine::node_state::{MaybeOffline, RequestError};
 use crate::engine::protocol::{AsOf, KeyState, StateQuery};
 use crate::engine::state_machine::WatchKey;
-use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX};
+use crate::engine::state_machine::lease::{HELD_MAX, INTERNAL_PREFIX, LeaseRow};
 use crate::engine::state_machine::task::ClaimId;
 use crate::error::OnceError;
 use crate::executor::yield_now;
@@ -54,9 +54,8 @@ pub struct Queue {
     pub waiting: Vec<String>,
 }
 
-/// Lists the leases that are held or have waiters, for `Leases::queues`.
-pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
-    let (_, rows) = leases.read(AsOf::Now, None).await?;
+/// Lists the leases that are held or have waiters, given all `rows` of their namespace.
+pub(super) fn queues(leases: &Leases, rows: Vec<(String, LeaseRow)>) -> Vec<Queue> {
     let (mut entries, named): (Vec<_>, Vec<_>) = rows
         .into_iter()
         .partition(|(name, _)| name.starts_with(INTERNAL_PREFIX));
@@ -95,7 +94,7 @@ pub(super) async fn queues(leases: &Leases) -> Result<Vec<Queue>, OnceError> {
     }
 
     queues.sort_by(|a, b| a.lease.cmp(&b.lease));
-    Ok(queues)
+    queues
 }
 
 /// Distinguishes the names of queue entries from other internal names.
@@ -167,15 +166,7 @@ impl<'a> LeaseQueue<'a> {
             return Ok(None);
         }
 
-        let attempt = acquire::try_acquire(self.leases, self.name).await?;
-        Ok(attempt.break_value())
-    }
-
-    /// Joins the queue and acquires the lease after all earlier waiters have acquired it or left.
-    /// `identity` is called at the time of the acquisition.
-    pub(crate) async fn acquire(&self, identity: impl Fn() -> String) -> Result<Lease, OnceError> {
-        let entry = self.enqueue().await?;
-        self.acquire_queued(entry, identity).await
+        acquire::try_acquire(self.leases, self.name).await
     }
 
     /// Joins the queue after this node's earlier callers, retrying while there is no quorum.
@@ -205,7 +196,7 @@ impl<'a> LeaseQueue<'a> {
     }
 
     /// Acquires the lease when `entry` reaches the head of the queue. If the entry expires first,
-    /// the waiter rejoins at the back.
+    /// the waiter rejoins at the back. `identity` is called at the time of the acquisition.
     pub async fn acquire_queued(
         &self,
         mut entry: OwnEntry,
@@ -235,13 +226,13 @@ impl<'a> LeaseQueue<'a> {
 
         let mut range = ENTRY_NAMES_MIN + 2 * self.copy().len() as u128;
         loop {
-            let random = u128::from_le_bytes(self.leases.subscription().network().random_id());
+            let random = u128::from_le_bytes(self.leases.network().random_id());
             let name = format!("{}{}", self.prefix, random % range);
             if self.copy().is_taken(&name) {
                 continue;
             }
 
-            if let ControlFlow::Break(lease) = acquire::try_acquire(&leases, &name).await? {
+            if let Some(lease) = acquire::try_acquire(&leases, &name).await? {
                 self.copy().insert_own(&lease);
                 let copy = self.copy.clone();
                 return Ok(OwnEntry { lease, copy });

@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::session::renew;
 use super::{Holder, Leases};
-use crate::engine::client::RenewResponse;
-use crate::engine::protocol::{AsOf, ClaimHint, LeasesQuery, LeasesResponse, RequestBody};
+use crate::engine::protocol::{AsOf, ClaimHint, LeasesResponse};
 use crate::engine::state_machine::Op;
 use crate::engine::state_machine::lease::{
-    Acquire, HeldLease, LeaseCommand, LeaseState, LeaseStep, SessionId, check_holder,
-    check_lease_name, check_ttl,
+    Acquire, LeaseCommand, LeaseState, LeaseStep, SessionId, check_lease_name,
 };
 use crate::error::OnceError;
 use crate::executor::sleep;
 use crate::id::{NodeId, Version};
+use crate::subscription::NameWatcher;
 
 /// How often `hold` checks whether the leader has freed the client's expired lease.
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,8 +83,9 @@ impl RemoteHolder {
     pub fn new(leases: &Leases, id: &str) -> Self {
         let key = blake3::derive_key("raft-once holder of a lease v1", id.as_bytes());
 
-        let ttl = ttl_ms(leases).to_le_bytes();
-        let identity = leases.shared.options.identity.as_bytes();
+        let options = &leases.shared.options;
+        let ttl = options.ttl_ms().to_le_bytes();
+        let identity = options.identity.as_bytes();
         let hash = blake3::keyed_hash(&key, &[ttl.as_slice(), identity].concat());
         let boot = hash
             .as_bytes()
@@ -114,7 +115,7 @@ impl RemoteHolder {
     /// with a ticket.
     pub async fn hold(&self, name: &str) -> Result<RemoteLease, OnceError> {
         self.check_arguments(name)?;
-        let deadline = Instant::now() + self.leases.subscription().network().write_timeout();
+        let deadline = Instant::now() + self.leases.network().write_timeout();
 
         // Start with a cheap stale read. Trust it only to find a free lease or this client's own,
         // because the leader checks both the acquisition and the renewal.
@@ -125,8 +126,8 @@ impl RemoteHolder {
             as_of = AsOf::Now;
 
             match current {
-                Some((holder, held)) if self.is_current_holder(&held) => {
-                    if self.renew(held.session).await? {
+                Some((holder, session)) if self.is_current_holder(session) => {
+                    if renew(self.leases.subscription(), session).await? {
                         return Ok(RemoteLease::held_by_caller(holder));
                     }
                     if was_linearizable {
@@ -138,7 +139,7 @@ impl RemoteHolder {
                 }
                 // A stale read may show a holder that is gone, so read again linearizably.
                 Some(_) if !was_linearizable => {}
-                Some((holder, held)) if held.session.node != self.node => {
+                Some((holder, session)) if session.node != self.node => {
                     return Ok(RemoteLease {
                         holder: Some(holder),
                         is_mine: false,
@@ -157,7 +158,7 @@ impl RemoteHolder {
             }
         }
 
-        let client = self.leases.subscription().network().client();
+        let client = self.leases.network().client();
         Err(client.timeout_error().into())
     }
 
@@ -167,11 +168,13 @@ impl RemoteHolder {
     pub async fn renew_if_held(&self, name: &str) -> Result<Option<RemoteLease>, OnceError> {
         self.check_arguments(name)?;
         let (_, current) = self.read_holder(AsOf::AtLeast(Version::ZERO), name).await?;
-        let Some((holder, held)) = current.filter(|(_, held)| self.is_current_holder(held)) else {
+        let Some((holder, session)) =
+            current.filter(|(_, session)| self.is_current_holder(*session))
+        else {
             return Ok(None);
         };
 
-        let is_alive = self.renew(held.session).await?;
+        let is_alive = renew(self.leases.subscription(), session).await?;
         Ok(is_alive.then(|| RemoteLease::held_by_caller(holder)))
     }
 
@@ -206,8 +209,8 @@ impl RemoteHolder {
         check_lease_name(name).map_err(OnceError::invalid)?;
 
         let (_, current) = self.read_holder(AsOf::Now, name).await?;
-        if let Some((holder, held)) = current {
-            let is_mine = held.session.node == self.node;
+        if let Some((holder, session)) = current {
+            let is_mine = session.node == self.node;
             if !is_mine || !is_expected(holder.token) {
                 let holder = Some(holder);
                 return Ok(RemoteLease { holder, is_mine });
@@ -215,7 +218,7 @@ impl RemoteHolder {
 
             // Each acquisition has its own session with no other lease. Ending that session frees
             // this token or nothing, however late the command commits.
-            self.end_session(held.session).await?;
+            self.end_session(session).await?;
         }
 
         Ok(RemoteLease {
@@ -227,8 +230,7 @@ impl RemoteHolder {
     fn check_arguments(&self, name: &str) -> Result<(), OnceError> {
         self.check_secret()?;
         check_lease_name(name).map_err(OnceError::invalid)?;
-        check_ttl(ttl_ms(&self.leases)).map_err(OnceError::invalid)?;
-        check_holder(&self.leases.shared.options.identity).map_err(OnceError::invalid)
+        self.leases.shared.options.check()
     }
 
     /// Returns the session in which this client holds the lease, in a state that is no older than
@@ -239,14 +241,14 @@ impl RemoteHolder {
         version: Version,
     ) -> Result<Option<SessionId>, OnceError> {
         let (_, current) = self.read_holder(AsOf::AtLeast(version), name).await?;
-        let session = current.map(|(_, held)| held.session);
+        let session = current.map(|(_, session)| session);
         Ok(session.filter(|session| session.node == self.node))
     }
 
     /// Waits until the lease may no longer have the fencing token `token`. Changes of other leases
     /// do not end the wait.
     pub(crate) async fn wait_for_change(&self, name: &str, token: Version) {
-        let mut watcher = crate::subscription::NameWatcher::new(self.leases.subscription());
+        let mut watcher = NameWatcher::new(self.leases.subscription());
         // Ignore an error, because the caller's next request reports it.
         let _ = watcher
             .wait_for_change(name, token, super::RECHECK_INTERVAL)
@@ -255,7 +257,7 @@ impl RemoteHolder {
 
     /// Fails early on a ticket, because the voters' rejection would carry no readable reason.
     fn check_secret(&self) -> Result<(), OnceError> {
-        if self.leases.subscription().network().client().has_secret() {
+        if self.leases.network().client().has_secret() {
             return Ok(());
         }
         Err(OnceError::invalid(
@@ -265,38 +267,26 @@ impl RemoteHolder {
     }
 
     /// Returns whether this client holds the lease with the current TTL and identity.
-    fn is_current_holder(&self, held: &HeldLease) -> bool {
-        held.session.node == self.node && held.session.boot == self.boot
+    fn is_current_holder(&self, session: SessionId) -> bool {
+        session.node == self.node && session.boot == self.boot
     }
 
     async fn read_holder(
         &self,
         as_of: AsOf,
         name: &str,
-    ) -> Result<(Version, Option<(Holder, HeldLease)>), OnceError> {
+    ) -> Result<(Version, Option<(Holder, SessionId)>), OnceError> {
         let (version, mut rows) = self.leases.read(as_of, Some(name)).await?;
-        let held = rows.pop().and_then(|(lease, row)| {
+        let current = rows.pop().and_then(|(lease, row)| {
             let held = row.held?;
             let holder = Holder {
                 lease,
-                who: held.holder.clone(),
+                who: held.holder,
                 token: row.changed,
             };
-            Some((holder, held))
+            Some((holder, held.session))
         });
-        Ok((version, held))
-    }
-
-    /// Renews a session, and returns whether it is still alive. A remote session has exactly one
-    /// lease.
-    async fn renew(&self, session: SessionId) -> Result<bool, OnceError> {
-        let subscription = self.leases.subscription();
-        let group = subscription.group();
-        let query = LeasesQuery::Renew(session);
-        let RenewResponse(is_alive) = subscription
-            .request(RequestBody::Leases { group, query })
-            .await?;
-        Ok(is_alive)
+        Ok((version, current))
     }
 
     /// Acquires a lease that, at `read_version`, was free or held by this client with other
@@ -312,11 +302,12 @@ impl RemoteHolder {
             boot: self.boot,
             random: subscription.network().random_id(),
         };
+        let options = &self.leases.shared.options;
         let step = LeaseStep::Acquire(Acquire {
             name: name.into(),
             claim: self.hint.claim_id(subscription.network().random_id()),
-            holder: self.leases.shared.options.identity.clone(),
-            ttl_ms: ttl_ms(&self.leases),
+            holder: options.identity.clone(),
+            ttl_ms: options.ttl_ms(),
             read_version,
         });
 
@@ -350,9 +341,4 @@ impl RemoteLease {
             is_mine: true,
         }
     }
-}
-
-fn ttl_ms(leases: &Leases) -> u64 {
-    let ttl = leases.shared.options.ttl;
-    ttl.as_millis().try_into().unwrap_or(u64::MAX)
 }

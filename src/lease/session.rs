@@ -52,7 +52,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -110,26 +110,11 @@ pub(super) struct SessionState {
     /// How many of its leases a shutdown must not free: see `Lease::protect`.
     pub(super) protected: AtomicUsize,
 
-    pub(super) finished: Mutex<FinishedLeases>,
+    /// The releases of the leases that the pool has finished with, which one `End` will replace.
+    /// `None` once the pool has stopped waiting to send `End`, because another lease was in use for
+    /// too long.
+    pub(super) batched_releases: Mutex<Option<Vec<LeaseStep>>>,
     ended: CancellationToken,
-}
-
-/// How a session frees the leases that the pool has finished with.
-pub(super) enum FinishedLeases {
-    /// One `End` of the session will replace these releases.
-    Batched(Vec<LeaseStep>),
-    /// The pool has stopped waiting to send `End`, because another lease was in use for too long.
-    ReleasedSingly,
-}
-
-impl FinishedLeases {
-    /// Returns the releases that `End` would have replaced.
-    pub(super) fn stop_batching(&mut self) -> Vec<LeaseStep> {
-        match std::mem::replace(self, Self::ReleasedSingly) {
-            Self::Batched(releases) => releases,
-            Self::ReleasedSingly => Vec::new(),
-        }
-    }
 }
 
 impl Session {
@@ -151,7 +136,7 @@ impl Session {
                 deadline: Mutex::default(),
                 confirmed: AtomicUsize::new(0),
                 protected: AtomicUsize::new(0),
-                finished: Mutex::new(FinishedLeases::Batched(Vec::new())),
+                batched_releases: Mutex::new(Some(Vec::new())),
                 ended: CancellationToken::new(),
             }),
             unused: CancellationToken::new(),
@@ -216,10 +201,6 @@ impl Drop for Session {
 }
 
 impl SessionState {
-    fn deadline(&self) -> MutexGuard<'_, Option<Instant>> {
-        lock(&self.deadline)
-    }
-
     /// Returns whether the program may rely on the session's leases right now. After the grace
     /// period of a shutdown it may not, but the renewals continue for the values in flight.
     pub(super) fn is_alive(&self) -> bool {
@@ -232,8 +213,7 @@ impl SessionState {
     }
 
     fn is_before_deadline(&self) -> bool {
-        self.deadline()
-            .is_some_and(|deadline| Instant::now() < deadline)
+        lock(&self.deadline).is_some_and(|deadline| Instant::now() < deadline)
     }
 
     /// Returns the metrics of the held and of the lost leases.
@@ -308,7 +288,7 @@ impl SessionState {
     /// and ends the session, if it had already expired: an expired session is never revived.
     pub(super) fn extend(&self, sent_at: Instant) -> bool {
         let deadline = sent_at + self.ttl - self.ttl / MARGIN_DIVISOR;
-        let mut current = self.deadline();
+        let mut current = lock(&self.deadline);
         let now = Instant::now();
         let was_alive = current.is_none_or(|current| now < current) && !self.has_ended();
 
@@ -325,22 +305,10 @@ impl SessionState {
         true
     }
 
-    /// Returns the backoff before a failed renewal is retried: a tenth of the renewal interval.
-    fn retry_backoff(&self) -> Duration {
-        self.ttl / (10 * RENEWALS_PER_TTL)
-    }
-
-    /// Returns how long a renewal may go without a response before it is repeated: half of the
-    /// renewal interval.
-    fn hedge_delay(&self) -> Duration {
-        self.ttl / (2 * RENEWALS_PER_TTL)
-    }
-
     /// Sends heartbeats until one is rejected or comes too late.
-    async fn run_renewals(&self, sent_at: Instant) {
-        let mut last_sent_at = sent_at;
+    async fn run_renewals(&self, mut sent_at: Instant) {
         loop {
-            sleep_until(last_sent_at + self.ttl / RENEWALS_PER_TTL).await;
+            sleep_until(sent_at + self.ttl / RENEWALS_PER_TTL).await;
             let Some(renewed_at) = self.renew_once().await else {
                 return;
             };
@@ -349,7 +317,7 @@ impl SessionState {
             if !is_alive {
                 return;
             }
-            last_sent_at = renewed_at;
+            sent_at = renewed_at;
         }
     }
 
@@ -359,6 +327,11 @@ impl SessionState {
     /// Requests are hedged: an overdue one is repeated but stays open, because its response may
     /// only be slow. The caller stops when the session expires, which bounds their number.
     async fn renew_once(&self) -> Option<Instant> {
+        // A failed request is retried after a tenth of the renewal interval, and one without a
+        // response is repeated after half of it.
+        let retry_backoff = self.ttl / (10 * RENEWALS_PER_TTL);
+        let hedge_delay = self.ttl / (2 * RENEWALS_PER_TTL);
+
         let mut attempts = FuturesUnordered::new();
         let mut next_attempt_at = Instant::now();
 
@@ -371,13 +344,13 @@ impl SessionState {
                         return None;
                     }
                     Err(_) => {
-                        next_attempt_at = next_attempt_at.min(Instant::now() + self.retry_backoff());
+                        next_attempt_at = next_attempt_at.min(Instant::now() + retry_backoff);
                     }
                 },
                 () = sleep_until(next_attempt_at) => {
                     let sent_at = Instant::now();
                     attempts.push(async move { (sent_at, self.send_renewal().await) });
-                    next_attempt_at = sent_at + self.hedge_delay();
+                    next_attempt_at = sent_at + hedge_delay;
                 }
             }
         }
@@ -386,12 +359,7 @@ impl SessionState {
     /// Sends one renewal, and returns whether the leader still considers the session alive.
     async fn send_renewal(&self) -> Result<bool, RequestError> {
         let confirmed_before = self.confirmed.load(Ordering::Relaxed);
-        let group = self.subscription.group();
-        let query = LeasesQuery::Renew(self.id);
-        let RenewResponse(is_alive) = self
-            .subscription
-            .request(RequestBody::Leases { group, query })
-            .await?;
+        let is_alive = renew(&self.subscription, self.id).await?;
 
         // The leader also rejects a session that holds no lease. It may have done so between a
         // release and an acquisition, so a rejection proves nothing if an acquisition was confirmed
@@ -405,7 +373,7 @@ impl SessionState {
     /// Waits until the deadline passes without being extended.
     pub(super) async fn wait_for_expiry(&self) {
         loop {
-            let deadline = *self.deadline();
+            let deadline = *lock(&self.deadline);
             match deadline {
                 Some(deadline) if Instant::now() < deadline => sleep_until(deadline).await,
                 _ => return,
@@ -429,6 +397,19 @@ impl SessionState {
         let network = self.subscription.network();
         network.commit_release(self.subscription.view().key.clone(), op, has_expired)
     }
+}
+
+/// Sends one heartbeat of a session, and returns whether it still holds its leases.
+pub(super) async fn renew(
+    namespace: &Subscription,
+    session: SessionId,
+) -> Result<bool, RequestError> {
+    let group = namespace.group();
+    let query = LeasesQuery::Renew(session);
+    let RenewResponse(is_alive) = namespace
+        .request(RequestBody::Leases { group, query })
+        .await?;
+    Ok(is_alive)
 }
 
 /// Keeps a session alive while it has leases. If it expires first, ends it in the cluster as soon

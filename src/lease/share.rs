@@ -10,8 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::future::poll_fn;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
@@ -28,8 +27,7 @@ use super::{Lease, Leases, WATCH_POLL_INTERVAL, acquire};
 use crate::engine::node_state::State;
 use crate::engine::state_machine::task::ClaimId;
 use crate::error::OnceError;
-use crate::executor::poll_end_of_stream;
-use crate::executor::sleep;
+use crate::executor::{poll_end_of_stream, sleep};
 use crate::id::Version;
 use crate::subscription::KeyWatcher;
 use crate::sync::lock;
@@ -89,7 +87,7 @@ impl Share {
         }
 
         // Membership is a lease too, by which the other members learn of this one.
-        let member_id = ClaimId(leases.subscription().network().random_id()).to_string();
+        let member_id = ClaimId(leases.network().random_id()).to_string();
         let name = member_name(&slots, &member_id);
         let member = acquire::acquire(&leases, &name).await?;
 
@@ -102,7 +100,7 @@ impl Share {
             _rebalancer: stop.clone().drop_guard(),
         };
 
-        let network = leases.subscription().network().clone();
+        let network = leases.network().clone();
         network.spawn(async move {
             let rebalancer = Rebalancer { shared };
             let run = rebalancer.run(&leases, &slots, &name, member);
@@ -123,7 +121,7 @@ impl Share {
     ///
     /// This method is cancel safe: no change is lost.
     pub async fn next(&mut self) -> Option<Change> {
-        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+        StreamExt::next(self).await
     }
 
     /// Returns `true` if this process holds a valid lease on the shard. This is a local check.
@@ -247,7 +245,7 @@ impl Rebalancer {
         name: &str,
         mut member: Lease,
     ) -> Result<(), OnceError> {
-        let state = leases.subscription().network().state_cell();
+        let state = leases.network().state_cell();
         loop {
             tokio::select! {
                 biased;
@@ -314,7 +312,7 @@ impl Rebalancer {
             .buffer_unordered(CONCURRENT_ACQUIRES_MAX);
         while let Some((slot, result)) = acquired.next().await {
             // If another member was faster, its change triggers the next rebalance.
-            if let ControlFlow::Break(lease) = result? {
+            if let Some(lease) = result? {
                 self.shared.gain(slot, lease);
             }
         }

@@ -82,7 +82,7 @@ impl Watch {
 
         let stream = try_unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
-            Ok::<_, OnceError>(Some((next, changes)))
+            Ok(Some((next, changes)))
         });
         Self(stream.boxed())
     }
@@ -133,7 +133,7 @@ impl NamespaceChanges {
 }
 
 /// Waits for the changes of one lease.
-struct HolderChanges {
+pub(super) struct HolderChanges {
     leases: Leases,
     name: String,
     /// The subscription to the name.
@@ -155,29 +155,18 @@ impl HolderWatch {
             let is_new = move |token| last != Some(token);
             let next = changes.next(AsOf::AtLeast, is_new).await?;
             let token = next.as_ref().map(|holder| holder.token);
-            Ok::<_, OnceError>(Some((next, (changes, Some(token)))))
+            Ok(Some((next, (changes, Some(token)))))
         });
         Self(stream.boxed())
     }
 }
 
-pub(super) async fn next_holder(
-    leases: &Leases,
-    name: &str,
-    last_token: Option<Version>,
-) -> Result<Option<Holder>, OnceError> {
-    // Read linearizably, because `last_token` may come from a node that is ahead of this one.
-    let mut changes = HolderChanges::new(leases.clone(), name.into())?;
-    let next = changes.next(|_| AsOf::Now, |token| token != last_token);
-    Ok(next.await?)
-}
-
 impl HolderChanges {
-    fn new(leases: Leases, name: String) -> Result<Self, OnceError> {
+    pub(super) fn new(leases: Leases, name: String) -> Result<Self, OnceError> {
         check_lease_name(&name).map_err(OnceError::invalid)?;
 
         let key = WatchKey::for_name(leases.group_id(), &name);
-        let subscription = Arc::new(Subscription::new(leases.subscription().network(), key));
+        let subscription = Arc::new(Subscription::new(leases.network(), key));
         Ok(Self {
             watcher: KeyWatcher::new(subscription.clone(), WATCH_POLL_INTERVAL),
             leases,
@@ -189,7 +178,7 @@ impl HolderChanges {
 
     /// Waits until `is_new` accepts the lease's fencing token, which is `None` while it is free.
     /// `as_of` gives the consistency of a read from the latest version that this node has seen.
-    async fn next(
+    pub(super) async fn next(
         &mut self,
         as_of: fn(Version) -> AsOf,
         is_new: impl Fn(Option<Version>) -> bool,
