@@ -5,7 +5,6 @@ mod name_watcher;
 mod stream;
 mod watcher;
 
-use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 

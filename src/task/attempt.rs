@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::fmt;
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::status::Status;
-use super::{ClaimId, Failure, Outcome, Tasks};
+use super::{ClaimId, Outcome, Tasks};
 use crate::engine::server::HEARTBEAT_INTERVAL_MS;
 use crate::engine::state_machine::task;
 use crate::executor::sleep;
@@ -136,7 +135,7 @@ impl Attempt {
 
         // Use a separate tokio task, so that heartbeats continue if the action blocks its thread.
         self.tasks.subscription().network().spawn(async move {
-            let _ = stop.run_until_cancelled(heartbeats).await;
+            stop.run_until_cancelled(heartbeats).await;
         });
         guard
     }
@@ -156,11 +155,10 @@ impl Attempt {
         let result = AssertUnwindSafe(future).catch_unwind().await;
         let result = result.map_err(|panic| panic_message(&panic));
 
-        let failed = |reason: String| Outcome::Failed(Failure::Error(reason));
         let outcome = match &result {
             Ok(Ok(_)) => Outcome::SUCCESS,
-            Ok(Err(error)) => failed(format!("{error:#}")),
-            Err(panic) => failed(format!("panic: {panic}")),
+            Ok(Err(error)) => Outcome::failed(format!("{error:#}")),
+            Err(panic) => Outcome::failed(format!("panic: {panic}")),
         };
         (result, outcome)
     }

@@ -84,19 +84,20 @@ pub async fn page_at<B: TaskService>(
             None => TasksQuery::Page { from: start },
         };
 
-        match backend.query(query).await? {
-            TasksResponse::Page {
-                tasks,
-                next,
-                version,
-            } => {
-                first_version.get_or_insert(version);
-                let statuses = tasks.into_iter();
-                page.extend(statuses.map(|(name, observed)| Status::new(name, &observed)));
-                cursor = next;
-            }
-            _ => return Err(TaskError::NO_RESPONSE.into()),
+        let TasksResponse::Page {
+            tasks,
+            next,
+            version,
+        } = backend.query(query).await?
+        else {
+            return Err(TaskError::NO_RESPONSE.into());
+        };
+
+        first_version.get_or_insert(version);
+        for (name, observed) in tasks {
+            page.push(Status::new(name, &observed));
         }
+        cursor = next;
     }
 
     // A page that is not short may have exceeded the limit.
@@ -137,6 +138,9 @@ pub enum TaskClaim<A = task::AttemptRow> {
     /// The last attempt failed, and the next one may be claimed after this backoff.
     RetryAfter(Duration),
 }
+
+/// The refusal of a committed step, if any, and the task's status after it.
+type StepResult = (Option<TaskRefusal>, Option<Status>);
 
 /// The operations on one named task.
 #[derive(Clone)]
@@ -196,11 +200,6 @@ impl TaskClient {
             }
             network.back_off(&mut backoff).await;
         }
-    }
-
-    pub(super) async fn renew(&self, claim: ClaimId) -> Result<bool, TaskError> {
-        self.check()?;
-        self.backend.renew(&self.name, claim, None).await
     }
 
     /// Waits until the task has ended or is abandoned, through any outage.
@@ -278,7 +277,7 @@ impl<B: TaskService> TaskClient<B> {
                 // leader expires it before responding, whereas the local backend does so only when
                 // the task is claimed.
                 let can_take_over = current.heartbeat_age_ms >= LIVENESS_TIMEOUT_MS
-                    && matches!(current.task.spec.policy, Policy::AtLeastOnce { .. });
+                    && current.task.spec.policy != Policy::AtMostOnce;
                 let is_held_by_other = current
                     .task
                     .running_claim()
@@ -328,11 +327,10 @@ impl<B: TaskService> TaskClient<B> {
     /// Records the outcome of the attempt with this claim.
     pub async fn finish(&self, claim: ClaimId, outcome: Outcome) -> Result<Status, B::Error> {
         let step = TaskStep::Finish(outcome.truncated(REASON_BYTES_MAX));
-        let reply = self.commit(claim, Version::ZERO, step).await?;
-        match (reply.refusal, reply.task) {
-            (None, Some(task)) => Ok(self.status_after_commit(task)),
-            (Some(TaskRefusal::Ended), Some(task)) => {
-                Err(TaskError::Ended(Box::new(self.status_after_commit(task))).into())
+        match self.commit(claim, Version::ZERO, step).await? {
+            (None, Some(status)) => Ok(status),
+            (Some(TaskRefusal::Ended), Some(status)) => {
+                Err(TaskError::Ended(Box::new(status)).into())
             }
             (Some(TaskRefusal::Superseded), _) => Err(TaskError::Superseded.into()),
             _ => Err(TaskError::Missing.into()),
@@ -371,11 +369,10 @@ impl<B: TaskService> TaskClient<B> {
             TaskStep::CreateWith(self.spec, metadata)
         };
 
-        let reply = self.commit_with_retry(step).await?;
-        match (reply.refusal, reply.task) {
-            (None, Some(task)) => Ok(self.status_after_commit(task)),
-            (Some(TaskRefusal::Exists), Some(task)) => {
-                Err(TaskError::Exists(Box::new(self.status_after_commit(task))).into())
+        match self.commit_with_retry(step).await? {
+            (None, Some(status)) => Ok(status),
+            (Some(TaskRefusal::Exists), Some(status)) => {
+                Err(TaskError::Exists(Box::new(status)).into())
             }
             (Some(TaskRefusal::Superseded), _) => Err(TaskError::Missing.into()),
             _ => Err(TaskError::Full.into()),
@@ -399,9 +396,8 @@ impl<B: TaskService> TaskClient<B> {
         };
 
         let id = self.backend.new_claim_id();
-        let reply = self.commit(id, current.version, step).await?;
-        match (reply.refusal, reply.task) {
-            (None, Some(task)) => Ok(Some(self.status_after_commit(task))),
+        match self.commit(id, current.version, step).await? {
+            (None, Some(status)) => Ok(Some(status)),
             (Some(TaskRefusal::Changed), _) => Ok(None),
             _ => Err(TaskError::Missing.into()),
         }
@@ -415,18 +411,15 @@ impl<B: TaskService> TaskClient<B> {
 
     pub async fn reset(&self) -> Result<Status, B::Error> {
         self.check()?;
-        let reply = self.commit_with_retry(TaskStep::Reset).await?;
-        match (reply.refusal, reply.task) {
-            (None, Some(task)) => Ok(self.status_after_commit(task)),
+        match self.commit_with_retry(TaskStep::Reset).await? {
+            (None, Some(status)) => Ok(status),
             _ => Err(TaskError::Missing.into()),
         }
     }
 
     /// Deletes the task, and returns whether it existed.
     pub async fn delete(&self) -> Result<bool, B::Error> {
-        self.check()?;
-        let (_, observed) = self.read().await?;
-        if observed.is_none() {
+        if self.status().await?.is_none() {
             return Ok(false);
         }
 
@@ -437,8 +430,8 @@ impl<B: TaskService> TaskClient<B> {
     /// Deletes the task unless it has changed since `version`. Returns whether it was deleted.
     pub async fn delete_if_unchanged(&self, version: Version) -> Result<bool, B::Error> {
         let id = self.backend.new_claim_id();
-        let reply = self.commit(id, version, TaskStep::Delete).await?;
-        Ok(reply.refusal.is_none())
+        let (refusal, _) = self.commit(id, version, TaskStep::Delete).await?;
+        Ok(refusal.is_none())
     }
 
     /// Records the outcome of an abandoned task. `is_claim_orphaned` asserts that no process holds
@@ -461,13 +454,9 @@ impl<B: TaskService> TaskClient<B> {
 
         // A resolution applies to this attempt only, so a conflict is not retried.
         let id = self.backend.new_claim_id();
-        let step = TaskStep::Resolve(outcome);
-        let reply = self.commit(id, version, step).await?;
-        match (reply.refusal, reply.task) {
-            (None, Some(task)) => Ok(self.status_after_commit(task)),
-            (_, Some(task)) => {
-                Err(TaskError::NotAbandoned(Box::new(self.status_after_commit(task))).into())
-            }
+        match self.commit(id, version, TaskStep::Resolve(outcome)).await? {
+            (None, Some(resolved)) => Ok(resolved),
+            (_, Some(current)) => Err(TaskError::NotAbandoned(Box::new(current)).into()),
             (_, None) => Err(TaskError::Missing.into()),
         }
     }
@@ -508,11 +497,12 @@ impl<B: TaskService> TaskClient<B> {
         id: ClaimId,
         read_version: Version,
         step: TaskStep,
-    ) -> Result<TaskReply, B::Error> {
+    ) -> Result<StepResult, B::Error> {
         self.check()?;
         let command = self.command(id, read_version, step);
-        let response = self.backend.commit(command).await?;
-        Self::reply_of(response)
+        let reply = Self::reply_of(self.backend.commit(command).await?)?;
+        let status = reply.task.map(|task| self.status_after_commit(task));
+        Ok((reply.refusal, status))
     }
 
     fn reply_of(response: Response) -> Result<TaskReply, B::Error> {
@@ -520,13 +510,13 @@ impl<B: TaskService> TaskClient<B> {
     }
 
     /// Commits a step against the task's current version, retrying on conflicts.
-    async fn commit_with_retry(&self, step: TaskStep) -> Result<TaskReply, B::Error> {
+    async fn commit_with_retry(&self, step: TaskStep) -> Result<StepResult, B::Error> {
         let id = self.backend.new_claim_id();
         for _ in 0..CONFLICT_RETRIES_MAX {
             let (version, _) = self.read().await?;
-            let reply = self.commit(id, version, step.clone()).await?;
-            if reply.refusal != Some(TaskRefusal::Changed) {
-                return Ok(reply);
+            match self.commit(id, version, step.clone()).await? {
+                (Some(TaskRefusal::Changed), _) => {}
+                result => return Ok(result),
             }
         }
         Err(TaskError::Busy.into())

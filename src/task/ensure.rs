@@ -5,7 +5,6 @@
 //! replica can restart without a quorum.
 
 use std::fmt;
-use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -114,9 +113,7 @@ where
     Fut: Future<Output = Result<T, E>>,
     E: fmt::Display,
 {
-    let deadline = options
-        .timeout
-        .and_then(|timeout| Instant::now().checked_add(timeout));
+    let deadline = options.deadline();
     let time_left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let has_timed_out = || time_left() == Some(Duration::ZERO);
 
@@ -165,10 +162,7 @@ where
             status: None,
             ..
         }) if client.backend.subscription().is_down() => Err(TaskError::NetworkDown.into()),
-        Ran::Here(here) => match here.result {
-            Ok(_) => Ok(()),
-            Err(error) => Err(EnsureError::Failed(error)),
-        },
+        Ran::Here(here) => here.result.map(drop).map_err(EnsureError::Failed),
         Ran::Elsewhere(status) if status.state == State::Succeeded => Ok(()),
         Ran::Elsewhere(status) => Err(EnsureError::Elsewhere(status)),
     }

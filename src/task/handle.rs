@@ -1,7 +1,6 @@
 //! `Task`, the public handle to a single task.
 
 use std::fmt;
-use std::future::Future;
 use std::time::Duration;
 
 use super::attempt::{Attempt, Claimed, Ran};
@@ -288,7 +287,8 @@ impl Task {
     /// Sends a heartbeat for `claim` to the leader. Returns `false` if the claim no longer runs the
     /// task, because the task has ended or was taken over, reset or deleted.
     pub async fn renew(&self, claim: ClaimId) -> Result<bool, TaskError> {
-        self.client.renew(claim).await
+        self.client.check()?;
+        self.client.backend.renew(self.name(), claim, None).await
     }
 
     /// Records the outcome of the attempt with this claim. The first outcome is final, so the call

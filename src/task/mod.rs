@@ -138,7 +138,7 @@ use std::time::SystemTime;
 
 use crate::clock::system_time;
 use crate::engine::protocol::{Process, RequestBody, Response, TasksQuery, TasksResponse};
-use crate::engine::state_machine::task::{self, TaskCommand};
+use crate::engine::state_machine::task::{HistoryRow, TaskCommand};
 use crate::engine::state_machine::{Op, WatchKey, job};
 use crate::id::{GroupId, Version};
 use crate::node::Network;
@@ -193,7 +193,7 @@ pub struct HistoryEntry {
 }
 
 impl HistoryEntry {
-    pub(crate) fn from_row(row: task::HistoryRow) -> Self {
+    pub(crate) fn from_row(row: HistoryRow) -> Self {
         Self {
             task: row.task,
             kind: row.kind,
@@ -212,33 +212,26 @@ impl Tasks {
     ///
     /// Operations are attributed to this node unless you set an [`identity`](Self::identity).
     pub fn new(network: &Network, namespace: impl AsRef<str>) -> Self {
-        let identity = network.node_name();
+        let key = WatchKey::for_group(GroupId::of_tasks(namespace.as_ref()));
+        let subscription = Arc::new(Subscription::new(network, key));
+        Self::with_identity(subscription, network.node_name())
+    }
 
-        let group = GroupId::of_tasks(namespace.as_ref());
-        let subscription = Arc::new(Subscription::new(network, WatchKey::for_group(group)));
-        Self {
-            shared: Arc::new(SharedTasks {
-                when: When::new(subscription.view().clone(), subscription.clone()),
-                subscription,
-                identity,
-            }),
-        }
+    fn with_identity(subscription: Arc<Subscription>, identity: String) -> Self {
+        let when = When::new(subscription.view().clone(), subscription.clone());
+        let shared = Arc::new(SharedTasks {
+            subscription,
+            when,
+            identity,
+        });
+        Self { shared }
     }
 
     /// Returns a handle to the same namespace that attributes its operations to `identity`. The
     /// name appears in task statuses and the history, and has no other effect.
     #[must_use]
     pub fn identity(&self, identity: impl Into<String>) -> Self {
-        Self {
-            shared: Arc::new(SharedTasks {
-                subscription: self.shared.subscription.clone(),
-                when: When::new(
-                    self.subscription().view().clone(),
-                    self.shared.subscription.clone(),
-                ),
-                identity: identity.into(),
-            }),
-        }
+        Self::with_identity(self.shared.subscription.clone(), identity.into())
     }
 
     /// Returns a handle to the task with this name, which need not exist yet.

@@ -4,7 +4,6 @@
 //! the background even if the caller is canceled.
 
 use std::fmt;
-use std::future::Future;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -42,6 +41,11 @@ pub(super) struct RunOptions {
 }
 
 impl RunOptions {
+    /// Returns when a wait that starts now ends. A deadline that overflows counts as none.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        Instant::now().checked_add(self.timeout?)
+    }
+
     /// Returns whether the call may run the action again after it has failed here.
     pub(super) fn may_retry(&self, client: &TaskClient) -> bool {
         !self.is_single_attempt && client.spec.policy != Policy::AtMostOnce
@@ -105,13 +109,7 @@ where
     client.check()?;
     apply_pending_reset(client, &mut options.reset).await?;
 
-    // A deadline that overflows `Instant` counts as no deadline.
-    let new_deadline = || {
-        options
-            .timeout
-            .and_then(|timeout| Instant::now().checked_add(timeout))
-    };
-    let mut deadline = new_deadline();
+    let mut deadline = options.deadline();
     // The result of this process's last attempt, if the task will be retried.
     let mut last_result = None;
     let mut watcher = NameWatcher::new(client.backend.subscription());
@@ -142,7 +140,7 @@ where
 
                 // The timeout bounds the wait for others, so it restarts after an attempt here.
                 last_result = Some(result);
-                deadline = new_deadline();
+                deadline = options.deadline();
                 continue;
             }
             Claimed::RetryAfter(delay) => match client.status().await {
@@ -214,7 +212,7 @@ where
     };
 
     let will_retry = status.as_ref().is_some_and(|status| {
-        status.state == State::Pending && matches!(status.policy, Policy::AtLeastOnce { .. })
+        status.state == State::Pending && status.policy != Policy::AtMostOnce
     });
     let ran = action_result.map_err(TaskError::Panicked).map(|result| {
         Ran::Here(Here {
@@ -272,11 +270,9 @@ impl Drop for RunningAttempt<'_> {
 /// Records an outcome, retrying until a quorum responds. Returns `None` if the cluster rejects it.
 async fn record_outcome(client: TaskClient, claim: ClaimId, outcome: Outcome) -> Option<Status> {
     let finish = || client.finish(claim, outcome.clone());
-    match client.retry_while_offline(finish).await {
-        Ok(status) => Some(status),
-        Err(error) => {
-            tracing::warn!(task = client.name, %claim, %error, "cannot record the task's outcome");
-            None
-        }
+    let recorded = client.retry_while_offline(finish).await;
+    if let Err(error) = &recorded {
+        tracing::warn!(task = client.name, %claim, %error, "cannot record the task's outcome");
     }
+    recorded.ok()
 }

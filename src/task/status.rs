@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::{Failure, Outcome, Policy};
+use super::{Outcome, Policy};
 use crate::clock::system_time;
 use crate::engine::protocol::{ObservedTask, Process};
 use crate::engine::server::LIVENESS_TIMEOUT_MS;
@@ -92,9 +92,7 @@ impl Status {
                 AttemptResult::Ended(outcome) | AttemptResult::Resolved { outcome, .. } => {
                     outcome.clone()
                 }
-                AttemptResult::Expired => {
-                    Outcome::Failed(Failure::Error("its host has stopped reporting".into()))
-                }
+                AttemptResult::Expired => Outcome::failed("its host has stopped reporting"),
             }),
             ended_at: end.map(|end| system_time(end.at_ms)),
             resolved_by: end.and_then(|end| match &end.result {

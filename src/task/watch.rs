@@ -72,7 +72,7 @@ impl Watch {
 
         let stream = try_unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
-            Ok::<_, TaskError>(Some((next, changes)))
+            Ok(Some((next, changes)))
         });
         Self(stream.boxed())
     }
