@@ -45,21 +45,21 @@ impl JobMetrics {
         };
         labels.extend([("group", group), ("id", job), ("outcome", outcome.into())]);
 
-        CounterPair::register(&Key { name: NAME, labels }).increment(amount);
+        let key = Key {
+            name: NAME,
+            description: None,
+            labels,
+        };
+        CounterPair::register(&key).increment(amount);
     }
 
     /// Returns whether a job has its own series, and gives it one if the limit permits.
     fn has_own_series(&self, group: GroupId, job: u64) -> bool {
         let mut tracked_jobs = lock(&self.tracked_jobs);
-        if tracked_jobs.contains(&(group, job)) {
-            return true;
-        }
-
-        let is_below_limit = tracked_jobs.len() < JOBS_MAX;
-        if is_below_limit {
+        if tracked_jobs.len() < JOBS_MAX {
             tracked_jobs.insert((group, job));
         }
-        is_below_limit
+        tracked_jobs.contains(&(group, job))
     }
 }
 

@@ -23,6 +23,8 @@ macro_rules! with_each_version {
 /// The name and the labels of one series.
 pub(super) struct Key {
     pub(super) name: &'static str,
+    /// The description of the metric, unless the recorders already have it.
+    pub(super) description: Option<&'static str>,
     pub(super) labels: Vec<(&'static str, String)>,
 }
 
@@ -52,6 +54,10 @@ macro_rules! impl_registration {
 
             /// Registers a series with the current recorders.
             pub(super) fn register(key: &Key) -> Self {
+                if let Some(description) = key.description {
+                    Self::describe(key.name, description);
+                }
+
                 let (older, newer) = with_each_version!(facade => {
                     static METADATA: facade::Metadata<'static> =
                         facade::Metadata::new("raft_once", facade::Level::INFO, None);

@@ -62,18 +62,21 @@ macro_rules! define_metrics {
             /// Registers the metrics with the current recorders. Handles are created once; without
             /// a recorder they are no-ops, and recording costs only a few atomic additions.
             pub(crate) fn new(network: &str, node: &str) -> Self {
-                let key = |name: &'static str, label: Option<(&'static str, &'static str)>| {
-                    let mut labels = vec![("network", network.into()), ("node", node.into())];
-                    labels.extend(label.map(|(key, value)| (key, value.into())));
-                    Key { name, labels }
+                let key = |name, field_doc, own_labels: &[(&'static str, &str)]| {
+                    let labels = [&[("network", network), ("node", node)], own_labels].concat();
+                    Key {
+                        name,
+                        description: Some(description_of(name, field_doc)),
+                        labels: labels.iter().map(|&(key, value)| (key, value.into())).collect(),
+                    }
                 };
-
-                $($series::describe($name, description_of($name, concat!($($doc),+)));)+
 
                 Self {
                     #[cfg(feature = "jobs")]
                     by_job: by_job::JobMetrics::register(network, node),
-                    $($field: $series::new(&key($name, label!($($label, $value)?))),)+
+                    $($field: $series::new(
+                        &key($name, concat!($($doc),+), &[$(($label, $value))?])
+                    ),)+
                 }
             }
 
@@ -86,8 +89,8 @@ macro_rules! define_metrics {
 
         /// The name of every series, and its label.
         #[cfg(test)]
-        const SERIES: &[(&str, Option<(&str, &str)>)] = &[
-            $(($name, label!($($label, $value)?)),)+
+        const SERIES: &[(&str, &[(&str, &str)])] = &[
+            $(($name, &[$(($label, $value))?]),)+
         ];
     };
 }
@@ -102,15 +105,6 @@ macro_rules! snapshot_type {
     };
     ($series:ident) => {
         u64
-    };
-}
-
-macro_rules! label {
-    () => {
-        None
-    };
-    ($label:literal, $value:literal) => {
-        Some(($label, $value))
     };
 }
 
@@ -314,7 +308,7 @@ mod tests {
         for (name, label) in SERIES {
             assert!(name.starts_with("raft_once_"), "{name}");
             let is_family = FAMILIES.iter().any(|(family, _)| family == name);
-            assert_eq!(is_family, label.is_some(), "{name}");
+            assert_eq!(is_family, !label.is_empty(), "{name}");
         }
     }
 
@@ -328,7 +322,7 @@ mod tests {
                 cell.trim().trim_matches('`') == *name
             });
             let row = row.unwrap_or_else(|| panic!("{name} has no row"));
-            if let Some((_, value)) = label {
+            if let [(_, value)] = label {
                 assert!(row.contains(&format!("`{value}`")), "{name}: {value}");
             }
         }

@@ -13,10 +13,6 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    pub(super) fn describe(name: &'static str, description: &'static str) {
-        CounterPair::describe(name, description);
-    }
-
     pub(super) fn new(key: &Key) -> Self {
         Self {
             value: AtomicU64::new(0),
@@ -45,10 +41,6 @@ pub(crate) struct Gauge {
 }
 
 impl Gauge {
-    pub(super) fn describe(name: &'static str, description: &'static str) {
-        GaugePair::describe(name, description);
-    }
-
     pub(super) fn new(key: &Key) -> Self {
         Self {
             value: AtomicU64::new(0),
@@ -107,10 +99,6 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    pub(super) fn describe(name: &'static str, description: &'static str) {
-        HistogramPair::describe(name, description);
-    }
-
     pub(super) fn new(key: &Key) -> Self {
         Self {
             buckets: [const { AtomicU64::new(0) }; BUCKETS],
@@ -128,7 +116,7 @@ impl Sizes {
     /// Records a size locally, without exporting it.
     fn observe(&self, size: u64) {
         // The bucket is the base-2 logarithm, rounded up: sizes 5 to 8 are in bucket 3.
-        let bucket = (u64::BITS - size.saturating_sub(1).leading_zeros()) as usize;
+        let bucket = size.saturating_sub(1).bit_width() as usize;
         self.buckets[bucket.min(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
 
         self.sum.fetch_add(size, Ordering::Relaxed);
@@ -137,14 +125,13 @@ impl Sizes {
 
     pub(super) fn get(&self) -> Histogram {
         let counts = self.buckets.each_ref().map(|n| n.load(Ordering::Relaxed));
-        let max = self.max.load(Ordering::Relaxed);
 
         let non_empty = counts.iter().enumerate().filter(|(_, count)| **count > 0);
         let buckets = non_empty.map(|(bucket, count)| (upper_bound_of(bucket), *count));
         Histogram {
             count: counts.iter().sum(),
             sum: self.sum.load(Ordering::Relaxed),
-            max,
+            max: self.max.load(Ordering::Relaxed),
             buckets: buckets.collect(),
         }
     }
@@ -154,10 +141,6 @@ impl Sizes {
 pub(crate) struct Latencies(Sizes);
 
 impl Latencies {
-    pub(super) fn describe(name: &'static str, description: &'static str) {
-        Sizes::describe(name, description);
-    }
-
     pub(super) fn new(key: &Key) -> Self {
         Self(Sizes::new(key))
     }
@@ -194,8 +177,11 @@ mod tests {
     use super::*;
 
     fn key(name: &'static str) -> Key {
-        let labels = Vec::new();
-        Key { name, labels }
+        Key {
+            name,
+            description: None,
+            labels: Vec::new(),
+        }
     }
 
     #[test]
