@@ -60,7 +60,7 @@ impl CliError {
     pub(super) fn no_response(message: impl Into<String>) -> Self {
         Self {
             got_no_response: true,
-            ..Self::new(UNAVAILABLE, message)
+            ..Self::unavailable(message)
         }
     }
 
@@ -75,13 +75,13 @@ impl CliError {
             return self;
         }
         if let Some(failure) = network.status().failure {
-            return Self::new(UNAVAILABLE, failure);
+            return Self::unavailable(failure);
         }
 
         let reason = match network.permanent_fault() {
             Some(refusal) if self.got_no_response => {
                 let message = format!("{refusal}. A change that was sent may still take effect");
-                return Self::new(UNAVAILABLE, message);
+                return Self::unavailable(message);
             }
             Some(refusal) => refusal,
             None if self.got_no_response => network.diagnose().reason(),
@@ -95,6 +95,14 @@ impl CliError {
 
     pub(super) fn usage(message: impl Into<String>) -> Self {
         Self::new(USAGE, message)
+    }
+
+    pub(super) fn failed(message: impl Into<String>) -> Self {
+        Self::new(FAILED, message)
+    }
+
+    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(UNAVAILABLE, message)
     }
 
     pub(super) fn unreadable(path: &Path, error: &io::Error) -> Self {
@@ -113,7 +121,7 @@ impl CliError {
             _ => "",
         };
         let message = format!("{action} {}: {error}{remedy}", path.display());
-        Self::new(UNAVAILABLE, message)
+        Self::unavailable(message)
     }
 
     /// Creates the error for a claim that may have committed although it was not confirmed.
@@ -153,10 +161,10 @@ pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). The name 
 impl From<TaskError> for CliError {
     fn from(error: TaskError) -> Self {
         let code = match &error {
-            TaskError::Missing => return Self::new(FAILED, format!("{error}. Or {NAME_HINT}")),
+            TaskError::Missing => return Self::failed(format!("{error}. Or {NAME_HINT}")),
             TaskError::Invalid(_) => USAGE,
             TaskError::Offline(_) => return Self::no_response(error.to_string()),
-            TaskError::Refused(reason) => return Self::new(UNAVAILABLE, reason),
+            TaskError::Refused(reason) => return Self::unavailable(reason),
             TaskError::NetworkDown | TaskError::Full | TaskError::DiskFull | TaskError::Busy => {
                 UNAVAILABLE
             }
@@ -173,7 +181,7 @@ impl From<OnceError> for CliError {
     fn from(error: OnceError) -> Self {
         let code = match &error {
             error if error.is_offline() => return Self::no_response(error.to_string()),
-            OnceError::Refused(reason) => return Self::new(UNAVAILABLE, reason),
+            OnceError::Refused(reason) => return Self::unavailable(reason),
             OnceError::Invalid(_) => USAGE,
             OnceError::Denied(_) | OnceError::Decode(_) | OnceError::Encoding(_) => FAILED,
             _ => UNAVAILABLE,

@@ -44,10 +44,9 @@ fn filter_from_env(common: &CommonArgs) -> Option<Targets> {
         parts.partition(|part| part.parse::<Targets>().is_ok());
     if !unsupported.is_empty() {
         let unsupported = unsupported.join(",");
-        console::note(
-            common.json,
-            &format!("ignoring unsupported directives in {LOG_FILTER_ENV}: {unsupported}"),
-        );
+        common.note(format!(
+            "ignoring unsupported directives in {LOG_FILTER_ENV}: {unsupported}"
+        ));
     }
 
     if supported.is_empty() {

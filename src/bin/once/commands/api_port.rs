@@ -13,7 +13,7 @@ use serde_json::json;
 use url::Url;
 
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::files::owner::OwnedDir;
 use crate::files::{secret_file, trusted_dir};
 use crate::http::{
@@ -92,7 +92,7 @@ impl ApiPort {
         );
 
         Ok(Self {
-            port: port.map_err(|error| CliError::new(FAILED, error))?,
+            port: port.map_err(|error| CliError::failed(error))?,
             aggregator: aggregator.map(Arc::new),
             operator_certificate,
             token,
@@ -248,7 +248,7 @@ pub(super) fn page(args: &PageArgs, common: &CommonArgs) -> ExitResult {
 
     let file = std::path::absolute(data_dir.join(REDIRECT_FILE))?;
     let url = Url::from_file_path(file).expect("the path is absolute");
-    console::print(&format!("{url}\n"))
+    console::print_line(url)
 }
 
 /// Print a kubeconfig that gives `kubectl` access to the tasks of a voter on this machine. Treat it

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::credentials::{ClusterArgs, load_secret};
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::http::Authority;
 use crate::output::console;
 use crate::resource::API_VERSION;
@@ -17,7 +17,7 @@ use crate::resource::API_VERSION;
 /// Derives from the cluster secret the CA that certifies all voters to the Kubernetes API server.
 pub(super) fn authority(cluster: &ClusterArgs) -> Result<Authority, CliError> {
     Authority::new(&load_secret(cluster)?, &cluster.cluster)
-        .map_err(|error| CliError::new(FAILED, format!("cannot create a certificate: {error}")))
+        .map_err(|error| CliError::failed(format!("cannot create a certificate: {error}")))
 }
 
 /// Print an APIService that makes the Kubernetes API server forward `kubectl get once` to the
@@ -55,5 +55,5 @@ pub(super) fn api_service(args: &ApiServiceArgs, common: &CommonArgs) -> ExitRes
             "caBundle": BASE64.encode(authority.pem().as_bytes()),
         },
     });
-    console::print(&format!("{object}\n"))
+    console::print_line(object)
 }

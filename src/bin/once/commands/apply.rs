@@ -64,7 +64,7 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         let text = format!(
             "the namespace {requested} has no effect on {name}: its manifest names {declared}"
         );
-        console::note(common.json, &text);
+        common.note(text);
     }
 
     let applied = if desired.is_empty() {
@@ -77,11 +77,11 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
     };
 
     for warning in applied.iter().filter_map(AppliedTask::warning) {
-        console::note(common.json, warning);
+        common.note(warning);
     }
     for other in &manifest.others {
         let text = format!("{other} is not a Once, and is left for `kubectl apply`");
-        console::note(common.json, &text);
+        common.note(text);
     }
 
     if common.json {

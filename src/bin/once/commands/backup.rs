@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED, UNAVAILABLE};
+use crate::error::{CliError, ExitResult};
 use crate::files::owner::OwnedDir;
 use crate::local::name_lock::is_same_file;
 use crate::output::console;
@@ -70,7 +70,7 @@ pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
             Some(_) => format!("the backup is saved, but {warning}"),
             None => format!("the backup is saved, but an earlier try failed: {warning}"),
         };
-        console::note(common.json, &text);
+        common.note(text);
     }
     if args.data_dir.is_some() {
         let text = format!(
@@ -78,7 +78,7 @@ pub(super) async fn backup(args: &BackupArgs, common: &CommonArgs) -> ExitResult
              backup's time. `once inspect` compares it with the data of other voters",
             saved.version, saved.term
         );
-        console::note(common.json, &text);
+        common.note(text);
     }
     print_summary(common, &saved, "saved")
 }
@@ -160,16 +160,15 @@ fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
         BackupError::File(error) => file_error(action, path, &error),
         BackupError::Damaged(reason) => {
             let text = format!("{} is corrupt or is not a backup: {reason}", path.display());
-            CliError::new(FAILED, text)
+            CliError::failed(text)
         }
-        BackupError::Offline => CliError::new(
-            UNAVAILABLE,
-            "no voter could send a complete copy of its data",
-        ),
-        BackupError::Voter(_) => CliError::new(UNAVAILABLE, error.to_string()),
+        BackupError::Offline => {
+            CliError::unavailable("no voter could send a complete copy of its data")
+        }
+        BackupError::Voter(_) => CliError::unavailable(error.to_string()),
         BackupError::Denied(denied) => denied.into(),
         BackupError::DataDir(error) => error.into(),
-        _ => CliError::new(FAILED, error.to_string()),
+        _ => CliError::failed(error.to_string()),
     }
 }
 
@@ -216,7 +215,7 @@ pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
          set`: see docs/recovery.md#disaster-recovery",
         restored.version, restored.active_jobs
     );
-    console::note(common.json, &text);
+    common.note(text);
     Ok(0)
 }
 
@@ -236,13 +235,11 @@ fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResu
         "jobs": jobs,
     });
 
-    console::print_result(common.json, &summary, || {
-        format!(
-            "{action}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} \
-             jobs\n",
-            console::escape(name)
-        )
-    })
+    let text = format!(
+        "{action}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} jobs\n",
+        console::escape(name)
+    );
+    common.print_result(&summary, text)
 }
 
 /// A temporary file that is renamed into place when it is complete. It stays locked until then, so
@@ -270,7 +267,7 @@ fn busy_error(path: &Path) -> CliError {
         "another backup is writing to {}: wait for it to finish, then try again",
         path.display()
     );
-    CliError::new(FAILED, text)
+    CliError::failed(text)
 }
 
 impl StagedFile {
@@ -343,8 +340,5 @@ impl Drop for StagedFile {
 }
 
 fn file_error(action: &str, path: &Path, error: &dyn std::fmt::Display) -> CliError {
-    CliError::new(
-        FAILED,
-        format!("cannot {action} {}: {error}", path.display()),
-    )
+    CliError::failed(format!("cannot {action} {}: {error}", path.display()))
 }

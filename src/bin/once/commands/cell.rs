@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::CommonArgs;
 use crate::cell_value::{self, BYTES_MAX, CELL_TYPE, CellBytes};
-use crate::error::{CliError, ExitResult, FAILED, RUNNING};
+use crate::error::{CliError, ExitResult, RUNNING};
 use crate::local::LocalCells;
 use crate::output::console;
 use crate::store::cluster::{Cluster, retry_while_offline};
@@ -76,7 +76,7 @@ pub(super) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
             };
             current.ok_or_else(|| {
                 let text = format!("the cell {name} has no value yet: use --wait to wait for one");
-                CliError::new(FAILED, text)
+                CliError::failed(text)
             })?
         }
         (None, true) => match args.timeout {
@@ -214,5 +214,5 @@ fn print_value(common: &CommonArgs, name: &str, value: &[u8]) -> ExitResult {
             .join("\n"),
         Err(_) => value.escape_ascii().to_string(),
     };
-    console::print(&format!("{lines}\n"))
+    console::print_line(lines)
 }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::tasks::print_action;
 use super::{run, task_names};
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED, RUNNING, describe_outcome};
+use crate::error::{CliError, ExitResult, RUNNING, describe_outcome};
 use crate::local::ClaimHolder;
 use crate::output::console;
 use crate::store::TaskStore;
@@ -59,16 +59,13 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
         .await?;
     match claim {
         TaskClaim::Here(held) => {
-            let printed = if common.json {
-                console::print_json(&json!({
-                    "name": args.name,
-                    "claim": held.attempt.claim.to_string(),
-                    "attempt": held.attempt.number,
-                    "version": held.attempt.version.as_u64(),
-                }))
-            } else {
-                console::print(&format!("{}\n", held.attempt.claim))
-            };
+            let claimed = json!({
+                "name": args.name,
+                "claim": held.attempt.claim.to_string(),
+                "attempt": held.attempt.number,
+                "version": held.attempt.version.as_u64(),
+            });
+            let printed = common.print_result(&claimed, format!("{}\n", held.attempt.claim));
 
             // The task is claimed even if printing fails, so the error must contain the claim ID.
             printed.map_err(|_| {
@@ -79,7 +76,7 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
                      `{once} finish {name} --claim {}`",
                     held.attempt.claim
                 );
-                CliError::new(FAILED, message)
+                CliError::failed(message)
             })
         }
         TaskClaim::Elsewhere(status) if status.state == State::Abandoned => {
@@ -91,7 +88,7 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
                 args.name,
                 run::describe_status(&status)
             );
-            Err(CliError::new(FAILED, message))
+            Err(CliError::failed(message))
         }
         TaskClaim::RetryAfter(delay) => {
             let message = format!(
@@ -114,10 +111,7 @@ async fn warn_if_ttl_ignored(
         && let Some(task) = store.status(&args.name).await?
         && task.ttl != args.ttl
     {
-        console::note(
-            common.json,
-            "--ttl has no effect: the task exists, and keeps its TTL",
-        );
+        common.note("--ttl has no effect: the task exists, and keeps its TTL");
     }
     Ok(())
 }
@@ -179,7 +173,7 @@ pub(super) async fn finish(
             "{name} has already ended: it {}. This outcome was not recorded",
             describe_outcome(recorded)
         );
-        return Err(CliError::new(FAILED, message));
+        return Err(CliError::failed(message));
     }
     print_action(common, &status, "recorded")
 }

@@ -14,7 +14,6 @@ use super::list::OutputArgs;
 use super::serve::ServeArgs;
 use super::{OnceArgs, OnceCommand};
 use crate::args::CommonArgs;
-use crate::output::console;
 use crate::output::format::OutputFormat;
 
 /// An option: its ID in clap, its flag, and its environment variable (empty if it has none).
@@ -229,10 +228,12 @@ impl<'a> OptionCheck<'a> {
 
         // Nothing else would show this mistake before a disk is lost.
         if is_set("RAFT_ONCE_EMPTY_DISK") && args.empty_disk.is_none() {
-            self.note("RAFT_ONCE_EMPTY_DISK has no effect: `once serve` reads ONCE_EMPTY_DISK");
+            self.common
+                .note("RAFT_ONCE_EMPTY_DISK has no effect: `once serve` reads ONCE_EMPTY_DISK");
         }
         if is_set("RAFT_ONCE_BOOTSTRAP") && args.bootstrap.is_none() {
-            self.note("RAFT_ONCE_BOOTSTRAP has no effect: `once serve` reads ONCE_BOOTSTRAP");
+            self.common
+                .note("RAFT_ONCE_BOOTSTRAP has no effect: `once serve` reads ONCE_BOOTSTRAP");
         }
 
         match &args.jobs {
@@ -289,7 +290,7 @@ impl<'a> OptionCheck<'a> {
         match output_args.output {
             OutputFormat::Table => {}
             OutputFormat::Json if self.common.json => {}
-            _ if output_args.watch => self.note(
+            _ if output_args.watch => self.common.note(
                 "--output applies only to the first listing; changes are printed as text, or as \
                  JSON with --json",
             ),
@@ -308,13 +309,15 @@ impl<'a> OptionCheck<'a> {
     fn check_shadowed_ticket(&self) {
         let Setting(id, ..) = TICKET_FILE;
         if self.source(id) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET") {
-            self.note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
+            self.common
+                .note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
         }
     }
 
     fn check_shadowed_secret(&self, cluster: &ClusterArgs) {
         if cluster.secret_file.is_some() && is_set("ONCE_SECRET") {
-            self.note("ONCE_SECRET has no effect: the secret file takes precedence");
+            self.common
+                .note("ONCE_SECRET has no effect: the secret file takes precedence");
         }
     }
 
@@ -334,15 +337,11 @@ impl<'a> OptionCheck<'a> {
             Some(ValueSource::EnvVariable) if includes_env => variable,
             _ => return,
         };
-        self.note(&format!("{name} has no effect: {reason}"));
+        self.common.note(format!("{name} has no effect: {reason}"));
     }
 
     fn source(&self, id: &str) -> Option<ValueSource> {
         self.matches.value_source(id)
-    }
-
-    fn note(&self, text: &str) {
-        console::note(self.common.json, text);
     }
 }
 

@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::credentials::{ClusterArgs, cluster_builder};
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, UNAVAILABLE};
-use crate::output::console;
+use crate::error::{CliError, ExitResult};
 use crate::store::cluster::{join, leave};
 use crate::store::load_ticket;
 
@@ -44,13 +43,12 @@ pub(super) async fn init(args: &InitArgs, common: &CommonArgs) -> ExitResult {
 
     let Initialized { id, is_new } = result?;
     let object = json!({ "clusterId": id.to_string(), "started": is_new });
-    console::print_result(common.json, &object, || {
-        if is_new {
-            format!("started the cluster {id}\n")
-        } else {
-            format!("the cluster {id} already exists, so nothing was changed\n")
-        }
-    })
+    let text = if is_new {
+        format!("started the cluster {id}\n")
+    } else {
+        format!("the cluster {id} already exists, so nothing was changed\n")
+    };
+    common.print_result(&object, text)
 }
 
 /// Starts an observer with the ticket or with the secret. Refuses both together, because they may
@@ -94,7 +92,7 @@ async fn wait_for_cluster(network: &Network, common: &CommonArgs) -> Result<Init
                 return format!("no cluster has started: {current}");
             }
             if current != reported {
-                console::note(common.json, &format!("waiting: {current}"));
+                common.note(format!("waiting: {current}"));
                 reported = current;
             }
         }
@@ -103,6 +101,6 @@ async fn wait_for_cluster(network: &Network, common: &CommonArgs) -> Result<Init
     tokio::select! {
         biased;
         result = init_cluster(network, |latest| drop(obstacle.replace(latest))) => Ok(result?),
-        reason = give_up => Err(CliError::new(UNAVAILABLE, reason)),
+        reason = give_up => Err(CliError::unavailable(reason)),
     }
 }

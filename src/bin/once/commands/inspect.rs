@@ -11,7 +11,7 @@ use clap::Args;
 use raft_once::internal::inspect::{self, SOURCES_MAX, Source};
 
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::files::owner::OwnedDir;
 use crate::output::console;
 use progress::ProgressNotes;
@@ -82,9 +82,7 @@ pub(super) fn inspect(args: &InspectArgs, common: &CommonArgs) -> ExitResult {
     drop(notes);
 
     let summary = report::to_json(&sources, &comparison);
-    console::print_result(common.json, &summary, || {
-        report::to_text(&sources, &comparison)
-    })
+    common.print_result(&summary, report::to_text(&sources, &comparison))
 }
 
 /// Opens every source. The error names all that fail, so that one run reveals them.
@@ -102,7 +100,7 @@ fn open_all(args: &InspectArgs, notes: &mut ProgressNotes) -> Result<Vec<Source>
     if failures.is_empty() {
         Ok(sources)
     } else {
-        Err(CliError::new(FAILED, failures.join("\n")))
+        Err(CliError::failed(failures.join("\n")))
     }
 }
 
@@ -124,7 +122,7 @@ fn check_cluster_names(sources: &[Source]) -> Result<(), CliError> {
         other.path.display(),
         other.cluster
     );
-    Err(CliError::new(FAILED, console::escape(&message)))
+    Err(CliError::failed(console::escape(&message)))
 }
 
 fn open(path: &Path, notes: &mut ProgressNotes) -> Result<Source, CliError> {
@@ -145,7 +143,7 @@ fn warn_about_torn_logs(sources: &[Source], common: &CommonArgs) {
     for summary in sources.iter().map(Source::summary) {
         if summary.voter.as_ref().is_some_and(|it| it.has_torn_log) {
             let text = format!("{}: {}", summary.path.display(), report::TORN_LOG);
-            console::note(common.json, &text);
+            common.note(text);
         }
     }
 }

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::credentials;
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::output::console;
 use crate::store::cluster::{join, leave, retry_while_offline};
 use crate::store::{identity, load_ticket, refuse_empty_ticket};
@@ -258,7 +258,7 @@ async fn dispatch(
             let id = existing_id(&args.name).await?;
             let job = jobs.run_now(id).await?;
             for note in notes(&job) {
-                console::note(common.json, &note);
+                common.note(note);
             }
             print_changed(common, &job, "asked to run")
         }
@@ -315,7 +315,7 @@ async fn find(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<Statu
     let status = request(common, || jobs.find(name)).await?;
     status.ok_or_else(|| {
         let text = format!("{name:?}: {}", JobsError::Missing);
-        CliError::new(FAILED, text)
+        CliError::failed(text)
     })
 }
 
@@ -332,11 +332,11 @@ fn confirm_on_terminal(common: &CommonArgs, text: &str) -> ExitResult {
     if common.json || !stdout().is_terminal() {
         return Ok(0);
     }
-    console::print(&format!("{}\n", console::escape(text)))
+    console::print_line(console::escape(text))
 }
 
 fn print_pretty_json(job: &Value) -> ExitResult {
     let text = serde_json::to_string_pretty(job);
     let text = text.map_err(|error| CliError::usage(error.to_string()))?;
-    console::print(&format!("{}\n", console::escape_json(&text)))
+    console::print_line(console::escape_json(&text))
 }

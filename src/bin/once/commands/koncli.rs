@@ -143,7 +143,7 @@ pub(crate) fn dispatch(koncli: &KoncliArgs, matches: &ArgMatches) -> ExitResult 
     match command {
         KoncliCommand::Check(args) => {
             for ForeignOption { flag, reason, .. } in given_foreign_options(matches) {
-                console::note(common.json, &format!("{flag} has no effect: {reason}"));
+                common.note(format!("{flag} has no effect: {reason}"));
             }
 
             let source = matches.value_source("answer_within");
@@ -214,7 +214,7 @@ fn warn_if_pod_namespace_is_unused(common: &CommonArgs) {
             "using the namespace default, not this pod's namespace {namespace}: choose one with \
              -n or ONCE_NAMESPACE"
         );
-        console::note(common.json, &text);
+        common.note(text);
     }
 }
 
@@ -245,7 +245,7 @@ async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitRe
         if reported.as_ref() != Some(&error) {
             let cause = &error.message;
             let text = format!("{cause}. Retrying until that is fixed");
-            console::note(common.json, &text);
+            common.note(text);
             reported = Some(error);
         }
         sleep(RETRY_BACKOFF).await;
@@ -261,12 +261,12 @@ async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitRe
             "`check` records nothing, so the work repeats at every start unless it runs as \
              `{once} run {name} -- COMMAND`"
         );
-        console::note(common.json, &hint);
+        common.note(hint);
         "has not been executed"
     };
 
     let value = json!({ "name": name, "executed": answer.is_executed });
-    console::print_result(common.json, &value, || format!("once {name} {label}\n"))
+    common.print_result(&value, format!("once {name} {label}\n"))
 }
 
 /// Looks for an execution of the task. `ticket` is the last one that could be read: its file may be

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{task_names, task_output};
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED, NAME_HINT, describe_outcome};
+use crate::error::{CliError, ExitResult, NAME_HINT, describe_outcome};
 use crate::output::console;
 use crate::output::format::OutputFormat;
 use crate::resource::Resource;
@@ -65,7 +65,7 @@ async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputA
     let is_local = matches!(store, TaskStore::Local(_));
     if is_local && tasks.is_empty() && io::stderr().is_terminal() {
         let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
-        console::note(common.json, text);
+        common.note(text);
     }
 
     task_output::print(
@@ -136,7 +136,7 @@ fn not_found_error(name: &str) -> CliError {
     let text = format!(
         "task {name} not found: it was never created, was deleted, or has expired. Or {NAME_HINT}"
     );
-    CliError::new(FAILED, text)
+    CliError::failed(text)
 }
 
 /// Print changes to the tasks in the namespace as they happen.
@@ -240,13 +240,10 @@ fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
             .unwrap_or_default(),
     );
     let line = format!("{name} {state} {executor} {description}");
-    console::print(&format!("{}\n", line.trim_end()))
+    console::print_line(line.trim_end())
 }
 
 fn print_removal(common: &CommonArgs, name: &str) -> ExitResult {
-    if common.json {
-        console::print_json(&json!({ "name": name, "removed": true }))
-    } else {
-        console::print(&format!("{} removed\n", console::escape(name)))
-    }
+    let removal = json!({ "name": name, "removed": true });
+    common.print_result(&removal, format!("{} removed\n", console::escape(name)))
 }

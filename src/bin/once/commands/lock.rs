@@ -130,7 +130,7 @@ pub(super) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
     let exit = match exit.await {
         // `reraise` normally does not return, so print the error here instead of in `main`.
         Err(error) if signal_from_exit_code(error.code).is_some() => {
-            console::error(common.json, &error);
+            common.print_error(&error);
             CommandExit {
                 code: error.code,
                 signal: signal_from_exit_code(error.code),
@@ -186,7 +186,7 @@ async fn run_locked(
             if let Err(error) = lease.release().await {
                 let name = &args.name;
                 let text = format!("{name} stays locked until its TTL expires: {error}");
-                console::note(common.json, &text);
+                common.note(text);
             }
         }
         HeldLock::Cluster(_) => {}

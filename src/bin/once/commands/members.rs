@@ -10,9 +10,9 @@ use tokio::time::sleep;
 use super::credentials::parse_voter;
 use super::outdated_ticket;
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::output::progress::Progress;
-use crate::output::{confirm, console, table};
+use crate::output::{confirm, table};
 use crate::store::TaskStore;
 use crate::store::cluster::{Cluster, retry_while_offline, wait_for_connection_errors};
 
@@ -96,7 +96,7 @@ pub(super) async fn members(
         if args.command.is_some() {
             let text = "new voters must be reachable and receive a copy of all data first; this \
                 can take a while";
-            console::note(common.json, text);
+            common.note(text);
         }
         std::future::pending().await
     };
@@ -112,16 +112,14 @@ pub(super) async fn members(
     if let Some(MembersCommand::Set(args)) = &args.command
         && let Some(text) = address_mismatch_warning(&members, args)
     {
-        console::note(common.json, &text);
+        common.note(text);
     }
     if args.command.is_some()
         && let Some(text) = outdated_ticket::warning(&cluster.ticket_voters, &members)
     {
-        console::note(common.json, &text);
+        common.note(text);
     }
-    console::print_result(common.json, &members_json(&members), || {
-        members_table(&members)
-    })
+    common.print_result(&members_json(&members), members_table(&members))
 }
 
 /// Shows what a replacement waits for: beside a spinner, or else in a note whenever that changes.
@@ -161,7 +159,7 @@ async fn check_has_directory(cluster: &Cluster, name: &str) -> Result<(), CliErr
         "{name} still runs without its data directory: run `once backup`, restart {name}, and \
          then repeat this command"
     );
-    Err(CliError::new(FAILED, message))
+    Err(CliError::failed(message))
 }
 
 async fn health_of(cluster: &Cluster, name: &str) -> Option<VoterHealth> {

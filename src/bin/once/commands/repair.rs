@@ -10,8 +10,8 @@ use super::tasks::print_action;
 use super::tick::PeriodArgs;
 use super::{run, task_names};
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
-use crate::output::{confirm, console};
+use crate::error::{CliError, ExitResult};
+use crate::output::confirm;
 use crate::store::TaskStore;
 
 /// Warns that changing a task does not stop its command. `status` is the state before the change.
@@ -33,7 +33,7 @@ fn warn_if_still_running(common: &CommonArgs, status: Option<&Status>) {
         "{name} {description}. This does not stop it: stop it there, or two commands may run \
          concurrently"
     );
-    console::note(common.json, &text);
+    common.note(text);
 }
 
 /// Runs `action` for each name, continuing after errors. Returns the last error and prints the
@@ -53,7 +53,7 @@ async fn for_each(
         }
 
         if let Err(earlier) = &result {
-            console::error(common.json, earlier);
+            common.print_error(earlier);
         }
         result = Err(error);
     }
@@ -98,11 +98,12 @@ pub(super) async fn delete(store: &TaskStore, common: &CommonArgs, name: &str) -
     let existed = store.change(name, store.task(name).delete()).await?;
     warn_if_still_running(common, before.as_ref());
 
-    match (common.json, existed) {
-        (true, _) => console::print_json(&json!({ "name": name, "deleted": existed })),
-        (false, true) => console::print(&format!("once {name} deleted\n")),
-        (false, false) => console::print(&format!("task {name:?} not found\n")),
-    }
+    let text = if existed {
+        format!("once {name} deleted\n")
+    } else {
+        format!("task {name:?} not found\n")
+    };
+    common.print_result(&json!({ "name": name, "deleted": existed }), text)
 }
 
 /// Reset tasks so that they can run again.
@@ -142,13 +143,13 @@ pub(super) async fn reset(store: &TaskStore, common: &CommonArgs, args: &ResetAr
     let tasks = list_abandoned(store).await?;
     let names: Vec<String> = tasks.into_iter().map(|status| status.name).collect();
     if names.is_empty() {
-        console::note(common.json, "no task is abandoned");
+        common.note("no task is abandoned");
         return Ok(0);
     }
 
     let prompt = format!("Let these tasks run again: {}?", names.join(", "));
     if !args.yes && !confirm::prompt(&prompt)? {
-        return Err(CliError::new(FAILED, "nothing was reset"));
+        return Err(CliError::failed("nothing was reset"));
     }
     for_each(common, &names, reset).await
 }

@@ -234,7 +234,7 @@ pub(super) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
     let code = match result {
         Ok(result) => result.code,
         Err(error) => {
-            console::error(common.json, &error);
+            common.print_error(&error);
             error.code
         }
     };
@@ -722,7 +722,7 @@ impl Runner<'_> {
     /// Prints a one-line note about this task, even without a terminal, so that it appears in
     /// container logs.
     fn print_note(&self, text: &str) {
-        console::note(self.common.json, &format!("{}: {text}", self.name));
+        self.common.note(format!("{}: {text}", self.name));
     }
 }
 

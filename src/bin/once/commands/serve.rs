@@ -28,7 +28,7 @@ use super::credentials::{
     ClusterArgs, cluster_builder, ensure_generated_secret, read_local_ticket, write_local_ticket,
 };
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, UNAVAILABLE};
+use crate::error::{CliError, ExitResult};
 use crate::files::trusted_dir;
 use crate::http::Api;
 use crate::local::{create_state_dir, own_voter, refuse_container_layer, state_dir};
@@ -283,7 +283,7 @@ pub(super) async fn serve(
     let started = tokio::select! {
         started = builder.start() => started,
         signal = signals.next() => {
-            console::note(common.json, &format!("shutting down on {signal}"));
+            common.note(format!("shutting down on {signal}"));
             return Ok(0);
         }
     };
@@ -291,7 +291,7 @@ pub(super) async fn serve(
         // Exit with 0, as when the voter was removed. Signal readiness first, because systemd
         // restarts a service that exits before it is ready.
         Err(error @ NetworkError::Removed { .. }) => {
-            console::note(common.json, &error.to_string());
+            common.note(error.to_string());
             notify_systemd_ready();
             return Ok(0);
         }
@@ -314,7 +314,7 @@ pub(super) async fn serve(
     let addr = network.local_addr();
     let port_summary = ports.start(&network).await?;
     let text = format!("voter {name} of {cluster} serves at {addr}{port_summary}");
-    console::note(common.json, &text);
+    common.note(text);
     budget.warn_if_scarce();
 
     let identity = common.who.as_deref().unwrap_or(name);
@@ -364,12 +364,12 @@ async fn run_voter(
     let status = network.status();
     let result = match status.failure {
         Some(reason) if status.removed => {
-            console::note(common.json, &reason);
+            common.note(reason);
             Ok(0)
         }
         Some(reason) => {
             let message = format!("the voter has stopped: {reason}");
-            Err(CliError::new(UNAVAILABLE, message))
+            Err(CliError::unavailable(message))
         }
         None => result,
     };
@@ -387,7 +387,7 @@ async fn run_voter(
         // disk.
         Err(_) => result.and_then(|_| {
             let reason = "the voter did not stop within 20 s: check the disk of its data directory";
-            Err(CliError::new(UNAVAILABLE, reason))
+            Err(CliError::unavailable(reason))
         }),
     }
 }
@@ -410,14 +410,14 @@ async fn drain_on_signal(
     if args.jobs.is_some() {
         text += ": starting no new jobs, and waiting for the running ones";
     }
-    console::note(common.json, &text);
+    common.note(text);
 
     let hurry = CancellationToken::new();
     let watching = async {
         if timeout(args.drain, signals.next()).await.is_err() {
             drain_ended.cancel();
             if args.jobs.is_some() {
-                console::note(common.json, "stopping the jobs that are still running");
+                common.note("stopping the jobs that are still running");
             }
             signals.next().await;
         }
@@ -544,17 +544,16 @@ fn job_rules(args: &ServeArgs, common: &CommonArgs) -> Result<JobRules, CliError
     if has_commands && rules.user.is_none() {
         let text = "jobs run commands as this user, so a command can read the cluster secret: \
             choose another user with --command-user";
-        console::note(common.json, text);
+        common.note(text);
     }
 
     #[cfg(target_os = "linux")]
     if has_commands {
         // Otherwise a command could read this process's environment and memory.
         nix::sys::prctl::set_dumpable(false).map_err(|error| {
-            CliError::new(
-                UNAVAILABLE,
-                format!("cannot protect this process's memory from jobs: {error}"),
-            )
+            CliError::unavailable(format!(
+                "cannot protect this process's memory from jobs: {error}"
+            ))
         })?;
     }
     Ok(rules)

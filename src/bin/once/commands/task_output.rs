@@ -43,7 +43,7 @@ pub(super) fn print(
 
             match output {
                 OutputFormat::JsonPath(parts) => {
-                    console::print(&format!("{}\n", render_template(parts, &value)))
+                    console::print_line(render_template(parts, &value))
                 }
                 _ => console::print_json(&value),
             }

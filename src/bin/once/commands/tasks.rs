@@ -31,12 +31,8 @@ fn spec_of(args: &SpecArgs) -> TaskSpec {
 
 /// Prints what was done to a task, as text or JSON.
 pub(super) fn print_action(common: &CommonArgs, status: &Status, action: &str) -> ExitResult {
-    if common.json {
-        console::print_json(&Resource::of(common.namespace(), status))
-    } else {
-        let line = format!("once {} {action}", status.name);
-        console::print(&format!("{}\n", console::escape(&line)))
-    }
+    let line = console::escape(&format!("once {} {action}", status.name));
+    common.print_result(&Resource::of(common.namespace(), status), line + "\n")
 }
 
 /// Report whether a task has succeeded.
@@ -70,11 +66,8 @@ pub(super) async fn check(store: &TaskStore, common: &CommonArgs, args: &CheckAr
         State::Abandoned => (IN_DOUBT, "was started, and nobody knows how it ended"),
     };
 
-    if common.json {
-        console::print_json(&json!({ "name": name, "succeeded": code == 0, "state": label }))?
-    } else {
-        console::print(&format!("{name} {label}\n"))?
-    };
+    let answer = json!({ "name": name, "succeeded": code == 0, "state": label });
+    common.print_result(&answer, format!("{name} {label}\n"))?;
     Ok(code)
 }
 
@@ -116,7 +109,7 @@ pub(super) async fn create_if_missing(
             "{} exists with another TTL or policy, and keeps it",
             status.name
         );
-        console::note(common.json, &text);
+        common.note(text);
     }
     print_action(common, &status, "unchanged")
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::credentials::{self, ClusterArgs};
 use super::members::require_cluster;
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::output::console;
 use crate::output::table::{self, time_cell};
 use crate::store::TaskStore;
@@ -70,11 +70,11 @@ pub(super) fn ticket(args: &TicketArgs, common: &CommonArgs) -> ExitResult {
     {
         let text =
             format!("this ticket lists only one voter, at {addr}: list all of them with --voters");
-        console::note(common.json, &text);
+        common.note(text);
     }
     if common.relay.is_some() {
         let text = "a ticket does not contain the relay: give its holders --relay or ONCE_RELAY";
-        console::note(common.json, text);
+        common.note(text);
     }
 
     console::print_secret(common.json, &format!("{ticket}\n"))
@@ -126,17 +126,17 @@ pub(super) async fn tickets(
                 "no use of a ticket named {name} is recorded: check the spelling with `once \
                  tickets`. The name {name} is revoked nevertheless"
             );
-            return Err(CliError::new(FAILED, message));
+            return Err(CliError::failed(message));
         }
 
         let revoked = json!({ "name": name, "revoked": true });
-        return console::print_result(common.json, &revoked, || format!("ticket {name} revoked\n"));
+        return common.print_result(&revoked, format!("ticket {name} revoked\n"));
     }
 
     let list = || network.tickets();
     let tickets = retry_while_offline(cluster.retry_timeout, list).await?;
     let entries: Vec<Value> = tickets.iter().map(to_json).collect();
-    console::print_result(common.json, &entries, || table(&tickets))
+    common.print_result(&entries, table(&tickets))
 }
 
 fn expiry(ticket: &TicketStatus) -> Option<SystemTime> {

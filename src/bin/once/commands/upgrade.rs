@@ -64,7 +64,7 @@ pub(super) async fn upgrade(
             )),
             error => error.into(),
         })?;
-    console::print_result(common.json, &to_json(&status), || to_text(&status))
+    common.print_result(&to_json(&status), to_text(&status))
 }
 
 fn to_text(status: &UpgradeStatus) -> String {

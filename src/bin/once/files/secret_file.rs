@@ -10,7 +10,7 @@ use nix::unistd::geteuid;
 use raft_once::internal::permissions;
 
 use super::{atomic, text};
-use crate::error::{CliError, FAILED};
+use crate::error::CliError;
 
 /// The permission bits of other users and of the group.
 const OTHERS: u32 = 0o007;
@@ -119,9 +119,8 @@ pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
 
 /// Writes one line to a new file that only this user can read.
 pub(crate) fn write_new(path: &Path, line: &str) -> Result<(), CliError> {
-    let write_error = |error: io::Error| {
-        CliError::new(FAILED, format!("cannot write {}: {error}", path.display()))
-    };
+    let write_error =
+        |error: io::Error| CliError::failed(format!("cannot write {}: {error}", path.display()));
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

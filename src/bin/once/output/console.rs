@@ -2,6 +2,7 @@
 //!
 //! Untrusted text is escaped before it reaches a terminal, to prevent escape sequence injection.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -28,16 +29,18 @@ pub(crate) fn print(text: &str) -> ExitResult {
     print_bytes(text.as_bytes())
 }
 
+/// Prints `line` and a newline to standard output, with the same errors as `print`.
+pub(crate) fn print_line(line: impl Display) -> ExitResult {
+    print(&format!("{line}\n"))
+}
+
 /// Prints raw bytes to standard output, with the same errors as `print`.
 pub(crate) fn print_bytes(bytes: &[u8]) -> ExitResult {
     let mut out = io::stdout().lock();
     let result = stderr::above_bar(|| out.write_all(bytes).and_then(|()| out.flush()));
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::new(0, "")),
-        Err(error) => Err(CliError::new(
-            crate::error::FAILED,
-            format!("cannot write: {error}"),
-        )),
+        Err(error) => Err(CliError::failed(format!("cannot write: {error}"))),
         Ok(()) => Ok(0),
     }
 }
@@ -66,7 +69,7 @@ pub(crate) async fn wait_for_stdout_close() {
 
 pub(crate) fn print_json(value: &impl Serialize) -> ExitResult {
     let text = serde_json::to_string(value).map_err(|error| CliError::usage(error.to_string()))?;
-    print(&format!("{}\n", escape_json(&text)))
+    print_line(escape_json(&text))
 }
 
 /// Prints a secret. If standard output is a file, first closes it to other users, or warns.

@@ -7,7 +7,7 @@ use raft_once::internal::{TaskClient, TaskMetadata, TaskService, TaskServiceErro
 use raft_once::task::{Status, TaskError};
 
 use super::kube_fields::KubeFields;
-use crate::error::{CliError, FAILED};
+use crate::error::CliError;
 use crate::output::console;
 use crate::task_steps::{expiry_warning, ttl_of};
 
@@ -157,7 +157,7 @@ impl DesiredTask {
             format!("run `{once} delete {name}` first")
         };
         let message = format!("{name} exists with another spec, so nothing was created: {advice}");
-        Err(CliError::new(FAILED, message))
+        Err(CliError::failed(message))
     }
 }
 

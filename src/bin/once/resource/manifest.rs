@@ -12,7 +12,7 @@ use serde_saphyr::TagPolicy;
 use serde_saphyr::budget::BudgetBreach;
 
 use super::{KIND, Resource, null_as_default};
-use crate::error::{CliError, USAGE};
+use crate::error::CliError;
 use crate::files::text::{expand_paths, read_input};
 use crate::files::yaml;
 
@@ -121,7 +121,7 @@ impl Manifest {
         };
         let text = manifest
             .extract_non_tasks(text)
-            .map_err(|reason| CliError::new(USAGE, format!("{file}: {reason}")))?;
+            .map_err(|reason| CliError::usage(format!("{file}: {reason}")))?;
 
         let tasks = serde_saphyr::from_multiple_with_options(&text, yaml::options());
         let tasks: Vec<Resource> = tasks.map_err(|error| {
@@ -237,7 +237,7 @@ fn syntax_error(file: &str, text: &str, error: &serde_saphyr::Error) -> CliError
     let location = error.location().map_or(String::new(), |position| {
         format!(":{}:{}", position.line(), position.column())
     });
-    CliError::new(USAGE, format!("{file}{location}: {reason}"))
+    CliError::usage(format!("{file}{location}: {reason}"))
 }
 
 /// Splits YAML text into documents, each including its leading `---` line, if any.

@@ -12,7 +12,7 @@ use super::listing::{print_schedule, views};
 use super::renames::OtherJobs;
 use super::request;
 use crate::args::CommonArgs;
-use crate::error::{CliError, ExitResult, FAILED};
+use crate::error::{CliError, ExitResult};
 use crate::output::progress::Progress;
 use crate::output::{confirm, console};
 
@@ -83,10 +83,10 @@ pub(super) async fn create(
 
     if !is_new {
         let text = format!("{} already exists and is unchanged", display_name(&status));
-        console::note(common.json, &text);
+        common.note(text);
     }
     print_schedule(common, &status);
-    console::print_result(common.json, &status.view(), || format!("{}\n", status.id()))
+    common.print_result(&status.view(), format!("{}\n", status.id()))
 }
 
 /// Creates or updates the job of each document. A job that is rejected does not stop the others.
@@ -116,7 +116,7 @@ pub(super) async fn apply(
         if stored.is_none()
             && let Err(error) = others.check_new(document, will_prune && code == 0)
         {
-            console::error(common.json, &error);
+            common.print_error(&error);
             code = error.code;
             continue;
         }
@@ -140,7 +140,7 @@ pub(super) async fn apply(
                 if is_offline {
                     return Err(cli_error);
                 }
-                console::error(common.json, &cli_error);
+                common.print_error(&cli_error);
                 code = cli_error.code;
                 continue;
             }
@@ -187,7 +187,7 @@ pub(super) async fn apply_and_prune(
     let prompt = format!("Delete these jobs and their history: {}?", names.join(", "));
     let needs_confirmation = !names.is_empty() && !is_confirmed;
     if needs_confirmation && !confirm::prompt(&prompt)? {
-        return Err(CliError::new(FAILED, "no job was deleted or changed"));
+        return Err(CliError::failed("no job was deleted or changed"));
     }
 
     let code = apply(jobs, common, documents, true).await?;
@@ -202,7 +202,7 @@ pub(super) async fn apply_and_prune(
             console::note(true, &text);
         } else {
             // Delete the remaining jobs even if standard output is closed.
-            let _ = console::print(&format!("{text}\n"));
+            let _ = console::print_line(text);
         }
     }
     Ok(0)

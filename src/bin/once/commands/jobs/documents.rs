@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use raft_once::internal::JobDocument;
 
 use crate::args::CommonArgs;
-use crate::error::{CliError, USAGE};
+use crate::error::CliError;
 use crate::files::text::{
     DOCUMENT_BYTES_MAX, expand_paths, is_json, is_stdin, is_yaml, read_input,
 };
 use crate::files::yaml;
-use crate::output::console;
 
 /// A valid job document. Its name comes from the document, or else from its file.
 pub(super) struct Document {
@@ -55,7 +54,7 @@ pub(super) fn read_all(
     let mut documents = Vec::new();
     let mut code = 0;
     let mut reject = |error: &CliError| {
-        console::error(common.json, error);
+        common.print_error(error);
         code = error.code;
     };
 
@@ -88,7 +87,7 @@ pub(super) fn read_all(
 
     if documents.is_empty() {
         // The message is empty, because each rejected file's error has already been printed.
-        return Err(CliError::new(USAGE, ""));
+        return Err(CliError::usage(""));
     }
     Ok((documents, code))
 }

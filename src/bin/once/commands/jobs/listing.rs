@@ -12,7 +12,7 @@ use crate::output::table::{Table, age_on_terminal, time_cell};
 /// Prints when a job will run next, or why it will not.
 pub(super) fn print_schedule(common: &CommonArgs, job: &Status) {
     for text in job::explain(job) {
-        console::note(common.json, &text);
+        common.note(text);
     }
 }
 
@@ -108,7 +108,6 @@ pub(super) fn print_history(common: &CommonArgs, executions: &[Execution]) -> Ex
     let header = [
         "TICK", "STATUS", "RETRIES", "AT", "TOOK", "WORKER", "ERROR", "OUTPUT",
     ];
-    console::print_result(common.json, &views, || {
-        Table::new(&header, rows).fit(&["TICK", "RETRIES", "WORKER"])
-    })
+    let table = Table::new(&header, rows).fit(&["TICK", "RETRIES", "WORKER"]);
+    common.print_result(&views, table)
 }

@@ -9,7 +9,6 @@
 use super::ServeArgs;
 use crate::args::CommonArgs;
 use crate::error::CliError;
-use crate::output::console;
 
 const VARIABLE: &str = "ONCE_HTTP_PLAIN";
 
@@ -31,7 +30,7 @@ impl PlainHttp {
                     "{VARIABLE}=allow has no effect: with --http-cert-file, other hosts must use \
                      HTTPS"
                 );
-                console::note(common.json, &text);
+                common.note(text);
             }
             return Ok(Self::Refuse);
         }

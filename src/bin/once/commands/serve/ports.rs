@@ -9,7 +9,7 @@ use raft_once::Network;
 use super::{PlainHttp, ServeArgs};
 use crate::commands::api_port::ApiPort;
 use crate::commands::api_service::authority;
-use crate::error::{CliError, UNAVAILABLE};
+use crate::error::CliError;
 use crate::http::{
     self, Aggregator, Api, Authority, Exporter, HttpMetrics, OperatorCertificate, Port,
 };
@@ -96,7 +96,7 @@ impl Ports {
             let started =
                 http::start_health_checks(port, network, self.exporter.take(), aggregator);
             started.await.map_err(|error| {
-                CliError::new(UNAVAILABLE, format!("cannot serve health checks: {error}"))
+                CliError::unavailable(format!("cannot serve health checks: {error}"))
             })?;
         }
 
@@ -128,10 +128,7 @@ fn bind(
         return Ok(None);
     };
     let port = Port::bind(addr, connections_max).map_err(|error| {
-        CliError::new(
-            UNAVAILABLE,
-            format!("cannot serve {purpose} at {addr}: {error}"),
-        )
+        CliError::unavailable(format!("cannot serve {purpose} at {addr}: {error}"))
     })?;
     Ok(Some(port))
 }
