@@ -93,6 +93,8 @@ fn check_waits_after_a_usage_error_until_its_reader_is_gone() {
     for line in [
         "koncli once check a --unknown",
         "koncli --unknown once check a",
+        "koncli -n list once check a --unknown",
+        "koncli once -n check a",
         "koncli once check",
         "koncli once check ''",
         "ONCE_ANSWER_WITHIN=soon koncli once check a",

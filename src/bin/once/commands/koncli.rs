@@ -160,9 +160,14 @@ pub(crate) fn dispatch(koncli: &KoncliArgs, matches: &ArgMatches) -> ExitResult 
 /// Keeps a `check` whose command line is invalid from exiting while a script may read its output.
 pub(crate) fn wait_after_usage_error(args: &[OsString]) {
     // The command line could not be parsed, so only its words are known.
-    let words = || args.iter().filter_map(|arg| arg.to_str());
-    let subcommand = words().find(|word| KoncliCommand::has_subcommand(word));
-    let may_give_up = words().any(|word| word.starts_with("--answer-within"));
+    let words: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
+    // A word after an option may be its value, as in `-n list`. `check` counts even there, because
+    // an unset variable leaves an option without its value.
+    let subcommand = words.array_windows().find_map(|&[previous, word]| {
+        let is_subcommand = KoncliCommand::has_subcommand(word) && !previous.starts_with('-');
+        (is_subcommand || word == "check").then_some(word)
+    });
+    let may_give_up = words.iter().any(|word| word.starts_with("--answer-within"));
     if subcommand != Some("check") || may_give_up || io::stdout().is_terminal() {
         return;
     }
