@@ -26,6 +26,15 @@ fn calendar_period_needs_a_zone_unless_the_machine_has_utc() {
 }
 
 #[apply(test_case!)]
+fn tz_that_cannot_be_read_is_not_taken_for_utc() {
+    let refused = Lab::new().script("TZ=CET-1CEST once run a --every day -- echo ran");
+    for text in ["in TZ is not UTC", "--timezone ZONE"] {
+        assert!(refused.err.contains(text), "{refused:?}");
+    }
+    assert_eq!(refused.expect(64), "");
+}
+
+#[apply(test_case!)]
 fn zone_of_the_crontab_counts_whatever_tz_says() {
     let lab = Lab::new();
     for (zone, remedy) in [

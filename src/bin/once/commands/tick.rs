@@ -143,7 +143,7 @@ fn zone_settings() -> Vec<(&'static str, Option<TimeZone>)> {
         settings.push(("CRON_TZ", zone.ok()));
     }
     if std::env::var_os("TZ").is_some() {
-        settings.push(("TZ", Some(TimeZone::system())));
+        settings.push(("TZ", TimeZone::try_system().ok()));
     }
 
     // The link names the zone. Its contents count too, because in a container the link still names
