@@ -124,6 +124,12 @@ impl CliError {
         Self::unavailable(message)
     }
 
+    /// Creates the error for a signal that arrived at `stage` of the task or lock `name`.
+    pub(super) fn interrupted(signal: Signal, name: &str, stage: &str) -> Self {
+        let message = format!("{name}: interrupted by {signal} {stage}");
+        Self::new(signal_exit_code(signal as i32), message)
+    }
+
     /// Creates the error for a claim that may have committed although it was not confirmed.
     pub(super) fn in_doubt(claim: ClaimId, reason: &str) -> Self {
         let message = format!(

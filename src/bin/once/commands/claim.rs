@@ -49,7 +49,7 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
         ..TaskSpec::default()
     };
     store.check_durability(common.json)?;
-    task_names::warn_if_prefixed(store, &args.name, common.json).await;
+    task_names::warn_if_prefixed(store, common, &args.name).await;
     warn_if_ttl_ignored(store, common, args).await?;
 
     let id = new_claim_id();

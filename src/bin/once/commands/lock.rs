@@ -11,22 +11,20 @@ use clap::Args;
 use nix::sys::signal::Signal;
 use raft_once::internal::{CommandGuard, LeaseQueue, check_holder, check_lease_name, duration};
 use raft_once::lease::{Lease, Leases};
-use raft_once::task::{Failure, Outcome};
+use raft_once::task::Outcome;
 use raft_once::{OfflineCause, OnceError, Version};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::command_exit::{CommandExit, conclude};
 use crate::args::CommonArgs;
-use crate::error::{
-    CliError, ExitResult, IN_DOUBT, NOT_EXECUTABLE, RUNNING, outcome_exit_code, signal_exit_code,
-    signal_from_exit_code,
-};
+use crate::error::{CliError, ExitResult, IN_DOUBT, NOT_EXECUTABLE, RUNNING};
 use crate::local::lock_heirs::Heirs;
 use crate::local::name_lock::{IsWaiting, LockFiles, LockUser, NameLock, lock_users};
 use crate::local::{is_state_dir_named, state_dir};
 use crate::nesting;
-use crate::output::{console, stderr, table};
+use crate::output::{console, table};
 use crate::process::child::{self, Safeguard, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
@@ -95,55 +93,32 @@ pub(super) struct LockArgs {
 }
 
 /// The lock that is held while the command runs.
-enum HeldLock {
+enum HeldLock<'a> {
     Local(NameLock),
-    Cluster(Lease),
-}
-
-/// How this process ends after its command.
-struct CommandExit {
-    code: u8,
-    /// The signal to reraise, if any.
-    signal: Option<Signal>,
+    Cluster(&'a Cluster, Lease),
 }
 
 /// Runs `once lock`. If a termination signal has ended the command or the wait for the lock, this
 /// process ends by the same signal.
 pub(super) async fn lock(args: &LockArgs, common: &CommonArgs) -> ExitResult {
+    conclude(open_and_run(args, common).await, common)
+}
+
+async fn open_and_run(args: &LockArgs, common: &CommonArgs) -> Result<CommandExit, CliError> {
     let program = Program::find(&args.command)?;
     check_lease_name(&args.name).map_err(CliError::usage)?;
+    let (store, mut signals) = open_store(&args.name, common).await?;
 
-    let exit = async {
-        let (store, mut signals) = open_store(&args.name, common).await?;
-
-        // A lock need not outlive its container, and a user who names the directory has chosen who
-        // shares it.
-        if !is_state_dir_named() {
-            store.warn_if_ephemeral(common.json);
-        }
-
-        let exit = run_locked(args, common, &store, &program, &mut signals).await;
-        let exit = exit.map_err(|error| store.with_outage_reason(error));
-        store.close().await;
-        exit
-    };
-    let exit = match exit.await {
-        // `reraise` normally does not return, so print the error here instead of in `main`.
-        Err(error) if signal_from_exit_code(error.code).is_some() => {
-            common.print_error(&error);
-            CommandExit {
-                code: error.code,
-                signal: signal_from_exit_code(error.code),
-            }
-        }
-        exit => exit?,
-    };
-
-    if let Some(signal) = exit.signal {
-        stderr::flush_before_exit();
-        child::reraise(signal);
+    // A lock need not outlive its container, and a user who names the directory has chosen who
+    // shares it.
+    if !is_state_dir_named() {
+        store.warn_if_ephemeral(common.json);
     }
-    Ok(exit.code)
+
+    let exit = run_locked(args, common, &store, &program, &mut signals).await;
+    let exit = exit.map_err(|error| store.with_outage_reason(error));
+    store.close().await;
+    exit
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
@@ -158,11 +133,10 @@ async fn run_locked(
         match store {
             TaskStore::Local(_) => acquire_local(args, common).await.map(HeldLock::Local),
             TaskStore::Cluster(cluster) => {
-                let acquiring_lease = acquire(args, common, cluster);
-                cluster
-                    .unless_refused(acquiring_lease)
-                    .await?
-                    .map(HeldLock::Cluster)
+                let lease = cluster
+                    .unless_refused(acquire(args, common, cluster))
+                    .await??;
+                Ok(HeldLock::Cluster(cluster, lease))
             }
         }
     };
@@ -170,8 +144,7 @@ async fn run_locked(
         biased;
         held = acquiring => held?,
         signal = signals.next() => {
-            let message = format!("{}: interrupted by {signal} before the lock was acquired", args.name);
-            return Err(CliError::new(signal_exit_code(signal as i32), message));
+            return Err(CliError::interrupted(signal, &args.name, "before the lock was acquired"));
         }
     };
 
@@ -182,14 +155,14 @@ async fn run_locked(
     match held {
         HeldLock::Local(lock) => lock.release(),
         // A lost lease is already free or about to expire.
-        HeldLock::Cluster(lease) if lease.is_held() => {
+        HeldLock::Cluster(_, lease) if lease.is_held() => {
             if let Err(error) = lease.release().await {
                 let name = &args.name;
                 let text = format!("{name} stays locked until its TTL expires: {error}");
                 common.note(text);
             }
         }
-        HeldLock::Cluster(_) => {}
+        HeldLock::Cluster(..) => {}
     }
     exit
 }
@@ -201,16 +174,19 @@ async fn run_command(
     store: &TaskStore,
     program: &Program,
     signals: &mut Signals,
-    held: &HeldLock,
+    held: &HeldLock<'_>,
     guard: Option<&CommandGuard>,
 ) -> Result<CommandExit, CliError> {
+    let name = &args.name;
     if let Some(signal) = signals.take_termination().await {
-        let name = &args.name;
-        let message = format!("{name}: interrupted by {signal} before the command started");
-        return Err(CliError::new(signal_exit_code(signal as i32), message));
+        return Err(CliError::interrupted(
+            signal,
+            name,
+            "before the command started",
+        ));
     }
 
-    let mut environment = vec![("ONCE_KEY", args.name.clone())];
+    let mut environment = vec![("ONCE_KEY", name.clone())];
 
     // The holder gives up a lease a fifth of the TTL before another process can acquire it. A grace
     // period of a tenth therefore leaves time for SIGKILL to take effect.
@@ -221,11 +197,8 @@ async fn run_command(
             environment.push(nesting::env_var(&lock.user.id()));
             Safeguard::InheritedLock(lock.file())
         }
-        HeldLock::Cluster(lease) => {
-            if let TaskStore::Cluster(cluster) = store {
-                let id = nesting_id(cluster, &args.name, lease.token());
-                environment.push(nesting::env_var(&id));
-            }
+        HeldLock::Cluster(cluster, lease) => {
+            environment.push(nesting::env_var(&nesting_id(cluster, name, lease.token())));
             environment.push(("ONCE_VERSION", lease.token().to_string()));
             Safeguard::Watcher(grace)
         }
@@ -237,16 +210,11 @@ async fn run_command(
         let message = format!("{} could not be started: {error}", program.name.display());
         CliError::new(NOT_EXECUTABLE, message)
     })?;
-    let lease = match held {
-        HeldLock::Local(_) => None,
-        HeldLock::Cluster(lease) => Some(lease),
-    };
 
-    let name = &args.name;
     let json = common.json;
     let stop = child.stopper();
     let lost = async {
-        let (Some(lease), TaskStore::Cluster(cluster)) = (lease, store) else {
+        let HeldLock::Cluster(cluster, lease) = held else {
             return std::future::pending().await;
         };
         let cause = wait_for_loss(cluster, lease, args.ttl).await;
@@ -259,7 +227,10 @@ async fn run_command(
         std::future::pending::<!>().await
     };
 
-    let is_guarded = || lease.is_none_or(Lease::is_held);
+    let is_guarded = || match held {
+        HeldLock::Local(_) => true,
+        HeldLock::Cluster(_, lease) => lease.is_held(),
+    };
     let on_termination = || guard.into_iter().for_each(CommandGuard::mark_stopping);
     let rules = Supervision {
         fails_on_signal: args.fail_on_signal,
@@ -267,7 +238,7 @@ async fn run_command(
         is_retried: false,
         is_guarded: &is_guarded,
         on_termination: &on_termination,
-        note: &|text| console::note(json, &format!("{name}: {text}")),
+        note: &|text| common.note(format!("{name}: {text}")),
     };
     let running = async {
         let exit = child.wait(signals, rules).await;
@@ -303,17 +274,13 @@ fn to_exit(
         return Err(CliError::new(IN_DOUBT, message));
     }
 
-    let code = outcome_exit_code(outcome);
+    let mut exit = CommandExit::of(outcome);
     // A lost lock makes this process send SIGTERM to the command. Do not reraise that signal,
     // because systemd would treat it as a clean stop.
-    let is_killed = matches!(outcome, Outcome::Failed(Failure::Signal(_)));
-    let is_stopped_by_loss = is_lost && received.is_none();
-    let signal = if is_killed && !is_stopped_by_loss {
-        signal_from_exit_code(code)
-    } else {
-        None
-    };
-    Ok(CommandExit { code, signal })
+    if is_lost && received.is_none() {
+        exit.signal = None;
+    }
+    Ok(exit)
 }
 
 /// Calls `on_termination` for each SIGTERM, once there is no command to forward signals to.
@@ -329,29 +296,27 @@ async fn report_sigterm(signals: &mut Signals, on_termination: impl Fn()) -> ! {
 /// suspension, including SIGSTOP and a frozen container, which no handler sees.
 async fn wait_for_loss(cluster: &Cluster, lease: &Lease, ttl: Duration) -> String {
     let mut continued_at = None;
-    loop {
+    let mut is_lost = false;
+    while !is_lost {
         // A tick that takes over a third of the TTL instead of a tenth indicates a suspension.
         let tick_started_at = Instant::now();
-        let is_lost = timeout(ttl / 10, lease.lost()).await.is_ok();
+        is_lost = timeout(ttl / 10, lease.lost()).await.is_ok();
         if tick_started_at.elapsed() > ttl / 3 {
             continued_at = Some(Instant::now());
         }
-        if !is_lost {
-            continue;
-        }
-
-        let was_recently_suspended = continued_at.is_some_and(|at| at.elapsed() < ttl);
-        if was_recently_suspended {
-            return "`once` was suspended and could not renew it".into();
-        }
-        return cluster.outage_cause();
     }
+
+    let was_recently_suspended = continued_at.is_some_and(|at| at.elapsed() < ttl);
+    if was_recently_suspended {
+        return "`once` was suspended and could not renew it".into();
+    }
+    cluster.outage_cause()
 }
 
 /// A wait for a contended lock: its current holder and the deadline.
 struct LockWait<'a> {
     args: &'a LockArgs,
-    json: bool,
+    common: &'a CommonArgs,
     holder: String,
     deadline: Option<Instant>,
 }
@@ -361,14 +326,14 @@ impl<'a> LockWait<'a> {
     /// lock.
     fn begin(
         args: &'a LockArgs,
-        common: &CommonArgs,
+        common: &'a CommonArgs,
         holder: Option<String>,
         id: Option<String>,
     ) -> Result<Self, CliError> {
         let name = &args.name;
         let wait = Self {
             args,
-            json: common.json,
+            common,
             holder: holder.unwrap_or("another command".into()),
             deadline: args.wait.map(|wait| Instant::now() + wait),
         };
@@ -393,7 +358,7 @@ impl<'a> LockWait<'a> {
             let name = &self.args.name;
             let holder = &self.holder;
             let text = format!("{name}: locked by {holder}; waiting until it is free");
-            console::note(self.json, &text);
+            self.common.note(text);
         }
     }
 

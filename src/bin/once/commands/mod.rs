@@ -10,6 +10,7 @@ mod backup;
 mod cell;
 mod cells;
 mod claim;
+mod command_exit;
 mod credentials;
 mod exempt;
 pub(crate) mod help;

@@ -8,6 +8,7 @@ mod input;
 mod result;
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
@@ -17,19 +18,20 @@ use nix::sys::signal::Signal;
 use raft_once::internal::{AttemptRow, CommandGuard, Process, TaskClaim, TaskSpec, duration};
 use raft_once::task::{ClaimId, Failure, Outcome, Policy, State, Status};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::command_exit::conclude;
 use super::task_names::warn_if_prefixed;
 use super::tick::{self, Every};
 use crate::args::CommonArgs;
 use crate::error::{
     CliError, ExitResult, FAILED, IN_DOUBT, NOT_EXECUTABLE, RUNNING, UNAVAILABLE, describe_outcome,
-    outcome_exit_code, signal_exit_code, signal_from_exit_code, status_exit_code,
+    outcome_exit_code, status_exit_code,
 };
 use crate::local::{ClaimHolder, write_process};
 use crate::nesting;
-use crate::output::{console, stderr};
+use crate::output::console;
 use crate::process::child::{self, Child, Safeguard, Signals, Supervision};
 use crate::process::program::Program;
 use crate::process::startup::open_store;
@@ -117,31 +119,40 @@ pub(super) struct RunArgs {
 
 impl RunArgs {
     /// Returns the task's name, with the current period appended if `--every` is set.
-    fn task_name(&self, json: bool) -> Result<String, CliError> {
+    fn task_name(&self, common: &CommonArgs) -> Result<String, CliError> {
         let Some(every) = self.every else {
             return Ok(self.name.clone());
         };
 
         let base_name = &self.name;
-        let zone = self.timezone.as_deref();
-        let name = tick::name(base_name, every, zone).map_err(CliError::usage)?;
+        let name = tick::name(base_name, every, self.timezone.as_deref())?;
 
         // Honor --quiet without a terminal, or cron would mail this note on every run.
         if tick::has_period(base_name) && (!self.quiet || io::stderr().is_terminal()) {
             let text =
                 format!("this creates the new task {name}. To run {base_name}, omit --every");
-            console::note(json, &text);
+            common.note(text);
         }
         Ok(name)
+    }
+
+    /// Returns when a wait for other executors that starts now ends. `None` means no limit.
+    fn wait_deadline(&self) -> Option<Instant> {
+        let wait = if self.no_wait {
+            Duration::ZERO
+        } else {
+            self.wait?
+        };
+        Some(Instant::now() + wait)
     }
 }
 
 /// The options that are stored with a new task.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Args)]
 pub(super) struct SpecArgs {
     /// Expire the task this long after it ends, so that it can run again.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    pub(super) ttl: Option<Duration>,
+    ttl: Option<Duration>,
     /// Retry the command if it fails or its `once` dies. Attempts may overlap; ONCE_ATTEMPT and
     /// ONCE_VERSION distinguish them.
     #[arg(long)]
@@ -163,8 +174,9 @@ pub(super) struct SpecArgs {
 }
 
 impl SpecArgs {
-    pub(super) fn policy(&self) -> Policy {
-        if self.at_least_once {
+    /// Returns the validated spec. `default_ttl` applies without `--ttl`.
+    pub(super) fn to_spec(&self, default_ttl: Option<Duration>) -> Result<TaskSpec, CliError> {
+        let policy = if self.at_least_once {
             Policy::AtLeastOnce {
                 retries_max: self.retries,
                 // The parser limits durations to 100 years, so the casts cannot overflow.
@@ -173,7 +185,12 @@ impl SpecArgs {
             }
         } else {
             Policy::AtMostOnce
-        }
+        };
+
+        let ttl_ms = self.ttl.or(default_ttl).map(|ttl| ttl.as_millis() as u64);
+        let spec = TaskSpec { policy, ttl_ms };
+        spec.check().map_err(CliError::usage)?;
+        Ok(spec)
     }
 }
 
@@ -181,15 +198,13 @@ impl SpecArgs {
 struct Runner<'a> {
     args: &'a RunArgs,
     common: &'a CommonArgs,
-    name: String,
+    name: &'a str,
     spec: TaskSpec,
     program: Program,
     store: &'a TaskStore,
     signals: Signals,
 
-    /// How long to wait for other executors. `None` means no limit.
-    wait_timeout: Option<Duration>,
-    /// When that wait ends. It restarts after each attempt of this process.
+    /// When the wait for other executors ends. It restarts after each attempt of this process.
     deadline: Option<Instant>,
     /// The result of this process's last attempt, if it may be retried.
     last_result: Option<RunResult>,
@@ -204,17 +219,18 @@ struct Runner<'a> {
 pub(super) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
     let mut last_child = None;
     let result = run_task(args, common, &mut last_child).await;
-    let has_run = last_child.is_some();
 
     if let Some(path) = &args.report {
-        let (code, report) = match &result {
-            Ok(result) => (result.code, result.report.clone()),
-            Err(error) => {
-                let report = json!({ "name": args.name, "ran": has_run, "error": error.message });
-                (error.code, report)
-            }
+        let report = match &result {
+            Ok(result) => &result.report,
+            Err(error) => &json!({
+                "name": args.name,
+                "ran": last_child.is_some(),
+                "error": error.message,
+                "exitCode": error.code,
+            }),
         };
-        write_report(path, report, code);
+        write_report(path, report);
     }
 
     // The outcome is recorded by now, so a kill during this wait abandons nothing.
@@ -222,25 +238,7 @@ pub(super) async fn run(args: &RunArgs, common: &CommonArgs) -> ExitResult {
         child.settle_before_exit().await;
     }
 
-    let signal = match &result {
-        Ok(result) => result.signal,
-        Err(error) => signal_from_exit_code(error.code),
-    };
-    let Some(signal) = signal else {
-        return result.map(|result| result.code);
-    };
-
-    // `reraise` normally does not return, so print the error here instead of in `main`.
-    let code = match result {
-        Ok(result) => result.code,
-        Err(error) => {
-            common.print_error(&error);
-            error.code
-        }
-    };
-    stderr::flush_before_exit();
-    child::reraise(signal);
-    Ok(code)
+    conclude(result.map(|result| result.exit), common)
 }
 
 async fn run_task(
@@ -249,13 +247,8 @@ async fn run_task(
     last_child: &mut Option<Child>,
 ) -> Result<RunResult, CliError> {
     let program = Program::find(&args.command)?;
-    let name = args.task_name(common.json)?;
-    let ttl = args.spec.ttl.or(args.every.map(Every::ttl));
-    let spec = TaskSpec {
-        policy: args.spec.policy(),
-        ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64),
-    };
-    spec.check().map_err(CliError::usage)?;
+    let name = args.task_name(common)?;
+    let spec = args.spec.to_spec(args.every.map(Every::ttl))?;
 
     let (store, signals) = open_store(&name, common).await?;
     if !args.quiet {
@@ -263,23 +256,17 @@ async fn run_task(
     } else if let TaskStore::Cluster(cluster) = &store {
         cluster.suppress_slow_notice();
     }
-    warn_if_prefixed(&store, &name, common.json).await;
+    warn_if_prefixed(&store, common, &name).await;
 
-    let wait_timeout = if args.no_wait {
-        Some(Duration::ZERO)
-    } else {
-        args.wait
-    };
     let mut runner = Runner {
         args,
         common,
-        name,
+        name: &name,
         spec,
         program,
         store: &store,
         signals,
-        wait_timeout,
-        deadline: wait_timeout.map(|wait_timeout| Instant::now() + wait_timeout),
+        deadline: args.wait_deadline(),
         last_result: None,
         has_reported_wait: args.quiet,
         last_child,
@@ -313,9 +300,7 @@ impl Runner<'_> {
                     }
 
                     self.last_result = Some(result);
-                    self.deadline = self
-                        .wait_timeout
-                        .map(|wait_timeout| Instant::now() + wait_timeout);
+                    self.deadline = self.args.wait_deadline();
                 }
                 TaskClaim::Elsewhere(status) => match status.state {
                     State::Running | State::Pending => {
@@ -326,10 +311,7 @@ impl Runner<'_> {
                     State::Succeeded => {
                         if !self.args.quiet {
                             self.warn_if_ttl_ignored(&status);
-                            self.print_note(&format!(
-                                "{}; nothing to do",
-                                describe_status(&status)
-                            ));
+                            self.print_note(format!("{}; nothing to do", describe_status(&status)));
                         }
 
                         self.unless_signaled(input::drain_stdin()).await?;
@@ -341,9 +323,9 @@ impl Runner<'_> {
                     }
                     State::Failed => {
                         let description = describe_status(&status);
-                        let name = &self.name;
+                        let name = self.name;
                         let once = self.hint_command();
-                        self.print_note(&format!(
+                        self.print_note(format!(
                             "{description}; `{once} reset {name}` lets it run again"
                         ));
                         return Ok(RunResult::skipped(
@@ -373,10 +355,10 @@ impl Runner<'_> {
     /// Claims the task. A signal aborts the attempt, and a claim that succeeds regardless is
     /// released.
     async fn claim(&mut self, id: ClaimId) -> Result<TaskClaim<HeldClaim>, CliError> {
-        let store = self.store;
-        let name = self.name.clone();
         let stop = CancellationToken::new();
-        let claim = store.claim(&name, self.spec, ClaimHolder::Process, id, &stop);
+        let claim = self
+            .store
+            .claim(self.name, self.spec, ClaimHolder::Process, id, &stop);
         let mut claim = std::pin::pin!(claim);
         let signal = tokio::select! {
             biased;
@@ -389,7 +371,11 @@ impl Runner<'_> {
         match claim.await {
             Ok(TaskClaim::Here(held)) => Err(self.abort_before_start(&held, signal).await),
             Err(error) if error.code == IN_DOUBT => Err(error),
-            _ => Err(interrupted_error(signal, &name, "before it was claimed")),
+            _ => Err(CliError::interrupted(
+                signal,
+                self.name,
+                "before it was claimed",
+            )),
         }
     }
 
@@ -399,7 +385,7 @@ impl Runner<'_> {
         match self.last_result.take() {
             Some(result) if error.code == RUNNING => Ok(result),
             Some(result) if error.code == UNAVAILABLE => {
-                self.print_note(&format!("not retrying: {}", error.message));
+                self.print_note(format!("not retrying: {}", error.message));
                 Ok(result)
             }
             _ => Err(error),
@@ -416,7 +402,7 @@ impl Runner<'_> {
             return Err(self.wait_timeout_error(&reason));
         }
         if nesting::is_held_by_outer(&status_nesting_id(status)) {
-            let name = &self.name;
+            let name = self.name;
             let message = format!(
                 "this command already runs inside the task {name} and would deadlock: remove one \
                  of the two `once run {name}`, or rename one of them"
@@ -426,23 +412,18 @@ impl Runner<'_> {
 
         if !self.has_reported_wait {
             self.has_reported_wait = true;
-            self.print_note(&format!("{reason}; waiting for it to finish"));
+            self.print_note(format!("{reason}; waiting for it to finish"));
         }
 
-        let store = self.store;
-        let name = self.name.clone();
-        let deadline = self.deadline;
-        let waiting = async {
-            let changed = store.wait_for_change(&name, Some(status.state));
-            match deadline {
-                None => changed.await,
-                // After the deadline, the caller checks the task one last time.
-                Some(deadline) => tokio::time::timeout_at(deadline, changed)
-                    .await
-                    .unwrap_or(Ok(())),
-            }
-        };
-        self.unless_signaled(waiting).await?
+        let changed = self.store.wait_for_change(self.name, Some(status.state));
+        match self.deadline {
+            None => self.unless_signaled(changed).await?,
+            // After the deadline, the caller checks the task one last time.
+            Some(deadline) => self
+                .unless_signaled(timeout_at(deadline, changed))
+                .await?
+                .unwrap_or(Ok(())),
+        }
     }
 
     /// Awaits `future`, but fails on any caught signal. Used while there is no command to forward
@@ -451,14 +432,13 @@ impl Runner<'_> {
         tokio::select! {
             result = future => Ok(result),
             signal = self.signals.next() => {
-                let message = format!("{}: interrupted by {signal} while waiting", self.name);
-                Err(CliError::new(signal_exit_code(signal as i32), message))
+                Err(CliError::interrupted(signal, self.name, "while waiting"))
             }
         }
     }
 
     fn wait_timeout_error(&self, reason: &str) -> CliError {
-        let name = &self.name;
+        let name = self.name;
         let once = self.hint_command();
         let message = format!("{name}: {reason}; run `{once} wait {name}` to wait for it");
         CliError::new(RUNNING, message)
@@ -467,14 +447,12 @@ impl Runner<'_> {
     /// Handles a signal that arrived between the claim and the start of the command.
     async fn abort_before_start(&mut self, held: &HeldClaim, signal: Signal) -> CliError {
         let outcome = Outcome::Failed(Failure::Signal(signal as i32));
-        match self.release_claim(held, outcome).await {
-            Ok(true) => interrupted_error(signal, &self.name, "before it was started"),
-            Ok(false) => {
-                let reason = "after it was claimed, but before it was started";
-                interrupted_error(signal, &self.name, reason)
-            }
-            Err(error) => error,
-        }
+        let stage = match self.release_claim(held, outcome).await {
+            Ok(true) => "before it was started",
+            Ok(false) => "after it was claimed, but before it was started",
+            Err(error) => return error,
+        };
+        CliError::interrupted(signal, self.name, stage)
     }
 
     /// Releases a claim whose command never started. Returns whether the next claimant can start
@@ -489,7 +467,7 @@ impl Runner<'_> {
         let stop = CancellationToken::new();
         let releasing = self
             .store
-            .release_claim(&self.name, claim, outcome, record_timeout, &stop);
+            .release_claim(self.name, claim, outcome, record_timeout, &stop);
         self.signals.cancel_on_termination(&stop, releasing).await
     }
 
@@ -501,13 +479,12 @@ impl Runner<'_> {
         on_termination: &dyn Fn(),
     ) -> io::Result<(Outcome, Option<Signal>)> {
         let mut environment = vec![
-            ("ONCE_KEY", self.name.clone()),
+            ("ONCE_KEY", self.name.into()),
             ("ONCE_CLAIM_ID", held.attempt.claim.to_string()),
             ("ONCE_ATTEMPT", held.attempt.number.to_string()),
             ("ONCE_VERSION", held.attempt.version.to_string()),
+            nesting::env_var(&attempt_nesting_id(self.name, &held.attempt)),
         ];
-        let nesting_id = attempt_nesting_id(&self.name, &held.attempt);
-        environment.push(nesting::env_var(&nesting_id));
         let passes_ticket = self.args.pass_ticket;
         environment.extend(child::nested_once_env(
             self.store,
@@ -536,20 +513,15 @@ impl Runner<'_> {
 
         // The heartbeats end only if the claim is superseded. That does not stop the command, so
         // this future prints a note and never completes.
-        let store = self.store;
-        let name = &self.name;
-        let json = self.common.json;
+        let name = self.name;
         let superseded = async {
-            store
+            self.store
                 .run_heartbeats(name, held.attempt.claim, process)
                 .await;
-            console::note(
-                json,
-                &format!(
-                    "{name} changed while its command was running: the task was reset, resolved \
-                     or deleted, or another host has taken it over"
-                ),
-            );
+            self.common.note(format!(
+                "{name} changed while its command was running: the task was reset, resolved or \
+                 deleted, or another host has taken it over"
+            ));
             std::future::pending::<!>().await
         };
 
@@ -559,7 +531,7 @@ impl Runner<'_> {
             is_retried: matches!(self.spec.policy, Policy::AtLeastOnce { .. }),
             is_guarded: &|| true,
             on_termination,
-            note: &|text| console::note(json, &format!("{name}: {text}")),
+            note: &|text| self.common.note(format!("{name}: {text}")),
         };
         let exit = tokio::select! {
             exit = child.wait(&mut self.signals, rules) => exit,
@@ -572,11 +544,7 @@ impl Runner<'_> {
     /// Runs one attempt and records its outcome. Also returns whether to retry.
     async fn run_attempt(&mut self, held: HeldClaim) -> Result<(RunResult, bool), CliError> {
         let guard = self.store.network().map(CommandGuard::for_task);
-        let on_termination = || {
-            if let Some(guard) = &guard {
-                guard.mark_stopping();
-            }
-        };
+        let on_termination = || guard.iter().for_each(CommandGuard::mark_stopping);
 
         if let Some(signal) = self.signals.take_termination().await {
             return Err(self.abort_before_start(&held, signal).await);
@@ -589,23 +557,23 @@ impl Runner<'_> {
             }
             // An at-least-once task is retried after its backoff.
             Err(error) => {
-                self.print_note(&format!("the command could not be started: {error}"));
+                self.print_note(format!("the command could not be started: {error}"));
                 let failure = Failure::Exit(NOT_EXECUTABLE.into());
                 (Outcome::Failed(failure), None)
             }
         };
 
-        let name = self.name.clone();
-        let json = self.common.json;
+        let name = self.name;
         let (recorded, is_terminating) = self.record(held.attempt.claim, outcome.clone()).await;
         let status = match recorded {
             Ok(status) => status,
             Err(error) if error.code == FAILED => {
                 // The command ran here, whatever has happened to the task since.
-                console::note(
-                    json,
-                    &format!("{name} {}: {}", describe_outcome(&outcome), error.message),
-                );
+                self.common.note(format!(
+                    "{name} {}: {}",
+                    describe_outcome(&outcome),
+                    error.message
+                ));
                 let result = RunResult::executed(self.task_path(), &held, &outcome, None);
                 return Ok((result, false));
             }
@@ -635,12 +603,9 @@ impl Runner<'_> {
                 Policy::AtMostOnce => "at most once",
                 Policy::AtLeastOnce { .. } => "at least once, with its own retries",
             };
-            console::note(
-                json,
-                &format!(
-                    "{name} was created to run {policy}; it keeps this policy until you delete it"
-                ),
-            );
+            self.common.note(format!(
+                "{name} was created to run {policy}; it keeps this policy until you delete it"
+            ));
         }
 
         // A process that requests at-most-once never retries, whatever policy the task was created
@@ -653,7 +618,7 @@ impl Runner<'_> {
         if should_retry {
             let number = held.attempt.number;
             let description = describe_outcome(&outcome);
-            self.print_note(&format!("attempt {number} {description}; retrying"));
+            self.print_note(format!("attempt {number} {description}; retrying"));
         }
 
         let result = RunResult::executed(self.task_path(), &held, &outcome, Some(&status));
@@ -667,10 +632,11 @@ impl Runner<'_> {
         claim: ClaimId,
         outcome: Outcome,
     ) -> (Result<Status, CliError>, bool) {
-        let store = self.store;
         let stop = CancellationToken::new();
         let record_timeout = self.args.record_within;
-        let record = store.record(&self.name, claim, outcome, record_timeout, &stop);
+        let record = self
+            .store
+            .record(self.name, claim, outcome, record_timeout, &stop);
         let recorded = self.signals.cancel_on_termination(&stop, record).await;
         (recorded, stop.is_cancelled())
     }
@@ -689,7 +655,7 @@ impl Runner<'_> {
         } else {
             format!("then run `{} reset {}`", self.hint_command(), self.name)
         };
-        self.print_note(&format!(
+        self.print_note(format!(
             "the command could not be started: {error}. Fix the cause; {advice}"
         ));
 
@@ -704,7 +670,7 @@ impl Runner<'_> {
         let requested = self.args.spec.ttl;
         if requested.is_some() && requested != status.ttl {
             let ttl = status.ttl.map_or("none".into(), duration::format);
-            self.print_note(&format!(
+            self.print_note(format!(
                 "--ttl has no effect: the task keeps its TTL ({ttl}) until you delete it"
             ));
         }
@@ -712,7 +678,7 @@ impl Runner<'_> {
 
     /// Returns the task's namespace and name.
     fn task_path(&self) -> (&str, &str) {
-        (self.common.namespace(), &self.name)
+        (self.common.namespace(), self.name)
     }
 
     fn hint_command(&self) -> String {
@@ -721,7 +687,7 @@ impl Runner<'_> {
 
     /// Prints a one-line note about this task, even without a terminal, so that it appears in
     /// container logs.
-    fn print_note(&self, text: &str) {
+    fn print_note(&self, text: impl Display) {
         self.common.note(format!("{}: {text}", self.name));
     }
 }
@@ -737,9 +703,4 @@ fn status_nesting_id(status: &Status) -> String {
     let at = status.executed_at.unwrap_or(UNIX_EPOCH);
     let at_ms = at.duration_since(UNIX_EPOCH).unwrap_or_default();
     nesting::id(&format!("{} {version} {}", status.name, at_ms.as_millis()))
-}
-
-fn interrupted_error(signal: Signal, name: &str, stage: &str) -> CliError {
-    let message = format!("{name}: interrupted by {signal} {stage}");
-    CliError::new(signal_exit_code(signal as i32), message)
 }

@@ -22,13 +22,6 @@ use crate::resource::Resource;
 use crate::store::TaskStore;
 use crate::task_steps::ttl_of;
 
-fn spec_of(args: &SpecArgs) -> TaskSpec {
-    TaskSpec {
-        policy: args.policy(),
-        ttl_ms: args.ttl.map(|ttl| ttl.as_millis() as u64),
-    }
-}
-
 /// Prints what was done to a task, as text or JSON.
 pub(super) fn print_action(common: &CommonArgs, status: &Status, action: &str) -> ExitResult {
     let line = console::escape(&format!("once {} {action}", status.name));
@@ -86,7 +79,7 @@ pub(super) async fn create(
     common: &CommonArgs,
     args: &CreateArgs,
 ) -> ExitResult {
-    match try_create(store, common, args).await? {
+    match try_create(store, common, &args.name, args.spec.to_spec(None)?).await? {
         Creation::Created(status) => print_action(common, &status, "created"),
         Creation::Exists(status) => Err(TaskError::Exists(Box::new(status)).into()),
     }
@@ -98,12 +91,12 @@ pub(super) async fn create_if_missing(
     common: &CommonArgs,
     args: &CreateArgs,
 ) -> ExitResult {
-    let status = match try_create(store, common, args).await? {
+    let spec = args.spec.to_spec(None)?;
+    let status = match try_create(store, common, &args.name, spec).await? {
         Creation::Created(status) => return print_action(common, &status, "created"),
         Creation::Exists(status) => status,
     };
 
-    let spec = spec_of(&args.spec);
     if status.policy != spec.policy || status.ttl != ttl_of(spec) {
         let text = format!(
             "{} exists with another TTL or policy, and keeps it",
@@ -123,20 +116,19 @@ enum Creation {
 async fn try_create(
     store: &TaskStore,
     common: &CommonArgs,
-    args: &CreateArgs,
+    name: &str,
+    spec: TaskSpec,
 ) -> Result<Creation, CliError> {
-    let spec = spec_of(&args.spec);
-    spec.check().map_err(CliError::usage)?;
-    task_names::warn_if_prefixed(store, &args.name, common.json).await;
+    task_names::warn_if_prefixed(store, common, name).await;
 
-    let task = TaskClient::new(store, args.name.clone(), spec);
+    let task = TaskClient::new(store, name.into(), spec);
     let creation = async {
         match task.create(TaskMetadata::default()).await {
             Err(TaskStoreError::Task(TaskError::Exists(status))) => Ok(Creation::Exists(*status)),
             created => created.map(Creation::Created),
         }
     };
-    store.change(&args.name, creation).await
+    store.change(name, creation).await
 }
 
 /// Wait until a task has ended, and exit with its code. Exit with 66 if there is no such task.
@@ -159,17 +151,14 @@ pub(super) struct WaitArgs {
 pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs) -> ExitResult {
     let waiting = async {
         if args.for_creation {
-            task_names::warn_if_prefixed(store, &args.name, common.json).await;
+            task_names::warn_if_prefixed(store, common, &args.name).await;
             return store.wait(&args.name, true).await;
         }
         let name = task_names::resolve_through_outage(store, &args.name).await?;
         store.wait(&name, false).await
     };
 
-    let waited = match args.timeout {
-        None => Ok(waiting.await),
-        Some(wait_timeout) => timeout(wait_timeout, waiting).await,
-    };
+    let waited = timeout(args.timeout.unwrap_or(Duration::MAX), waiting).await;
     let status = waited.map_err(|_| {
         let name = &args.name;
         let once = console::hint_command(common.namespace());

@@ -37,13 +37,14 @@ const UNNAMED_ZONE: &str = "ZONE";
 impl Every {
     /// Formats the period that contains `now`, as the suffix of a task name.
     fn tick(self, now: &ZonedDateTime) -> String {
-        match self {
-            Self::Hour if is_repeated(now) => now.strftime("%Y-%m-%dT%H%:z").to_string(),
-            Self::Hour => now.strftime("%Y-%m-%dT%H").to_string(),
-            Self::Day => now.strftime("%Y-%m-%d").to_string(),
-            Self::Week => now.strftime("%G-W%V").to_string(),
-            Self::Month => now.strftime("%Y-%m").to_string(),
-        }
+        let format = match self {
+            Self::Hour if is_repeated(now) => "%Y-%m-%dT%H%:z",
+            Self::Hour => "%Y-%m-%dT%H",
+            Self::Day => "%Y-%m-%d",
+            Self::Week => "%G-W%V",
+            Self::Month => "%Y-%m",
+        };
+        now.strftime(format).to_string()
     }
 
     /// Returns the default TTL of a period's task. It is much longer than the period, so that a
@@ -76,9 +77,7 @@ impl PeriodArgs {
     pub(super) fn task_name(&self, name: &str) -> Result<String, CliError> {
         match self.every {
             None => Ok(name.into()),
-            Some(every) => {
-                self::name(name, every, self.timezone.as_deref()).map_err(CliError::usage)
-            }
+            Some(every) => self::name(name, every, self.timezone.as_deref()),
         }
     }
 }
@@ -93,12 +92,13 @@ fn is_repeated(now: &ZonedDateTime) -> bool {
 }
 
 /// Returns the task name for the current period of a schedule.
-pub(super) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<String, String> {
+pub(super) fn name(schedule: &str, every: Every, zone: Option<&str>) -> Result<String, CliError> {
     let now = Timestamp::now();
     let zone = match zone {
-        Some(zone) => parse_zone(zone)?,
-        None => default_zone(every, now)?,
+        Some(zone) => parse_zone(zone),
+        None => default_zone(every, now),
     };
+    let zone = zone.map_err(CliError::usage)?;
 
     let tick = every.tick(&ZonedDateTime::new(now, zone));
     Ok(format!("{schedule}@{tick}"))

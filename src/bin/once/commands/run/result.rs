@@ -3,24 +3,20 @@
 use std::fs;
 use std::path::Path;
 
-use nix::sys::signal::Signal;
-use raft_once::task::{Failure, Outcome, State, Status};
+use raft_once::task::{Outcome, State, Status};
 use serde_json::{Value, json};
 
 use crate::args::CommonArgs;
-use crate::error::{
-    CliError, IN_DOUBT, describe_outcome, outcome_exit_code, signal_from_exit_code,
-};
+use crate::commands::command_exit::CommandExit;
+use crate::error::{CliError, IN_DOUBT, describe_outcome};
 use crate::output::console;
 use crate::resource::Resource;
 use crate::store::HeldClaim;
 
-/// The exit code and the JSON report of a run.
+/// The exit and the JSON report of a run.
 pub(super) struct RunResult {
-    pub(super) code: u8,
+    pub(super) exit: CommandExit,
     pub(super) report: Value,
-    /// The signal that killed the command, if this process ran it.
-    pub(super) signal: Option<Signal>,
 }
 
 /// A task's namespace and name.
@@ -35,28 +31,19 @@ impl RunResult {
         outcome: &Outcome,
         status: Option<&Status>,
     ) -> Self {
-        let code = outcome_exit_code(outcome);
+        let exit = CommandExit::of(outcome);
         let report = json!({
             "name": name,
             "namespace": namespace,
             "ran": true,
-            "exitCode": code,
+            "exitCode": exit.code,
             "outcome": describe_outcome(outcome),
             "claim": held.attempt.claim.to_string(),
             "attempt": held.attempt.number,
             "version": held.attempt.version.as_u64(),
             "task": status.map(|status| Resource::of(namespace, status)),
         });
-
-        let signal = match outcome {
-            Outcome::Failed(Failure::Signal(_)) => signal_from_exit_code(code),
-            _ => None,
-        };
-        Self {
-            code,
-            report,
-            signal,
-        }
+        Self { exit, report }
     }
 
     /// Creates the result for a task that another process runs or has run.
@@ -69,11 +56,8 @@ impl RunResult {
             "outcome": status.outcome.as_ref().map(describe_outcome),
             "task": Resource::of(namespace, status),
         });
-        Self {
-            code,
-            report,
-            signal: None,
-        }
+        let exit = CommandExit { code, signal: None };
+        Self { exit, report }
     }
 }
 
@@ -121,8 +105,7 @@ pub(crate) fn abandoned_error(common: &CommonArgs, status: &Status) -> CliError 
 }
 
 /// Writes the `--report` file. A failure is only a warning and does not change the exit code.
-pub(super) fn write_report(path: &Path, mut report: Value, code: u8) {
-    report["exitCode"] = code.into();
+pub(super) fn write_report(path: &Path, report: &Value) {
     if let Err(error) = fs::write(path, format!("{report}\n")) {
         console::note(
             false,
