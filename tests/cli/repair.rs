@@ -122,3 +122,15 @@ fn json_error_escapes_invisible_characters() {
     assert_eq!(error["exitCode"], 1);
     output.expect(1);
 }
+
+#[apply(test_case!)]
+fn suggested_reset_can_be_pasted_whatever_the_name() {
+    let lab = Lab::new();
+    let run = r#"once -n 'my shop' run "it's \$a; b" --"#;
+    lab.script(&format!("{run} false")).expect(1);
+
+    let refused = lab.script(&format!("{run} true"));
+    let hint = refused.err.rsplit('`').nth(1).expect("a suggested command");
+    lab.script(hint).expect(0);
+    lab.script(&format!("{run} true")).expect(0);
+}

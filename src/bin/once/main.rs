@@ -18,6 +18,7 @@ mod nesting;
 mod output;
 mod process;
 mod resource;
+mod shell;
 mod store;
 mod task_steps;
 

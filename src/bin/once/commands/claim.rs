@@ -70,10 +70,10 @@ pub(super) async fn claim(store: &TaskStore, common: &CommonArgs, args: &ClaimAr
             // The task is claimed even if printing fails, so the error must contain the claim ID.
             printed.map_err(|_| {
                 let name = &args.name;
-                let once = console::hint_command(common.namespace());
+                let finish = console::task_hint(common.namespace(), "finish", name);
                 let message = format!(
                     "{name} is claimed, but the claim ID could not be printed: finish it with \
-                     `{once} finish {name} --claim {}`",
+                     `{finish} --claim {}`",
                     held.attempt.claim
                 );
                 CliError::failed(message)

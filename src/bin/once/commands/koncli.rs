@@ -261,10 +261,10 @@ async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitRe
         "has been executed"
     } else {
         // Scripts may match this stream too, so the hint contains neither answer.
-        let once = console::hint_command(&answer.namespace);
+        let run = console::task_hint(&answer.namespace, "run", name);
         let hint = format!(
             "`check` records nothing, so the work repeats at every start unless it runs as \
-             `{once} run {name} -- COMMAND`"
+             `{run} -- COMMAND`"
         );
         common.note(hint);
         "has not been executed"

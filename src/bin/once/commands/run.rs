@@ -323,11 +323,8 @@ impl Runner<'_> {
                     }
                     State::Failed => {
                         let description = describe_status(&status);
-                        let name = self.name;
-                        let once = self.hint_command();
-                        self.print_note(format!(
-                            "{description}; `{once} reset {name}` lets it run again"
-                        ));
+                        let reset = self.hint("reset");
+                        self.print_note(format!("{description}; `{reset}` lets it run again"));
                         return Ok(RunResult::skipped(
                             self.task_path(),
                             &status,
@@ -439,8 +436,8 @@ impl Runner<'_> {
 
     fn wait_timeout_error(&self, reason: &str) -> CliError {
         let name = self.name;
-        let once = self.hint_command();
-        let message = format!("{name}: {reason}; run `{once} wait {name}` to wait for it");
+        let wait = self.hint("wait");
+        let message = format!("{name}: {reason}; run `{wait}` to wait for it");
         CliError::new(RUNNING, message)
     }
 
@@ -585,10 +582,10 @@ impl Runner<'_> {
                 // The original exit code would wrongly imply that nothing was claimed.
                 let message = format!(
                     "{name} {}, but the outcome could not be recorded: {}. Record it with \
-                     `{} finish {name} --claim {} --exit-code {}`",
+                     `{} --claim {} --exit-code {}`",
                     describe_outcome(&outcome),
                     error.message,
-                    self.hint_command(),
+                    self.hint("finish"),
                     held.attempt.claim,
                     outcome_exit_code(&outcome)
                 );
@@ -653,7 +650,7 @@ impl Runner<'_> {
         let advice = if is_claimable {
             "the next `once run` starts it".into()
         } else {
-            format!("then run `{} reset {}`", self.hint_command(), self.name)
+            format!("then run `{}`", self.hint("reset"))
         };
         self.print_note(format!(
             "the command could not be started: {error}. Fix the cause; {advice}"
@@ -681,8 +678,8 @@ impl Runner<'_> {
         (self.common.namespace(), self.name)
     }
 
-    fn hint_command(&self) -> String {
-        console::hint_command(self.common.namespace())
+    fn hint(&self, subcommand: &str) -> String {
+        console::task_hint(self.common.namespace(), subcommand, self.name)
     }
 
     /// Prints a one-line note about this task, even without a terminal, so that it appears in

@@ -161,15 +161,13 @@ pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
     let waited = timeout(args.timeout.unwrap_or(Duration::MAX), waiting).await;
     let status = waited.map_err(|_| {
         let name = &args.name;
-        let once = console::hint_command(common.namespace());
+        let get = console::task_hint(common.namespace(), "get", name);
         let message = match store {
             TaskStore::Cluster(cluster) if !cluster.network.can_write() => format!(
                 "the state of {name} is unknown: {}; run `once status`",
                 cluster.network.diagnose().summary()
             ),
-            _ => format!(
-                "{name} has not ended: use a longer --timeout, or check with `{once} get {name}`"
-            ),
+            _ => format!("{name} has not ended: use a longer --timeout, or check with `{get}`"),
         };
         CliError::new(RUNNING, message)
     })??;

@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::stderr;
 use crate::error::{CliError, ExitResult};
 use crate::files::secret_file;
+use crate::shell;
 
 /// How often to check whether standard output is closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -103,8 +104,17 @@ pub(crate) fn hint_command(namespace: &str) -> String {
     if is_default {
         "once".into()
     } else {
-        format!("once -n {namespace}")
+        format!("once -n {}", shell::quote(namespace))
     }
+}
+
+/// Returns the command line that applies `subcommand` to a task, for the user to paste.
+pub(crate) fn task_hint(namespace: &str, subcommand: &str, name: &str) -> String {
+    format!(
+        "{} {subcommand} {}",
+        hint_command(namespace),
+        shell::quote(name)
+    )
 }
 
 /// Prints a note or warning to standard error.

@@ -150,11 +150,11 @@ impl DesiredTask {
         }
 
         let name = &self.name;
-        let once = console::hint_command(&self.namespace);
+        let delete = console::task_hint(&self.namespace, "delete", name);
         let advice = if status.executed() {
-            format!("only its TTL can change, and after `{once} delete {name}` it would run again")
+            format!("only its TTL can change, and after `{delete}` it would run again")
         } else {
-            format!("run `{once} delete {name}` first")
+            format!("run `{delete}` first")
         };
         let message = format!("{name} exists with another spec, so nothing was created: {advice}");
         Err(CliError::failed(message))
@@ -163,12 +163,11 @@ impl DesiredTask {
 
 /// Explains why a task whose manifest records the started `state` is not created, and what to do.
 pub(crate) fn started_task_refusal(namespace: &str, name: &str, state: &str) -> String {
-    let once = console::hint_command(namespace);
+    let run = console::task_hint(namespace, "run", name);
     format!(
         "{name} has the state {state:?} in its manifest, but would be created as pending and run \
-         again, so nothing was created. If it is done, record that with `{once} run {name} -- \
-         true` and its original --ttl and retry options. That command needs the cluster's \
-         ticket, or it records the task only on this machine. To let it run again, remove its \
-         `status`"
+         again, so nothing was created. If it is done, record that with `{run} -- true` and its \
+         original --ttl and retry options. That command needs the cluster's ticket, or it records \
+         the task only on this machine. To let it run again, remove its `status`"
     )
 }

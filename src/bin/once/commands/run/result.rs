@@ -93,12 +93,13 @@ pub(crate) fn pid_suffix(status: &Status) -> String {
 /// Returns the error for an abandoned task, with the commands that resolve it.
 pub(crate) fn abandoned_error(common: &CommonArgs, status: &Status) -> CliError {
     let name = &status.name;
-    let once = console::hint_command(common.namespace());
+    let resolve = console::task_hint(common.namespace(), "resolve", name);
+    let reset = console::task_hint(common.namespace(), "reset", name);
     let host = status.executor.as_deref().unwrap_or("its host");
     let message = format!(
         "{name}: `once` on {host} has stopped sending heartbeats, so the outcome of the command \
-         is unknown. It may still be running there{}: check first. If it succeeded, use `{once} \
-         resolve {name} --succeeded`. To run it again, use `{once} reset {name}`",
+         is unknown. It may still be running there{}: check first. If it succeeded, use `{resolve} \
+         --succeeded`. To run it again, use `{reset}`",
         pid_suffix(status)
     );
     CliError::new(IN_DOUBT, message)
