@@ -5,6 +5,7 @@
 //! text values, because another type would address another cell and allow a second winner. A Rust
 //! program reads them as `Once<Vec<u8>>` with the type name of `String`.
 
+use data_encoding::BASE64;
 use raft_once::internal::{VALUE_BYTES_CAP, decode_value, encode_value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -51,6 +52,14 @@ pub(super) fn decode(encoded: &[u8]) -> Vec<u8> {
     match decode_value(encoded) {
         Ok(CellBytes(value)) => value,
         Err(_) => encoded.into(),
+    }
+}
+
+/// Returns the name and the content of the JSON field that shows a decoded value.
+pub(super) fn json_field(value: &[u8]) -> (&'static str, String) {
+    match str::from_utf8(value) {
+        Ok(text) => ("value", text.into()),
+        Err(_) => ("base64", BASE64.encode(value)),
     }
 }
 

@@ -7,10 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use data_encoding::BASE64;
 use raft_once::internal::duration;
 use raft_once::{Once, OnceConfig, OnceError};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::args::CommonArgs;
@@ -79,13 +78,13 @@ pub(super) async fn cell(store: &TaskStore, common: &CommonArgs, args: &CellArgs
                 CliError::failed(text)
             })?
         }
-        (None, true) => match args.timeout {
-            None => wait_for_value(store, name).await?,
-            Some(wait_timeout) => match timeout(wait_timeout, wait_for_value(store, name)).await {
+        (None, true) => {
+            let wait_timeout = args.timeout.unwrap_or(Duration::MAX);
+            match timeout(wait_timeout, wait_for_value(store, name)).await {
                 Ok(value) => value?,
                 Err(_) => read_after_timeout(store, name).await?,
-            },
-        },
+            }
+        }
     };
 
     print_value(common, name, &value)
@@ -162,7 +161,12 @@ async fn wait_for_value(store: &TaskStore, name: &str) -> Result<Vec<u8>, CliErr
                 error = cluster.report_outages() => Err(error),
             }
         }
-        TaskStore::Local(local) => wait_for_local_value(LocalCells(local), name).await,
+        TaskStore::Local(local) => loop {
+            if let Some(value) = LocalCells(local).read(name)? {
+                return Ok(value);
+            }
+            sleep(LOCAL_POLL_INTERVAL).await;
+        },
     }
 }
 
@@ -182,31 +186,18 @@ async fn read_after_timeout(store: &TaskStore, name: &str) -> Result<Vec<u8>, Cl
     value.ok_or_else(|| CliError::new(RUNNING, message))
 }
 
-async fn wait_for_local_value(local: LocalCells<'_>, name: &str) -> Result<Vec<u8>, CliError> {
-    loop {
-        if let Some(value) = local.read(name)? {
-            return Ok(value);
-        }
-        sleep(LOCAL_POLL_INTERVAL).await;
-    }
-}
-
 /// Prints the value verbatim. On a terminal, it escapes control characters and appends a newline.
 fn print_value(common: &CommonArgs, name: &str, value: &[u8]) -> ExitResult {
-    let text = std::str::from_utf8(value);
     if common.json {
-        let (key, value): (_, Value) = match text {
-            Ok(text) => ("value", text.into()),
-            Err(_) => ("base64", BASE64.encode(value).into()),
-        };
-        return console::print_json(&json!({ "name": name, key: value }));
+        let (key, text) = cell_value::json_field(value);
+        return console::print_json(&json!({ "name": name, key: text }));
     }
 
     if !stdout().is_terminal() {
         return console::print_bytes(value);
     }
 
-    let lines = match text {
+    let lines = match str::from_utf8(value) {
         Ok(text) => text
             .lines()
             .map(console::escape)

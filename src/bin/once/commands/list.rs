@@ -48,8 +48,7 @@ pub(super) struct OutputArgs {
 pub(super) async fn list(store: &TaskStore, common: &CommonArgs, args: &ListArgs) -> ExitResult {
     if args.abandoned {
         let tasks = list_abandoned(store).await?;
-        let format = output_format(common, &args.output);
-        return task_output::print(common.namespace(), &tasks, &format, true);
+        return task_output::print(common, &tasks, &args.output.output, true);
     }
     print_all(store, common, &args.output).await
 }
@@ -62,30 +61,17 @@ pub(super) async fn list_abandoned(store: &TaskStore) -> Result<Vec<Status>, Cli
 
 async fn print_all(store: &TaskStore, common: &CommonArgs, output_args: &OutputArgs) -> ExitResult {
     let tasks = store.list().await?;
-    let is_local = matches!(store, TaskStore::Local(_));
-    if is_local && tasks.is_empty() && io::stderr().is_terminal() {
+    if !store.is_cluster() && tasks.is_empty() && io::stderr().is_terminal() {
         let text = "there are no local tasks; to list those of a cluster, add --ticket-file FILE";
         common.note(text);
     }
 
-    task_output::print(
-        common.namespace(),
-        &tasks,
-        &output_format(common, output_args),
-        true,
-    )?;
+    task_output::print(common, &tasks, &output_args.output, true)?;
 
     if output_args.watch {
         watch_names(store, common, &[]).await
     } else {
         Ok(0)
-    }
-}
-
-fn output_format(common: &CommonArgs, output_args: &OutputArgs) -> OutputFormat {
-    match (&output_args.output, common.json) {
-        (OutputFormat::Table, true) => OutputFormat::Json,
-        (output, _) => output.clone(),
     }
 }
 
@@ -111,32 +97,26 @@ pub(super) async fn get(store: &TaskStore, common: &CommonArgs, args: &GetArgs) 
 
     let names = task_names::resolve_all(store, &args.names).await?;
     let mut tasks = Vec::new();
-    let mut first_error = None;
+    let mut missing = Vec::new();
     for name in &names {
         match store.status(name).await? {
             Some(status) => tasks.push(status),
-            None if first_error.is_none() => first_error = Some(not_found_error(name)),
-            None => {}
+            None => missing.push(name),
         }
     }
 
     if !tasks.is_empty() {
-        let format = output_format(common, &args.output);
         let is_list = args.names.len() > 1;
-        task_output::print(common.namespace(), &tasks, &format, is_list)?;
+        task_output::print(common, &tasks, &args.output.output, is_list)?;
     }
-    match first_error {
-        Some(error) => Err(error),
+    match missing.first() {
+        Some(name) => Err(CliError::failed(format!(
+            "task {name} not found: it was never created, was deleted, or has expired. Or \
+             {NAME_HINT}"
+        ))),
         None if args.output.watch => watch_names(store, common, &names).await,
         None => Ok(0),
     }
-}
-
-fn not_found_error(name: &str) -> CliError {
-    let text = format!(
-        "task {name} not found: it was never created, was deleted, or has expired. Or {NAME_HINT}"
-    );
-    CliError::failed(text)
 }
 
 /// Print changes to the tasks in the namespace as they happen.
@@ -171,8 +151,7 @@ async fn watch_names(store: &TaskStore, common: &CommonArgs, names: &[String]) -
 }
 
 async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String]) -> ExitResult {
-    let is_selected =
-        |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
+    let is_selected = |name: &String| names.is_empty() || names.contains(name);
 
     match store {
         TaskStore::Cluster(cluster) => {
@@ -192,32 +171,25 @@ async fn print_changes(store: &TaskStore, common: &CommonArgs, names: &[String])
         }
         TaskStore::Local(_) => {
             // Local state has no stream of changes, so poll it and print the differences.
-            let mut last_printed: BTreeMap<String, (_, State)> = BTreeMap::new();
+            let mut previous = BTreeMap::<String, _>::new();
             loop {
-                let tasks: BTreeMap<_, _> = store
-                    .list()
-                    .await?
-                    .into_iter()
-                    .map(|status| (status.name.clone(), status))
+                let mut tasks = store.list().await?;
+                tasks.retain(|status| is_selected(&status.name));
+                let current: BTreeMap<_, _> = tasks
+                    .iter()
+                    .map(|status| (status.name.clone(), (status.version, status.state)))
                     .collect();
 
-                let removed: Vec<String> = last_printed
-                    .keys()
-                    .filter(|name| !tasks.contains_key(*name))
-                    .cloned()
-                    .collect();
-                for name in removed.iter().filter(|name| is_selected(name)) {
+                for name in previous.keys().filter(|name| !current.contains_key(*name)) {
                     print_removal(common, name)?;
                 }
-                last_printed.retain(|name, _| tasks.contains_key(name));
-
-                for (name, status) in tasks.into_iter().filter(|(name, _)| is_selected(name)) {
-                    let current = (status.version, status.state);
-                    if last_printed.insert(name, current) != Some(current) {
-                        print_change(common, &status)?;
+                for status in &tasks {
+                    if previous.get(&status.name) != current.get(&status.name) {
+                        print_change(common, status)?;
                     }
                 }
 
+                previous = current;
                 tokio::time::sleep(LOCAL_POLL_INTERVAL).await;
             }
         }
@@ -232,13 +204,7 @@ fn print_change(common: &CommonArgs, status: &Status) -> ExitResult {
     let name = console::escape(&status.name);
     let state = console::colored_state(console::state_label(status.state));
     let executor = console::escape(status.executor.as_deref().unwrap_or("-"));
-    let description = console::escape(
-        &status
-            .outcome
-            .as_ref()
-            .map(describe_outcome)
-            .unwrap_or_default(),
-    );
+    let description = console::escape(&status.outcome.as_ref().map_or_default(describe_outcome));
     let line = format!("{name} {state} {executor} {description}");
     console::print_line(line.trim_end())
 }

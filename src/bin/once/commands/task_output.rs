@@ -4,9 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use raft_once::internal::duration;
 use raft_once::task::Status;
+use serde_json::json;
 
 use super::task_names::PREFIX;
-use crate::error::{CliError, ExitResult, describe_outcome};
+use crate::args::CommonArgs;
+use crate::error::{ExitResult, describe_outcome};
 use crate::output::console;
 use crate::output::format::{OutputFormat, render_template};
 use crate::output::table::{Table, time_cell};
@@ -14,39 +16,30 @@ use crate::resource::{Resource, yaml};
 
 /// Prints tasks. With `is_list`, JSON output is an array even for a single task.
 pub(super) fn print(
-    namespace: &str,
+    common: &CommonArgs,
     tasks: &[Status],
     output: &OutputFormat,
     is_list: bool,
 ) -> ExitResult {
     let resource = |status: &Status| {
-        let resource = Resource::of(namespace, status);
+        let resource = Resource::of(common.namespace(), status);
         resource.with_process(status.process.clone())
+    };
+    let to_json = || match tasks {
+        [single] if !is_list => json!(resource(single)),
+        _ => tasks.iter().map(|status| json!(resource(status))).collect(),
     };
 
     match output {
-        OutputFormat::Table => console::print(&fitted_table(tasks)),
+        OutputFormat::Table if !common.json => console::print(&fitted_table(tasks)),
+        OutputFormat::Table | OutputFormat::Json => console::print_json(&to_json()),
+        OutputFormat::JsonPath(parts) => console::print_line(render_template(parts, &to_json())),
         OutputFormat::Wide => console::print(&wide_table(tasks)),
         OutputFormat::Name => {
             let names = tasks
                 .iter()
                 .map(|status| format!("{PREFIX}{}\n", console::escape_on_terminal(&status.name)));
             console::print(&names.collect::<String>())
-        }
-        OutputFormat::Json | OutputFormat::JsonPath(_) => {
-            let resources: Vec<Resource> = tasks.iter().map(resource).collect();
-            let value = match (is_list, resources.as_slice()) {
-                (false, [single]) => serde_json::to_value(single),
-                _ => serde_json::to_value(&resources),
-            };
-            let value = value.map_err(|error| CliError::usage(error.to_string()))?;
-
-            match output {
-                OutputFormat::JsonPath(parts) => {
-                    console::print_line(render_template(parts, &value))
-                }
-                _ => console::print_json(&value),
-            }
         }
         OutputFormat::Yaml => {
             let documents = tasks.iter().map(|status| yaml(&resource(status)));

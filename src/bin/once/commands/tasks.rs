@@ -175,11 +175,7 @@ pub(super) async fn wait(store: &TaskStore, common: &CommonArgs, args: &WaitArgs
     if status.state == State::Abandoned {
         return Err(run::abandoned_error(common, &status));
     }
-    let description = status
-        .outcome
-        .as_ref()
-        .map(describe_outcome)
-        .unwrap_or_default();
+    let description = status.outcome.as_ref().map_or_default(describe_outcome);
     print_action(common, &status, &description)?;
     Ok(status_exit_code(&status))
 }

@@ -4,6 +4,8 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
+use super::value_json::to_text;
+
 /// The output format for tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum OutputFormat {
@@ -55,9 +57,7 @@ fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
     let mut remaining = template;
     while let Some((text, tail)) = remaining.split_once('{') {
         let (path, tail) = tail.split_once('}').ok_or("missing `}`")?;
-        if !text.is_empty() {
-            parts.push(TemplatePart::Text(text.into()));
-        }
+        parts.push(TemplatePart::Text(text.into()));
 
         // The braces contain either a quoted string, such as `{"\n"}`, or a path.
         parts.push(match path.strip_prefix('"') {
@@ -70,9 +70,7 @@ fn parse_template(template: &str) -> Result<Vec<TemplatePart>, String> {
         remaining = tail;
     }
 
-    if !remaining.is_empty() {
-        parts.push(TemplatePart::Text(remaining.into()));
-    }
+    parts.push(TemplatePart::Text(remaining.into()));
     Ok(parts)
 }
 
@@ -132,8 +130,7 @@ fn parse_name(text: &str) -> (Option<PathStep>, &str) {
 /// Parses the contents of a bracket step, and returns the input after the closing bracket.
 fn parse_bracket(text: &str) -> Result<(Option<PathStep>, &str), String> {
     let syntax_error = || {
-        let supported = "a number, *, 'a name' or ?(@.type==\"Ready\")";
-        format!("invalid subscript [{text}: expected {supported}")
+        format!("invalid subscript [{text}: expected a number, *, 'a name' or ?(@.type==\"Ready\")")
     };
 
     if let Some(filter) = text.strip_prefix("?(@") {
@@ -189,13 +186,6 @@ fn select<'a>(value: &'a Value, path: &[PathStep]) -> Vec<&'a Value> {
         .into_iter()
         .flat_map(|inner| select(inner, remaining))
         .collect()
-}
-
-fn to_text(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        value => value.to_string(),
-    }
 }
 
 /// Renders a template. The values that one expression selects are separated by spaces.

@@ -68,34 +68,29 @@ struct VoterView {
 
 impl StatusView {
     pub(crate) fn of(status: &NetworkStatus) -> Self {
-        let voters = status.voters.iter().map(|voter| VoterView {
-            name: voter.name.clone(),
-            node_id: voter.node_id.map(|id| id.to_string()),
-            address: voter.addr.clone(),
-            linked: voter.linked,
-            error: voter.error.clone(),
-            lag: voter.health.map(|health| health.lag),
-            behind: voter.health.map(|health| health.is_behind),
-            round_trip_ms: voter
-                .health
-                .and_then(|health| health.round_trip)
-                .map(millis),
-            fsync_ms: voter.health.and_then(|health| health.fsync).map(millis),
-            disk_stalled: voter.health.map(|health| health.is_disk_stalled),
-            state_verified_seconds_ago: voter
-                .health
-                .and_then(|health| Some(health.state_verified_ago?.as_secs())),
-            state_corrupt: voter
-                .health
-                .filter(|health| health.state_verified_ago.is_some())
-                .map(|health| health.is_state_corrupt),
-            clock_skew_ms: voter.health.and_then(|health| health.clock_skew_ms),
-            disk_room_bytes: voter.health.and_then(|health| health.disk_room_bytes),
-            disk_low: voter
-                .health
-                .filter(|health| health.disk_room_bytes.is_some())
-                .map(|health| health.is_disk_low),
-            data_dir_missing: voter.health.map(|health| health.is_data_dir_missing),
+        let voters = status.voters.iter().map(|voter| {
+            let health = voter.health;
+            let verified_ago = health.and_then(|it| it.state_verified_ago);
+            let disk_room_bytes = health.and_then(|it| it.disk_room_bytes);
+
+            VoterView {
+                name: voter.name.clone(),
+                node_id: voter.node_id.map(|id| id.to_string()),
+                address: voter.addr.clone(),
+                linked: voter.linked,
+                error: voter.error.clone(),
+                lag: health.map(|it| it.lag),
+                behind: health.map(|it| it.is_behind),
+                round_trip_ms: health.and_then(|it| it.round_trip).map(millis),
+                fsync_ms: health.and_then(|it| it.fsync).map(millis),
+                disk_stalled: health.map(|it| it.is_disk_stalled),
+                state_verified_seconds_ago: verified_ago.map(|ago| ago.as_secs()),
+                state_corrupt: verified_ago.and(health).map(|it| it.is_state_corrupt),
+                clock_skew_ms: health.and_then(|it| it.clock_skew_ms),
+                disk_room_bytes,
+                disk_low: disk_room_bytes.and(health).map(|it| it.is_disk_low),
+                data_dir_missing: health.map(|it| it.is_data_dir_missing),
+            }
         });
 
         Self {
@@ -115,7 +110,7 @@ impl StatusView {
 }
 
 /// Returns the name of the Raft leader, if known.
-pub(crate) fn leader(status: &NetworkStatus) -> Option<&str> {
+fn leader(status: &NetworkStatus) -> Option<&str> {
     let id = status.leader?;
     let leader = status
         .voters

@@ -1,4 +1,5 @@
-//! Shows a value in the self-describing format as JSON, without knowing its type.
+//! Helpers for JSON output. The main one shows a value in the self-describing format as JSON,
+//! without knowing its type.
 //!
 //! Types that JSON lacks are approximated: byte strings become arrays, NaN and infinities become
 //! `null`, and a non-string map key becomes its JSON text.
@@ -16,6 +17,21 @@ pub(crate) fn to_json(encoded: &[u8]) -> Option<Value> {
     }
     let AnyJson(json) = decode_value::<AnyJson>(encoded).ok()?;
     Some(json)
+}
+
+/// Returns a string without its quotes, and any other value as JSON text.
+pub(crate) fn to_text(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        value => value.to_string(),
+    }
+}
+
+/// Returns the fields of `object` that are not null.
+pub(crate) fn without_nulls(mut object: Value) -> Map<String, Value> {
+    let mut fields = object.as_object_mut().map_or_default(std::mem::take);
+    fields.retain(|_, value| !value.is_null());
+    fields
 }
 
 /// A value of any type, converted to JSON while it is deserialized.
@@ -62,10 +78,7 @@ impl<'de> Visitor<'de> for AnyJsonVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut object = Map::new();
         while let Some((AnyJson(key), AnyJson(value))) = map.next_entry()? {
-            let key = match key {
-                Value::String(text) => text,
-                other => other.to_string(),
-            };
+            let key = to_text(&key);
 
             // Bound the key, because each level of maps nested in keys doubles the number of
             // escapes.

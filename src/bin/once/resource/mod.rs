@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::error::{CliError, describe_outcome};
 use crate::output::console;
+use crate::output::value_json::without_nulls;
 
 pub(super) const API_VERSION: &str = "konductor.io/v1";
 pub(super) const KIND: &str = "Once";
@@ -293,7 +294,7 @@ fn status_json(status: &Status) -> Value {
     });
 
     let executed = status.executed();
-    let mut fields = json!({
+    let fields = json!({
         "executed": executed,
         "executor": status.executor,
         "executedAt": status.executed_at.map(console::format_time),
@@ -310,11 +311,7 @@ fn status_json(status: &Status) -> Value {
         "version": status.version.as_u64(),
         "conditions": conditions.collect::<Value>(),
     });
-
-    if let Some(fields) = fields.as_object_mut() {
-        fields.retain(|_, value| !value.is_null());
-    }
-    fields
+    without_nulls(fields).into()
 }
 
 pub(super) fn yaml(resource: &Resource) -> Result<String, CliError> {

@@ -7,17 +7,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::BASE64;
 use raft_once::MapKey;
-use raft_once::internal::inspect::{
-    Content, Entry, EntryKind, JobSummary, KnownNames, Source, for_each_entry,
-};
+use raft_once::internal::inspect::{Content, Entry, EntryKind, KnownNames, Source, for_each_entry};
 use raft_once::internal::{VALUE_BYTES_CAP, decode_value, encode_value, is_self_describing};
 use raft_once::task::Status;
 use serde_json::{Map, Value, json};
 
 use super::progress::ProgressNotes;
-use crate::cell_value::{CELL_TYPE, MAP_TYPE};
+use crate::cell_value::{self, CELL_TYPE, MAP_TYPE};
 use crate::error::{CliError, ExitResult};
-use crate::output::{console, value_json};
+use crate::output::console;
+use crate::output::value_json::{self, without_nulls};
 use crate::resource::Resource;
 
 /// Lines are collected up to this size, to save system calls.
@@ -57,13 +56,13 @@ fn to_json(sources: &[Source], entry: &Entry<'_>) -> Value {
 
     let holdings = sources.iter().zip(&entry.holdings);
     let holdings = holdings.map(|(source, holding)| {
-        let mut object = fields([
-            ("path", source.summary().path.to_string_lossy().into()),
-            ("present", holding.content.is_some().into()),
-            ("loses", holding.loses.into()),
-        ]);
+        let mut object = without_nulls(json!({
+            "path": source.summary().path.to_string_lossy(),
+            "present": holding.content.is_some(),
+            "loses": holding.loses,
+        }));
         object.extend(holding.content.iter().flat_map(|it| describe(entry, it)));
-        Value::from(object)
+        object
     });
     line.insert("sources".into(), holdings.collect());
     line.into()
@@ -71,28 +70,27 @@ fn to_json(sources: &[Source], entry: &Entry<'_>) -> Value {
 
 /// Returns the fields that say which entry this is.
 fn identify(entry: &Entry<'_>) -> Object {
-    let (kind, group_field, key) = match entry.kind {
-        EntryKind::Cell => ("cell", "name", None),
-        EntryKind::MapEntry => ("map", "name", Some(key_field(entry))),
-        EntryKind::ExpiringEntry => ("expiring-map", "name", Some(key_field(entry))),
+    let (kind, group_field, (key_name, key)) = match entry.kind {
+        EntryKind::Cell => ("cell", "name", ("key", Value::Null)),
+        EntryKind::MapEntry => ("map", "name", key_field(entry)),
+        EntryKind::ExpiringEntry => ("expiring-map", "name", key_field(entry)),
         EntryKind::Task => {
             let name = String::from_utf8_lossy(entry.key);
-            ("task", "namespace", Some(("name", name.into())))
+            ("task", "namespace", ("name", name.into()))
         }
         EntryKind::Job => {
             let id = entry.key.try_into().ok().map(u64::from_be_bytes);
-            ("job", "namespace", Some(("id", id.into())))
+            ("job", "namespace", ("id", id.into()))
         }
     };
 
-    let mut object = fields([
-        ("kind", kind.into()),
-        ("group", entry.group.to_string().into()),
-        (group_field, entry.group_name.clone().into()),
-        ("type", entry.type_name.clone().into()),
-    ]);
-    object.extend(fields(key));
-    object
+    without_nulls(json!({
+        "kind": kind,
+        "group": entry.group.to_string(),
+        group_field: entry.group_name,
+        "type": entry.type_name,
+        key_name: key,
+    }))
 }
 
 /// Returns the key of a map entry as text, unless the map is known to have another key type.
@@ -114,28 +112,35 @@ fn key_field(entry: &Entry<'_>) -> (&'static str, Value) {
 
 /// Returns the fields that say what one source has.
 fn describe(entry: &Entry<'_>, content: &Content) -> Object {
-    match content {
+    without_nulls(match content {
         Content::Value {
             encoded,
             version,
             proposed_at_ms,
             expires_at_ms,
         } => {
-            let mut object = fields([
-                ("version", version.as_u64().into()),
-                ("proposedAt", format_ms(*proposed_at_ms).into()),
-                ("expiresAt", expires_at_ms.map(format_ms).into()),
-            ]);
-            object.extend(value_fields(entry, encoded));
+            let mut object = value_fields(entry, encoded);
+            object["version"] = version.as_u64().into();
+            object["proposedAt"] = format_ms(*proposed_at_ms).into();
+            object["expiresAt"] = expires_at_ms.map(format_ms).into();
             object
         }
         Content::Task(status) => describe_task(status),
-        Content::Job(job) => describe_job(job),
-    }
+        Content::Job(job) => json!({
+            "version": job.version.as_u64(),
+            "name": job.name,
+            "schedule": job.schedule,
+            "timezone": job.timezone,
+            "command": job.command,
+            "api": job.url,
+            "paused": job.is_paused,
+            "lastRun": job.last_run,
+        }),
+    })
 }
 
 /// Returns a value as `once cell --json` shows it if it is a string, and otherwise as it is stored.
-fn value_fields(entry: &Entry<'_>, encoded: &[u8]) -> Object {
+fn value_fields(entry: &Entry<'_>, encoded: &[u8]) -> Value {
     let may_be_string = entry.type_name.as_deref().is_none_or(|type_name| {
         let map_value_type = type_name
             .strip_suffix(')')
@@ -147,15 +152,10 @@ fn value_fields(entry: &Entry<'_>, encoded: &[u8]) -> Object {
     });
 
     if may_be_string && let Some(bytes) = string_bytes(encoded) {
-        return fields([match str::from_utf8(&bytes) {
-            Ok(text) => ("value", text.into()),
-            Err(_) => ("base64", BASE64.encode(&bytes).into()),
-        }]);
+        let (key, text) = cell_value::json_field(&bytes);
+        return json!({ key: text });
     }
-    fields([
-        ("encoded", BASE64.encode(encoded).into()),
-        ("json", value_json::to_json(encoded).into()),
-    ])
+    json!({ "encoded": BASE64.encode(encoded), "json": value_json::to_json(encoded) })
 }
 
 /// Returns the contents of a value that has exactly the encoding of `once cell` and the HTTP API.
@@ -169,39 +169,20 @@ fn string_bytes(encoded: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the parts of the resource that `once get --json` prints.
-fn describe_task(status: &Status) -> Object {
+fn describe_task(status: &Status) -> Value {
     // The line names the namespace if it is known, and conditions only restate the status.
     let mut resource = json!(Resource::of("", status));
     if let Some(task_status) = resource["status"].as_object_mut() {
         task_status.remove("conditions");
     }
 
-    fields([
-        ("version", status.version.as_u64().into()),
-        ("labels", resource["metadata"]["labels"].take()),
-        ("annotations", resource["metadata"]["annotations"].take()),
-        ("spec", resource["spec"].take()),
-        ("status", resource["status"].take()),
-    ])
-}
-
-fn describe_job(job: &JobSummary) -> Object {
-    fields([
-        ("version", job.version.as_u64().into()),
-        ("name", job.name.clone().into()),
-        ("schedule", job.schedule.clone().into()),
-        ("timezone", job.timezone.clone().into()),
-        ("command", job.command.clone().into()),
-        ("api", job.url.clone().into()),
-        ("paused", job.is_paused.into()),
-        ("lastRun", job.last_run.clone().into()),
-    ])
-}
-
-/// Builds an object from the fields that are not null.
-fn fields(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Object {
-    let present = pairs.into_iter().filter(|(_, value)| !value.is_null());
-    present.map(|(name, value)| (name.into(), value)).collect()
+    json!({
+        "version": status.version.as_u64(),
+        "labels": resource["metadata"]["labels"],
+        "annotations": resource["metadata"]["annotations"],
+        "spec": resource["spec"],
+        "status": resource["status"],
+    })
 }
 
 fn format_ms(unix_ms: u64) -> String {

@@ -1,6 +1,6 @@
 //! Prints jobs and their executions as tables or JSON, with notes on what keeps a job from running.
 
-use raft_once::internal::{JobView, display_name, explain_waiting_run};
+use raft_once::internal::{JobView, display_name, duration, explain_waiting_run};
 use raft_once::job::{self, Execution, Status};
 use serde_json::Value;
 
@@ -8,6 +8,7 @@ use crate::args::CommonArgs;
 use crate::error::ExitResult;
 use crate::output::console;
 use crate::output::table::{Table, age_on_terminal, time_cell};
+use crate::output::value_json::to_text;
 
 /// Prints when a job will run next, or why it will not.
 pub(super) fn print_schedule(common: &CommonArgs, job: &Status) {
@@ -39,9 +40,8 @@ pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> Exit
     let rows = statuses.iter().map(|job| {
         let view = job.to_json();
         let text = |value: &Value| match value {
-            Value::String(text) => text.clone(),
             Value::Null => "-".into(),
-            other => other.to_string(),
+            value => to_text(value),
         };
 
         let action = match &view["command"] {
@@ -88,20 +88,17 @@ pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> Exit
 
 pub(super) fn print_history(common: &CommonArgs, executions: &[Execution]) -> ExitResult {
     let views: Vec<_> = executions.iter().map(Execution::view).collect();
-    let text = |text: &Option<String>| text.clone().unwrap_or_default();
+
     let rows = executions.iter().map(|execution| {
-        let duration = execution
-            .duration
-            .map(raft_once::internal::duration::format);
         [
             execution.slot.to_string(),
             execution.state.as_str().into(),
             execution.retries.to_string(),
             time_cell(execution.at),
-            duration.unwrap_or_else(|| "-".into()),
+            execution.duration.map_or("-".into(), duration::format),
             execution.worker.clone(),
-            text(&execution.error),
-            text(&execution.output),
+            execution.error.clone().unwrap_or_default(),
+            execution.output.clone().unwrap_or_default(),
         ]
     });
 
