@@ -1,5 +1,6 @@
 //! The CLI's error type and exit codes. Scripts depend on the codes, so they must not change.
 
+use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
@@ -48,10 +49,9 @@ pub(crate) type ExitResult = Result<u8, CliError>;
 
 impl CliError {
     pub(super) fn new(code: u8, message: impl Into<String>) -> Self {
-        let message = message.into();
         Self {
             code,
-            message,
+            message: message.into(),
             got_no_response: false,
         }
     }
@@ -103,6 +103,11 @@ impl CliError {
 
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(UNAVAILABLE, message)
+    }
+
+    /// Creates the error for an input file whose content cannot be used.
+    pub(super) fn invalid_file(path: &Path, reason: impl Display) -> Self {
+        Self::usage(format!("{}: {reason}", path.display()))
     }
 
     pub(super) fn unreadable(path: &Path, error: &io::Error) -> Self {
@@ -166,33 +171,33 @@ pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). The name 
 
 impl From<TaskError> for CliError {
     fn from(error: TaskError) -> Self {
-        let code = match &error {
-            TaskError::Missing => return Self::failed(format!("{error}. Or {NAME_HINT}")),
-            TaskError::Invalid(_) => USAGE,
-            TaskError::Offline(_) => return Self::no_response(error.to_string()),
-            TaskError::Refused(reason) => return Self::unavailable(reason),
+        let message = error.to_string();
+        match error {
+            TaskError::Missing => Self::failed(format!("{message}. Or {NAME_HINT}")),
+            TaskError::Invalid(_) => Self::usage(message),
+            TaskError::Offline(_) => Self::no_response(message),
+            TaskError::Refused(reason) => Self::unavailable(reason),
             TaskError::NetworkDown | TaskError::Full | TaskError::DiskFull | TaskError::Busy => {
-                UNAVAILABLE
+                Self::unavailable(message)
             }
-            TaskError::InDoubt(claim) => {
-                return Self::in_doubt(*claim, "no quorum responded in time");
-            }
-            _ => FAILED,
-        };
-        Self::new(code, error.to_string())
+            TaskError::InDoubt(claim) => Self::in_doubt(claim, "no quorum responded in time"),
+            _ => Self::failed(message),
+        }
     }
 }
 
 impl From<OnceError> for CliError {
     fn from(error: OnceError) -> Self {
-        let code = match &error {
-            error if error.is_offline() => return Self::no_response(error.to_string()),
-            OnceError::Refused(reason) => return Self::unavailable(reason),
-            OnceError::Invalid(_) => USAGE,
-            OnceError::Denied(_) | OnceError::Decode(_) | OnceError::Encoding(_) => FAILED,
-            _ => UNAVAILABLE,
-        };
-        Self::new(code, error.to_string())
+        let message = error.to_string();
+        match error {
+            _ if error.is_offline() => Self::no_response(message),
+            OnceError::Refused(reason) => Self::unavailable(reason),
+            OnceError::Invalid(_) => Self::usage(message),
+            OnceError::Denied(_) | OnceError::Decode(_) | OnceError::Encoding(_) => {
+                Self::failed(message)
+            }
+            _ => Self::unavailable(message),
+        }
     }
 }
 
@@ -310,7 +315,7 @@ pub(super) fn signal_exit_code(signal: i32) -> u8 {
 
 /// Returns the signal that an exit code represents, if any.
 pub(super) fn signal_from_exit_code(code: u8) -> Option<Signal> {
-    let number = code.checked_sub(SIGNAL_BASE).filter(|number| *number > 0)?;
+    let number = code.checked_sub(SIGNAL_BASE)?;
     Signal::try_from(i32::from(number)).ok()
 }
 

@@ -8,7 +8,6 @@ use serde_json::json;
 
 use crate::args::CommonArgs;
 use crate::error::{CliError, ExitResult};
-use crate::output::console;
 use crate::output::progress::Progress;
 use crate::resource::desired::{AppliedTask, DesiredTask};
 use crate::resource::manifest::Manifest;
@@ -84,20 +83,15 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         common.note(text);
     }
 
-    if common.json {
-        let results = desired.iter().zip(&applied).map(|(task, applied)| {
-            json!({
-                "name": task.name,
-                "namespace": task.namespace,
-                "result": applied.to_string(),
-            })
-        });
-        return console::print_json(&results.collect::<Vec<_>>());
+    let mut objects = Vec::new();
+    let mut text = String::new();
+    for (task, result) in desired.iter().zip(&applied) {
+        objects.push(json!({
+            "name": task.name,
+            "namespace": task.namespace,
+            "result": result.to_string(),
+        }));
+        text += &format!("once {} {result}\n", task.name);
     }
-
-    let results = desired
-        .iter()
-        .zip(&applied)
-        .map(|(task, result)| format!("once {} {result}\n", task.name));
-    console::print(&results.collect::<String>())
+    common.print_result(&objects, text)
 }

@@ -77,17 +77,7 @@ pub(super) fn parse_voter(text: &str) -> Result<(String, String), String> {
 pub(super) fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
     let text = match configured_secret(cluster)? {
         Some(text) => text,
-        None => match generated_secret_path()
-            .filter(|path| wait_for_file_blocking(path, path, Duration::ZERO))
-        {
-            Some(path) => secret_file::read_generated(&path, SECRET_BYTES_MAX)?,
-            None => {
-                return Err(CliError::usage(format!(
-                    "the cluster secret is required: pass its file with --secret-file, or set \
-                     {SECRET_ENV}; `once secret` generates one"
-                )));
-            }
-        },
+        None => generated_secret()?,
     };
 
     text.parse()
@@ -99,10 +89,8 @@ pub(super) fn load_secret(cluster: &ClusterArgs) -> Result<Secret, CliError> {
 fn read_secret(path: &Path) -> Result<String, CliError> {
     let bytes = secret_file::read_bytes(path, SECRET_BYTES_MAX)?;
     String::from_utf8(bytes).map_err(|_| {
-        CliError::usage(format!(
-            "{}: not valid UTF-8; save the secret as UTF-8 without a byte-order mark",
-            path.display()
-        ))
+        let reason = "not valid UTF-8; save the secret as UTF-8 without a byte-order mark";
+        CliError::invalid_file(path, reason)
     })
 }
 
@@ -115,8 +103,16 @@ fn configured_secret(cluster: &ClusterArgs) -> Result<Option<String>, CliError> 
     Ok(from_env.filter(|text| !text.is_empty()))
 }
 
-fn generated_secret_path() -> Option<PathBuf> {
-    Some(state_dir().ok()?.join(GENERATED_SECRET_FILE))
+fn generated_secret() -> Result<String, CliError> {
+    match state_dir().map(|dir| dir.join(GENERATED_SECRET_FILE)) {
+        Ok(path) if wait_for_file_blocking(&path, &path, Duration::ZERO) => {
+            secret_file::read_generated(&path, SECRET_BYTES_MAX)
+        }
+        _ => Err(CliError::usage(format!(
+            "the cluster secret is required: pass its file with --secret-file, or set \
+             {SECRET_ENV}; `once secret` generates one"
+        ))),
+    }
 }
 
 /// Generates a secret for a single voter that has none configured, which works because no peer
@@ -192,19 +188,15 @@ pub(super) struct SecretArgs {
 }
 
 pub(super) fn new_secret(args: &SecretArgs, common: &CommonArgs) -> ExitResult {
-    let secret = Secret::generate();
-    match &args.out {
-        Some(path) => {
-            if let Some(dir) = path.parent()
-                && !dir.as_os_str().is_empty()
-            {
-                fs::create_dir_all(dir).map_err(|error| {
-                    CliError::io("cannot create the directory of", path, &error)
-                })?;
-            }
-            secret_file::write_new(path, &secret.to_hex())?;
-            Ok(0)
-        }
-        None => console::print_secret(common.json, &format!("{}\n", secret.to_hex())),
+    let secret = Secret::generate().to_hex();
+    let Some(path) = &args.out else {
+        return console::print_secret(common.json, &format!("{secret}\n"));
+    };
+
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)
+            .map_err(|error| CliError::io("cannot create the directory of", path, &error))?;
     }
+    secret_file::write_new(path, &secret)?;
+    Ok(0)
 }

@@ -92,11 +92,10 @@ impl OwnedDir {
 
     /// Rewrites an error message to use the path that the operator specified.
     pub(crate) fn restore_display_path(&self, mut error: CliError) -> CliError {
-        let path = self.path.display();
-        let display_path = self.display_path.display();
+        let path = self.path.to_string_lossy();
         error.message = error
             .message
-            .replace(&path.to_string(), &display_path.to_string());
+            .replace(&*path, &self.display_path.to_string_lossy());
         error
     }
 }

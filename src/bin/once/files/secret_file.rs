@@ -1,7 +1,7 @@
 //! Reads and writes files that contain credentials, which only their owner may read.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -49,7 +49,7 @@ pub(crate) fn read_generated(path: &Path, bytes_max: u64) -> Result<String, CliE
     let metadata = file
         .metadata()
         .map_err(|error| CliError::unreadable(path, &error))?;
-    let mode = metadata.permissions().mode();
+    let mode = metadata.mode();
     let is_own_file = metadata.uid() == geteuid().as_raw();
     let is_shared_only_with_group = mode & GROUP != 0 && mode & OTHERS == 0;
     if is_own_file && is_shared_only_with_group {
@@ -83,18 +83,13 @@ fn read_from(file: &File, path: &Path, bytes_max: u64) -> Result<Vec<u8>, CliErr
         )));
     }
 
-    let mut bytes = Vec::new();
-    let length = file
-        .take(bytes_max + 1)
-        .read_to_end(&mut bytes)
-        .map_err(read_error)?;
-    if length as u64 > bytes_max {
-        return Err(CliError::usage(format!(
+    let bytes = text::read_at_most(file, bytes_max).map_err(read_error)?;
+    bytes.ok_or_else(|| {
+        CliError::usage(format!(
             "{} is too long for a secret, ticket or token",
             path.display()
-        )));
-    }
-    Ok(bytes)
+        ))
+    })
 }
 
 /// Makes this user's own regular file private if every user has access, as after `> FILE` with the

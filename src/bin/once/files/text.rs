@@ -1,7 +1,7 @@
 //! Reads user-written input files, in the encodings that editors produce.
 
 use std::fs::{self, File};
-use std::io::{Read, stdin};
+use std::io::{self, Read, stdin};
 use std::path::{Path, PathBuf};
 
 use raft_once::internal::decode_text;
@@ -67,24 +67,24 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 
 /// Reads a file or standard input. Returns `None` if it exceeds `bytes_max`.
 pub(crate) fn read_input(path: &Path, bytes_max: u64) -> Result<Option<String>, CliError> {
-    let mut bytes = Vec::new();
     let read = if is_stdin(path) {
-        stdin().take(bytes_max + 1).read_to_end(&mut bytes)
+        read_at_most(stdin(), bytes_max)
     } else {
-        File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes))
+        File::open(path).and_then(|file| read_at_most(file, bytes_max))
     };
-    let length = read.map_err(|error| CliError::unreadable(path, &error))?;
-    if length as u64 > bytes_max {
-        return Ok(None);
-    }
+    let bytes = read.map_err(|error| CliError::unreadable(path, &error))?;
+    bytes.map(|bytes| decode(&bytes, path)).transpose()
+}
 
-    decode(&bytes, path).map(Some)
+/// Reads `input` to its end. Returns `None` if it exceeds `bytes_max`.
+pub(crate) fn read_at_most(input: impl Read, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut bytes = Vec::new();
+    let length = input.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    Ok((length as u64 <= bytes_max).then_some(bytes))
 }
 
 /// Decodes the contents of the file at `path`.
 pub(super) fn decode(bytes: &[u8], path: &Path) -> Result<String, CliError> {
-    decode_text(bytes).ok_or_else(|| {
-        let path = path.display();
-        CliError::usage(format!("{path}: not valid UTF-8; save the file as UTF-8"))
-    })
+    decode_text(bytes)
+        .ok_or_else(|| CliError::invalid_file(path, "not valid UTF-8; save the file as UTF-8"))
 }

@@ -61,7 +61,7 @@ pub(crate) fn describe_error(error: &Error, yaml: &str) -> String {
 
 /// Returns the only document of `yaml`, which was read from `path`, as JSON.
 pub(crate) fn to_json(yaml: &str, path: &Path) -> Result<String, CliError> {
-    let invalid = |reason| CliError::usage(format!("{}: invalid YAML: {reason}", path.display()));
+    let invalid = |reason| CliError::invalid_file(path, format!("invalid YAML: {reason}"));
     let syntax_error = |error: Error| {
         let reason = describe_error(&error, yaml);
         invalid(match error.location() {

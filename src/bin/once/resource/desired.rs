@@ -55,8 +55,15 @@ impl DesiredTask {
     /// Determines what applying this would do to a task with `status`, or to a missing task.
     pub(super) fn compare(&self, status: Option<&Status>) -> Result<AppliedTask, CliError> {
         let Some(status) = status else {
-            self.check_is_unstarted()?;
-            return Ok(AppliedTask::Created);
+            // A new task is always pending, so it must not have started where it was exported.
+            return match &self.started_state {
+                Some(state) => Err(CliError::usage(started_task_refusal(
+                    &self.namespace,
+                    &self.name,
+                    state,
+                ))),
+                None => Ok(AppliedTask::Created),
+            };
         };
         self.check_spec(status)?;
 
@@ -128,16 +135,6 @@ impl DesiredTask {
         }
         fields.store(metadata);
         desired
-    }
-
-    /// Fails if the task has started where it was exported, because a new task is always pending.
-    fn check_is_unstarted(&self) -> Result<(), CliError> {
-        let Some(state) = &self.started_state else {
-            return Ok(());
-        };
-
-        let message = started_task_refusal(&self.namespace, &self.name, state);
-        Err(CliError::usage(message))
     }
 
     /// Fails if the existing task has another spec; scripts rely on this conflict. The exception is

@@ -1,6 +1,5 @@
 //! Parses Kubernetes-style manifests, which may mix tasks with resources of other kinds.
 
-use std::fmt;
 use std::iter::repeat_n;
 use std::path::{Path, PathBuf};
 
@@ -19,23 +18,13 @@ use crate::files::yaml;
 const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The resources in one or more manifest files.
+#[derive(Default)]
 pub(crate) struct Manifest {
     pub(crate) tasks: Vec<Resource>,
     /// The source file of each task, by index.
     pub(crate) files: Vec<String>,
-    pub(crate) others: Vec<ForeignResource>,
-}
-
-/// A resource that is not a task.
-pub(crate) struct ForeignResource {
-    kind: String,
-    name: String,
-}
-
-impl fmt::Display for ForeignResource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind.to_lowercase(), self.name)
-    }
+    /// The resources that are not tasks, as `KIND/NAME`.
+    pub(crate) others: Vec<String>,
 }
 
 /// The fields that all resources have in common.
@@ -63,26 +52,17 @@ impl ManifestHead {
         self.kind == KIND || self.api_version.starts_with("konductor.io/")
     }
 
-    fn into_foreign(self) -> ForeignResource {
-        let HeadMetadata {
-            name,
-            generate_name,
-        } = self.metadata;
-        ForeignResource {
-            kind: self.kind,
-            name: name.or(generate_name).unwrap_or_default(),
-        }
+    /// Returns `KIND/NAME`, as `kubectl` prints it.
+    fn into_label(self) -> String {
+        let name = self.metadata.name.or(self.metadata.generate_name);
+        format!("{}/{}", self.kind.to_lowercase(), name.unwrap_or_default())
     }
 }
 
 impl Manifest {
     /// Reads manifests from files, directories and, for `-`, standard input.
     pub(crate) fn read(paths: &[PathBuf]) -> Result<Self, CliError> {
-        let mut merged = Self {
-            tasks: Vec::new(),
-            files: Vec::new(),
-            others: Vec::new(),
-        };
+        let mut merged = Self::default();
         for path in expand_paths(paths)? {
             let manifest = Self::read_one(&path)?;
             let file = path.display().to_string();
@@ -94,14 +74,11 @@ impl Manifest {
     }
 
     fn read_one(path: &Path) -> Result<Self, CliError> {
-        let name = path.display().to_string();
         let Some(text) = read_input(path, MANIFEST_BYTES_MAX)? else {
-            return Err(CliError::usage(format!(
-                "{name}: the manifest exceeds 4 MiB"
-            )));
+            return Err(CliError::invalid_file(path, "the manifest exceeds 4 MiB"));
         };
 
-        Self::parse(&name, &text).map_err(|mut error| {
+        Self::parse(path, &text).map_err(|mut error| {
             if !text.contains("apiVersion") {
                 error.message.push_str(
                     ". A manifest has an apiVersion, as in the output of `once get -o yaml`; for \
@@ -112,28 +89,24 @@ impl Manifest {
         })
     }
 
-    /// Parses one manifest. `file` is used in error messages.
-    fn parse(file: &str, text: &str) -> Result<Self, CliError> {
-        let mut manifest = Manifest {
-            tasks: Vec::new(),
-            files: Vec::new(),
-            others: Vec::new(),
-        };
+    /// Parses one manifest. `path` is used in error messages.
+    fn parse(path: &Path, text: &str) -> Result<Self, CliError> {
+        let mut manifest = Self::default();
         let text = manifest
             .extract_non_tasks(text)
-            .map_err(|reason| CliError::usage(format!("{file}: {reason}")))?;
+            .map_err(|reason| CliError::invalid_file(path, reason))?;
 
         let tasks = serde_saphyr::from_multiple_with_options(&text, yaml::options());
         let tasks: Vec<Resource> = tasks.map_err(|error| {
             // A document of another kind is still in the text if its syntax is invalid. That is
             // the error to report, although the parser has first met a field that no task has.
             let syntax = serde_saphyr::from_multiple_with_options::<Value>(&text, yaml::options());
-            syntax_error(file, &text, &syntax.err().unwrap_or(error))
+            syntax_error(path, &text, &syntax.err().unwrap_or(error))
         })?;
         manifest.tasks.extend(tasks);
 
         if manifest.tasks.is_empty() && manifest.others.is_empty() {
-            return Err(CliError::usage(format!("{file}: the manifest is empty")));
+            return Err(CliError::invalid_file(path, "the manifest is empty"));
         }
         Ok(manifest)
     }
@@ -149,7 +122,7 @@ impl Manifest {
                         list.items.unwrap_or_default()
                     })?;
                 }
-                Some(head) if !head.is_task() => self.others.push(head.into_foreign()),
+                Some(head) if !head.is_task() => self.others.push(head.into_label()),
                 // `once get -o json` prints an array.
                 None if parse_leniently::<Vec<Value>>(document, TagReading::Dropped).is_some() => {
                     self.add_items(document, |items: Vec<Value>| items)?;
@@ -188,7 +161,7 @@ impl Manifest {
 
             let head = ManifestHead::deserialize(&item).map_err(item_error)?;
             if !head.is_task() {
-                self.others.push(head.into_foreign());
+                self.others.push(head.into_label());
             } else if items_with_tags.get(index) == Some(&item) {
                 let task = serde_json::from_value(item).map_err(item_error)?;
                 self.tasks.push(task);
@@ -220,8 +193,8 @@ fn parse_leniently<T: DeserializeOwned>(document: &str, tags: TagReading) -> Opt
     serde_saphyr::from_str_with_options(document, options).ok()
 }
 
-/// Converts an error of the parser in `text`, which was read from `file`.
-fn syntax_error(file: &str, text: &str, error: &serde_saphyr::Error) -> CliError {
+/// Converts an error of the parser in `text`, which was read from `path`.
+fn syntax_error(path: &Path, text: &str, error: &serde_saphyr::Error) -> CliError {
     let reason = match error.budget_breach() {
         Some(
             BudgetBreach::Documents { .. }
@@ -234,10 +207,10 @@ fn syntax_error(file: &str, text: &str, error: &serde_saphyr::Error) -> CliError
         _ => yaml::describe_error(error, text),
     };
 
-    let location = error.location().map_or(String::new(), |position| {
-        format!(":{}:{}", position.line(), position.column())
-    });
-    CliError::usage(format!("{file}{location}: {reason}"))
+    let location = error
+        .location()
+        .map_or_default(|position| format!(":{}:{}", position.line(), position.column()));
+    CliError::usage(format!("{}{location}: {reason}", path.display()))
 }
 
 /// Splits YAML text into documents, each including its leading `---` line, if any.

@@ -1,7 +1,6 @@
 //! Reads job documents from files and standard input, and validates them before any is sent.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use raft_once::internal::JobDocument;
@@ -28,7 +27,7 @@ impl Document {
 
         let job = JobDocument::read(&json, file_name.as_deref());
         Ok(Self {
-            job: job.map_err(|error| invalid(path, error))?,
+            job: job.map_err(|error| CliError::invalid_file(path, error))?,
             path: path.into(),
             json,
         })
@@ -40,11 +39,6 @@ impl Document {
     }
 }
 
-/// Returns the error for a document that cannot be applied.
-pub(super) fn invalid(path: &Path, reason: impl Display) -> CliError {
-    CliError::usage(format!("{}: {reason}", path.display()))
-}
-
 /// Reads the valid documents. Prints an error for each invalid one, and returns the exit code for
 /// those errors.
 pub(super) fn read_all(
@@ -53,8 +47,8 @@ pub(super) fn read_all(
 ) -> Result<(Vec<Document>, u8), CliError> {
     let mut documents = Vec::new();
     let mut code = 0;
-    let mut reject = |error: &CliError| {
-        common.print_error(error);
+    let mut reject = |error: CliError| {
+        common.print_error(&error);
         code = error.code;
     };
 
@@ -64,13 +58,13 @@ pub(super) fn read_all(
             Ok(document) if document.name().is_empty() => {
                 let reason = "name: a job from standard input needs this field to be applied: add \
                               it, or use `once jobs create`";
-                reject(&invalid(&path, reason));
+                reject(CliError::invalid_file(&path, reason));
             }
             Ok(document) => {
                 *files_per_job.entry(document.name().into()).or_default() += 1;
                 documents.push(document);
             }
-            Err(error) => reject(&error),
+            Err(error) => reject(error),
         }
     }
 
@@ -80,7 +74,7 @@ pub(super) fn read_all(
         let is_unique = files_per_job[name] == 1;
         if !is_unique {
             let reason = format!("another file also defines the job {name:?}: rename one of them");
-            reject(&invalid(&document.path, reason));
+            reject(CliError::invalid_file(&document.path, reason));
         }
         is_unique
     });
@@ -95,7 +89,7 @@ pub(super) fn read_all(
 /// Reads a JSON or YAML document, and returns it as JSON.
 pub(super) fn read_json(path: &Path) -> Result<String, CliError> {
     let Some(text) = read_input(path, DOCUMENT_BYTES_MAX as u64)? else {
-        return Err(invalid(path, "the job exceeds 64 KiB"));
+        return Err(CliError::invalid_file(path, "the job exceeds 64 KiB"));
     };
 
     if is_json(path) || (!is_yaml(path) && begins_as_json(&text)) {

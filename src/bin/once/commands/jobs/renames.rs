@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use raft_once::internal::display_name;
 use raft_once::job::{Jobs, Status};
 
-use super::documents::{Document, invalid};
+use super::documents::Document;
 use super::request;
 use crate::args::CommonArgs;
 use crate::error::CliError;
@@ -60,6 +60,6 @@ impl OtherJobs {
             display_name(twin),
             document.name()
         );
-        Err(invalid(&document.path, reason))
+        Err(CliError::invalid_file(&document.path, reason))
     }
 }
