@@ -80,40 +80,12 @@ pub(super) async fn members(
 ) -> ExitResult {
     let cluster = require_cluster(store)?;
 
-    if let Some(MembersCommand::Set(args)) = &args.command
-        && !args.yes
-        && confirm::is_interactive()
-    {
-        let list = || cluster.network.members();
-        let current = retry_while_offline(cluster.retry_timeout, list);
-        check_keeps_running_voters(&current.await?, args)?;
-    }
-
-    let changing = change_membership(cluster, &args.command);
-    // The notice and the progress never complete, so they end when the change does.
-    let notice = async {
-        sleep(SLOW_NOTICE_DELAY).await;
-        if args.command.is_some() {
-            let text = "new voters must be reachable and receive a copy of all data first; this \
-                can take a while";
-            common.note(text);
-        }
-        std::future::pending().await
-    };
-    let members = tokio::select! {
-        members = changing => members?,
-        never = notice => never,
-        never = print_progress(cluster, &args.command) => never,
+    let members = match &args.command {
+        None => list(cluster).await?,
+        Some(MembersCommand::Set(args)) => set_voters(cluster, common, args).await?,
+        Some(MembersCommand::Replace { name }) => replace_voter(cluster, common, name).await?,
     };
 
-    if let Some(MembersCommand::Replace { name }) = &args.command {
-        check_has_directory(cluster, name).await?;
-    }
-    if let Some(MembersCommand::Set(args)) = &args.command
-        && let Some(text) = address_mismatch_warning(&members, args)
-    {
-        common.note(text);
-    }
     if args.command.is_some()
         && let Some(text) = outdated_ticket::warning(&cluster.ticket_voters, &members)
     {
@@ -122,12 +94,58 @@ pub(super) async fn members(
     common.print_result(&members_json(&members), members_table(&members))
 }
 
-/// Shows what a replacement waits for: beside a spinner, or else in a note whenever that changes.
-async fn print_progress(cluster: &Cluster, command: &Option<MembersCommand>) -> ! {
-    let Some(MembersCommand::Replace { name }) = command else {
-        std::future::pending::<!>().await
+pub(super) async fn list(cluster: &Cluster) -> Result<Vec<MemberStatus>, AdminError> {
+    retry_while_offline(cluster.retry_timeout, || cluster.network.members()).await
+}
+
+async fn set_voters(
+    cluster: &Cluster,
+    common: &CommonArgs,
+    args: &SetVotersArgs,
+) -> Result<Vec<MemberStatus>, CliError> {
+    if !args.yes && confirm::is_interactive() {
+        check_keeps_running_voters(&list(cluster).await?, args)?;
+    }
+
+    let request = || cluster.network.set_voters(args.voters.clone());
+    let members = tokio::select! {
+        members = retry_while_offline(cluster.retry_timeout, request) => members?,
+        never = explain_delay(common) => never,
     };
 
+    if let Some(text) = address_mismatch_warning(&members, args) {
+        common.note(text);
+    }
+    Ok(members)
+}
+
+async fn replace_voter(
+    cluster: &Cluster,
+    common: &CommonArgs,
+    name: &str,
+) -> Result<Vec<MemberStatus>, CliError> {
+    let request = || cluster.network.replace_voter(name);
+    let members = tokio::select! {
+        members = retry_while_offline(cluster.retry_timeout, request) => members?,
+        never = explain_delay(common) => never,
+        never = print_progress(cluster, name) => never,
+    };
+
+    check_has_directory(cluster, name).await?;
+    Ok(members)
+}
+
+/// Explains why a change is slow, unless the caller drops this future first.
+async fn explain_delay(common: &CommonArgs) -> ! {
+    sleep(SLOW_NOTICE_DELAY).await;
+    common.note(
+        "new voters must be reachable and receive a copy of all data first; this can take a while",
+    );
+    std::future::pending().await
+}
+
+/// Shows what a replacement waits for: beside a spinner, or else in a note whenever that changes.
+async fn print_progress(cluster: &Cluster, name: &str) -> ! {
     let spinner = Progress::new(cluster.json);
     spinner.spin(format_args!("replacing {name}"));
 
@@ -191,17 +209,14 @@ fn check_keeps_running_voters(
     members: &[MemberStatus],
     args: &SetVotersArgs,
 ) -> Result<(), CliError> {
-    let is_listed =
-        |member: &MemberStatus| args.voters.iter().any(|(name, _)| *name == member.name);
-    let is_running = |member: &&MemberStatus| {
-        member.error.is_none() && matches!(member.role, MemberRole::Leader | MemberRole::Voter)
-    };
-
-    let removed = members
+    let running = members
         .iter()
-        .filter(is_running)
-        .filter(|member| !is_listed(member));
-    let removed: Vec<&str> = removed.map(|member| member.name.as_str()).collect();
+        .filter(is_voter)
+        .filter(|member| member.error.is_none());
+    let removed: Vec<&str> = running
+        .map(|member| member.name.as_str())
+        .filter(|name| !args.voters.iter().any(|(listed, _)| listed == name))
+        .collect();
 
     if removed.is_empty() {
         return Ok(());
@@ -233,23 +248,9 @@ fn address_mismatch_warning(members: &[MemberStatus], args: &SetVotersArgs) -> O
     ))
 }
 
-/// Applies `command`, if there is one, and returns the resulting members.
-async fn change_membership(
-    cluster: &Cluster,
-    command: &Option<MembersCommand>,
-) -> Result<Vec<MemberStatus>, AdminError> {
-    let network = &cluster.network;
-    let request = || async {
-        match command {
-            None => network.members().await,
-            Some(MembersCommand::Set(args)) => network.set_voters(args.voters.clone()).await,
-            Some(MembersCommand::Replace { name }) => network.replace_voter(name).await,
-        }
-    };
-    retry_while_offline(cluster.retry_timeout, request).await
+pub(super) fn is_voter(member: &&MemberStatus) -> bool {
+    matches!(member.role, MemberRole::Leader | MemberRole::Voter)
 }
-
-const MEMBERS_HEADER: [&str; 4] = ["NAME", "ADDRESS", "ROLE", "STATE"];
 
 pub(super) fn role(member: &MemberStatus) -> &'static str {
     match member.role {
@@ -266,7 +267,7 @@ fn members_table(members: &[MemberStatus]) -> String {
         let state = member.error.as_deref().unwrap_or("up");
         [&*member.name, &member.addr, role(member), state].map(String::from)
     });
-    table::format(MEMBERS_HEADER, rows)
+    table::format(["NAME", "ADDRESS", "ROLE", "STATE"], rows)
 }
 
 pub(super) fn members_json(members: &[MemberStatus]) -> Vec<Value> {

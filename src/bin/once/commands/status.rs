@@ -13,19 +13,19 @@ use clap::Args;
 use raft_once::admin::{
     BrokenLink, MemberRole, MemberStatus, NetworkStatus, VoterHealth, VoterStatus,
 };
-use raft_once::internal::{ALL_EMPTY_ADVICE, Diagnosis, ReportedFault};
+use raft_once::internal::{ALL_EMPTY_ADVICE, ReportedFault};
 use serde_json::json;
 use tokio::time::timeout;
 
 use self::next_step::{Cause, Condition};
-use super::members::{members_json, require_cluster, role};
+use super::members::{self, is_voter, members_json, require_cluster, role};
 use super::outdated_ticket;
 use crate::args::CommonArgs;
 use crate::error::{ExitResult, FAILED, UNAVAILABLE};
 use crate::output::node_status::{StatusView, millis};
 use crate::output::{console, table};
 use crate::store::TaskStore;
-use crate::store::cluster::{Cluster, retry_while_offline, wait_for_connection_errors};
+use crate::store::cluster::{Cluster, wait_for_connection_errors};
 
 /// How long `status` waits for a quorum.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,10 +50,7 @@ pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArg
 
     // Retry, because one attempt can time out while this client is still checking a restored voter
     // for a split brain.
-    let list = || cluster.network.members();
-    let listing = retry_while_offline(cluster.retry_timeout, list);
-    let response = timeout(STATUS_TIMEOUT, listing).await;
-
+    let response = timeout(STATUS_TIMEOUT, members::list(cluster)).await;
     let listed = response.ok().and_then(Result::ok);
 
     // After this wait, each voter is normally either connected or has a known error.
@@ -61,17 +58,16 @@ pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArg
     moved_voters::dial(cluster, listed.as_deref().unwrap_or_default()).await;
     let (mut members, mut status) = with_health(cluster, listed).await;
     let reports = cluster.network.broken_links().await;
-    let diverged = mark_diverged(&reports, members.as_deref_mut(), &mut status);
+    let diverged = mark_diverged(
+        &reports,
+        members.as_deref_mut().unwrap_or_default(),
+        &mut status,
+    );
     let broken = broken_pairs(&status, reports);
 
-    let (mut summary, mut code) = match (&members, &status.failure) {
-        (Some(members), _) => summarize_health(members, &broken, &status),
-        (None, Some(failure)) => (failure.clone(), UNAVAILABLE),
-        (None, None) if !status.waiting_for.is_empty() => (status.waiting_for.clone(), UNAVAILABLE),
-        (None, None) => (
-            unavailable_reason(&cluster.network.diagnose(), &broken),
-            UNAVAILABLE,
-        ),
+    let (mut summary, mut code) = match &members {
+        Some(members) => summarize_health(members, &broken, &status),
+        None => (unavailable_reason(cluster, &status, &broken), UNAVAILABLE),
     };
     if !diverged.is_empty() {
         let names = console::escape(&Vec::from_iter(diverged).join(", "));
@@ -80,8 +76,7 @@ pub(super) async fn status(store: &TaskStore, common: &CommonArgs, _: &StatusArg
     }
 
     if common.json {
-        let view = StatusView::of(&status);
-        let mut object = serde_json::to_value(view).expect("strings and numbers serialize as JSON");
+        let mut object = json!(StatusView::of(&status));
         object["majority"] = members.is_some().into();
         object["members"] = members.map(|members| members_json(&members)).into();
         object["brokenLinks"] = broken
@@ -120,9 +115,9 @@ fn warnings(
     broken: &[BrokenLink],
 ) -> String {
     let broken = broken.iter().map(|link| {
-        let from = &link.from;
-        let to = &link.to;
-        let reason = &link.reason;
+        let BrokenLink {
+            from, to, reason, ..
+        } = link;
         let advice = if link.fault() == ReportedFault::NoAnswer {
             ". Let UDP packets of 1,228 bytes pass between them, both ways"
         } else {
@@ -163,11 +158,12 @@ fn choose_next_step(
         Some(members) => {
             let voters = members.iter().filter(is_voter);
             let voters = voters.map(|voter| {
-                if awaits_replacement(voter, members) {
-                    (&*voter.name, Condition::NoData)
+                let condition = if awaits_replacement(voter, members) {
+                    Condition::NoData
                 } else {
-                    (&*voter.name, member_condition(voter, status))
-                }
+                    member_condition(voter, status)
+                };
+                (&*voter.name, condition)
             });
             let step = next_step::with_leader(&voters.collect::<Vec<_>>());
             step.or_else(|| abandoned_learner_step(members))
@@ -224,10 +220,6 @@ fn is_running(member: &MemberStatus) -> bool {
     member.error.is_none() || member.fault() == Some(ReportedFault::CatchingUp)
 }
 
-fn is_voter(member: &&MemberStatus) -> bool {
-    matches!(member.role, MemberRole::Leader | MemberRole::Voter)
-}
-
 /// Returns a member's condition from the leader's report and, if that is inconclusive, from this
 /// node's own view.
 fn member_condition(member: &MemberStatus, status: &NetworkStatus) -> Condition {
@@ -276,7 +268,7 @@ fn without_advice(error: &str) -> &str {
 /// A diverged voter has exited, so only the voters that were connected to it know the cause.
 fn mark_diverged(
     reports: &[BrokenLink],
-    mut members: Option<&mut [MemberStatus]>,
+    members: &mut [MemberStatus],
     status: &mut NetworkStatus,
 ) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
@@ -284,7 +276,7 @@ fn mark_diverged(
         .iter()
         .filter(|report| report.fault() == ReportedFault::Diverged)
     {
-        for member in members.iter_mut().flat_map(|list| list.iter_mut()) {
+        for member in members.iter_mut() {
             if member.name == report.to {
                 member.error = Some(report.reason.clone());
             }
@@ -346,7 +338,15 @@ fn health_of(member: &MemberStatus, status: &NetworkStatus) -> Option<VoterHealt
 }
 
 /// Explains why no leader responded, based on this node's own connections.
-fn unavailable_reason(diagnosis: &Diagnosis, broken: &[BrokenLink]) -> String {
+fn unavailable_reason(cluster: &Cluster, status: &NetworkStatus, broken: &[BrokenLink]) -> String {
+    if let Some(failure) = &status.failure {
+        return failure.clone();
+    }
+    if !status.waiting_for.is_empty() {
+        return status.waiting_for.clone();
+    }
+
+    let diagnosis = cluster.network.diagnose();
     let summary = console::escape(&diagnosis.summary());
     if diagnosis.is_quorum_linked() && !broken.is_empty() {
         format!("not all voters reach each other; {summary}")
@@ -436,25 +436,25 @@ fn summarize_health(
         return (format!("{others}, but {shortage}"), FAILED);
     }
 
-    match total {
-        1 if fault_list.is_empty() => {
-            let text = "all voters are up, and there is only one: its loss stops all writes";
-            (text.into(), 0)
-        }
-        _ if fault_list.is_empty() => ("all voters are up".into(), 0),
-        // A doomed voter still votes, but may stop at any time.
-        _ if up.len() + doomed < quorum => (format!("{fault_list}: writes are stalled"), FAILED),
-        _ if without_dir > 0 && with_room + doomed < quorum + without_dir => {
-            (format!("{fault_list}: new data is refused"), FAILED)
-        }
-        _ if up.len() >= quorum && tolerates_another_failure(total, &up, broken) => {
-            (format!("{fault_list}: writes go on"), 0)
-        }
-        _ => (
-            format!("{fault_list}: the next loss stops all writes"),
-            FAILED,
-        ),
+    if fault_list.is_empty() {
+        let text = match total {
+            1 => "all voters are up, and there is only one: its loss stops all writes",
+            _ => "all voters are up",
+        };
+        return (text.into(), 0);
     }
+
+    // A doomed voter still votes, but may stop at any time.
+    let (consequence, code) = if up.len() + doomed < quorum {
+        ("writes are stalled", FAILED)
+    } else if without_dir > 0 && with_room + doomed < quorum + without_dir {
+        ("new data is refused", FAILED)
+    } else if up.len() >= quorum && tolerates_another_failure(total, &up, broken) {
+        ("writes go on", 0)
+    } else {
+        ("the next loss stops all writes", FAILED)
+    };
+    (format!("{fault_list}: {consequence}"), code)
 }
 
 /// Describes the full disks among the voters that are `up`, if they leave no failure to spare.

@@ -111,6 +111,7 @@ pub(super) async fn tickets(
 ) -> ExitResult {
     let cluster = require_cluster(store)?;
     let network = &cluster.network;
+    let list = || retry_while_offline(cluster.retry_timeout, || network.tickets());
 
     if let Some(TicketsCommand::Revoke { name }) = &args.command {
         let revoke = || network.revoke_ticket(name);
@@ -118,10 +119,8 @@ pub(super) async fn tickets(
 
         // Fail if no ticket of this name was ever used, because the name may be misspelled, and
         // the ticket that was meant would work on.
-        let list = || network.tickets();
-        let statuses = retry_while_offline(cluster.retry_timeout, list).await?;
         let is_unused = |ticket: &TicketStatus| ticket.name == *name && ticket.used_at.is_none();
-        if statuses.iter().any(is_unused) {
+        if list().await?.iter().any(is_unused) {
             let message = format!(
                 "no use of a ticket named {name} is recorded: check the spelling with `once \
                  tickets`. The name {name} is revoked nevertheless"
@@ -133,8 +132,7 @@ pub(super) async fn tickets(
         return common.print_result(&revoked, format!("ticket {name} revoked\n"));
     }
 
-    let list = || network.tickets();
-    let tickets = retry_while_offline(cluster.retry_timeout, list).await?;
+    let tickets = list().await?;
     let entries: Vec<Value> = tickets.iter().map(to_json).collect();
     common.print_result(&entries, table(&tickets))
 }

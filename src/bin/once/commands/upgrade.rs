@@ -108,7 +108,7 @@ fn to_json(status: &UpgradeStatus) -> Value {
     let voters = voters.map(|(name, level)| json!({ "name": name, "level": level }));
     json!({
         "level": status.level,
-        "voters": voters.collect::<Vec<_>>(),
+        "voters": voters.collect::<Value>(),
         "canFinalize": status.can_finalize(),
     })
 }

@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use raft_once::admin::{MemberRole, MemberStatus};
+use raft_once::admin::MemberStatus;
 use tokio::time::{sleep, timeout};
 
+use crate::commands::members::is_voter;
 use crate::store::cluster::Cluster;
 
 /// How long the dials may take.
@@ -17,14 +18,14 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn has_moved(cluster: &Cluster, member: &MemberStatus) -> bool {
-    let votes = matches!(member.role, MemberRole::Leader | MemberRole::Voter);
     let contact = (member.name.clone(), member.addr.clone());
-    votes && member.error.is_none() && !cluster.ticket_voters.contains(&contact)
+    member.error.is_none() && !cluster.ticket_voters.contains(&contact)
 }
 
 /// Connects to the voters that have moved.
 pub(super) async fn dial(cluster: &Cluster, members: &[MemberStatus]) {
-    let moved = members.iter().filter(|member| has_moved(cluster, member));
+    let voters = members.iter().filter(is_voter);
+    let moved = voters.filter(|member| has_moved(cluster, member));
     let dials = join_all(moved.map(|member| dial_voter(cluster, member)));
     let _ = timeout(DIAL_TIMEOUT, dials).await;
 }
