@@ -145,42 +145,22 @@ impl CliError {
     }
 }
 
-/// An error whose message can be printed as is, and that only needs an exit code.
-trait ExitCode: ToString {
-    fn exit_code(&self) -> u8;
-
-    /// Returns whether the error means that a request got no response.
-    fn got_no_response(&self) -> bool {
-        false
-    }
-}
-
-impl<E: ExitCode> From<E> for CliError {
-    fn from(error: E) -> Self {
-        Self {
-            code: error.exit_code(),
-            message: error.to_string(),
-            got_no_response: error.got_no_response(),
-        }
-    }
-}
-
 /// Other reasons why a task may not be found.
 pub(super) const NAME_HINT: &str = "it is in another namespace (`-n`). The name of an `--every` \
     task includes its period: see `once list`";
 
 impl From<TaskError> for CliError {
     fn from(error: TaskError) -> Self {
+        use TaskError::*;
+
         let message = error.to_string();
         match error {
-            TaskError::Missing => Self::failed(format!("{message}. Or {NAME_HINT}")),
-            TaskError::Invalid(_) => Self::usage(message),
-            TaskError::Offline(_) => Self::no_response(message),
-            TaskError::Refused(reason) => Self::unavailable(reason),
-            TaskError::NetworkDown | TaskError::Full | TaskError::DiskFull | TaskError::Busy => {
-                Self::unavailable(message)
-            }
-            TaskError::InDoubt(claim) => Self::in_doubt(claim, "no quorum responded in time"),
+            Missing => Self::failed(format!("{message}. Or {NAME_HINT}")),
+            Invalid(_) => Self::usage(message),
+            Offline(_) => Self::no_response(message),
+            Refused(reason) => Self::unavailable(reason),
+            NetworkDown | Full | DiskFull | Busy => Self::unavailable(message),
+            InDoubt(claim) => Self::in_doubt(claim, "no quorum responded in time"),
             _ => Self::failed(message),
         }
     }
@@ -188,14 +168,14 @@ impl From<TaskError> for CliError {
 
 impl From<OnceError> for CliError {
     fn from(error: OnceError) -> Self {
+        use OnceError::*;
+
         let message = error.to_string();
         match error {
             _ if error.is_offline() => Self::no_response(message),
-            OnceError::Refused(reason) => Self::unavailable(reason),
-            OnceError::Invalid(_) => Self::usage(message),
-            OnceError::Denied(_) | OnceError::Decode(_) | OnceError::Encoding(_) => {
-                Self::failed(message)
-            }
+            Refused(reason) => Self::unavailable(reason),
+            Invalid(_) => Self::usage(message),
+            Denied(_) | Decode(_) | Encoding(_) => Self::failed(message),
             _ => Self::unavailable(message),
         }
     }
@@ -208,82 +188,80 @@ impl From<TicketError> for CliError {
 }
 
 /// For I/O errors without a path, such as when there is no state directory.
-impl ExitCode for io::Error {
-    fn exit_code(&self) -> u8 {
-        UNAVAILABLE
+impl From<io::Error> for CliError {
+    fn from(error: io::Error) -> Self {
+        Self::unavailable(error.to_string())
     }
 }
 
-impl ExitCode for InspectError {
-    fn exit_code(&self) -> u8 {
-        FAILED
+impl From<InspectError> for CliError {
+    fn from(error: InspectError) -> Self {
+        Self::failed(error.to_string())
     }
 }
 
-impl ExitCode for Denied {
-    fn exit_code(&self) -> u8 {
-        FAILED
+impl From<Denied> for CliError {
+    fn from(error: Denied) -> Self {
+        Self::failed(error.to_string())
     }
 }
 
-impl ExitCode for JobsError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Invalid(_) => USAGE,
-            Self::Missing | Self::AlreadyRequested | Self::NameTaken | Self::Denied(_) => FAILED,
-            _ => UNAVAILABLE,
-        }
-    }
+impl From<JobsError> for CliError {
+    fn from(error: JobsError) -> Self {
+        use JobsError::*;
 
-    fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline(_) | Self::Refused(_))
-    }
-}
-
-impl ExitCode for StopError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Jobs(error) => error.exit_code(),
-            Self::Unreached { .. } => IN_DOUBT,
-            _ => RUNNING,
-        }
-    }
-
-    fn got_no_response(&self) -> bool {
-        matches!(self, Self::Jobs(error) if error.got_no_response())
-    }
-}
-
-impl ExitCode for NetworkError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::VoterList(_)
-            | Self::Secret(_)
-            | Self::Ticket(_)
-            | Self::Scope(_)
-            | Self::NoSecret
-            | Self::UnknownVoter { .. }
-            | Self::NoStorage { .. }
-            | Self::StorageOfObserver
-            | Self::SecretMissing { .. }
-            | Self::Relay { .. }
-            | Self::Limit { .. } => USAGE,
-            _ => UNAVAILABLE,
+        let message = error.to_string();
+        match error {
+            Invalid(_) => Self::usage(message),
+            Missing | AlreadyRequested | NameTaken | Denied(_) => Self::failed(message),
+            Offline(_) | Refused(_) => Self::no_response(message),
+            _ => Self::unavailable(message),
         }
     }
 }
 
-impl ExitCode for AdminError {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::VoterList(_) | Self::Name(_) => USAGE,
-            Self::Members(_) | Self::Missing(_) | Self::Outdated(_) | Self::Denied(_) => FAILED,
-            _ => UNAVAILABLE,
+impl From<StopError> for CliError {
+    fn from(error: StopError) -> Self {
+        match error {
+            StopError::Jobs(error) => error.into(),
+            StopError::Unreached { .. } => Self::new(IN_DOUBT, error.to_string()),
+            _ => Self::new(RUNNING, error.to_string()),
         }
     }
+}
 
-    fn got_no_response(&self) -> bool {
-        matches!(self, Self::Offline(_) | Self::Refused(_))
+impl From<NetworkError> for CliError {
+    fn from(error: NetworkError) -> Self {
+        use NetworkError::*;
+
+        match error {
+            VoterList(_)
+            | Secret(_)
+            | Ticket(_)
+            | Scope(_)
+            | NoSecret
+            | UnknownVoter { .. }
+            | NoStorage { .. }
+            | StorageOfObserver
+            | SecretMissing { .. }
+            | Relay { .. }
+            | Limit { .. } => Self::usage(error.to_string()),
+            _ => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<AdminError> for CliError {
+    fn from(error: AdminError) -> Self {
+        use AdminError::*;
+
+        let message = error.to_string();
+        match error {
+            VoterList(_) | Name(_) => Self::usage(message),
+            Members(_) | Missing(_) | Outdated(_) | Denied(_) => Self::failed(message),
+            Offline(_) | Refused(_) => Self::no_response(message),
+            _ => Self::unavailable(message),
+        }
     }
 }
 
