@@ -109,64 +109,46 @@ impl<'a> OptionCheck<'a> {
     /// Checks the global options. The match is exhaustive, so each new subcommand must declare
     /// which ones it uses.
     fn check_global_options(&self, command: &OnceCommand) {
+        use OnceCommand::*;
+
         match command {
-            OnceCommand::Run(_) | OnceCommand::Lock(_) | OnceCommand::Claim(_) => {
+            Run(_) | Lock(_) | Claim(_) => {
                 self.check_store();
             }
-            OnceCommand::Create(_)
-            | OnceCommand::Delete(_)
-            | OnceCommand::Reset(_)
-            | OnceCommand::Resolve(_)
-            | OnceCommand::Apply(_) => {
+            Create(_) | Delete(_) | Reset(_) | Resolve(_) | Apply(_) => {
                 self.check_store();
                 self.check_operator_name();
             }
-            OnceCommand::Locks(_)
-            | OnceCommand::Finish(_)
-            | OnceCommand::Check(_)
-            | OnceCommand::List(_)
-            | OnceCommand::Get(_)
-            | OnceCommand::Wait(_)
-            | OnceCommand::Watch(_)
-            | OnceCommand::History(_) => {
+            Locks(_) | Finish(_) | Check(_) | List(_) | Get(_) | Wait(_) | Watch(_)
+            | History(_) => {
                 self.check_store();
                 self.warn_unused(&[WHO], NO_NAME);
             }
-            OnceCommand::Cell(_) | OnceCommand::Cells(_) => {
+            Cell(_) | Cells(_) => {
                 self.check_store();
                 self.warn_unused(&[WHO], NO_NAME);
                 self.warn_if_set(NAMESPACE, SHARED_CELLS, true);
             }
-            OnceCommand::Jobs(_) => {
+            Jobs(_) => {
                 self.check_shadowed_ticket();
                 self.warn_unused(&[WHO], TICKET_NAME);
             }
-            OnceCommand::Init(_)
-            | OnceCommand::Tickets(_)
-            | OnceCommand::Status(_)
-            | OnceCommand::Members(_)
-            | OnceCommand::Upgrade(_)
-            | OnceCommand::Backup(_) => {
+            Init(_) | Tickets(_) | Status(_) | Members(_) | Upgrade(_) | Backup(_) => {
                 self.check_shadowed_ticket();
                 self.warn_unused(&[WHO], NO_NAME);
                 self.warn_unused(&[NAMESPACE], NO_NAMESPACE);
             }
-            OnceCommand::Serve(_) => {
+            Serve(_) => {
                 self.warn_unused(&[TICKET_FILE, ANSWER_WITHIN], "a voter is not a client");
             }
             // These two wait for a voter that is starting.
-            OnceCommand::Page(_) | OnceCommand::Kubeconfig(_) => {
+            Page(_) | Kubeconfig(_) => {
                 self.check_offline(&[TICKET_FILE, RELAY]);
             }
             // `once ticket` prints its own note about a relay.
-            OnceCommand::Ticket(_) => self.check_offline(&[TICKET_FILE, ANSWER_WITHIN]),
-            OnceCommand::ApiService(_) => self.check_offline(&CONNECTION_SETTINGS),
-            OnceCommand::Secret(_)
-            | OnceCommand::Exempt(_)
-            | OnceCommand::Restore(_)
-            | OnceCommand::Inspect(_)
-            | OnceCommand::Completions { .. }
-            | OnceCommand::Man { .. } => {
+            Ticket(_) => self.check_offline(&[TICKET_FILE, ANSWER_WITHIN]),
+            ApiService(_) => self.check_offline(&CONNECTION_SETTINGS),
+            Secret(_) | Exempt(_) | Restore(_) | Inspect(_) | Completions { .. } | Man { .. } => {
                 self.check_offline(&CONNECTION_SETTINGS);
                 self.warn_unused(&[NAMESPACE], NO_NAMESPACE);
             }
@@ -175,40 +157,41 @@ impl<'a> OptionCheck<'a> {
 
     /// Checks the options whose effect depends on other options.
     fn check_dependent_options(&self, command: &OnceCommand) {
+        use OnceCommand::*;
+
         match command {
-            OnceCommand::Run(_) => self.check_pass_ticket(),
-            OnceCommand::Lock(_) => {
+            Run(_) => self.check_pass_ticket(),
+            Lock(_) => {
                 self.check_pass_ticket();
                 if !self.has_ticket() {
                     self.warn_unused(&[TTL], "a local lock is released when its command ends");
                 }
             }
-            OnceCommand::List(args) => self.check_output_format(&args.output),
-            OnceCommand::Get(args) => self.check_output_format(&args.output),
-            OnceCommand::Jobs(args) if matches!(args.command, JobsCommand::Delete(_)) => {
+            List(args) => self.check_output_format(&args.output),
+            Get(args) => self.check_output_format(&args.output),
+            Jobs(args) if matches!(args.command, JobsCommand::Delete(_)) => {
                 self.warn_unused(&[JSON], NOT_JSON);
             }
-            OnceCommand::Cells(args) if matches!(&args.command, Some(CellsCommand::Get(get)) if get.raw) =>
-            {
+            Cells(args) if matches!(&args.command, Some(CellsCommand::Get(get)) if get.raw) => {
                 self.warn_unused(&[JSON], NOT_JSON);
             }
-            OnceCommand::Backup(args) if args.data_dir.is_some() => {
+            Backup(args) if args.data_dir.is_some() => {
                 self.warn_unused(&CONNECTION_SETTINGS, "--data-dir reads a stopped voter");
             }
-            OnceCommand::Serve(args) => self.check_serve(args),
-            OnceCommand::Init(_) if self.has_ticket() => {
+            Serve(args) => self.check_serve(args),
+            Init(_) if self.has_ticket() => {
                 self.warn_unused(&[CLUSTER, OTHER_SECRET], "the ticket takes precedence");
             }
-            OnceCommand::Init(args) => self.check_shadowed_secret(&args.cluster),
-            OnceCommand::Page(_) => {
+            Init(args) => self.check_shadowed_secret(&args.cluster),
+            Page(_) => {
                 self.warn_unused(&[JSON], NOT_JSON);
                 self.warn_unused(&[NAMESPACE], "add ?namespace=NAME to the dashboard's URL");
             }
-            OnceCommand::Ticket(args) => {
+            Ticket(args) => {
                 self.warn_unused(&[JSON], NOT_JSON);
                 self.check_shadowed_secret(&args.cluster);
             }
-            OnceCommand::ApiService(args) => {
+            ApiService(args) => {
                 self.warn_unused(&[VOTERS], "the APIService names a Service");
                 self.warn_unused(
                     &[OTHER_SECRET],
@@ -216,7 +199,7 @@ impl<'a> OptionCheck<'a> {
                 );
                 self.check_shadowed_secret(&args.cluster);
             }
-            OnceCommand::Secret(_) | OnceCommand::Completions { .. } | OnceCommand::Man { .. } => {
+            Secret(_) | Completions { .. } | Man { .. } => {
                 self.warn_unused(&[JSON], NOT_JSON);
             }
             _ => {}
@@ -308,7 +291,8 @@ impl<'a> OptionCheck<'a> {
     /// two variables the winner is not obvious.
     fn check_shadowed_ticket(&self) {
         let Setting(id, ..) = TICKET_FILE;
-        if self.source(id) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET") {
+        if self.matches.value_source(id) == Some(ValueSource::EnvVariable) && is_set("ONCE_TICKET")
+        {
             self.common
                 .note("ONCE_TICKET has no effect: ONCE_TICKET_FILE takes precedence");
         }
@@ -332,16 +316,12 @@ impl<'a> OptionCheck<'a> {
     /// Warns if the setting was passed as a flag or, with `includes_env`, as an environment
     /// variable.
     fn warn_if_set(&self, Setting(id, flag, variable): Setting, reason: &str, includes_env: bool) {
-        let name = match self.source(id) {
+        let name = match self.matches.value_source(id) {
             Some(ValueSource::CommandLine) => flag,
             Some(ValueSource::EnvVariable) if includes_env => variable,
             _ => return,
         };
         self.common.note(format!("{name} has no effect: {reason}"));
-    }
-
-    fn source(&self, id: &str) -> Option<ValueSource> {
-        self.matches.value_source(id)
     }
 }
 
