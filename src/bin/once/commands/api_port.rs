@@ -44,6 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct ApiPort {
     port: Port,
+    metrics: Arc<HttpMetrics>,
     token: Token,
     token_file: PathBuf,
     dashboard_url_file: PathBuf,
@@ -65,6 +66,7 @@ impl ApiPort {
     /// the data directory.
     pub(crate) fn open(
         port: Port,
+        metrics: Arc<HttpMetrics>,
         data_dir: &Path,
         token_file: Option<&Path>,
         aggregation: Option<(Aggregator, Authority)>,
@@ -92,7 +94,8 @@ impl ApiPort {
         );
 
         Ok(Self {
-            port: port.map_err(|error| CliError::failed(error))?,
+            port: port.map_err(CliError::failed)?,
+            metrics,
             aggregator: aggregator.map(Arc::new),
             operator_certificate,
             token,
@@ -118,11 +121,12 @@ impl ApiPort {
     }
 
     fn url(&self, addr: SocketAddr) -> String {
-        if self.port.requires_tls(addr.ip()) {
-            format!("https://{addr}/")
+        let scheme = if self.port.requires_tls(addr.ip()) {
+            "https"
         } else {
-            format!("http://{addr}/")
-        }
+            "http"
+        };
+        format!("{scheme}://{addr}/")
     }
 
     pub(crate) fn aggregator(&self) -> Option<Arc<Aggregator>> {
@@ -130,9 +134,9 @@ impl ApiPort {
     }
 
     /// Serves the API forever.
-    pub(crate) async fn serve(&self, api: Api, metrics: Arc<HttpMetrics>) {
+    pub(crate) async fn serve(&self, api: Api) {
         let api = api.with_aggregator(self.aggregator());
-        let serve_api = http::serve_api(api, &self.port, self.token, metrics.clone());
+        let serve_api = http::serve_api(api, &self.port, self.token, self.metrics.clone());
 
         let run_aggregator = async {
             if let Some(aggregator) = &self.aggregator {
@@ -141,7 +145,7 @@ impl ApiPort {
         };
         let reload_certificate = async {
             if let Some(certificate) = &self.operator_certificate {
-                certificate.keep_current(&metrics).await;
+                certificate.keep_current(&self.metrics).await;
             }
         };
 
@@ -171,10 +175,8 @@ pub(super) fn wait_for_file_blocking(
     // A new file is briefly empty, so wait until it has contents.
     while !fs::metadata(path).is_ok_and(|metadata| metadata.len() > 0) {
         let modified_at = fs::metadata(startup_marker).and_then(|metadata| metadata.modified());
-        let age = modified_at
-            .ok()
-            .and_then(|modified_at| modified_at.elapsed().ok());
-        let is_starting = age.is_some_and(|age| age < startup_window);
+        let is_starting =
+            modified_at.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < startup_window));
         if !is_starting && started_at.elapsed() >= STARTUP_TIMEOUT {
             return false;
         }

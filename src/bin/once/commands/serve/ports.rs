@@ -29,7 +29,7 @@ pub(super) struct Ports {
     operator_certificate: Option<Arc<OperatorCertificate>>,
 
     /// The API, after `open_api` has consumed the three fields above.
-    api: Option<(ApiPort, Arc<HttpMetrics>)>,
+    api: Option<ApiPort>,
 }
 
 impl Ports {
@@ -53,10 +53,12 @@ impl Ports {
             let aggregator = Aggregator::new(dir, &args.front_proxy_names)?;
             Ok::<_, CliError>((aggregator, authority(&args.cluster)?))
         });
-        let operator_certificate = match (&args.http_cert_file, &args.http_key_file) {
-            (Some(chain), Some(key)) => Some(OperatorCertificate::load(chain, key)),
-            _ => None,
-        };
+        let certificate_files = args
+            .http_cert_file
+            .as_ref()
+            .zip(args.http_key_file.as_ref());
+        let operator_certificate =
+            certificate_files.map(|(chain, key)| OperatorCertificate::load(chain, key));
 
         Ok(Self {
             health,
@@ -76,12 +78,13 @@ impl Ports {
         if let Some((port, metrics)) = self.bound_api.take() {
             let api = ApiPort::open(
                 port,
+                metrics,
                 data_dir,
                 args.http_token_file.as_deref(),
                 self.aggregation.take(),
                 self.operator_certificate.take(),
             )?;
-            self.api = Some((api, metrics));
+            self.api = Some(api);
         }
         Ok(())
     }
@@ -89,10 +92,14 @@ impl Ports {
     /// Starts the health checks and saves the dashboard URL. Returns the ports' part of the startup
     /// message.
     pub(super) async fn start(&mut self, network: &Network) -> Result<String, CliError> {
-        let api = self.api.as_ref().map(|(api, _)| api);
-        let health_addr = self.health.as_ref().and_then(Port::addr);
+        let mut summary = String::new();
+
         if let Some(port) = self.health.take() {
-            let aggregator = api.and_then(ApiPort::aggregator);
+            if let Some(addr) = port.addr() {
+                summary += &format!(", probes at {addr}");
+            }
+
+            let aggregator = self.api.as_ref().and_then(ApiPort::aggregator);
             let started =
                 http::start_health_checks(port, network, self.exporter.take(), aggregator);
             started.await.map_err(|error| {
@@ -100,11 +107,7 @@ impl Ports {
             })?;
         }
 
-        let mut summary = String::new();
-        if let Some(addr) = health_addr {
-            summary += &format!(", probes at {addr}");
-        }
-        if let Some(api) = api {
+        if let Some(api) = &self.api {
             summary += &api.announce()?;
         }
         Ok(summary)
@@ -113,8 +116,8 @@ impl Ports {
     /// Serves the API, if there is one. Dropping the future closes its listener, so that new
     /// clients are refused instead of waiting in the backlog.
     pub(super) async fn serve_api(self, api: Api) {
-        if let Some((port, metrics)) = &self.api {
-            port.serve(api, metrics.clone()).await;
+        if let Some(port) = &self.api {
+            port.serve(api).await;
         }
     }
 }
