@@ -110,6 +110,11 @@ impl CliError {
         Self::usage(format!("{}: {reason}", path.display()))
     }
 
+    /// Creates the error for a file that the subcommand exists to read or write.
+    pub(super) fn file(action: &str, path: &Path, error: impl Display) -> Self {
+        Self::failed(format!("cannot {action} {}: {error}", path.display()))
+    }
+
     pub(super) fn unreadable(path: &Path, error: &io::Error) -> Self {
         Self::usage(format!("cannot read {}: {error}", path.display()))
     }
@@ -136,10 +141,11 @@ impl CliError {
     }
 
     /// Creates the error for a claim that may have committed although it was not confirmed.
-    pub(super) fn in_doubt(claim: ClaimId, reason: &str) -> Self {
+    fn in_doubt(claim: ClaimId) -> Self {
         let message = format!(
-            "claim {claim} may or may not have been recorded ({reason}); nothing was started \
-             here. Check with `once get NAME`. `once reset NAME` lets the task run again"
+            "claim {claim} may or may not have been recorded (no quorum responded in time); \
+             nothing was started here. Check with `once get NAME`. `once reset NAME` lets the task \
+             run again"
         );
         Self::new(IN_DOUBT, message)
     }
@@ -160,7 +166,7 @@ impl From<TaskError> for CliError {
             Offline(_) => Self::no_response(message),
             Refused(reason) => Self::unavailable(reason),
             NetworkDown | Full | DiskFull | Busy => Self::unavailable(message),
-            InDoubt(claim) => Self::in_doubt(claim, "no quorum responded in time"),
+            InDoubt(claim) => Self::in_doubt(claim),
             _ => Self::failed(message),
         }
     }

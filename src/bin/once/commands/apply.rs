@@ -75,8 +75,13 @@ pub(super) async fn apply(args: &ApplyArgs, common: &CommonArgs) -> ExitResult {
         applied?
     };
 
-    for warning in applied.iter().filter_map(AppliedTask::warning) {
-        common.note(warning);
+    for result in &applied {
+        if let AppliedTask::Configured {
+            warning: Some(warning),
+        } = result
+        {
+            common.note(warning);
+        }
     }
     for other in &manifest.others {
         let text = format!("{other} is not a Once, and is left for `kubectl apply`");

@@ -113,7 +113,9 @@ async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, 
     };
 
     let network = join(ticket, common).await?;
-    let saved = save_from(&network, file, common).await;
+    let saved = save_from(&network, &file.file, common).await;
+    let saved =
+        saved.map_err(|error| to_cli_error("write", &file.path, error).with_reason(&network));
     leave(&network).await;
     saved
 }
@@ -121,11 +123,11 @@ async fn save_running(file: &StagedFile, common: &CommonArgs) -> Result<Backup, 
 /// Saves a backup, retrying for up to `--answer-within` while the cluster is unreachable.
 async fn save_from(
     network: &Network,
-    file: &StagedFile,
+    file: &File,
     common: &CommonArgs,
-) -> Result<Backup, CliError> {
+) -> Result<Backup, BackupError> {
     let deadline = Instant::now() + common.answer_within;
-    let output = with_progress(&file.file, "waiting for a voter's data", common);
+    let output = with_progress(file, "waiting for a voter's data", common);
 
     loop {
         match output.save(network).await {
@@ -134,11 +136,7 @@ async fn save_from(
             {
                 sleep(RETRY_BACKOFF).await;
             }
-            saved => {
-                return saved.map_err(|error| {
-                    to_cli_error("write", &file.path, error).with_reason(network)
-                });
-            }
+            saved => return saved,
         }
     }
 }
@@ -157,7 +155,7 @@ fn with_progress<'a>(file: &'a File, text: &str, common: &CommonArgs) -> BackupF
 
 fn to_cli_error(action: &str, path: &Path, error: BackupError) -> CliError {
     match error {
-        BackupError::File(error) => file_error(action, path, &error),
+        BackupError::File(error) => CliError::file(action, path, error),
         BackupError::Damaged(reason) => {
             let text = format!("{} is corrupt or is not a backup: {reason}", path.display());
             CliError::failed(text)
@@ -195,7 +193,7 @@ pub(super) struct RestoreArgs {
 }
 
 pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResult {
-    let file = File::open(&args.file).map_err(|error| file_error("read", &args.file, &error))?;
+    let file = File::open(&args.file).map_err(|error| CliError::file("read", &args.file, error))?;
     let read_error = |error| to_cli_error("read", &args.file, error);
 
     // Validate the backup before creating the data directory.
@@ -221,12 +219,15 @@ pub(super) async fn restore(args: &RestoreArgs, common: &CommonArgs) -> ExitResu
 
 fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResult {
     let at = console::format_time(backup.at);
-    let name = &backup.network;
-    let decided = backup.decided;
-    let tasks = backup.tasks;
-    let jobs = backup.jobs;
+    let Backup {
+        network,
+        decided,
+        tasks,
+        jobs,
+        ..
+    } = backup;
     let summary = json!({
-        "cluster": name,
+        "cluster": network,
         "at": at,
         "version": backup.version.as_u64(),
         "term": backup.term,
@@ -237,7 +238,7 @@ fn print_summary(common: &CommonArgs, backup: &Backup, action: &str) -> ExitResu
 
     let text = format!(
         "{action}: cluster {}, as of {at}: {decided} decided values, {tasks} tasks, {jobs} jobs\n",
-        console::escape(name)
+        console::escape(network)
     );
     common.print_result(&summary, text)
 }
@@ -276,7 +277,7 @@ impl StagedFile {
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
         let staged_path = PathBuf::from(name);
-        let write_error = |error| file_error("write", &staged_path, &error);
+        let write_error = |error| CliError::file("write", &staged_path, error);
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(0o600);
 
@@ -315,14 +316,13 @@ impl StagedFile {
 
         let synced = self.file.sync_all();
         let renamed = synced.and_then(|()| std::fs::rename(&self.path, path));
-        renamed.map_err(|error| file_error("write", path, &error))?;
+        renamed.map_err(|error| CliError::file("write", path, error))?;
 
         // Disarm `Drop`: the next backup may already have created a new file at this path.
         self.path.clear();
 
         // Fsync the directory, so that the rename survives a crash.
-        let dir = path.parent().filter(|path| !path.as_os_str().is_empty());
-        let dir = File::open(dir.unwrap_or(Path::new(".")));
+        let dir = File::open(path.with_file_name("."));
         // Some file systems cannot fsync a directory. The rename has succeeded regardless.
         let _ = dir.and_then(|dir| dir.sync_all());
         Ok(())
@@ -337,8 +337,4 @@ impl Drop for StagedFile {
             let _ = std::fs::remove_file(&self.path);
         }
     }
-}
-
-fn file_error(action: &str, path: &Path, error: &dyn std::fmt::Display) -> CliError {
-    CliError::failed(format!("cannot {action} {}: {error}", path.display()))
 }

@@ -65,9 +65,7 @@ pub(super) struct ExemptArgs {
 
 /// Returns only if the command could not be started.
 pub(super) fn exempt(args: &ExemptArgs) -> ExitResult {
-    let Some((program, arguments)) = args.command.split_first() else {
-        return Err(CliError::usage("no command to run"));
-    };
+    let (program, arguments) = args.command.split_first().expect("clap requires a command");
     let name = program.display();
 
     exempt_this_process().map_err(|error| {

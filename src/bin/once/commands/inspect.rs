@@ -89,8 +89,9 @@ pub(super) fn inspect(args: &InspectArgs, common: &CommonArgs) -> ExitResult {
 fn open_all(args: &InspectArgs, notes: &mut ProgressNotes) -> Result<Vec<Source>, CliError> {
     let mut sources = Vec::new();
     let mut failures = Vec::new();
+    let total = args.sources.len();
     for (path, number) in args.sources.iter().zip(1..) {
-        notes.on_source(path, number, args.sources.len());
+        notes.note(&format!("reading {} ({number} of {total})", path.display()));
         match open(path, notes) {
             Ok(source) => sources.push(source),
             Err(error) => failures.push(console::escape(&error.message)),
@@ -107,10 +108,9 @@ fn open_all(args: &InspectArgs, notes: &mut ProgressNotes) -> Result<Vec<Source>
 /// Refuses to compare unrelated clusters, because the report would recommend the larger one. A
 /// restore or a split brain changes a cluster's ID, but never its name.
 fn check_cluster_names(sources: &[Source]) -> Result<(), CliError> {
+    // clap requires at least one source.
+    let first = sources[0].summary();
     let mut summaries = sources.iter().map(Source::summary);
-    let Some(first) = summaries.next() else {
-        return Ok(());
-    };
     let Some(other) = summaries.find(|other| other.cluster != first.cluster) else {
         return Ok(());
     };

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use raft_once::internal::display_name;
-use raft_once::job::{self, JobId, JobsError, Status};
+use raft_once::job::{Jobs, JobsError, Status};
 use serde_json::Value;
 
 use super::credentials;
@@ -190,7 +190,7 @@ pub(super) async fn jobs(args: &JobsArgs, common: &CommonArgs) -> ExitResult {
         ));
     };
     let network = join(ticket, common).await?;
-    let jobs = job::Jobs::new(&network, common.namespace()).identity(identity(common));
+    let jobs = Jobs::new(&network, common.namespace()).identity(identity(common));
 
     let result = dispatch(&jobs, common, &args.command, &input).await;
     let result = result.map_err(|error| error.with_reason(&network));
@@ -207,25 +207,25 @@ where
 }
 
 async fn dispatch(
-    jobs: &job::Jobs,
+    jobs: &Jobs,
     common: &CommonArgs,
     command: &JobsCommand,
     input: &Input,
 ) -> ExitResult {
-    let id_of = async |name: &str| resolve_id(jobs, common, name).await;
     // Resume, run-now and stop are not idempotent and cannot be retried, so a lookup first waits
     // until the cluster responds.
     let existing_id = async |name: &str| find(jobs, common, name).await.map(|job| job.id());
+    // The other subcommands need no lookup if they are given an ID.
+    let id_of = async |name: &str| match name.parse() {
+        Ok(id) => Ok(id),
+        Err(_) => existing_id(name).await,
+    };
 
     match command {
         JobsCommand::Create { .. } => create(jobs, common, &input.documents[0]).await,
-        JobsCommand::Apply {
-            prune: is_requested,
-            yes,
-            ..
-        } => {
+        JobsCommand::Apply { prune, yes, .. } => {
             // An invalid file is not among the documents, so pruning would delete its job.
-            if *is_requested && input.exit_code == 0 {
+            if *prune && input.exit_code == 0 {
                 apply_and_prune(jobs, common, &input.documents, *yes).await
             } else {
                 apply(jobs, common, &input.documents, false).await
@@ -265,7 +265,7 @@ async fn dispatch(
         JobsCommand::Stop(args) => {
             let stopped = jobs.stop(existing_id(&args.name).await?).await?;
             if stopped.is_empty() && !common.json {
-                console::note(false, "no execution was running");
+                common.note("no execution was running");
                 return Ok(0);
             }
             print_history(common, &stopped)
@@ -286,14 +286,14 @@ async fn dispatch(
     }
 }
 
-async fn print_on_failure(jobs: &job::Jobs, common: &CommonArgs) -> ExitResult {
+async fn print_on_failure(jobs: &Jobs, common: &CommonArgs) -> ExitResult {
     match request(common, || jobs.on_failure()).await? {
         Some(action) => print_pretty_json(&action),
         None if common.json => print_pretty_json(&Value::Null),
         None => {
             let note = "the namespace has no failure notification; a job's onFailure and `once \
                         serve --on-failure` still apply";
-            console::note(false, note);
+            common.note(note);
             Ok(0)
         }
     }
@@ -303,15 +303,7 @@ fn needs_attention(job: &Status) -> bool {
     job.trouble().is_some() || job.note().is_some() || job.notification_error().is_some()
 }
 
-/// Returns the ID of the job that `name` refers to. If `name` is an ID, no request is sent.
-async fn resolve_id(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<JobId, CliError> {
-    match name.parse() {
-        Ok(id) => Ok(id),
-        Err(_) => Ok(find(jobs, common, name).await?.id()),
-    }
-}
-
-async fn find(jobs: &job::Jobs, common: &CommonArgs, name: &str) -> Result<Status, CliError> {
+async fn find(jobs: &Jobs, common: &CommonArgs, name: &str) -> Result<Status, CliError> {
     let status = request(common, || jobs.find(name)).await?;
     status.ok_or_else(|| {
         let text = format!("{name:?}: {}", JobsError::Missing);
@@ -336,7 +328,5 @@ fn confirm_on_terminal(common: &CommonArgs, text: &str) -> ExitResult {
 }
 
 fn print_pretty_json(job: &Value) -> ExitResult {
-    let text = serde_json::to_string_pretty(job);
-    let text = text.map_err(|error| CliError::usage(error.to_string()))?;
-    console::print_line(console::escape_json(&text))
+    console::print_line(console::escape_json(&format!("{job:#}")))
 }

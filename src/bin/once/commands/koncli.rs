@@ -241,17 +241,14 @@ async fn check(common: &CommonArgs, argument: &str, may_give_up: bool) -> ExitRe
     let mut ticket = None;
     let mut reported = None;
     let answer = loop {
-        let error = match look_up(common, argument, &mut ticket).await {
+        match look_up(common, argument, &mut ticket).await {
             Ok(answer) => break answer,
             Err(error) if may_give_up => return Err(error),
-            Err(error) => error,
-        };
-
-        if reported.as_ref() != Some(&error) {
-            let cause = &error.message;
-            let text = format!("{cause}. Retrying until that is fixed");
-            common.note(text);
-            reported = Some(error);
+            Err(error) if reported.as_ref() == Some(&error) => {}
+            Err(error) => {
+                common.note(format!("{}. Retrying until that is fixed", error.message));
+                reported = Some(error);
+            }
         }
         sleep(RETRY_BACKOFF).await;
     };

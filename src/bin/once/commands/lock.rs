@@ -371,13 +371,11 @@ impl<'a> LockWait<'a> {
         CliError::new(RUNNING, text)
     }
 
-    /// Awaits `acquiring`, but fails as contended when `--wait` has passed.
-    async fn until_deadline<T>(&self, acquiring: impl Future<Output = T>) -> Result<T, CliError> {
+    /// Awaits `acquiring`, but returns `None` when `--wait` has passed.
+    async fn until_deadline<T>(&self, acquiring: impl Future<Output = T>) -> Option<T> {
         match self.deadline {
-            None => Ok(acquiring.await),
-            Some(deadline) => timeout_at(deadline, acquiring)
-                .await
-                .map_err(|_| self.contended_error()),
+            None => Some(acquiring.await),
+            Some(deadline) => timeout_at(deadline, acquiring).await.ok(),
         }
     }
 }
@@ -408,8 +406,7 @@ async fn acquire(
     let leases = leases.identity(holder_name());
     let queue = LeaseQueue::new(&leases, &args.name);
 
-    let first_attempt = || queue.try_acquire();
-    let first_attempt = retry_while_offline(cluster.retry_timeout, first_attempt);
+    let first_attempt = retry_while_offline(cluster.retry_timeout, || queue.try_acquire());
     if let Some(lease) = cluster.with_slow_notice(first_attempt).await? {
         return Ok(lease);
     }
@@ -426,11 +423,11 @@ async fn acquire(
         queue.acquire_queued(entry, holder_name).await
     };
     match wait.until_deadline(locked).await {
-        Ok(lease) => Ok(lease?),
+        Some(lease) => Ok(lease?),
         // Report contention only if there is a quorum. Without one, the holder that this wait began
         // with may have finished long ago.
-        Err(contended) => match timeout(QUORUM_CHECK_TIMEOUT, cluster.network.ready()).await {
-            Ok(true) => Err(contended),
+        None => match timeout(QUORUM_CHECK_TIMEOUT, cluster.network.ready()).await {
+            Ok(true) => Err(wait.contended_error()),
             _ => Err(OnceError::Offline(OfflineCause::NoResponse).into()),
         },
     }
@@ -469,7 +466,7 @@ async fn acquire_local(args: &LockArgs, common: &CommonArgs) -> Result<NameLock,
         }
         locked_rx.await
     };
-    let Ok(locked) = wait.until_deadline(locked).await else {
+    let Some(locked) = wait.until_deadline(locked).await else {
         // The holder may have exited meanwhile and left the lock to another process.
         wait.holder = files.describe_holder().unwrap_or(wait.holder);
         return Err(wait.contended_error());

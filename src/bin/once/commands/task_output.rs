@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::task_names::PREFIX;
 use crate::args::CommonArgs;
-use crate::error::{ExitResult, describe_outcome};
+use crate::error::{CliError, ExitResult, describe_outcome};
 use crate::output::console;
 use crate::output::format::{OutputFormat, render_template};
 use crate::output::table::{Table, time_cell};
-use crate::resource::{Resource, yaml};
+use crate::resource::Resource;
 
 /// Prints tasks. With `is_list`, JSON output is an array even for a single task.
 pub(super) fn print(
@@ -42,8 +42,11 @@ pub(super) fn print(
             console::print(&names.collect::<String>())
         }
         OutputFormat::Yaml => {
-            let documents = tasks.iter().map(|status| yaml(&resource(status)));
-            let documents = documents.collect::<Result<Vec<_>, _>>()?;
+            let documents = tasks
+                .iter()
+                .map(|status| serde_saphyr::to_string(&resource(status)));
+            let documents: Result<Vec<_>, _> = documents.collect();
+            let documents = documents.map_err(|error| CliError::usage(error.to_string()))?;
             console::print(&documents.join("---\n"))
         }
     }

@@ -114,8 +114,7 @@ pub(crate) fn replace(path: &Path, line: &str) -> Result<(), CliError> {
 
 /// Writes one line to a new file that only this user can read.
 pub(crate) fn write_new(path: &Path, line: &str) -> Result<(), CliError> {
-    let write_error =
-        |error: io::Error| CliError::failed(format!("cannot write {}: {error}", path.display()));
+    let write_error = |error| CliError::file("write", path, error);
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

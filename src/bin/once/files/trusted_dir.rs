@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use nix::unistd::{User, geteuid};
@@ -31,7 +31,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), CliError> {
 
     let dir = dir.display();
     let euid = geteuid();
-    if metadata.permissions().mode() & WORLD_WRITABLE != 0 {
+    if metadata.mode() & WORLD_WRITABLE != 0 {
         return Err(CliError::usage(format!(
             "{dir} is world-writable, so any user can change the voter's data: run `chmod o-w \
              {dir}`, or use a subdirectory"
@@ -74,7 +74,7 @@ pub(crate) fn create_dir_all(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
-    use std::os::unix::fs::chown;
+    use std::os::unix::fs::{PermissionsExt, chown};
 
     use super::*;
 

@@ -32,15 +32,6 @@ pub(crate) enum AppliedTask {
     Unchanged,
 }
 
-impl AppliedTask {
-    pub(crate) fn warning(&self) -> Option<&str> {
-        match self {
-            Self::Configured { warning } => warning.as_deref(),
-            Self::Created | Self::Unchanged => None,
-        }
-    }
-}
-
 impl fmt::Display for AppliedTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

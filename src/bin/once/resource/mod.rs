@@ -84,16 +84,6 @@ pub(super) struct Metadata {
 }
 
 impl Metadata {
-    fn of(namespace: &str, status: &Status) -> Self {
-        Self {
-            name: status.name.clone(),
-            namespace: Some(namespace.into()),
-            labels: status.metadata.labels.clone(),
-            annotations: kube_fields::user_annotations(&status.metadata.annotations),
-            ..Self::default()
-        }
-    }
-
     /// Returns the metadata that is stored with the task.
     pub(super) fn to_task_metadata(&self) -> TaskMetadata {
         TaskMetadata {
@@ -141,29 +131,33 @@ impl<'de> Deserialize<'de> for DurationText {
     }
 }
 
+/// Deserializes a string that must be one of `accepted`. An error names only the first of them.
 fn expect_literal<'de, D: Deserializer<'de>>(
     deserializer: D,
     field: &str,
-    expected: &str,
-    alias: Option<&str>,
+    accepted: &[&str],
 ) -> Result<String, D::Error> {
     let actual = String::deserialize(deserializer)?;
-    if actual == expected || alias == Some(&actual) {
+    if accepted.contains(&&*actual) {
         Ok(actual)
     } else {
         Err(D::Error::custom(format!(
-            "unsupported {field} {actual:?}: expected {expected}"
+            "unsupported {field} {actual:?}: expected {}",
+            accepted[0]
         )))
     }
 }
 
 fn api_version<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    let alias = Some(KONDUCTOR_API_VERSION);
-    expect_literal(deserializer, "apiVersion", API_VERSION, alias)
+    expect_literal(
+        deserializer,
+        "apiVersion",
+        &[API_VERSION, KONDUCTOR_API_VERSION],
+    )
 }
 
 fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    expect_literal(deserializer, "kind", KIND, None)
+    expect_literal(deserializer, "kind", &[KIND])
 }
 
 fn task_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
@@ -209,10 +203,18 @@ impl Resource {
             spec.backoff_max = duration_text(backoff_max_ms);
         }
 
+        let metadata = Metadata {
+            name: status.name.clone(),
+            namespace: Some(namespace.into()),
+            labels: status.metadata.labels.clone(),
+            annotations: kube_fields::user_annotations(&status.metadata.annotations),
+            ..Metadata::default()
+        };
+
         Self {
             api_version: API_VERSION.into(),
             kind: KIND.into(),
-            metadata: Metadata::of(namespace, status),
+            metadata,
             spec,
             status: Some(status_json(status)),
         }
@@ -312,8 +314,4 @@ fn status_json(status: &Status) -> Value {
         "conditions": conditions.collect::<Value>(),
     });
     without_nulls(fields).into()
-}
-
-pub(super) fn yaml(resource: &Resource) -> Result<String, CliError> {
-    serde_saphyr::to_string(resource).map_err(|error| CliError::usage(error.to_string()))
 }

@@ -96,12 +96,8 @@ fn identify(entry: &Entry<'_>) -> Object {
 /// Returns the key of a map entry as text, unless the map is known to have another key type.
 fn key_field(entry: &Entry<'_>) -> (&'static str, Value) {
     // The type name of a map has the form `(KEY, VALUE)`.
-    let may_be_text = entry.type_name.as_deref().is_none_or(|type_name| {
-        let key_type = type_name
-            .strip_prefix('(')
-            .and_then(|it| it.split_once(", "));
-        key_type.is_some_and(|(key_type, _)| key_type == CELL_TYPE)
-    });
+    let has_text_keys = |type_name: &str| type_name.starts_with(&format!("({CELL_TYPE}, "));
+    let may_be_text = entry.type_name.as_deref().is_none_or(has_text_keys);
 
     let mut rest = entry.key;
     match String::decode(&mut rest) {
@@ -142,13 +138,8 @@ fn describe(entry: &Entry<'_>, content: &Content) -> Object {
 /// Returns a value as `once cell --json` shows it if it is a string, and otherwise as it is stored.
 fn value_fields(entry: &Entry<'_>, encoded: &[u8]) -> Value {
     let may_be_string = entry.type_name.as_deref().is_none_or(|type_name| {
-        let map_value_type = type_name
-            .strip_suffix(')')
-            .and_then(|it| it.rsplit_once(", "));
-        match (entry.kind, map_value_type) {
-            (EntryKind::Cell, _) | (_, None) => type_name == CELL_TYPE,
-            (_, Some((_, value_type))) => value_type == CELL_TYPE,
-        }
+        let is_map = !matches!(entry.kind, EntryKind::Cell);
+        type_name == CELL_TYPE || (is_map && type_name.ends_with(&format!(", {CELL_TYPE})")))
     });
 
     if may_be_string && let Some(bytes) = string_bytes(encoded) {

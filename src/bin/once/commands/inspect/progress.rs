@@ -23,13 +23,6 @@ impl ProgressNotes {
         }
     }
 
-    pub(super) fn on_source(&mut self, path: &Path, number: usize, sources: usize) {
-        self.note(&format!(
-            "reading {} ({number} of {sources})",
-            path.display()
-        ));
-    }
-
     pub(super) fn on_rows(&mut self, path: &Path, rows: u64) {
         if self.is_due() {
             self.note(&format!("reading {}: {rows} rows verified", path.display()));
@@ -50,7 +43,7 @@ impl ProgressNotes {
         self.last_note_at.elapsed() >= NOTE_INTERVAL
     }
 
-    fn note(&mut self, text: &str) {
+    pub(super) fn note(&mut self, text: &str) {
         self.progress.spin_or_note(text);
         self.last_note_at = Instant::now();
     }

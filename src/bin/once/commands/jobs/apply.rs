@@ -5,7 +5,7 @@ use std::slice;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use raft_once::internal::display_name;
-use raft_once::job::{self, Applied, JobsError, Status};
+use raft_once::job::{Applied, Jobs, JobsError, Status};
 
 use super::documents::Document;
 use super::listing::{print_schedule, views};
@@ -22,7 +22,7 @@ const LOOKUP_CONCURRENCY: usize = 32;
 /// Returns the current job of each document. This also waits until the cluster responds, so that a
 /// later retry indicates a lost response and not a slow connection.
 async fn find_all(
-    jobs: &job::Jobs,
+    jobs: &Jobs,
     common: &CommonArgs,
     documents: &[Document],
 ) -> Result<Vec<Option<Status>>, JobsError> {
@@ -55,11 +55,7 @@ where
     }
 }
 
-pub(super) async fn create(
-    jobs: &job::Jobs,
-    common: &CommonArgs,
-    document: &Document,
-) -> ExitResult {
+pub(super) async fn create(jobs: &Jobs, common: &CommonArgs, document: &Document) -> ExitResult {
     let documents = slice::from_ref(document);
     let progress = Progress::new(common.json);
     progress.spin("looking up the jobs");
@@ -94,7 +90,7 @@ pub(super) async fn create(
 /// Most jobs of a deployment are unchanged, so all are first looked up concurrently. Changes are
 /// sent one at a time, so that IDs follow the order of the files and none is sent after an outage.
 pub(super) async fn apply(
-    jobs: &job::Jobs,
+    jobs: &Jobs,
     common: &CommonArgs,
     documents: &[Document],
     will_prune: bool,
@@ -152,10 +148,10 @@ pub(super) async fn apply(
             Applied::Unchanged => "unchanged",
         };
         if !common.json {
-            let line = format!("{} {label}\n", console::escape(&display_name(&job)));
-            if let Err(write_error) = console::print(&line) {
+            let line = format!("{} {label}", console::escape(&display_name(&job)));
+            if let Err(write_error) = console::print_line(line) {
                 // Apply the remaining jobs even if standard output is closed.
-                console::error(false, &write_error);
+                common.print_error(&write_error);
                 code = code.max(write_error.code);
             }
         }
@@ -174,7 +170,7 @@ pub(super) async fn apply(
 
 /// Applies the documents, and then deletes the named jobs that are not among them.
 pub(super) async fn apply_and_prune(
-    jobs: &job::Jobs,
+    jobs: &Jobs,
     common: &CommonArgs,
     documents: &[Document],
     is_confirmed: bool,
@@ -199,7 +195,7 @@ pub(super) async fn apply_and_prune(
         request(common, || jobs.delete(job.id())).await?;
         let text = format!("{} deleted", display_name(&job));
         if common.json {
-            console::note(true, &text);
+            common.note(text);
         } else {
             // Delete the remaining jobs even if standard output is closed.
             let _ = console::print_line(text);

@@ -80,7 +80,7 @@ pub(super) fn print_list(common: &CommonArgs, mut statuses: Vec<Status>) -> Exit
 
     for job in &statuses {
         for note in notes(job).chain(job.notification_error().map(String::from)) {
-            console::note(false, &format!("{}: {note}", display_name(job)));
+            common.note(format!("{}: {note}", display_name(job)));
         }
     }
     Ok(0)
