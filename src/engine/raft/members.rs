@@ -134,7 +134,7 @@ pub(super) async fn set_voters(
         }
         .into());
     }
-    check_newcomers(raft, &members, &voters).await?;
+    check_new_voters(raft, &members, &voters).await?;
 
     // Remove the learners of earlier changes, except one that is catching up to replace a voter
     // that stays.
@@ -175,7 +175,7 @@ pub(super) async fn replace_voter(
         // An earlier request already replaced it, but the response was lost.
         (None, true) => {}
     }
-    check_newcomers(raft, &members, &voters).await?;
+    check_new_voters(raft, &members, &voters).await?;
 
     let is_abandoned = |learner: &Member| learner.name == name;
     change_voters(raft, &members, &voters, is_abandoned, deadline, deadline).await
@@ -466,7 +466,7 @@ async fn check_availability(
 
 /// Checks that the voters that are not yet learners may join. Only each of them knows whether its
 /// storage is temporary, as when the volume with the disk that it would retire is not mounted.
-async fn check_newcomers(
+async fn check_new_voters(
     raft: &Raft,
     members: &Members,
     voters: &[Member],
