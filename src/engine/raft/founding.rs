@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{EntryPayload, Membership};
 
+use super::Raft;
 use super::types::{RaftEntry, encode_entry, log_id};
-use super::{OpenRaft, Raft};
 use crate::engine::peer::Member;
 use crate::engine::storage::{Log, LogPosition};
 
@@ -40,8 +40,7 @@ pub(crate) async fn begin_first_election(raft: &Raft, is_candidate: bool) {
     raft.election.wait_for_election();
 
     if is_candidate && raft.log.vote().is_none() {
-        let elect = |core: OpenRaft| async move { core.trigger().elect(false).await };
         // A failure means that the core has stopped, which is reported elsewhere.
-        raft.call(elect).await;
+        raft.call(raft.core.trigger().elect(false)).await;
     }
 }

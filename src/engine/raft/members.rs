@@ -270,10 +270,8 @@ pub(super) async fn change_membership(
     let is_latest = Precondition::LastMembershipLogId {
         last_membership_log_id: based_on.map(log_id),
     };
-    let write = raft.call(|core: OpenRaft| async move {
-        // `false`: removed voters are not retained as learners.
-        core.change_membership_if(change, false, [is_latest]).await
-    });
+    // `false`: removed voters are not retained as learners.
+    let write = raft.call(raft.core.change_membership_if(change, false, [is_latest]));
 
     let result = timeout_at(deadline, write).await;
     let result = result.map_err(|_| WriteError::Indeterminate)?;

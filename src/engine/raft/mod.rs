@@ -41,6 +41,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -81,6 +82,7 @@ use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
 use replication::proposals::QueuedProposal;
+use replication::serve;
 use replication_gate::ReplicationGate;
 use state_store::StateStore;
 
@@ -278,14 +280,20 @@ impl Raft {
     }
 
     /// Calls into openraft. Returns `None` if the core has stopped or stops during the call.
-    async fn call<F: Future + Send>(&self, call: impl FnOnce(OpenRaft) -> F) -> Option<F::Output> {
+    fn call<'a, T>(
+        &self,
+        call: impl Future<Output = T> + Send + 'a,
+    ) -> impl Future<Output = Option<T>> {
         // openraft's futures are large. Unless their types are erased, the code that drops them is
         // compiled again for every caller.
-        let call = self.log_filter.run(call(self.core.clone()).boxed());
-        tokio::select! {
-            biased;
-            () = self.core_stopped.cancelled() => None,
-            output = call => Some(output),
+        let call: BoxFuture<'a, T> = call.boxed();
+        let call = self.log_filter.run(call);
+        async {
+            tokio::select! {
+                biased;
+                () = self.core_stopped.cancelled() => None,
+                output = call => Some(output),
+            }
         }
     }
 
@@ -351,12 +359,9 @@ impl Raft {
     /// Runs the ReadIndex protocol: returns the index that a voter must apply before it serves a
     /// linearizable read that begins now. Returns `None` if this voter is not the leader.
     pub(crate) async fn read_index(&self) -> Option<u64> {
-        let confirm = |core: OpenRaft| async move {
-            let confirmed = core.get_read_linearizer(ReadPolicy::ReadIndex).await;
-            confirmed.ok().map(|read| read.read_log_id().index())
-        };
-
-        self.call(confirm).await?
+        let confirm = self.core.get_read_linearizer(ReadPolicy::ReadIndex);
+        let confirmed = self.call(confirm).await?.ok()?;
+        Some(confirmed.read_log_id().index())
     }
 
     /// Waits until this voter has applied the log up to `index`. Returns `None` if it stops first.
@@ -456,13 +461,8 @@ impl Raft {
 
     /// Handles an encoded Raft RPC from another voter and returns the encoded response.
     pub(crate) async fn handle_request(self: &Arc<Self>, frame: &[u8]) -> Vec<u8> {
-        let this = self.clone();
         let response = match RaftRequest::decode(frame) {
-            Ok(request) => {
-                let handle =
-                    |_| async move { replication::serve::handle_request(&this, request).await };
-                self.call(handle).await
-            }
+            Ok(request) => self.call(serve::handle_request(self, request)).await,
             Err(_) => None,
         };
 
@@ -472,10 +472,7 @@ impl Raft {
 
     /// Serves a leader's AppendEntries stream until it ends.
     pub(crate) async fn serve_appends(self: &Arc<Self>, stream: FrameStream) {
-        let this = self.clone();
-        let serve_stream =
-            |_| async move { replication::serve::serve_appends(&this, stream).await };
-        self.call(serve_stream).await;
+        self.call(serve::serve_appends(self, stream)).await;
     }
 
     /// Returns the members that lag far behind this leader, with their lag in entries.
@@ -544,9 +541,8 @@ impl Raft {
             return false;
         };
 
-        let transfer =
-            |core: OpenRaft| async move { core.trigger().transfer_leader(successor).await };
-        if let Some(Ok(())) = self.call(transfer).await {
+        let trigger = self.core.trigger();
+        if let Some(Ok(())) = self.call(trigger.transfer_leader(successor)).await {
             let mut status = self.status.clone();
             let leader_changed = status
                 .wait_for(|status| status.leader.is_some_and(|leader| leader != self.local_id));

@@ -14,11 +14,11 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
+use crate::engine::raft::Raft;
 use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT};
 use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::state_store::persist;
-use crate::engine::raft::{OpenRaft, Raft};
 use crate::engine::storage::{DiskSpace, HIGH_WATER_PERCENT, LogPosition, VoterState};
 use crate::id::NodeId;
 
@@ -246,8 +246,7 @@ pub(crate) async fn run_fill_trigger(raft: Weak<Raft>) {
 /// Purges the log up to `index`. An error means that the core has stopped, which is reported
 /// elsewhere.
 async fn purge(raft: &Raft, index: u64) {
-    let trigger = |core: OpenRaft| async move { core.trigger().purge_log(index).await };
-    raft.call(trigger).await;
+    raft.call(raft.core.trigger().purge_log(index)).await;
 }
 
 /// Requests a snapshot if it can be written. openraft ignores the request while it builds one, or
@@ -257,8 +256,7 @@ async fn trigger_snapshot(raft: &Raft) {
         return;
     }
 
-    let trigger = |core: OpenRaft| async move { core.trigger().snapshot().await };
-    raft.call(trigger).await;
+    raft.call(raft.core.trigger().snapshot()).await;
 }
 
 /// Returns whether the entries since the last snapshot, or their rows, are enough for the next one.

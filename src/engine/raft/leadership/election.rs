@@ -29,10 +29,10 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep_until};
 
 use crate::engine::peer::is_responsive;
+use crate::engine::raft::Raft;
 use crate::engine::raft::config::Timing;
 use crate::engine::raft::runtime::Runtime;
 use crate::engine::raft::types::to_raft_vote;
-use crate::engine::raft::{OpenRaft, Raft};
 use crate::engine::storage::{LogPosition, Vote};
 use crate::id::NodeId;
 use crate::sync::lock;
@@ -306,7 +306,7 @@ pub(crate) async fn run_election_timer(raft: Weak<Raft>, timer: Arc<ElectionTime
 
         // Wait for the core, which handles nothing while it fsyncs a vote. Rounds that queued up
         // behind the fsync would disrupt the very election that the vote belongs to.
-        let wait_for_core = |core: OpenRaft| async move { core.with_raft_state(|_| ()).await };
+        let wait_for_core = raft.core.with_raft_state(|_| ());
         let Some(Ok(())) = raft.call(wait_for_core).await else {
             return;
         };
@@ -317,8 +317,8 @@ pub(crate) async fn run_election_timer(raft: Weak<Raft>, timer: Arc<ElectionTime
 
         timer.begin_round();
         suspect_leader(&raft).await;
-        let pre_vote = |core: OpenRaft| async move { core.trigger().elect(true).await };
-        raft.call(pre_vote).await;
+        let is_pre_vote = true;
+        raft.call(raft.core.trigger().elect(is_pre_vote)).await;
     }
 }
 
@@ -353,8 +353,7 @@ async fn end_core_lease(raft: &Raft) {
     let is_for_other_leader = |vote: &Vote| vote.committed && vote.node != raft.local_id;
     if let Some(vote) = raft.log.vote().filter(is_for_other_leader) {
         let request = TransferLeaderRequest::new(to_raft_vote(vote), vote.node.as_u64(), None);
-        let transfer = |core: OpenRaft| async move { core.handle_transfer_leader(request).await };
-        raft.call(transfer).await;
+        raft.call(raft.core.handle_transfer_leader(request)).await;
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) async fn run_proposer(raft: Weak<Raft>, mut queue: mpsc::Receiver<Que
 
         let Some(voter) = raft.upgrade() else { return };
         // tokio's cooperative budget would let the core run in the middle of a batch, and split it.
-        let submit_all = |core| unconstrained(submit(core, batch));
+        let submit_all = unconstrained(submit(&voter.core, batch));
         voter.call(submit_all).await;
         drop(voter);
 
@@ -113,7 +113,7 @@ fn has_backlog(raft: &Weak<Raft>, applied: &mut watch::Receiver<u64>) -> bool {
     })
 }
 
-async fn submit(core: OpenRaft, batch: Vec<QueuedProposal>) {
+async fn submit(core: &OpenRaft, batch: Vec<QueuedProposal>) {
     for proposal in batch {
         let sent = match proposal {
             QueuedProposal::Awaited(command, responder) => {

@@ -284,7 +284,7 @@ async fn core_stops_when_last_handle_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn pending_call_returns_when_core_stops() {
     let (raft, _, _machines) = single_voter(StateConfig::default()).await;
-    let call = timeout(10 * SECOND, raft.call(|_| pending::<()>()));
+    let call = timeout(10 * SECOND, raft.call(pending::<()>()));
     assert_eq!(tokio::join!(call, raft.stop()), (Ok(None), ()));
 }
 
