@@ -69,7 +69,7 @@ pub(super) async fn is_ready(state: &StateCell, server: Option<&Arc<Server>>) ->
 ///
 /// Such a member may be up to date, but no quorum can count on it.
 pub(super) fn describe_learner(server: &Server, local: &Member) -> Option<String> {
-    let members = server.raft()?.status().borrow().members.clone();
+    let members = server.raft()?.members();
     if members.voters.is_empty() || members.is_voter(local.id) {
         return None;
     }
@@ -101,7 +101,7 @@ pub(super) fn hangs_alone(server: &Server, local_id: NodeId, health: &HealthMoni
 
     let reports = health.latest();
     let is_stalled = |id| reports.get(&id).is_some_and(|it| it.is_disk_stalled);
-    let members = raft.status().borrow().members.clone();
+    let members = raft.members();
     members.is_quorum(|id| *id != local_id && !is_stalled(*id))
 }
 

@@ -265,7 +265,7 @@ impl Node {
     /// Looks up a voter's name in the membership, the connected peers and this node's own identity.
     pub(super) fn name_of(&self, id: NodeId) -> Option<String> {
         let raft = self.server.as_ref().and_then(|server| server.raft());
-        let members = raft.map(|raft| raft.status().borrow().members.clone());
+        let members = raft.map(|raft| raft.members());
         let member = members.and_then(|members| members.nodes.get(&id).cloned());
 
         let peer = || self.links.peer(id);

@@ -23,7 +23,6 @@
 //!   still leaves, and their work cannot commit.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
@@ -36,8 +35,8 @@ use crate::engine::peer::{
     Audience, Links, REACTION_TIMEOUT, Standing, Work, WorkReports, request_standing,
     wait_for_new_observers,
 };
+use crate::engine::raft::Raft;
 use crate::engine::raft::progress::known_commit_index;
-use crate::engine::raft::{Members, Raft};
 use crate::id::NodeId;
 
 /// How long a voter that is needed stays for nodes that are not stopping. It outlasts an ordinary
@@ -97,7 +96,7 @@ async fn wait_for_ready_quorum(raft: &Raft, links: &Links) {
 
     let mut backoff = POLL_BACKOFF;
     loop {
-        let members = members(raft);
+        let members = raft.members();
         if !members.is_voter(links.local.id()) {
             return;
         }
@@ -133,7 +132,7 @@ async fn wait_for_work(raft: &Raft, links: &Links, began_at: Instant, limits: St
         // Staying helps nobody if there is no quorum even with this voter.
         let is_present =
             |id: &NodeId| *id == links.local.id() || links.is_linked(*id) || reports.contains(*id);
-        if !members(raft).is_quorum(is_present) {
+        if !raft.members().is_quorum(is_present) {
             return;
         }
 
@@ -177,7 +176,7 @@ fn poll_standings<'a>(
     raft: &Raft,
     links: &'a Links,
 ) -> impl Stream<Item = (NodeId, Option<Standing>)> + Unpin + use<'a> {
-    let members = members(raft);
+    let members = raft.members();
     let committed = known_commit_index(raft);
 
     let others = members.nodes.keys().copied();
@@ -185,8 +184,4 @@ fn poll_standings<'a>(
         .filter(|id| *id != links.local.id() && members.is_voter(*id))
         .map(|id| async move { (id, request_standing(links, id, committed).await) })
         .collect::<FuturesUnordered<_>>()
-}
-
-fn members(raft: &Raft) -> Arc<Members> {
-    raft.status().borrow().members.clone()
 }

@@ -223,14 +223,14 @@ async fn begin_change(
         return Err(WriteError::NotLeader.into());
     }
 
-    let mut status = raft.status.clone();
-    let current = status.borrow().members.clone();
+    let current = raft.members();
     // Two voter sets mean a joint configuration.
     if let [_, _] = current.voters.as_slice() {
         leave_joint_config(raft, &current, deadline).await?;
     }
 
     // The published status follows the core asynchronously, so it may still be the joint one.
+    let mut status = raft.status();
     let is_uniform = status.wait_for(|status| status.members.voters.len() == 1);
     let uniform = timeout_at(deadline, is_uniform).await;
     let uniform = uniform.map_err(|_| MembersRefused::Busy)?;

@@ -25,7 +25,7 @@ pub(super) async fn run_membership_reconciler(raft: Weak<Raft>) {
     loop {
         sleep(RECONCILE_INTERVAL).await;
         let Some(raft) = raft.upgrade() else { return };
-        let members = raft.status.borrow().members.clone();
+        let members = raft.members();
 
         // An uncommitted membership may still be rolled back.
         let is_committed = members

@@ -378,12 +378,17 @@ impl Raft {
             return self.state.read().ok();
         }
 
+        self.on_writer(VoterState::read_stored).await.ok()
+    }
+
+    /// Runs `work` on the state's writer thread. Fails with `Closed` if that thread has stopped.
+    async fn on_writer<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&VoterState) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
         let state = self.state.clone();
-        let reader = self
-            .blocking
-            .run_on_writer(move || state.read_stored())
-            .await;
-        reader.ok()?.ok()
+        let result = self.blocking.run_on_writer(move || work(&state)).await;
+        result.unwrap_or(Err(StorageError::Closed))
     }
 
     pub(crate) fn last_verification(&self) -> Option<background::scrubber::Verification> {
@@ -500,6 +505,11 @@ impl Raft {
         self.status.clone()
     }
 
+    /// Returns the latest membership that this voter knows, which may not be committed yet.
+    pub(crate) fn members(&self) -> Arc<Members> {
+        self.status.borrow().members.clone()
+    }
+
     pub(crate) fn is_leader(&self) -> bool {
         self.status.borrow().leader == Some(self.local_id)
     }
@@ -524,7 +534,7 @@ impl Raft {
         is_eligible: impl Fn(NodeId) -> bool,
     ) -> bool {
         let metrics = self.core.metrics().borrow_watched().clone();
-        let members = self.status.borrow().members.clone();
+        let members = self.members();
         let lags = self.lagging_members();
 
         let followers = metrics.replication.into_iter().flatten();

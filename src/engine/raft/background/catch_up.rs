@@ -176,16 +176,15 @@ async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
         let stored = incoming.stored.notified();
         let guard = incoming.transfer_lock.clone().lock_owned().await;
 
-        let state = raft.state.clone();
         let incoming_page = page.clone();
-        let store = move || {
+        let store = move |state: &VoterState| {
             let _guard = guard;
             match state.next_page_request()? {
                 page_request if incoming_page.is_ahead_of(&page_request) => Ok(page_request),
                 _ => state.stage_page(&incoming_page),
             }
         };
-        let page_request = raft.blocking.run_on_writer(store).await.ok()?.ok()?;
+        let page_request = raft.on_writer(store).await.ok()?;
 
         if !page.is_ahead_of(&page_request) {
             lock(&incoming.room).on_staged(&page);
@@ -203,16 +202,14 @@ async fn store_in_order(raft: &Raft, page: StatePage) -> Option<PageRequest> {
 
 /// Handles a snapshot transfer request on the follower.
 pub(crate) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftResponse {
-    let state = raft.state.clone();
     let transfer_lock = raft.incoming_pages.transfer_lock.clone();
     let page_request = match request {
         RaftRequest::NextPage | RaftRequest::Page(_) if !has_room(raft) => None,
         RaftRequest::NextPage => {
             let _guard = transfer_lock.lock().await;
             let needs_all_rows = raft.incoming_pages.needs_all_rows.load(Ordering::Relaxed);
-            let read = move || state.first_page_request(needs_all_rows);
-            let page_request = raft.blocking.run_on_writer(read).await;
-            page_request.ok().and_then(Result::ok)
+            let read = raft.on_writer(move |state| state.first_page_request(needs_all_rows));
+            read.await.ok()
         }
         RaftRequest::Page(bytes) => {
             let Ok(page) = StatePage::decode(&bytes) else {
@@ -273,16 +270,12 @@ pub(crate) async fn handle_request(raft: &Raft, request: RaftRequest) -> RaftRes
 /// Returns whether the snapshot at `at` is completely staged and continues this voter's history.
 /// Retires the voter if the two have diverged.
 async fn may_install(raft: &Raft, leader: Vote, at: LogPosition) -> bool {
-    let state = raft.state.clone();
-    let compare = move || {
+    let compare = move |state: &VoterState| {
         // Check this first, because openraft stops this voter if an installation fails.
-        let is_complete = state.next_page_request().ok()?.is_complete_for(at);
-        if !is_complete {
-            return None;
-        }
-        state.compare_staged().ok()
+        let is_complete = state.next_page_request()?.is_complete_for(at);
+        is_complete.then(|| state.compare_staged()).transpose()
     };
-    let Ok(Some(comparison)) = raft.blocking.run_on_writer(compare).await else {
+    let Ok(Some(comparison)) = raft.on_writer(compare).await else {
         return false;
     };
 

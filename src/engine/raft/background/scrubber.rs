@@ -54,7 +54,9 @@ pub(crate) async fn run_scrubber(raft: Weak<Raft>) {
 
         let started_at = *pass_started_at.get_or_insert_with(Instant::now);
         let step_started_at = Instant::now();
-        match step(&raft, cursor).await {
+        let bytes_max = step_bytes(&raft);
+        let step = raft.on_writer(move |state| state.scrub(&cursor, bytes_max));
+        match step.await {
             Ok(Some(next)) => {
                 cursor = next;
                 let seconds = step_bytes(&raft) as f64 / BYTES_PER_SECOND as f64;
@@ -82,13 +84,11 @@ pub(crate) async fn run_scrubber(raft: Weak<Raft>) {
 pub(crate) async fn verify_rows(raft: &Raft) -> Result<(), StorageError> {
     let mut cursor = ScrubCursor::FIRST_ROW;
     loop {
-        let state = raft.state.clone();
         let bytes_max = step_bytes(raft);
         let queued_at = Instant::now();
-        let turn = move || take_turn(&state, cursor, bytes_max, queued_at.elapsed());
+        let turn = move |state: &_| take_turn(state, cursor, bytes_max, queued_at.elapsed());
 
-        let result = raft.blocking.run_on_writer(turn).await;
-        match result.unwrap_or(Err(StorageError::Closed)) {
+        match raft.on_writer(turn).await {
             Ok(Some(next)) => cursor = next,
             Err(corruption @ StorageError::Corrupt(_)) => {
                 record(raft, Some(&corruption));
@@ -127,14 +127,6 @@ fn take_turn(
 /// thousandth of the file, so steps grow with the file.
 fn step_bytes(raft: &Raft) -> usize {
     BYTES_PER_SECOND.max((raft.state.file_bytes() / STEP_FILE_DIVISOR) as usize)
-}
-
-async fn step(raft: &Raft, cursor: ScrubCursor) -> Result<Option<ScrubCursor>, StorageError> {
-    let state = raft.state.clone();
-    let bytes_max = step_bytes(raft);
-    let scrub = move || state.scrub(&cursor, bytes_max);
-    let result = raft.blocking.run_on_writer(scrub).await;
-    result.unwrap_or(Err(StorageError::Closed))
 }
 
 /// Publishes the result of a pass.

@@ -7,7 +7,7 @@ use crate::engine::raft::Raft;
 /// Returns whether this voter is still a member although a peer announces its removal by the
 /// membership entry at `at`.
 pub(crate) fn is_member_since(raft: &Raft, at: MembershipPosition) -> bool {
-    let members = raft.status().borrow().members.clone();
+    let members = raft.members();
 
     // A voter that is stopping cannot read its state, and in doubt it stays a member.
     let Ok(applied) = raft.state.applied().map(|applied| applied.at) else {

@@ -80,7 +80,7 @@ pub(crate) async fn run_check_quorum(raft: Weak<Raft>, gate: ReplicationGate, ti
 /// full queue is therefore the likelier cause, and another leader would wait in the same queue.
 fn quorum_timeout(raft: &Raft, timing: Timing) -> Duration {
     let timeout = QUORUM_TIMEOUT_LEASES * timing.lease();
-    let members = raft.status.borrow().members.clone();
+    let members = raft.members();
 
     if members.is_quorum(|id| *id == raft.local_id || raft.links.is_linked(*id)) {
         timeout.max(LINKED_QUORUM_TIMEOUT)
@@ -97,7 +97,7 @@ async fn quorum_responds(raft: &Weak<Raft>) -> bool {
 
     let local_id = voter.local_id;
     let links = voter.links.clone();
-    let members = voter.status.borrow().members.clone();
+    let members = voter.members();
     drop(voter);
 
     let ping = async |id: &NodeId| is_responsive(&links, *id).await.then_some(*id);

@@ -179,7 +179,7 @@ async fn wait_for_apply(voter: &Weak<Raft>, append: &Append) {
         raft.log.bytes_after(applied) > LOG_BYTES_KEPT
     };
     let has_quorum_of_others = |raft: &Raft| {
-        let members = raft.status.borrow().members.clone();
+        let members = raft.members();
         members.is_quorum(|id| *id != raft.local_id && raft.links.is_linked(*id))
     };
     let must_wait = |raft: Arc<Raft>| has_backlog(&raft) && has_quorum_of_others(&raft);
