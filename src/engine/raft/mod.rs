@@ -81,7 +81,7 @@ use leadership::election::ElectionTimer;
 use log_filter::LogFilter;
 use log_store::LogStore;
 use messages::{RaftRequest, RaftResponse};
-use replication::proposals::QueuedProposal;
+use replication::proposals::{QUEUED_MAX, QueuedProposal};
 use replication::serve;
 use replication_gate::ReplicationGate;
 use state_store::StateStore;
@@ -121,7 +121,7 @@ pub(crate) struct Raft {
     /// Why this leader has not replaced the empty voters that want to rejoin, by name.
     rejoin_obstacles: Mutex<BTreeMap<String, rejoin::Obstacle>>,
 
-    incoming_pages: Arc<background::catch_up::IncomingPages>,
+    incoming_pages: background::catch_up::IncomingPages,
     disk_monitor: background::disk_monitor::DiskMonitor,
 
     history: history::HistoryCheck,
@@ -160,6 +160,12 @@ pub(crate) enum WriteError {
 #[error("Raft stopped on this voter: {0}")]
 pub(crate) struct RaftStopped(pub(crate) String);
 
+impl RaftStopped {
+    fn new(cause: impl ToString) -> Self {
+        Self(cause.to_string())
+    }
+}
+
 impl Raft {
     /// Starts Raft from the state on disk, on the caller's runtime. Without a stored membership it
     /// stays passive until a leader provides one.
@@ -173,12 +179,11 @@ impl Raft {
             listener,
             blocking,
         } = parts;
-        let to_error = |error: &dyn std::fmt::Display| RaftStopped(error.to_string());
 
         let config = timing
             .to_openraft_config()
             .validate()
-            .map_err(|error| to_error(&error))?;
+            .map_err(RaftStopped::new)?;
 
         let term = log.vote().map_or(0, |vote| vote.term);
         let election = Arc::new(ElectionTimer::new(timing, term));
@@ -187,10 +192,10 @@ impl Raft {
             election: election.clone(),
         };
 
-        let stored = state.applied().map_err(|error| to_error(&error))?;
+        let stored = state.applied().map_err(RaftStopped::new)?;
         log_store
             .reconcile_with_state(stored.at)
-            .map_err(|error| to_error(&error))?;
+            .map_err(RaftStopped::new)?;
         let (state_store, applied) = StateStore::new(state.clone(), listener, blocking.clone());
 
         let gate = ReplicationGate::default();
@@ -215,11 +220,11 @@ impl Raft {
         let core = log_filter
             .run(core.boxed())
             .await
-            .map_err(|error| to_error(&error))?;
+            .map_err(RaftStopped::new)?;
 
-        let (status, publish_status) = status::watch(core.clone());
-        spawn(publish_status);
-        let (proposals, queued_proposals) = replication::proposals::queue();
+        let (status_tx, status) = watch::channel(RaftStatus::default());
+        spawn(status::run_status_publisher(core.clone(), status_tx));
+        let (proposals, queued_proposals) = mpsc::channel(QUEUED_MAX);
 
         let this = Arc::new(Self {
             local_id,
@@ -238,7 +243,7 @@ impl Raft {
             runtime: Handle::current(),
             membership_lock: tokio::sync::Mutex::default(),
             rejoin_obstacles: Mutex::default(),
-            incoming_pages: Arc::default(),
+            incoming_pages: Default::default(),
             disk_monitor: Default::default(),
             history: history::HistoryCheck::new(stored.at),
             last_verification: Mutex::default(),
@@ -259,10 +264,7 @@ impl Raft {
             weak(),
             queued_proposals,
         ));
-        spawn(background::snapshots::run_snapshot_policy(
-            weak(),
-            self.gate.clone(),
-        ));
+        spawn(background::snapshots::run_snapshot_policy(weak()));
         spawn(background::snapshots::run_fill_trigger(weak()));
         spawn(background::scrubber::run_scrubber(weak()));
         spawn(background::disk_monitor::run_disk_monitor(weak()));

@@ -1,5 +1,6 @@
 //! Lets background tasks pause a leader's replication, or exclude old entries from it.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -8,18 +9,9 @@ pub(super) struct ReplicationGate(Arc<GateState>);
 
 #[derive(Debug, Default)]
 struct GateState {
-    /// How many `Pause`s exist.
+    /// How many guards of `pause` exist.
     pauses: AtomicUsize,
     min_index: AtomicU64,
-}
-
-/// Keeps replication paused until it is dropped.
-pub(super) struct Pause<'a>(&'a GateState);
-
-impl Drop for Pause<'_> {
-    fn drop(&mut self) {
-        self.0.pauses.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 impl ReplicationGate {
@@ -28,9 +20,12 @@ impl ReplicationGate {
         self.0.pauses.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn pause(&self) -> Pause<'_> {
+    /// Pauses replication until the returned guard is dropped.
+    pub(super) fn pause(&self) -> impl Sized {
         self.0.pauses.fetch_add(1, Ordering::Relaxed);
-        Pause(&self.0)
+        DropGuard::new(&self.0.pauses, |pauses| {
+            pauses.fetch_sub(1, Ordering::Relaxed);
+        })
     }
 
     /// Returns the index that a follower must have reached to be sent entries instead of a

@@ -18,14 +18,6 @@ pub(crate) struct RaftStatus {
     pub(crate) stopped: Option<String>,
 }
 
-/// Returns a status receiver and the task that updates it.
-pub(super) fn watch(
-    core: OpenRaft,
-) -> (watch::Receiver<RaftStatus>, impl Future<Output = ()> + Send) {
-    let (tx, status) = watch::channel(RaftStatus::default());
-    (status, run_status_publisher(core, tx))
-}
-
 /// Cancels `core_stopped` once the core has stopped and its task has been joined.
 pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
     let (mut metrics, core_stopped) = match raft.upgrade() {
@@ -48,7 +40,7 @@ pub(super) async fn run_core_monitor(raft: Weak<Raft>) {
 }
 
 /// Publishes every change of the core's status, and finally the reason why it has stopped.
-async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
+pub(super) async fn run_status_publisher(core: OpenRaft, tx: watch::Sender<RaftStatus>) {
     let mut metrics = core.server_metrics();
     let mut membership = None;
     let mut members = Arc::default();

@@ -13,12 +13,12 @@
 mod pipeline;
 mod staging_room;
 
+use std::error::Error;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::errors::StreamingError;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -28,10 +28,10 @@ use staging_room::StagingRoom;
 use crate::engine::peer::Links;
 use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::PAGE_TIMEOUT_MS;
-use crate::engine::raft::messages::{RaftRequest, RaftResponse, send_request, unreachable};
+use crate::engine::raft::messages::{RaftRequest, RaftResponse, send_request};
 use crate::engine::raft::types::{
-    Members, RaftVote, Snapshot, SnapshotData, SnapshotMeta, Types, from_raft_vote, log_id,
-    position, to_raft_vote,
+    Members, RaftVote, Snapshot, SnapshotData, SnapshotMeta, from_raft_vote, log_id, position,
+    to_raft_vote,
 };
 use crate::engine::raft::{Raft, history};
 use crate::engine::storage::{
@@ -56,11 +56,10 @@ pub(crate) async fn send_snapshot(
     blocking: &BlockingPool,
     vote: RaftVote,
     snapshot: Snapshot,
-) -> Result<RaftVote, StreamingError<Types>> {
-    let to_error = |reason: &dyn std::fmt::Display| StreamingError::from(unreachable(reason));
+) -> Result<RaftVote, Box<dyn Error + Send + Sync>> {
     let (SnapshotData::Rows(rows), Some(at)) = (snapshot.snapshot, snapshot.meta.last_log_id)
     else {
-        return Err(to_error(&"there is no snapshot to send"));
+        return Err("there is no snapshot to send".into());
     };
 
     // Wait here for a follower that is down, because after an error openraft retries ten times
@@ -73,35 +72,32 @@ pub(crate) async fn send_snapshot(
                 break;
             }
         }
-        return Err(to_error(&"the follower was not connected"));
+        return Err("the follower was not connected".into());
     }
 
     // A new learner must find itself in the snapshot's membership. If the stored rows predate the
     // latest membership, flush the state and fail, so that openraft retries with the flushed rows.
-    let latest = state.applied().map_err(|error| to_error(&error))?;
+    let latest = state.applied()?;
     if latest.membership != rows.applied().membership {
         drop(rows);
         let flushing = state.clone();
         // A failure stops this voter.
         let _ = blocking.run_on_writer(move || flushing.flush()).await;
-        return Err(to_error(&"the snapshot had an earlier membership"));
+        return Err("the snapshot had an earlier membership".into());
     }
 
     // Query what the follower lacks. A failure needs no retry here, because no pages have been sent
     // yet and so no progress is lost.
-    let Some(page_request) = exchange_page_request(links.clone(), to, RaftRequest::NextPage).await
-    else {
-        return Err(to_error(&TransferError::Unresponsive));
-    };
+    let send = |request| exchange_page_request(links.clone(), to, request);
+    let page_request = send(RaftRequest::NextPage).await;
+    let page_request = page_request.ok_or(TransferError::Unresponsive)?;
 
     state.retain_changes_since(position(&at));
     tracing::info!(%to, "sending a snapshot to a lagging voter");
-    let send = |request| exchange_page_request(links.clone(), to, request);
     let on_progress = || state.retain_changes_since(position(&at));
     let started_at = Instant::now();
     let pages = SpooledPages::start(state, blocking, rows, page_request);
-    let sent = send_pages(pages, send, on_progress).await;
-    sent.map_err(|error| to_error(&error))?;
+    send_pages(pages, send, on_progress).await?;
 
     tracing::info!(%to, took = ?started_at.elapsed(), "the voter is installing the snapshot");
     let install = RaftRequest::Install {
@@ -123,11 +119,11 @@ pub(crate) async fn send_snapshot(
         }
     };
 
-    match response.map_err(|error| to_error(&error))? {
+    match response? {
         RaftResponse::Installed {
             vote: follower_vote,
         } => Ok(to_raft_vote(follower_vote)),
-        _ => Err(to_error(&"the follower did not install the snapshot")),
+        _ => Err("the follower did not install the snapshot".into()),
     }
 }
 

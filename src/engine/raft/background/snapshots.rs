@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep};
 use crate::engine::raft::Raft;
 use crate::engine::raft::blocking::BlockingPool;
 use crate::engine::raft::config::{IDLE_SNAPSHOT_DELAY, LOG_BYTES_KEPT, LOG_ENTRIES_KEPT};
-use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::state_store::persist;
 use crate::engine::storage::{DiskSpace, HIGH_WATER_PERCENT, LogPosition, VoterState};
 use crate::id::NodeId;
@@ -62,7 +61,7 @@ pub(crate) fn catch_up_log_bytes(state: &VoterState) -> u64 {
 }
 
 /// Maintains the state and triggers snapshots and compaction until the voter is dropped.
-pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate) {
+pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>) {
     let (state, blocking) = match raft.upgrade() {
         Some(voter) => (voter.state.clone(), voter.blocking.clone()),
         None => return,
@@ -131,7 +130,7 @@ pub(crate) async fn run_snapshot_policy(raft: Weak<Raft>, gate: ReplicationGate)
                 .purge_index_retaining(kept_bytes)
                 .min(snapshot_index);
             purge(&raft, purge_index).await;
-            gate.set_min_index(purge_index);
+            raft.gate.set_min_index(purge_index);
         }
 
         // Purge by the number of entries, unless they are kept for a catch-up.

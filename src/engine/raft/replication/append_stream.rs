@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use openraft::errors::{RPCError, Unreachable};
+use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -19,7 +19,7 @@ use crate::engine::peer::FrameStream;
 use crate::engine::raft::config::{
     APPEND_BYTES_IN_FLIGHT_MAX, APPENDS_IN_FLIGHT_MAX, COMMIT_NOTICE_DELAY, MESSAGE_BYTES_MAX,
 };
-use crate::engine::raft::messages::{Append, Appended};
+use crate::engine::raft::messages::{Append, Appended, unreachable};
 use crate::engine::raft::replication_gate::ReplicationGate;
 use crate::engine::raft::types::{
     LogId, Types, encode_entry, from_raft_vote, log_id, position, to_raft_vote,
@@ -217,8 +217,7 @@ where
 
     fn fail(mut self, reason: &str) -> (AppendResult, Self) {
         self.stream = None;
-        let error = Unreachable::<Types>::from_string(reason.to_string());
-        (Err(error.into()), self)
+        (Err(unreachable(reason).into()), self)
     }
 }
 

@@ -39,6 +39,8 @@ use crate::sync::lock;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 
+/// The parts of this voter that all of its clients share.
+#[derive(Clone)]
 pub(crate) struct RaftPeerFactory {
     pub(crate) links: Arc<Links>,
     pub(crate) timing: Timing,
@@ -55,13 +57,7 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
     async fn new_client(&mut self, target: u64, _: &Member) -> RaftPeer {
         RaftPeer {
             to: NodeId::from_u64(target),
-            links: self.links.clone(),
-            timing: self.timing,
-            election: self.election.clone(),
-            log_ends: self.log_ends.clone(),
-            state: self.state.clone(),
-            blocking: self.blocking.clone(),
-            gate: self.gate.clone(),
+            shared: self.clone(),
             idle: IdleStream::default(),
             is_for_heartbeats: false,
         }
@@ -78,13 +74,7 @@ impl RaftNetworkFactory<Types> for RaftPeerFactory {
 /// openraft's client for one other voter.
 pub(crate) struct RaftPeer {
     to: NodeId,
-    links: Arc<Links>,
-    timing: Timing,
-    election: Arc<ElectionTimer>,
-    log_ends: VoterLogEnds,
-    state: VoterState,
-    blocking: BlockingPool,
-    gate: ReplicationGate,
+    shared: RaftPeerFactory,
     idle: IdleStream,
     /// Whether openraft uses this client only for heartbeats, which are retransmitted.
     is_for_heartbeats: bool,
@@ -99,7 +89,7 @@ impl RaftPeer {
         }
 
         let open = async {
-            let mut stream = self.links.open(self.to).await?;
+            let mut stream = self.shared.links.open(self.to).await?;
             stream.send(StreamKind::Appends.encode()).await?;
             Ok(stream)
         };
@@ -115,7 +105,7 @@ impl RaftPeer {
     {
         let stream = self.take_or_open_stream().await.map_err(unreachable)?;
         let idle = self.idle.clone();
-        let gate = self.gate.clone();
+        let gate = self.shared.gate.clone();
         let appends = AppendStream::new(stream, requests, idle, gate);
         Ok(stream::unfold(appends, AppendStream::next))
     }
@@ -130,14 +120,14 @@ impl RaftPeer {
             let responses = self.append(stream::iter([request.clone()])).await?;
             Ok(responses.collect().await)
         };
-        let responses = retransmit(self.timing.heartbeat_interval(), send);
-        let responses = timeout(self.timing.rpc_timeout(), responses).await;
+        let responses = retransmit(self.shared.timing.heartbeat_interval(), send);
+        let responses = timeout(self.shared.timing.rpc_timeout(), responses).await;
         responses.map_err(|_| unreachable("the follower did not respond"))?
     }
 
     async fn call(&self, request: RaftRequest) -> RpcResult<RaftResponse> {
-        let response =
-            send_request(&self.links, self.to, &request, self.timing.rpc_timeout()).await;
+        let rpc_timeout = self.shared.timing.rpc_timeout();
+        let response = send_request(&self.shared.links, self.to, &request, rpc_timeout).await;
         Ok(response.map_err(unreachable)?)
     }
 
@@ -145,7 +135,7 @@ impl RaftPeer {
     /// also starts rounds by its own timer. That timer stays on because it elects a single voter
     /// without delay.
     fn check_campaigning(&self) -> RpcResult<()> {
-        if self.election.is_campaigning() {
+        if self.shared.election.is_campaigning() {
             Ok(())
         } else {
             Err(unreachable("this voter is not campaigning").into())
@@ -175,7 +165,9 @@ impl RaftPeer {
                     && !pre_vote
                     && let Some(last) = last
                 {
-                    self.log_ends.on_vote_granted(vote.term, self.to, last);
+                    self.shared
+                        .log_ends
+                        .on_vote_granted(vote.term, self.to, last);
                 }
 
                 let last = last.map(log_id);
@@ -213,7 +205,7 @@ impl RaftNetworkV2<Types> for RaftPeer {
                 Some(request) if self.is_for_heartbeats => {
                     Ok(stream::iter(self.heartbeat(request.clone()).await?).boxed())
                 }
-                Some(request) => match self.log_ends.predict_conflict(self.to, request) {
+                Some(request) => match self.shared.log_ends.predict_conflict(self.to, request) {
                     Some(conflict) => Ok(stream::iter([Ok(Err(conflict))]).boxed()),
                     None => Ok(self.append(input).await?.boxed()),
                 },
@@ -231,16 +223,17 @@ impl RaftNetworkV2<Types> for RaftPeer {
         // connected yet, or may still honor the old leader's lease. openraft never cancels this
         // call, and an election without a quorum stays undecided, so it needs its own deadline.
         let term = from_raft_vote(&request.vote).term;
-        let deadline = Instant::now() + self.timing.rpc_timeout();
+        let deadline = Instant::now() + self.shared.timing.rpc_timeout();
 
         loop {
             let response = self.request_vote(request.clone(), false).await;
-            let should_retry =
-                response.is_err() && self.election.is_undecided(term) && Instant::now() < deadline;
+            let should_retry = response.is_err()
+                && self.shared.election.is_undecided(term)
+                && Instant::now() < deadline;
             if !should_retry {
                 return response;
             }
-            sleep(self.timing.heartbeat_interval() / 2).await;
+            sleep(self.shared.timing.heartbeat_interval() / 2).await;
         }
     }
 
@@ -264,15 +257,15 @@ impl RaftNetworkV2<Types> for RaftPeer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = catch_up::send_snapshot(
-            &self.links,
+            &self.shared.links,
             self.to,
-            &self.state,
-            &self.blocking,
+            &self.shared.state,
+            &self.shared.blocking,
             vote,
             snapshot,
         );
         tokio::select! {
-            sent = send => Ok(SnapshotResponse::new(sent?)),
+            sent = send => Ok(SnapshotResponse::new(sent.map_err(unreachable)?)),
             closed = cancel => Err(closed.into()),
         }
     }

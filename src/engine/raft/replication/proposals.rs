@@ -25,7 +25,7 @@ use crate::engine::raft::types::{Payload, Responder};
 use crate::engine::raft::{OpenRaft, Raft};
 
 /// The capacity of the queue, which is also the largest batch. Further proposers wait for a slot.
-const QUEUED_MAX: usize = 4_096;
+pub(crate) const QUEUED_MAX: usize = 4_096;
 
 /// No batch is submitted while the log has this many entries that are not applied. It is enough for
 /// 54,000 writes a second with a round trip of 300 ms.
@@ -40,10 +40,6 @@ pub(crate) enum QueuedProposal {
     Awaited(Payload, Responder),
     /// The command is appended only if this voter leads in the given term.
     InTerm(Payload, u64),
-}
-
-pub(crate) fn queue() -> (mpsc::Sender<QueuedProposal>, mpsc::Receiver<QueuedProposal>) {
-    mpsc::channel(QUEUED_MAX)
 }
 
 /// Submits the queued proposals in order, until the voter is dropped.
@@ -140,7 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn batch_waits_until_it_has_its_size_or_the_queue_closes() {
-        let ((sender, mut queue), mut batch) = (queue(), vec![proposal()]);
+        let ((sender, mut queue), mut batch) = (mpsc::channel(QUEUED_MAX), vec![proposal()]);
         for is_full in [false, true] {
             assert!(sender.try_send(proposal()).is_ok());
             let filled = fill(&mut batch, &mut queue, 3).now_or_never();
@@ -153,7 +149,8 @@ mod tests {
 
     #[tokio::test]
     async fn batch_takes_all_queued_proposals_up_to_its_limit() {
-        let ((sender, mut queue), mut batch) = (queue(), vec![proposal(), proposal()]);
+        let ((sender, mut queue), mut batch) =
+            (mpsc::channel(QUEUED_MAX), vec![proposal(), proposal()]);
         while sender.try_send(proposal()).is_ok() {}
         fill(&mut batch, &mut queue, 3).await;
         assert_eq!(batch.len(), QUEUED_MAX);

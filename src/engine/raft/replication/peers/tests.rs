@@ -13,13 +13,15 @@ fn campaign(machines: &SimCluster, from: char, to: char) -> (RaftPeer, VoteReque
     let (timing, term) = (Timing::default(), from.status().borrow().term);
     let peer = RaftPeer {
         to: to.local_id,
-        links: from.links.clone(),
-        timing,
-        election: Arc::new(ElectionTimer::new(timing, term)),
-        log_ends: VoterLogEnds::default(),
-        state: from.state.clone(),
-        blocking: BlockingPool::inline(),
-        gate: ReplicationGate::default(),
+        shared: RaftPeerFactory {
+            links: from.links.clone(),
+            timing,
+            election: Arc::new(ElectionTimer::new(timing, term)),
+            log_ends: VoterLogEnds::default(),
+            state: from.state.clone(),
+            blocking: BlockingPool::inline(),
+            gate: ReplicationGate::default(),
+        },
         idle: IdleStream::default(),
         is_for_heartbeats: false,
     };
@@ -28,7 +30,7 @@ fn campaign(machines: &SimCluster, from: char, to: char) -> (RaftPeer, VoteReque
         node: from.local_id,
         committed: false,
     };
-    peer.election.on_vote(vote);
+    peer.shared.election.on_vote(vote);
     (
         peer,
         VoteRequest::new(
@@ -55,7 +57,7 @@ fn predict_conflict(peer: &RaftPeer, response: &VoteResponse<Types>) -> Option<A
         entries: Vec::new(),
         leader_commit: None,
     };
-    peer.log_ends.predict_conflict(peer.to, &probe)
+    peer.shared.log_ends.predict_conflict(peer.to, &probe)
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +65,7 @@ async fn vote_is_granted_soon_after_the_lease_expires_and_reveals_the_log_end() 
     let (machines, [leader, from, to]) = voters().await;
     let (mut peer, request) = campaign(&machines, from, to);
     machines.net.isolate(addr_of(leader));
-    let limit = peer.timing.lease() + peer.timing.heartbeat_interval();
+    let limit = peer.shared.timing.lease() + peer.shared.timing.heartbeat_interval();
     let response = timeout(limit, vote(&mut peer, request)).await;
     let response = response.unwrap().unwrap();
     assert!(response.vote_granted);
@@ -88,13 +90,13 @@ async fn vote_is_retried_until_its_deadline_unless_the_election_is_decided() {
     assert!(vote(&mut peer, request.clone()).await.is_err());
     assert!(started_at.elapsed() >= RPC_TIMEOUT);
 
-    peer.election.on_vote(Vote {
+    peer.shared.election.on_vote(Vote {
         committed: true,
         ..from_raft_vote(&request.vote)
     });
     let started_at = Instant::now();
     assert!(vote(&mut peer, request).await.is_err());
-    assert!(started_at.elapsed() < peer.timing.heartbeat_interval());
+    assert!(started_at.elapsed() < peer.shared.timing.heartbeat_interval());
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,6 +105,6 @@ async fn pre_vote_does_not_disturb_a_leader_with_a_quorum() {
     let (peer, request) = campaign(&machines, from, leader);
     let before = voter(&machines, leader).log.vote();
     assert!(!peer.request_vote(request, true).await.unwrap().vote_granted);
-    sleep(peer.timing.lease()).await;
+    sleep(peer.shared.timing.lease()).await;
     assert_eq!(voter(&machines, leader).log.vote(), before);
 }
