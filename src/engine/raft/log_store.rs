@@ -57,14 +57,9 @@ impl LogStore {
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
-        let entries = self
-            .log
-            .read(from, to, bytes_max)
-            .map_err(io::Error::other)?;
+        let entries = self.log.read(from, to, bytes_max)?;
         let entries = entries.into_iter().map(decode_entry);
-        entries
-            .collect::<Result<_, _>>()
-            .map_err(|error| io::Error::other(error.to_string()))
+        entries.collect::<Result<_, _>>().map_err(io::Error::other)
     }
 }
 
@@ -86,15 +81,14 @@ pub(super) fn for_each_unapplied_batch(
     mut visit: impl FnMut(Vec<LogEntry>) -> io::Result<()>,
 ) -> io::Result<()> {
     if let Some(applied) = applied
-        && !log_continues_from(log, applied).map_err(io::Error::other)?
+        && !log_continues_from(log, applied)?
     {
         return Ok(());
     }
 
     let mut next = applied.map_or(0, |at| at.index + 1);
     loop {
-        let entries = log.read(next, u64::MAX, APPLY_BATCH_BYTES);
-        let entries = entries.map_err(io::Error::other)?;
+        let entries = log.read(next, u64::MAX, APPLY_BATCH_BYTES)?;
         let Some(last) = entries.last() else {
             return Ok(());
         };
@@ -197,7 +191,7 @@ impl RaftLogStorage<Types> for LogStore {
         let result = rx.await.unwrap_or(Err(StorageError::Closed));
         self.election.on_vote(vote);
 
-        result.map_err(io::Error::other)
+        Ok(result?)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

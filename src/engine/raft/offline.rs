@@ -3,10 +3,9 @@
 use std::io;
 use std::sync::Weak;
 
-use tokio::sync::watch;
-
+use super::BlockingPool;
 use super::log_store::for_each_unapplied_batch;
-use super::state_store::{AppliedChange, ApplyListener, apply};
+use super::state_store::{AppliedChange, ApplyListener, StateStore};
 use super::types::decode_entry;
 use crate::engine::storage::{Log, VoterState};
 
@@ -21,23 +20,21 @@ impl ApplyListener for NoopListener {
 /// Applies the entire log to the state, including entries that are not known to be committed,
 /// because some of those may have been acknowledged. The result is not made durable.
 pub(crate) fn replay_entire_log(log: &Log, state: &VoterState) -> io::Result<()> {
-    let at = state.applied().map_err(io::Error::other)?.at;
-    let listener = Weak::<NoopListener>::new() as Weak<dyn ApplyListener>;
-    let (applied, _applied_rx) = watch::channel(0);
+    let at = state.applied()?.at;
+    let listener = Weak::<NoopListener>::new();
+    let (store, _) = StateStore::new(state.clone(), listener, BlockingPool::inline());
 
     for_each_unapplied_batch(log, at, |entries| {
-        let batch = entries.into_iter().map(|entry| {
-            let entry = decode_entry(entry);
-            let entry = entry.map_err(|error| io::Error::other(error.to_string()))?;
-            Ok((entry, None))
-        });
+        let batch = entries
+            .into_iter()
+            .map(|entry| decode_entry(entry).map(|entry| (entry, None)));
 
         if state.pressure().is_full() {
-            state.flush().map_err(io::Error::other)?;
+            state.flush()?;
         }
 
-        let batch = batch.collect::<io::Result<_>>()?;
-        apply(state, &listener, &applied, batch, None)?;
+        let batch = batch.collect::<Result<_, _>>();
+        store.apply_now(batch.map_err(io::Error::other)?, None)?;
         Ok(())
     })
 }

@@ -18,7 +18,7 @@ use super::blocking::BlockingPool;
 use super::config::{APPLY_BATCH_BYTES, INLINE_APPLY_TIMEOUT};
 use super::types::{
     LogId, Members, Payload, Snapshot, SnapshotData, SnapshotMeta, StoredMembership, Types,
-    position, to_snapshot_meta,
+    position, snapshot_meta,
 };
 use crate::engine::state_machine::expiring::{ExpiringCommand, ExpiringStep};
 use crate::engine::state_machine::{self, Command, Op, Record, Reply, Rows, SlotKey, lease, task};
@@ -52,7 +52,7 @@ pub(super) struct StateStore {
     listener: Weak<dyn ApplyListener>,
     /// Runs disk I/O, so that it cannot delay heartbeats.
     blocking: BlockingPool,
-    applied: Arc<watch::Sender<u64>>,
+    applied: watch::Sender<u64>,
 }
 
 impl StateStore {
@@ -68,7 +68,7 @@ impl StateStore {
             state,
             listener,
             blocking,
-            applied: Arc::new(applied),
+            applied,
         };
         (this, applied_rx)
     }
@@ -111,7 +111,7 @@ impl StateStore {
         };
         tokio::select! {
             biased;
-            flushed = flush => flushed?.map_err(io::Error::other),
+            flushed = flush => Ok(flushed??),
             () = has_begun => Ok(()),
         }
     }
@@ -121,119 +121,106 @@ impl StateStore {
     async fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
         self.wait_for_memtable().await?;
 
-        let time_limit = Some(INLINE_APPLY_TIMEOUT);
-        let remaining = apply(
-            &self.state,
-            &self.listener,
-            &self.applied,
-            batch,
-            time_limit,
-        )?;
+        let remaining = self.apply_now(batch, Some(INLINE_APPLY_TIMEOUT))?;
         if remaining.is_empty() {
             return Ok(());
         }
 
-        let state = self.state.clone();
-        let listener = self.listener.clone();
-        let applied = self.applied.clone();
-        let work = move || apply(&state, &listener, &applied, remaining, None);
+        let this = self.clone();
+        let work = move || this.apply_now(remaining, None);
         self.blocking.run(work).await??;
         Ok(())
     }
-}
 
-/// Applies a batch in one commit. If `time_limit` runs out, or a single command would exceed it,
-/// commits what has been applied and returns the remaining entries.
-pub(super) fn apply(
-    state: &VoterState,
-    listener: &Weak<dyn ApplyListener>,
-    applied: &watch::Sender<u64>,
-    batch: Vec<EntryResponder<Types>>,
-    time_limit: Option<Duration>,
-) -> io::Result<Vec<EntryResponder<Types>>> {
-    let started_at = Instant::now();
-    let mut batch = VecDeque::from(batch);
-    let mut last = None;
-    let mut membership = None;
+    /// Applies a batch in one commit. If `time_limit` runs out, or a single command would exceed
+    /// it, commits what has been applied and returns the remaining entries.
+    pub(super) fn apply_now(
+        &self,
+        batch: Vec<EntryResponder<Types>>,
+        time_limit: Option<Duration>,
+    ) -> io::Result<Vec<EntryResponder<Types>>> {
+        let started_at = Instant::now();
+        let mut batch = VecDeque::from(batch);
+        let mut last = None;
+        let mut membership = None;
 
-    let mut rows = state.write().map_err(io::Error::other)?;
-    let mut changes = Vec::with_capacity(batch.len());
-    let mut replies = Vec::new();
-    // Interns records by the version at which they were decided.
-    let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();
+        let mut rows = self.state.write()?;
+        let mut changes = Vec::with_capacity(batch.len());
+        let mut replies = Vec::new();
+        // Interns records by the version at which they were decided.
+        let mut records: BTreeMap<Version, Arc<Record>> = BTreeMap::new();
 
-    while let Some((entry, responder)) = batch.pop_front() {
-        let at = position(&entry.log_id);
-        let version = Version::new(at.index);
-        let reply = match &entry.payload {
-            EntryPayload::Blank => Reply::empty(version),
-            EntryPayload::Membership(members) => {
-                let members = StoredMembership::new(Some(entry.log_id), members.clone());
-                membership = Some(Members::from(&members).encode());
-                Reply::empty(version)
-            }
-            EntryPayload::Normal(Payload(command)) => {
-                // An unknown command must stop this voter: skipping it would make the state diverge
-                // from that of the other voters.
-                let command = Command::decode(command).map_err(|error| {
-                    io::Error::other(format!(
-                        "log entry {version} contains a command that this build does not support \
-                         ({error}); run the same raft-once version as the other voters"
-                    ))
-                })?;
-
-                // A slow command cannot be interrupted, so leave it to the call without a limit.
-                if time_limit.is_some()
-                    && let Op::Lease(step) = &command.op
-                    && lease::is_slow(&rows, command.group, step).map_err(io::Error::other)?
-                {
-                    batch.push_front((entry, responder));
-                    break;
+        while let Some((entry, responder)) = batch.pop_front() {
+            let at = position(&entry.log_id);
+            let version = Version::new(at.index);
+            let reply = match &entry.payload {
+                EntryPayload::Blank => Reply::empty(version),
+                EntryPayload::Membership(members) => {
+                    let members = StoredMembership::new(Some(entry.log_id), members.clone());
+                    membership = Some(Members::from(&members).encode());
+                    Reply::empty(version)
                 }
+                EntryPayload::Normal(Payload(command)) => {
+                    // An unknown command must stop this voter: skipping it would make the state
+                    // diverge from that of the other voters.
+                    let command = Command::decode(command).map_err(|error| {
+                        io::Error::other(format!(
+                            "log entry {version} contains a command that this build does not \
+                             support ({error}); run the same raft-once version as the other voters"
+                        ))
+                    })?;
 
-                let names = record_names(state, &rows, version, &command);
-                let names = names.map_err(io::Error::other)?;
-                let mut reply =
-                    state_machine::apply(&mut rows, version, &command).map_err(io::Error::other)?;
+                    // A slow command cannot be interrupted, so leave it to the call without a
+                    // limit.
+                    if time_limit.is_some()
+                        && let Op::Lease(step) = &command.op
+                        && lease::is_slow(&rows, command.group, step)?
+                    {
+                        batch.push_front((entry, responder));
+                        break;
+                    }
 
-                // Thousands of replies may carry the same large value, so they share one copy.
-                if let (Some(record), Some(_)) = (&mut reply.record, &responder) {
-                    let interned = records.entry(record.version);
-                    *record = interned.or_insert_with(|| record.clone()).clone();
+                    let names = record_names(&self.state, &rows, version, &command)?;
+                    let mut reply = state_machine::apply(&mut rows, version, &command)?;
+
+                    // Thousands of replies may carry the same large value, so they share one copy.
+                    if let (Some(record), Some(_)) = (&mut reply.record, &responder) {
+                        let interned = records.entry(record.version);
+                        *record = interned.or_insert_with(|| record.clone()).clone();
+                    }
+
+                    tracing::debug!(group = ?command.group, %version, %command, "applied");
+                    changes.push(applied_change(version, command, &reply, names));
+                    reply
                 }
+            };
 
-                tracing::debug!(group = ?command.group, %version, %command, "applied");
-                changes.push(applied_change(version, command, &reply, names));
-                reply
+            last = Some(at);
+            if let Some(responder) = responder {
+                replies.push((responder, reply));
             }
+            if time_limit.is_some_and(|limit| started_at.elapsed() > limit) {
+                break;
+            }
+        }
+
+        // There is nothing to commit if the batch was empty or began with a slow command.
+        let Some(last) = last else {
+            return Ok(batch.into());
         };
 
-        last = Some(at);
-        if let Some(responder) = responder {
-            replies.push((responder, reply));
+        rows.commit(last, membership.as_deref())?;
+
+        // The replies go last, as the module's invariant requires.
+        if let Some(listener) = self.listener.upgrade() {
+            listener.on_applied(&changes);
         }
-        if time_limit.is_some_and(|limit| started_at.elapsed() > limit) {
-            break;
+        self.applied.send_replace(last.index);
+        for (responder, reply) in replies {
+            responder.send(reply);
         }
+        Ok(batch.into())
     }
-
-    // There is nothing to commit if the batch was empty or began with a slow command.
-    let Some(last) = last else {
-        return Ok(batch.into());
-    };
-
-    rows.commit(last, membership.as_deref())
-        .map_err(io::Error::other)?;
-
-    // The replies go last, as the module's invariant requires.
-    if let Some(listener) = listener.upgrade() {
-        listener.on_applied(&changes);
-    }
-    applied.send_replace(last.index);
-    for (responder, reply) in replies {
-        responder.send(reply);
-    }
-    Ok(batch.into())
 }
 
 /// Returns the leases or tasks that `command` may change if it is applied next, and adds them to
@@ -282,10 +269,10 @@ fn applied_change(
 
 impl RaftStateMachine<Types> for StateStore {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = SnapshotBuilder;
+    type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let meta = snapshot_meta(&self.state.applied().map_err(io::Error::other)?)?;
+        let meta = snapshot_meta(&self.state.applied()?)?;
         Ok((meta.last_log_id, meta.last_membership))
     }
 
@@ -310,8 +297,8 @@ impl RaftStateMachine<Types> for StateStore {
         self.apply_batch(batch).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder(self.clone())
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
     }
 
     async fn install_snapshot(
@@ -335,10 +322,7 @@ impl RaftStateMachine<Types> for StateStore {
         let members = Members::from(&meta.last_membership);
         state.before_sync().await;
         let install = move || state.install(at, &members.encode());
-        self.blocking
-            .run_on_writer(install)
-            .await?
-            .map_err(io::Error::other)?;
+        self.blocking.run_on_writer(install).await??;
 
         self.applied.send_replace(at.index);
         if let Some(listener) = self.listener.upgrade() {
@@ -350,7 +334,7 @@ impl RaftStateMachine<Types> for StateStore {
     /// Returns the rows that are already flushed, which cover every purged entry. This must not
     /// flush the memtable, which can take a minute, because apply and startup wait for this call.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let reader = self.state.read_flushed().map_err(io::Error::other)?;
+        let reader = self.state.read_flushed()?;
         let meta = snapshot_meta(&reader.applied())?;
         if meta.last_log_id.is_none() {
             return Ok(None);
@@ -363,14 +347,12 @@ impl RaftStateMachine<Types> for StateStore {
     }
 }
 
-/// Builds a snapshot by making the state durable, after which the log before it may be purged.
-pub(super) struct SnapshotBuilder(StateStore);
-
-impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
+impl RaftSnapshotBuilder<Types> for StateStore {
     type SnapshotData = SnapshotData;
 
+    /// Builds a snapshot by making the state durable, after which the log before it may be purged.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let persisted = persist(&self.0.state, &self.0.blocking).await?;
+        let persisted = persist(&self.state, &self.blocking).await?;
         Ok(Snapshot {
             meta: snapshot_meta(&persisted)?,
             snapshot: SnapshotData::OnDisk,
@@ -384,10 +366,5 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 pub(super) async fn persist(state: &VoterState, blocking: &BlockingPool) -> io::Result<AppliedTo> {
     state.before_sync().await;
     let state = state.clone();
-    let persisted = blocking.run_on_writer(move || state.persist()).await?;
-    persisted.map_err(io::Error::other)
-}
-
-fn snapshot_meta(applied: &AppliedTo) -> io::Result<SnapshotMeta> {
-    to_snapshot_meta(applied).map_err(|error| io::Error::other(error.to_string()))
+    Ok(blocking.run_on_writer(move || state.persist()).await??)
 }

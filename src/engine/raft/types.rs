@@ -4,8 +4,8 @@
 //! another module.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use openraft::alias::{
     CommittedLeaderIdOf, EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
@@ -252,8 +252,8 @@ pub(super) fn decode_entry(entry: LogEntry) -> Result<RaftEntry, MalformedError>
 }
 
 /// Converts the state's applied position to openraft's snapshot metadata.
-pub(super) fn to_snapshot_meta(applied: &AppliedTo) -> Result<SnapshotMeta, MalformedError> {
-    let members = Members::decode(&applied.membership)?;
+pub(super) fn snapshot_meta(applied: &AppliedTo) -> io::Result<SnapshotMeta> {
+    let members = Members::decode(&applied.membership).map_err(io::Error::other)?;
     Ok(SnapshotMeta {
         last_log_id: applied.at.map(log_id),
         last_membership: (&members).into(),

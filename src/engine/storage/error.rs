@@ -37,6 +37,12 @@ pub enum StorageError {
     Gap { index: u64, next: u64 },
 }
 
+impl From<StorageError> for io::Error {
+    fn from(error: StorageError) -> Self {
+        Self::other(error)
+    }
+}
+
 /// Why the storage could not be opened. No durable data has been modified.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {

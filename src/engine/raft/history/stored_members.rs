@@ -33,7 +33,7 @@ pub(crate) fn committed_members_index(
 /// Returns the last membership in the log, or else the state's. Ignores the entries after
 /// `index_max`.
 fn read_latest(log: &Log, state: &VoterState, index_max: u64) -> io::Result<Members> {
-    let applied = state.applied().map_err(io::Error::other)?;
+    let applied = state.applied()?;
     let mut members = Members::decode(&applied.membership).unwrap_or_default();
 
     for_each_unapplied_batch(log, applied.at, |entries| {

@@ -9,11 +9,9 @@ use openraft::storage::RaftStateMachine;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::super::config::APPLY_BATCH_BYTES;
-use super::super::state_store::apply;
 use super::voters::set;
 use super::*;
 use crate::engine::state_machine::expiring::{ExpiringClaim, ExpiringCommand, ExpiringStep};
@@ -136,14 +134,8 @@ fn apply_batch(
         let log_id = at(1, index);
         (RaftEntry { log_id, payload }, None)
     });
-    let (applied, _applied_rx) = watch::channel(0);
-    let remaining = apply(
-        &disk.state,
-        &listener,
-        &applied,
-        batch.collect(),
-        time_limit,
-    );
+    let (store, _) = StateStore::new(disk.state.clone(), listener, BlockingPool::inline());
+    let remaining = store.apply_now(batch.collect(), time_limit);
     let changes = commits.0.lock().unwrap().concat();
     (changes, remaining.unwrap().len())
 }
@@ -220,7 +212,7 @@ async fn batch_stops_after_one_command_when_time_limit_is_exceeded() {
 async fn lease_command_that_touches_many_rows_is_not_applied_inline() {
     let disk = Disk::open(&SimDisk::new(1)).unwrap();
     let listener: Weak<dyn ApplyListener> = Weak::<Commits>::new();
-    let (applied, _applied_rx) = watch::channel(0);
+    let (store, applied) = StateStore::new(disk.state.clone(), listener, BlockingPool::inline());
     let session = SessionId {
         node: NodeId::from_u64(1),
         boot: [1; 16],
@@ -246,7 +238,7 @@ async fn lease_command_that_touches_many_rows_is_not_applied_inline() {
             let log_id = at(1, index);
             (RaftEntry { log_id, payload }, None)
         });
-        let apply = |batch, limit| apply(&disk.state, &listener, &applied, batch, limit).unwrap();
+        let apply = |batch, limit| store.apply_now(batch, limit).unwrap();
         let remaining = apply(batch.collect(), Some(Duration::MAX));
         let count = remaining.len();
         assert!(apply(remaining, None).is_empty());

@@ -8,7 +8,6 @@ use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, Raf
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError};
 
-use super::super::state_store::SnapshotBuilder;
 use super::super::types::{RaftVote, Snapshot, SnapshotData, SnapshotMeta, StoredMembership};
 use super::*;
 use crate::engine::peer::Member;
@@ -63,7 +62,7 @@ struct Receiver(StateStore, VoterState);
 
 impl RaftStateMachine<Types> for Receiver {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = SnapshotBuilder;
+    type SnapshotBuilder = StateStore;
 
     async fn install_snapshot(
         &mut self,
@@ -85,7 +84,7 @@ impl RaftStateMachine<Types> for Receiver {
     {
         self.0.apply(entries).await
     }
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+    async fn get_snapshot_builder(&mut self) -> StateStore {
         self.0.get_snapshot_builder().await
     }
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
