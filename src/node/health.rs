@@ -3,7 +3,7 @@
 //! A voter polls the others in the background, which also measures its round trips. An observer
 //! sends nothing unless its program calls `NetworkStatus::probe`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -198,18 +198,12 @@ impl HealthMonitor {
 
             // This voter and half of all voters (rounded down) make a quorum. With five voters, for
             // example, the round trip to the nearest quorum is the second-shortest response time.
-            let farthest = (self.voter_names().len() / 2).checked_sub(1);
+            let farthest = (self.links.voter_names().len() / 2).checked_sub(1);
             let round_trip = farthest.and_then(|index| round.response_times.get(index));
             *lock(&server.round_trip) = round_trip.copied();
 
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns each name once, although a voter has two contacts during a secret rotation.
-    fn voter_names(&self) -> BTreeSet<String> {
-        let voters = self.links.voters().into_iter();
-        voters.map(|voter| voter.name).collect()
     }
 
     /// Requests a report from every voter, and keeps the results. See [`HealthRequest`].
@@ -218,7 +212,7 @@ impl HealthMonitor {
             base: HealthRequest { committed, probe },
             measure: probe,
         };
-        let names = self.voter_names().into_iter();
+        let names = self.links.voter_names().into_iter();
         let peers = names.filter_map(|name| self.links.peer_named(&name));
         let responses = join_all(peers.map(|peer| self.request(peer.id, request)));
         let local_report = async { Some(disk_health_report(self.server.as_ref()?, request).await) };

@@ -233,7 +233,7 @@ impl Node {
 
     /// Returns this node's ticket, updated with the current voters.
     pub(super) fn ticket(&self) -> Ticket {
-        let network = self.links.local.identity().borrow().network;
+        let network = self.links.local.network();
         let current = Ticket {
             id: network.or(self.ticket.id),
             voters: self.links.voters(),

@@ -105,12 +105,12 @@ pub(crate) struct BootstrapState {
 
 versioned!(VERSION: ControlRequest, ControlResponse);
 
-pub(crate) fn local_state(links: &Links) -> BootstrapState {
+fn local_state(links: &Links) -> BootstrapState {
     let identity = links.local.identity();
     let identity = identity.borrow();
     BootstrapState {
-        configured: links.contacts.configured_names(),
-        accepted: identity.proposal().map(|proposal| proposal.network),
+        configured: links.configured_names(),
+        accepted: identity.proposed_network(),
         has_log: has_log(links, &identity),
     }
 }
@@ -121,7 +121,7 @@ fn has_log(links: &Links, identity: &Identity) -> bool {
 
 /// Returns the voters that this node cannot reach, each with the reason.
 pub(crate) fn unreachable_voters(links: &Links) -> Vec<(String, String)> {
-    let local_name = links.local.identity().borrow().name.clone();
+    let local_name = links.local.name();
     let names: BTreeSet<_> = links.voters().into_iter().map(|voter| voter.name).collect();
 
     names
@@ -319,7 +319,7 @@ async fn handle_voter_request(
         }
         ControlRequest::Propose { proposal, previous } => {
             let names = proposal.members.iter().map(|member| &member.name);
-            let matches_configured = names.eq(&links.contacts.configured_names());
+            let matches_configured = names.eq(&links.configured_names());
             let update = links.update_identity(move |identity| {
                 if matches_configured && !has_log(&task_links, identity) {
                     identity.accept(proposal, previous)

@@ -220,7 +220,7 @@ pub(crate) fn permanent_refusal(links: &Links, startup: &WaitReason) -> Option<S
     let mut others = links.configured_names();
     let quorum = others.len() / 2 + 1;
     if links.local.is_voter() {
-        let local_name = links.local.identity().borrow().name.clone();
+        let local_name = links.local.name();
         others.retain(|name| *name != local_name);
     }
 

@@ -108,7 +108,7 @@ impl Identity {
             .is_some_and(|proposal| proposal.includes(id))
     }
 
-    fn proposed_network(&self) -> Option<NetworkId> {
+    pub(super) fn proposed_network(&self) -> Option<NetworkId> {
         self.proposal().map(|proposal| proposal.network)
     }
 

@@ -108,7 +108,7 @@ pub(crate) async fn wait_for_network_mismatch(links: &Links) -> String {
 /// cluster has a single voter while a configured voter belongs to another.
 fn network_mismatch(links: &Links) -> Option<String> {
     // An observer without a cluster may still find one.
-    links.local.identity().borrow().network?;
+    links.local.network()?;
 
     // A linked voter is about to report the members, which are needed to distinguish the two cases.
     if !knows_members(links) && !links.linked_voters().is_empty() {
@@ -116,7 +116,7 @@ fn network_mismatch(links: &Links) -> Option<String> {
     }
 
     let moved = links.outages.foreign_voters();
-    let voters: BTreeSet<String> = links.voters().into_iter().map(|voter| voter.name).collect();
+    let voters = links.voter_names();
     let moved_count = moved.iter().filter(|name| voters.contains(*name)).count();
     let has_quorum_moved = moved_count > voters.len() / 2;
     if has_quorum_moved {

@@ -29,7 +29,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 use tracing::level_filters::LevelFilter;
 
-use super::control::{self, BootstrapState, ControlRequest, ControlResponse, permit};
+use super::control::{self, ControlRequest, ControlResponse, permit};
 use super::identity::{Identity, Member, NetworkProposal};
 use super::link::checked::Purpose;
 use super::link::registry::Links;
@@ -88,7 +88,7 @@ pub(crate) async fn run(
     links: &Arc<Links>,
     report: impl Fn(WaitReason),
 ) -> Result<BootstrapOutcome, BootstrapError> {
-    let had_joined = links.local.identity().borrow().network.is_some();
+    let had_joined = links.local.network().is_some();
     let started_at = Instant::now();
     let outcome = tokio::select! {
         biased;
@@ -244,7 +244,7 @@ async fn try_bootstrap(
         links.update_identity(observe).await?;
     }
 
-    if links.local.identity().borrow().network.is_some() {
+    if links.local.network().is_some() {
         return Ok(None);
     }
 
@@ -265,10 +265,10 @@ async fn try_bootstrap(
     }
 
     // Phase one: check that every other voter is empty, and learn which proposal it last accepted.
-    let configured = links.contacts.configured_names();
+    let configured = &links.configured_names();
     let others = configured.iter().filter(|name| **name != local.name);
     let requests = others.map(|name| async move {
-        let response = query_state(links, name, &control::local_state(links)).await;
+        let response = query_state(links, name, configured).await;
         response.map_err(|missing| (name.clone(), missing))
     });
     let mut ready = Vec::new();
@@ -299,7 +299,7 @@ async fn try_bootstrap(
 
 /// Explains why this voter is not part of the cluster that the voters in `members` have joined.
 fn unjoined_reason(links: &Links, local: &Identity, members: Vec<String>) -> WaitReason {
-    let configured = links.contacts.configured_names();
+    let configured = links.configured_names();
     let has_empty_disk = |name: &&String| {
         let peer = links.peer_named(name);
         **name == local.name || peer.is_some_and(|peer| peer.network.is_none())
@@ -346,7 +346,7 @@ fn guarded_reason(links: &Links, local: &Identity) -> WaitReason {
 async fn query_state(
     links: &Links,
     name: &str,
-    local_state: &BootstrapState,
+    configured: &[String],
 ) -> Result<(Arc<Peer>, Option<NetworkId>), MissingReason> {
     let peer = links
         .peer_named(name)
@@ -358,7 +358,7 @@ async fn query_state(
         _ => return Err(MissingReason::Unresponsive),
     };
 
-    if peer_state.configured != local_state.configured {
+    if peer_state.configured != configured {
         return Err(MissingReason::ListMismatch(peer_state.configured));
     }
     if peer_state.has_log {
@@ -388,7 +388,7 @@ async fn propose(
     };
 
     // Accept the proposal locally first, so that it is durable before any peer learns of it.
-    let local_previous = local.proposal().map(|previous| previous.network);
+    let local_previous = local.proposed_network();
     let local_proposal = proposal.clone();
     let accept = move |identity: &mut Identity| identity.accept(local_proposal, local_previous);
     if let Err(reason) = links.update_identity(accept).await? {

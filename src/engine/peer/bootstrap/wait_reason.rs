@@ -172,7 +172,7 @@ pub(crate) fn has_quorum_lost_data(links: &Links) -> bool {
     };
     let empty_count = names.iter().filter(has_empty_disk).count();
 
-    let has_joined = links.local.identity().borrow().network.is_some();
+    let has_joined = links.local.network().is_some();
     has_joined && 2 * empty_count > names.len()
 }
 
@@ -219,7 +219,7 @@ pub(crate) fn observer_wait_reason(links: &Links, reported: &WaitReason) -> Wait
 
 /// Returns the other configured voters that are not linked, each with the reason.
 pub(super) fn unreached_voters(links: &Links) -> Vec<(String, MissingReason)> {
-    let local_name = links.local.identity().borrow().name.clone();
+    let local_name = links.local.name();
     let configured = links.configured_names().into_iter();
 
     configured

@@ -31,7 +31,7 @@ pub(crate) const RENEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Takes a permit for a cluster of `voters`, or says why this voter cannot found one.
 pub(super) fn take_permit(links: &Links, voters: &[String]) -> Result<(), String> {
-    let name = links.local.identity().borrow().name.clone();
+    let name = links.local.name();
     let state = local_state(links);
     if state.configured != voters {
         return Err(format!(

@@ -12,7 +12,7 @@ use crate::engine::peer::identity::{Identity, Member};
 use crate::engine::peer::retirement::Retirement;
 use crate::engine::peer::{Config, VoterStore};
 use crate::engine::transport::PeerKey;
-use crate::id::NodeId;
+use crate::id::{NetworkId, NodeId};
 use crate::sync::lock;
 
 pub(crate) struct LocalNode {
@@ -71,6 +71,16 @@ impl LocalNode {
 
     pub(crate) fn identity(&self) -> watch::Receiver<Identity> {
         self.identity.subscribe()
+    }
+
+    /// Returns this voter's name, which is empty on an observer.
+    pub(crate) fn name(&self) -> String {
+        self.identity.borrow().name.clone()
+    }
+
+    /// Returns the ID of this node's cluster, if it knows one yet.
+    pub(crate) fn network(&self) -> Option<NetworkId> {
+        self.identity.borrow().network
     }
 
     pub(crate) fn is_voter(&self) -> bool {

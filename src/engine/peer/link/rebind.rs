@@ -51,13 +51,13 @@ pub(crate) async fn run_rebind_loop(links: Arc<Links>) {
 /// Returns whether every other voter has been linked for a while, so that the cluster can spare
 /// this one, and no handshake is in progress.
 fn is_idle(links: &Links) -> bool {
-    let local_name = links.local.identity().borrow().name.clone();
+    let local_name = links.local.name();
     let has_old_link = |name: &str| {
         let link = links.peer_named(name).and_then(|peer| links.link(peer.id));
         link.is_some_and(|link| link.opened_at.elapsed() >= LINK_AGE_MIN)
     };
 
-    let mut voters = links.voters().into_iter().map(|voter| voter.name);
+    let mut voters = links.voter_names().into_iter();
     let can_be_spared = voters.all(|name| name == local_name || has_old_link(&name));
     can_be_spared && links.handshake_pools.iter().all(|pool| pool.len() == 0)
 }

@@ -133,7 +133,7 @@ impl Links {
 
     fn publish_identity(&self, identity: Identity) {
         let mut table = self.table();
-        let has_joined = identity.network != self.local.identity().borrow().network;
+        let has_joined = identity.network != self.local.network();
         self.local.set_identity(identity);
 
         let closed = if has_joined && self.local.is_voter() {
@@ -281,9 +281,8 @@ impl Links {
 
     /// Updates the gauge of the voters that have diverged and were neither replaced nor removed.
     fn publish_diverged(&self) {
-        let names: BTreeSet<String> = self.voters().into_iter().map(|voter| voter.name).collect();
-
-        let diverged_count = names
+        let diverged_count = self
+            .voter_names()
             .iter()
             .map(|name| self.outages.retirement(name))
             .chain([self.local.retirement()])
@@ -309,6 +308,11 @@ impl Links {
     /// Returns the voters of the current membership, or the configured voters until it is known.
     pub(crate) fn voters(&self) -> Vec<Contact> {
         self.contacts.voters()
+    }
+
+    /// Returns each voter's name once, although it has two contacts during a secret rotation.
+    pub(crate) fn voter_names(&self) -> BTreeSet<String> {
+        self.voters().into_iter().map(|voter| voter.name).collect()
     }
 
     /// Sets the current membership. All its members are dialed in addition to the configured
@@ -508,8 +512,7 @@ impl Links {
             return Err(Refusal::NotReady);
         }
 
-        let level = self.required_level.load(Ordering::SeqCst);
-        link.peer.check_level(level)?;
+        link.peer.check_level(self.required_level())?;
 
         if let (Some(ours), Some(theirs)) = (network, link.peer.network)
             && ours != theirs

@@ -77,7 +77,7 @@ async fn vet(links: &Arc<Links>, link: &Link) -> Option<bool> {
 /// closes when all queries have ended. The queries continue if the receiver is dropped, so that a
 /// late response still closes the link to a stale disk.
 fn consult_others(links: &Arc<Links>, link: &Link) -> mpsc::UnboundedReceiver<RecordNumbers> {
-    let local_name = links.local.identity().borrow().name.clone();
+    let local_name = links.local.name();
     let mut names = links.contacts.member_names();
     names.retain(|name| *name != local_name && Some(name.as_str()) != link.peer.name());
 
